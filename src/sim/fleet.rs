@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use paxos_core::ids::{ReplicaId, Slot, Time};
-use paxos_core::session::Bounds;
 use paxos_core::sim::linear::{History, OperationId, Outcome};
 use paxos_core::sim::{ClientAction, Fleet, Host, HostInit, Options, RequestCounts, Rng, Workload};
 use paxos_core::value::Command;
@@ -34,6 +33,7 @@ use crate::sim::host::{Common, SimHost};
 use crate::sim::ledger::Ledger;
 use crate::sim::raiser::Raiser;
 use crate::sim::roamer::{Held, Roamer, Verdict};
+use crate::sim::settings::{draw_bounds, draw_options};
 use crate::sim::simulation::Setting;
 use crate::sim::turn::Flag;
 use crate::sim::watched::Watched;
@@ -223,54 +223,6 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
     }
 }
 
-/// Draws node options, some with tiny limits.
-fn draw_options(rng: &mut Rng) -> NodeOptions {
-    let usual = NodeOptions::default();
-    let tiny = |rng: &mut Rng, high, usual| {
-        if rng.chance(300) { rng.between(1, high) as usize } else { usual }
-    };
-    NodeOptions {
-        requests_max: tiny(rng, 3, usual.requests_max),
-        forwarded_bytes_max: tiny(rng, 2000, usual.forwarded_bytes_max),
-        forwards_max: tiny(rng, 2, usual.forwards_max),
-        shutdown_timeout: rng.duration(Duration::from_millis(10), Duration::from_millis(400)),
-        session_ttl: if rng.chance(300) {
-            rng.duration(Duration::from_millis(20), Duration::from_secs(1))
-        } else {
-            usual.session_ttl
-        },
-        snapshot_slots: if rng.chance(500) { rng.between(2, 60) } else { usual.snapshot_slots },
-        snapshot_log_bytes: if rng.chance(300) {
-            rng.between(100, 3000)
-        } else {
-            usual.snapshot_log_bytes
-        },
-        trim_tail_slots: rng.below(20),
-        trim_reserve_bytes: if rng.chance(500) { 1 } else { usual.trim_reserve_bytes },
-        // With smaller chunks a transfer could stall a quorum beyond any election deadline.
-        snapshot_chunk_bytes: tiny(rng, 300, usual.snapshot_chunk_bytes).max(32),
-        digest_slots: if rng.chance(800) { rng.between(1, 9) } else { usual.digest_slots },
-        snapshot_receive_bytes_per_second: if rng.chance(300) {
-            rng.between(10_000, 100_000)
-        } else {
-            usual.snapshot_receive_bytes_per_second
-        },
-        ..usual
-    }
-}
-
-/// Draws session limits, sometimes tiny. Every node and roaming client must fit, or they would
-/// evict each other forever.
-fn draw_bounds(rng: &mut Rng, replicas: u16, roamers: usize) -> Bounds {
-    let usual = Bounds::default();
-    let few = usize::from(replicas) + roamers + rng.below(3) as usize;
-    Bounds {
-        sessions_max: if rng.chance(300) { few } else { usual.sessions_max },
-        replies_max: if rng.chance(300) { rng.below(3) as usize } else { usual.replies_max },
-        ..usual
-    }
-}
-
 impl<M> SimFleet<M>
 where
     M: StateMachine,
@@ -347,6 +299,22 @@ where
                 ..RequestCounts::default()
             },
         }
+    }
+
+    /// Starts the node of one group of a host.
+    #[cfg(feature = "wal")]
+    pub(super) fn start_on(&mut self, init: HostInit, on: super::host::Endpoint) -> SimHost<M> {
+        let id = init.recovered.format.replica;
+        let (host, client, shared) =
+            SimHost::start_on(init, on, (self.setting.make)(), &self.common);
+        self.places[usize::from(id.number()) - 1] = Some(Place { client, shared });
+        host
+    }
+
+    /// Returns the chance per thousand that a lane rejects a frame as full.
+    #[cfg(feature = "wal")]
+    pub(super) fn full(&self) -> Arc<AtomicU32> {
+        Arc::clone(&self.common.full)
     }
 
     /// Returns a client with a random timeout for node `at`, if the node is running.
@@ -636,8 +604,7 @@ where
 {
     fn start(&mut self, birth: HostInit) -> Box<dyn Host> {
         let id = birth.recovered.format.replica;
-        let machine = (self.setting.make)();
-        let (host, client, shared) = SimHost::start(birth, machine, &self.common);
+        let (host, client, shared) = SimHost::start(birth, (self.setting.make)(), &self.common);
         self.places[usize::from(id.number()) - 1] = Some(Place { client, shared });
         Box::new(host)
     }

@@ -23,7 +23,7 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::membership::{Change, Member};
 use paxos_core::message::Message;
 use paxos_core::output::{Counters, Status, StatusSummary};
-use paxos_core::port::{Recovered, SnapshotStore, TransportEvent};
+use paxos_core::port::{Recovered, SnapshotStore, Transport, TransportEvent};
 use paxos_core::session::Bounds;
 use paxos_core::sim::{
     ClockReadings, Effect, Host, HostInit, HostInput, Rng, StopReason as Ending,
@@ -51,6 +51,7 @@ use crate::sim::turn::{Flag, poll_to_end};
 use crate::sim::watched::Watched;
 use crate::sim::wire::Wire;
 use crate::snapshot::image;
+use crate::switch::GroupLink;
 use crate::worker::apply::ReplyTo;
 use crate::worker::journal::{Job, Journal};
 use crate::worker::snapshot::SnapshotWorker;
@@ -137,6 +138,15 @@ impl Aside {
     }
 }
 
+/// A node's clock and its connection to the network.
+pub(super) struct Endpoint {
+    pub(super) clock: SimClock,
+    pub(super) wire: Wire,
+    pub(super) transport: Box<dyn Transport>,
+    /// For one group of a host: its link to the switch, and whether to balance leaders.
+    pub(super) link: Option<(GroupLink, bool)>,
+}
+
 /// State shared by all hosts of one seed.
 pub(super) struct Common<M: StateMachine> {
     pub(super) codec: Arc<dyn CommandCodec<M::Command>>,
@@ -155,12 +165,21 @@ impl<M: StateMachine> SimHost<M> {
         machine: M,
         common: &Common<M>,
     ) -> (Self, Client<Watched<M>>, Arc<Shared>) {
-        let HostInit { mut recovered, config, seed, moment, snapshots } = birth;
-        let Recovered { ref format, .. } = recovered;
-        let id: ReplicaId = format.replica;
-        let mut rng = Rng::new(seed);
-        let clock = SimClock::new(moment, rng.bits());
+        let (id, mut rng) = (birth.recovered.format.replica, Rng::new(birth.seed));
+        let clock = SimClock::new(birth.moment, rng.bits());
         let (wire, transport) = Wire::new(id, clock.clone(), rng.fork(), Arc::clone(&common.full));
+        let endpoint = Endpoint { clock, wire, transport: Box::new(transport), link: None };
+        Self::start_on(birth, endpoint, machine, common)
+    }
+
+    /// Starts a node on a given clock and transport.
+    pub(super) fn start_on(
+        HostInit { mut recovered, config, seed, snapshots, .. }: HostInit,
+        Endpoint { clock, wire, transport, link }: Endpoint,
+        machine: M,
+        common: &Common<M>,
+    ) -> (Self, Client<Watched<M>>, Arc<Shared>) {
+        let id = recovered.format.replica;
         let (jobs_sender, jobs) = std_mpsc::channel();
         let (done_sender, done) = mpsc::unbounded_channel();
         let ledger = Arc::clone(&common.ledger);
@@ -176,7 +195,7 @@ impl<M: StateMachine> SimHost<M> {
         let (told_sender, told) = mpsc::unbounded_channel();
         let environment = Environment {
             clock: Arc::new(clock.clone()),
-            transport: Box::new(transport),
+            transport,
             journal: Journal::queue(jobs_sender),
             shelf: SnapshotInit { jobs_tx: jobs_tx_sender, ..shelf },
             kept,
@@ -189,12 +208,15 @@ impl<M: StateMachine> SimHost<M> {
         let Parts { node, mut driver, mut applier, shared } =
             parts.expect("the recovered state is valid");
         driver.set_commit_delay(if seed.is_multiple_of(2) { COMMIT_DELAY } else { Duration::ZERO });
+        if let Some((link, balances_leaders)) = link {
+            driver.attach(link, balances_leaders);
+            applier.sweep_only_while_needed();
+        }
         let looks = Arc::clone(&ledger);
         applier.observer = Some(Box::new(move |slot, table| looks.passed(id, slot, table)));
         let (tap, items) = apply_queue();
         let to_applier = driver.tap_applier(tap);
-        let client = node.client();
-        let applied = shared.applied();
+        let (client, applied) = (node.client(), shared.applied());
         let host = Self {
             _node: node,
             shared: Arc::clone(&shared),
@@ -414,6 +436,25 @@ impl<M: StateMachine> SimHost<M> {
             | StopReason::Panicked(_) => Ending::Failure(reason.to_string()),
         };
         effects.push(Effect::Stopped(ending));
+    }
+}
+
+#[cfg(feature = "wal")]
+impl<M: StateMachine> SimHost<M> {
+    /// Returns whether the node needs a turn.
+    pub(super) fn is_woken(&self) -> bool {
+        let applies = self.applier_flag.is_raised() && !self.applier_waits && !self.applier_ended;
+        !self.stopped && (self.driver_flag.is_raised() || applies)
+    }
+
+    pub(super) fn is_quiescent(&self) -> bool {
+        self.driver.is_quiescent()
+    }
+
+    /// Begins a shutdown.
+    pub(super) fn close(&self, is_graceful: bool) {
+        use crate::shared::Closing;
+        self.shared.close(if is_graceful { Closing::Graceful } else { Closing::AtOnce });
     }
 }
 

@@ -55,12 +55,15 @@
 mod app;
 mod clock;
 mod fleet;
+#[cfg(feature = "wal")]
+mod groups;
 mod host;
 mod itself;
 mod ledger;
 mod raiser;
 mod referee;
 mod roamer;
+mod settings;
 mod simulation;
 pub mod suite;
 mod turn;

@@ -262,6 +262,23 @@ where
         })
     }
 
+    /// Runs one seed on [hosts](crate::host) of up to five groups, each with its own state machine
+    /// and clients. Groups are created and retired, and become quiescent between the faults. The
+    /// storage is always the write-ahead log.
+    #[cfg(feature = "wal")]
+    pub fn run_seed_on_hosts(&self, seed: u64, limits: &Limits) -> Outcome {
+        super::groups::run_seed(Setting { limits: limits.clone(), ..self.setting.clone() }, seed)
+    }
+
+    /// Like [`Simulation::run_preset`], on hosts whose groups are all quiescent when the links
+    /// fail. One group is measured. The others get no request for three election timeouts, and must
+    /// serve within the fourth.
+    #[cfg(feature = "wal")]
+    pub fn run_preset_on_hosts(&self, seed: u64, case: Case, limits: &Limits) -> Measured {
+        let setting = Setting { limits: limits.clone(), ..self.setting.clone() };
+        super::groups::run_preset(setting, seed, case)
+    }
+
     /// Runs the seeds in order.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use paxos_core::sim::{
-    Case, Limits, Measured, Outcome, SimDisk, run_preset_on, run_seed, run_seed_on,
+    Case, Limits, Measured, Outcome, SimDisk, Totals, run_preset_on, run_seed, run_seed_on,
 };
 use paxos_storage::sim::SimWal;
 
@@ -18,6 +18,8 @@ pub(crate) enum Depth {
     Log,
     /// Adds the whole node, with clients and a state machine.
     Node,
+    /// Adds hosts of several groups, which come and go and become quiescent.
+    Host,
 }
 
 impl fmt::Display for Depth {
@@ -26,6 +28,7 @@ impl fmt::Display for Depth {
             Self::Core => "core",
             Self::Log => "log",
             Self::Node => "node",
+            Self::Host => "host",
         })
     }
 }
@@ -35,6 +38,7 @@ impl Depth {
         match self {
             Self::Core => run_seed(seed, limits),
             Self::Node => store::simulation().run_seed(seed, limits),
+            Self::Host => store::simulation().run_seed_on_hosts(seed, limits),
             Self::Log => run_seed_on(seed, limits, |format| Box::new(SimWal::new(format))),
         }
     }
@@ -47,6 +51,17 @@ impl Depth {
             }
             Self::Log => run_preset_on(seed, case, limits, |format| Box::new(SimWal::new(format))),
             Self::Node => store::simulation().run_preset(seed, case, limits),
+            Self::Host => store::simulation().run_preset_on_hosts(seed, case, limits),
+        }
+    }
+
+    /// Keeps those of the events that never happened which this depth is meant to reach. Depth
+    /// `host` injects no corruption, and has marks of its own.
+    pub(crate) fn required(self, totals: &Totals, missing: Vec<String>) -> Vec<String> {
+        let own = totals.met.iter().filter(|(_, count)| **count == 0);
+        match self {
+            Self::Core | Self::Log | Self::Node => missing,
+            Self::Host => own.map(|(name, _)| (*name).to_owned()).collect(),
         }
     }
 }
@@ -138,6 +153,15 @@ mod tests {
     #[test]
     fn page_from_earlier_incarnation_does_not_lower_the_trim_point() {
         assert_eq!(Depth::Core.run(690_323, &Limits::default()).violation, None);
+    }
+
+    /// A restarted host received a heartbeat meant for its previous incarnation. It then ignored the
+    /// peer's new heartbeats, whose sequence numbers were lower, and the hosts had no epoch (Z1).
+    #[test]
+    fn restarted_host_ignores_a_heartbeat_for_its_previous_incarnation() {
+        for seed in [476, 1061, 1105] {
+            assert_eq!(Depth::Host.run(seed, &Limits::default()).violation, None, "seed {seed}");
+        }
     }
 
     /// The simulator healed a minimal quorum, and one member had yet to discover that it had lost a

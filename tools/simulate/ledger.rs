@@ -13,7 +13,10 @@ use std::process::{Command, ExitCode};
 
 use paxos_core::sim::{Profile, Totals};
 
+use clap::ValueEnum as _;
+
 use crate::arguments::Arguments;
+use crate::depth::Depth;
 use crate::many::{Report, run_range, show_failure};
 
 /// The settings that all blocks of one run share.
@@ -58,9 +61,9 @@ impl Campaign {
             let failed: Vec<String> = report.failed.iter().map(u64::to_string).collect();
             format!("FAILED:{}", failed.join(","))
         };
-        let missing: Vec<String> = report
-            .totals
-            .unmet()
+        let depth = Depth::from_str(&self.depth, false).unwrap_or(Depth::Core);
+        let missing: Vec<String> = depth
+            .required(&report.totals, report.totals.unmet())
             .iter()
             .map(|name| name.replace(',', "").replace(' ', "-"))
             .collect();

@@ -107,7 +107,7 @@ fn verdict(report: &Report, arguments: &Arguments) -> ExitCode {
         show_failure(&report.failed, arguments);
         return ExitCode::FAILURE;
     }
-    let missing = report.totals.missing();
+    let missing = arguments.depth.required(&report.totals, report.totals.missing());
     // Only the mixed profile is expected to trigger every fault.
     let needs_coverage =
         report.totals.seeds >= COVERAGE_SEEDS_MIN && arguments.limits.profile == Profile::Mixed;

@@ -58,6 +58,10 @@ pub use schedule::directed::Scenario;
 pub use schedule::downtime::{
     Downtime, Measured, SERVE_WITHIN, STAY, run_preset_of_hosts, run_preset_on,
 };
+#[doc(hidden)]
+pub use schedule::downtime::{preset_options, run_preset_of_groups};
+#[doc(hidden)]
+pub use schedule::groups::{GroupMonitor, run_groups};
 pub use schedule::plan::{Plan, Profile, UnknownProfile};
 pub use schedule::preset::{Case, Preset, UnknownPreset};
 pub use schedule::run::{Limits, Outcome, run_plan_on, run_seed, run_seed_of_hosts, run_seed_on};

@@ -93,7 +93,7 @@ pub fn run_preset_on(
     limits: &Limits,
     make: impl FnMut(Format) -> Box<dyn CrashStorage>,
 ) -> Measured {
-    measure(Cluster::with_storage(options(seed, case, limits), make), case)
+    measure(Cluster::with_storage(preset_options(seed, case, limits), make), case, |_| ())
 }
 
 /// Runs one seed of a case with whole nodes built by `fleet`.
@@ -104,12 +104,24 @@ pub fn run_preset_of_hosts(
     make: impl FnMut(Format) -> Box<dyn CrashStorage>,
     fleet: impl FnOnce(&mut Options) -> Box<dyn Fleet>,
 ) -> Measured {
-    let mut options = options(seed, case, limits);
+    let mut options = preset_options(seed, case, limits);
     let fleet = fleet(&mut options);
-    measure(Cluster::with_fleet(options, make, fleet), case)
+    measure(Cluster::with_fleet(options, make, fleet), case, |_| ())
 }
 
-fn options(seed: u64, case: Case, limits: &Limits) -> Options {
+/// Runs a case with hosts of many groups. Calls `before_cut` once the cluster is serving.
+pub fn run_preset_of_groups(
+    options: Options,
+    case: Case,
+    make: impl FnMut(Format) -> Box<dyn CrashStorage>,
+    fleet: Box<dyn Fleet>,
+    before_cut: impl FnOnce(&mut Cluster),
+) -> Measured {
+    measure(Cluster::with_fleet(options, make, fleet), case, before_cut)
+}
+
+/// Returns the cluster options of one seed of a case.
+pub fn preset_options(seed: u64, case: Case, limits: &Limits) -> Options {
     Options {
         clock_skew: SKEW,
         codec: limits.codec,
@@ -118,10 +130,10 @@ fn options(seed: u64, case: Case, limits: &Limits) -> Options {
     }
 }
 
-fn measure(cluster: Cluster, case: Case) -> Measured {
+fn measure(cluster: Cluster, case: Case, before_cut: impl FnOnce(&mut Cluster)) -> Measured {
     let mut downtime = None;
     let outcome = run_course(cluster, |cluster| {
-        downtime = course(cluster, case);
+        downtime = course(cluster, case, before_cut);
         let verdict = cluster.fleet.as_mut().map_or(Ok(()), |fleet| fleet.verdict(true));
         if let Err(wrong) = verdict {
             cluster.check.fail(Invariant::Answers, || wrong);
@@ -131,13 +143,19 @@ fn measure(cluster: Cluster, case: Case) -> Measured {
 }
 
 /// Runs a case. Records a violation and returns `None` if a time limit is missed.
-fn course(cluster: &mut Cluster, case: Case) -> Option<Downtime> {
+fn course(
+    cluster: &mut Cluster,
+    case: Case,
+    before_cut: impl FnOnce(&mut Cluster),
+) -> Option<Downtime> {
     let mut prober = Prober::default();
     let everybody: Vec<ReplicaId> = cluster.ids().collect();
     if let Some(fleet) = &mut cluster.fleet {
         fleet.reach(&everybody);
     }
-    let leader = begin(cluster, &mut prober)?;
+    begin(cluster, &mut prober);
+    before_cut(cluster);
+    let leader = cluster.leader().filter(|_| cluster.violation().is_none())?;
     case.preset.apply(cluster, leader, |cluster, duration| {
         prober.ask_for(cluster, duration);
     });
@@ -150,9 +168,8 @@ fn course(cluster: &mut Cluster, case: Case) -> Option<Downtime> {
     Some(Downtime { election_timeout, down, settled, elections, slowest })
 }
 
-/// Waits until all replicas follow a serving leader, runs for a random time more, and returns the
-/// leader.
-fn begin(cluster: &mut Cluster, prober: &mut Prober) -> Option<ReplicaId> {
+/// Waits until all replicas follow a serving leader, and runs for a random time more.
+fn begin(cluster: &mut Cluster, prober: &mut Prober) {
     let timeout = cluster.options.election_timeout();
     let limit = Time::ZERO.after(timeout * BEGIN_WITHIN);
     let is_agreed = |cluster: &Cluster| {
@@ -165,14 +182,12 @@ fn begin(cluster: &mut Cluster, prober: &mut Prober) -> Option<ReplicaId> {
     };
     while is_agreed(cluster).is_none() {
         if cluster.now > limit || cluster.violation().is_some() {
-            cluster.no_progress("no initial leader");
-            return None;
+            return cluster.no_progress("no initial leader");
         }
         prober.ask_for(cluster, PAUSE);
     }
     let phase = cluster.rng.duration(Duration::ZERO, timeout);
     prober.ask_for(cluster, phase);
-    is_agreed(cluster)
 }
 
 /// Waits for service after the cut. Returns the commit times of the first new command and of the

@@ -47,7 +47,7 @@ const IDLE: u32 = 20;
 /// otherwise take half of the events.
 const SHORT_IDLE: u32 = 3;
 /// The slowest and the fastest clock of the core, in millionths of the true speed.
-const CLOCKS: (u64, u64) = (900_000, 1_100_000);
+pub(super) const CLOCKS: (u64, u64) = (900_000, 1_100_000);
 
 /// The permanent fault of a replica outside the core.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -80,7 +80,7 @@ const OUTSIDER_FAULTS: [OutsiderFault; 8] = [
 pub(crate) struct Core {
     pub(crate) members: VoterSet,
     /// The core's longest election timeout including jitter, in true time.
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl Core {

@@ -2,6 +2,7 @@
 
 pub(super) mod directed;
 pub(super) mod downtime;
+pub(super) mod groups;
 pub(super) mod liveness;
 pub(super) mod plan;
 pub(super) mod portfolio;

@@ -1,0 +1,54 @@
+use async_trait::async_trait;
+use paxos_core::sim::{Case, Limits, Totals};
+
+use super::world::{ELECTED, STRUCK};
+use crate::machine::{Batch, StateMachine};
+use crate::sim::{Question, Simulation};
+
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
+struct Counter(u64);
+
+#[async_trait]
+impl StateMachine for Counter {
+    type Command = ();
+    type Reply = u64;
+    type Query = ();
+    type Answer = u64;
+
+    async fn apply(&mut self, batch: Batch<()>) -> Vec<u64> {
+        let first = self.0;
+        self.0 += batch.commands.len() as u64;
+        (first..self.0).collect()
+    }
+
+    async fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+}
+
+fn simulation() -> Simulation<Counter> {
+    Simulation::new(Counter::default, |rng| {
+        if rng.chance(300) { Question::Query(()) } else { Question::Command(()) }
+    })
+}
+
+#[test]
+fn seeds_pass_and_their_faults_strike_quiescent_groups() {
+    let (simulation, mut totals) = (simulation().linearizable_as_itself(), Totals::default());
+    for seed in 0..20 {
+        let outcome = simulation.run_seed_on_hosts(seed, &Limits::default());
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        totals.add(&outcome.totals);
+    }
+    assert!(totals.met[STRUCK] > 100 && totals.met[ELECTED] > 0, "{totals}");
+}
+
+#[test]
+fn every_partial_partition_begun_while_quiescent_serves_within_four_election_timeouts() {
+    let limits = Limits { trace_capacity: None, ..Limits::default() };
+    for (case, seed) in Case::all().into_iter().zip(0..) {
+        let measured = simulation().run_preset_on_hosts(seed, case, &limits);
+        assert_eq!(measured.outcome.violation, None, "{case:?}");
+        assert!(measured.downtime.is_some_and(|of| of.in_timeouts(of.down) <= 4.0), "{case:?}");
+    }
+}

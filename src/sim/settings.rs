@@ -1,0 +1,56 @@
+//! Draws the settings of the nodes of one seed.
+
+use core::time::Duration;
+
+use paxos_core::session::Bounds;
+use paxos_core::sim::Rng;
+
+use crate::options::NodeOptions;
+
+/// Draws node options, some with tiny limits.
+pub(super) fn draw_options(rng: &mut Rng) -> NodeOptions {
+    let usual = NodeOptions::default();
+    let tiny = |rng: &mut Rng, high, usual| {
+        if rng.chance(300) { rng.between(1, high) as usize } else { usual }
+    };
+    NodeOptions {
+        requests_max: tiny(rng, 3, usual.requests_max),
+        forwarded_bytes_max: tiny(rng, 2000, usual.forwarded_bytes_max),
+        forwards_max: tiny(rng, 2, usual.forwards_max),
+        shutdown_timeout: rng.duration(Duration::from_millis(10), Duration::from_millis(400)),
+        session_ttl: if rng.chance(300) {
+            rng.duration(Duration::from_millis(20), Duration::from_secs(1))
+        } else {
+            usual.session_ttl
+        },
+        snapshot_slots: if rng.chance(500) { rng.between(2, 60) } else { usual.snapshot_slots },
+        snapshot_log_bytes: if rng.chance(300) {
+            rng.between(100, 3000)
+        } else {
+            usual.snapshot_log_bytes
+        },
+        trim_tail_slots: rng.below(20),
+        trim_reserve_bytes: if rng.chance(500) { 1 } else { usual.trim_reserve_bytes },
+        // With smaller chunks a transfer could stall a quorum beyond any election deadline.
+        snapshot_chunk_bytes: tiny(rng, 300, usual.snapshot_chunk_bytes).max(32),
+        digest_slots: if rng.chance(800) { rng.between(1, 9) } else { usual.digest_slots },
+        snapshot_receive_bytes_per_second: if rng.chance(300) {
+            rng.between(10_000, 100_000)
+        } else {
+            usual.snapshot_receive_bytes_per_second
+        },
+        ..usual
+    }
+}
+
+/// Draws session limits, sometimes tiny. Every node and roaming client must fit, or they would
+/// evict each other forever.
+pub(super) fn draw_bounds(rng: &mut Rng, replicas: u16, roamers: usize) -> Bounds {
+    let usual = Bounds::default();
+    let few = usize::from(replicas) + roamers + rng.below(3) as usize;
+    Bounds {
+        sessions_max: if rng.chance(300) { few } else { usual.sessions_max },
+        replies_max: if rng.chance(300) { rng.below(3) as usize } else { usual.replies_max },
+        ..usual
+    }
+}

@@ -2,12 +2,42 @@
 //!
 //! Otherwise the heartbeats of thousands of groups would delay the hosts' own, end their liveness
 //! epoch, and wake all groups again. A group that has a request or a frame never waits here.
+//!
+//! # Invariants
+//!
+//! - Every group that waits gets a turn, even if a flapping link keeps queueing the others again.
 
+use core::ops::Bound;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use paxos_core::ids::{GroupId, Time};
 use tokio::sync::oneshot;
+
+/// Of this many turns, one prefers a start and one a wake-up that is not urgent.
+const CYCLE: u8 = 8;
+
+/// Groups that wait to be woken. They are served in sweeps over their ids, so that the replicas of
+/// a group wake at about the same time on all hosts.
+#[derive(Debug, Default)]
+struct Sweep {
+    groups: BTreeSet<GroupId>,
+    /// The group served last, unless none has waited since.
+    last: Option<GroupId>,
+}
+
+impl Sweep {
+    fn insert(&mut self, group: GroupId) {
+        self.last = self.last.filter(|_| !self.groups.is_empty());
+        self.groups.insert(group);
+    }
+
+    fn pop(&mut self) -> Option<GroupId> {
+        let ahead = (self.last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.last = self.groups.range(ahead).next().or(self.groups.first()).copied();
+        self.groups.take(&self.last?)
+    }
+}
 
 /// The groups that have a turn, and those that wait for one.
 #[derive(Debug)]
@@ -17,10 +47,11 @@ pub(super) struct Pacer {
     turn_length: Duration,
     /// The deadline of each turn.
     turns: BTreeMap<GroupId, Time>,
-    /// Quiescent groups to wake: first those that may have lost their leader. All hosts use the
-    /// order of ids, so the replicas of a group wake at about the same time.
-    urgent: BTreeSet<GroupId>,
-    others: BTreeSet<GroupId>,
+    /// Quiescent groups to wake: first those that may have lost their leader.
+    urgent: Sweep,
+    others: Sweep,
+    /// The number of turns given, modulo [`CYCLE`].
+    phase: u8,
     starts: VecDeque<(GroupId, oneshot::Sender<()>)>,
 }
 
@@ -28,7 +59,7 @@ impl Pacer {
     pub(super) fn new(turns_max: usize, turn_length: Duration) -> Self {
         let (urgent, others) = Default::default();
         let (turns, starts) = Default::default();
-        Self { turns_max, turn_length, turns, urgent, others, starts }
+        Self { turns_max, turn_length, turns, urgent, others, phase: 0, starts }
     }
 
     pub(super) fn queue_wake(&mut self, group: GroupId, is_urgent: bool) {
@@ -41,8 +72,8 @@ impl Pacer {
 
     /// Takes a group out of the queues, because it is awake.
     pub(super) fn dequeue(&mut self, group: GroupId) {
-        self.urgent.remove(&group);
-        self.others.remove(&group);
+        self.urgent.groups.remove(&group);
+        self.others.groups.remove(&group);
     }
 
     pub(super) fn end_turn(&mut self, group: GroupId) {
@@ -58,14 +89,23 @@ impl Pacer {
         if self.turns.len() >= self.turns_max {
             return None;
         }
-        let woken = self.urgent.pop_first().or_else(|| self.others.pop_first());
-        let mut starts = core::iter::from_fn(|| self.starts.pop_front());
-        // A start may have been cancelled.
-        let group =
-            woken.or_else(|| starts.find_map(|(id, turn)| turn.send(()).ok().map(|()| id)))?;
+        let preferred = match CYCLE - self.phase {
+            1 => self.pop_start(),
+            2 => self.others.pop(),
+            _ => None,
+        };
+        let woken = preferred.or_else(|| self.urgent.pop()).or_else(|| self.others.pop());
+        let group = woken.or_else(|| self.pop_start())?;
+        self.phase = (self.phase + 1) % CYCLE;
         self.dequeue(group);
         self.turns.insert(group, now.after(self.turn_length));
         Some(group)
+    }
+
+    /// Admits the oldest start that was not cancelled.
+    fn pop_start(&mut self) -> Option<GroupId> {
+        let mut starts = core::iter::from_fn(|| self.starts.pop_front());
+        starts.find_map(|(id, turn)| turn.send(()).ok().map(|()| id))
     }
 
     /// Fails the starts that wait.
@@ -96,5 +136,20 @@ mod tests {
         pacer.expire(Time::ZERO.after(length));
         assert_eq!([(); 2].map(|()| pacer.next(Time::ZERO)), [Some(id(1)), None]);
         assert!(started.try_recv().is_ok());
+    }
+
+    #[test]
+    fn flapping_link_starves_no_group() {
+        let (mut pacer, id) = (Pacer::new(1, Duration::from_secs(2)), GroupId::new);
+        let (turn, _started) = oneshot::channel();
+        pacer.queue_start(id(0), turn);
+        let mut served = BTreeSet::new();
+        for _ in 0..CYCLE * 2 {
+            (1..=6).for_each(|group| pacer.queue_wake(id(group), group > 2));
+            let group = pacer.next(Time::ZERO).expect("groups are waiting");
+            pacer.end_turn(group);
+            served.insert(group);
+        }
+        assert_eq!(served, (0..=6).map(id).collect());
     }
 }

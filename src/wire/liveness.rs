@@ -105,15 +105,16 @@ impl Liveness {
         HostHeartbeat { sequence, echo, nonce, stopped }
     }
 
-    /// Records a heartbeat of the peer, unless a newer one has arrived.
+    /// Records a heartbeat of the peer, unless a newer one has arrived or it was meant for an
+    /// earlier incarnation of this host, for which the peer counted separately.
     pub(crate) fn on_heartbeat(&mut self, heartbeat: &HostHeartbeat, now: Time) {
         self.expire(now);
-        if heartbeat.sequence <= self.received.0 {
+        let (incarnation, echoed) = heartbeat.echo;
+        if incarnation != self.own || heartbeat.sequence <= self.received.0 {
             return;
         }
         self.received = (heartbeat.sequence, heartbeat.nonce, now);
-        let (incarnation, echoed) = heartbeat.echo;
-        let age = self.sequence.checked_sub(echoed).filter(|_| incarnation == self.own);
+        let age = self.sequence.checked_sub(echoed);
         let sent = age.and_then(|age| self.sent.get(usize::try_from(age).ok()?));
         if let Some(at) = sent.filter(|at| now < at.after(self.timeout)) {
             (self.confirmed, self.is_established) = (self.confirmed.max(Some(*at)), true);
@@ -176,6 +177,19 @@ mod tests {
         assert_eq!(one.epoch(at(550)), None);
         one.on_heartbeat(&late, at(600));
         assert!(one.epoch(at(600)).is_some_and(|epoch| Some(epoch) != first));
+    }
+
+    /// A transport may carry a frame on the new link before its sender has seen that link come up.
+    #[test]
+    fn heartbeat_for_an_earlier_incarnation_does_not_delay_the_next_epoch() {
+        let (mut one, _) = connected();
+        let (a, restarted) = (Incarnation::from_bits(1), Incarnation::from_bits(3));
+        let mut other = Liveness::new(restarted, a, TIMEOUT, 333);
+        other.on_heartbeat(&one.next_heartbeat(at(200)), at(200));
+        let mut one = Liveness::new(a, restarted, TIMEOUT, 44);
+        exchange(&mut one, &mut other, at(300));
+        exchange(&mut one, &mut other, at(400));
+        assert!(one.epoch(at(400)).is_some() && one.epoch(at(400)) == other.epoch(at(400)));
     }
 
     #[test]

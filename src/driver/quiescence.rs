@@ -233,6 +233,12 @@ impl<W: Waiter> Driver<W> {
                 && hosted.agreements.iter().all(is_settled)
     }
 
+    /// Returns whether a group on a host has no reason to keep asking its peers to compare histories.
+    /// Replicas that lack a quorum would otherwise wake each other forever. A request ends this.
+    pub(super) fn is_idle_without_leader(&self) -> bool {
+        self.hosted.is_some() && self.leader.is_none() && self.has_no_work()
+    }
+
     fn has_no_work(&self) -> bool {
         let has_requests = self.shared.waiting() > 0
             || !self.queue.is_empty()

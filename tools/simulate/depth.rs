@@ -164,6 +164,14 @@ mod tests {
         }
     }
 
+    /// Two replicas without a quorum kept waking each other with requests to compare histories.
+    #[test]
+    fn connected_minority_becomes_quiescent() {
+        for seed in [1087, 1481, 2983] {
+            assert_eq!(Depth::Host.run(seed, &Limits::default()).violation, None, "seed {seed}");
+        }
+    }
+
     /// The simulator healed a minimal quorum, and one member had yet to discover that it had lost a
     /// committed value (X3).
     #[test]

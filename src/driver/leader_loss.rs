@@ -26,7 +26,12 @@ impl<W: Waiter> Driver<W> {
         self.timer.warn_leaderless = former.map(|former| {
             let is_reachable =
                 former == replica || self.replica.status().connected_peers.contains(&former);
-            if is_reachable { now.after(self.config.election_timeout) } else { now }
+            // A host warns of an unreachable peer once, for all its groups.
+            if is_reachable || self.hosted.is_some() {
+                now.after(self.config.election_timeout)
+            } else {
+                now
+            }
         });
     }
 

@@ -21,7 +21,7 @@ pub struct HostOptions {
     /// trim. Default 1 GiB.
     pub log_bytes: u64,
     /// The number of groups that may be starting, or reacting to a host that came or went, at once.
-    /// More makes a failover faster until the processors are saturated. A group with a request
+    /// The host uses fewer while the heartbeats between hosts are delayed. A group with a request
     /// never waits. Default 512.
     pub waking_max: usize,
     /// Spreads leaders evenly over each group's voters, among hosts of the same

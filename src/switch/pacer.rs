@@ -3,6 +3,9 @@
 //! Otherwise the heartbeats of thousands of groups would delay the hosts' own, end their liveness
 //! epoch, and wake all groups again. A group that has a request or a frame never waits here.
 //!
+//! The limit adapts like a congestion window, because the number of groups that a host can wake
+//! depends on how much processor time it gets.
+//!
 //! # Invariants
 //!
 //! - Every group that waits gets a turn, even if a flapping link keeps queueing the others again.
@@ -16,6 +19,9 @@ use tokio::sync::oneshot;
 
 /// Of this many turns, one prefers a start and one a wake-up that is not urgent.
 const CYCLE: u8 = 8;
+
+/// The smallest limit, and the amount by which it grows in one heartbeat interval.
+const STEP: usize = 32;
 
 /// Groups that wait to be woken. They are served in sweeps over their ids, so that the replicas of
 /// a group wake at about the same time on all hosts.
@@ -43,6 +49,8 @@ impl Sweep {
 #[derive(Debug)]
 pub(super) struct Pacer {
     turns_max: usize,
+    /// The current limit on turns.
+    window: usize,
     /// A turn ends when its group is quiescent, or after this long.
     turn_length: Duration,
     /// The deadline of each turn.
@@ -59,7 +67,16 @@ impl Pacer {
     pub(super) fn new(turns_max: usize, turn_length: Duration) -> Self {
         let (urgent, others) = Default::default();
         let (turns, starts) = Default::default();
-        Self { turns_max, turn_length, turns, urgent, others, phase: 0, starts }
+        Self {
+            turns_max,
+            window: turns_max.min(4 * STEP),
+            turn_length,
+            turns,
+            urgent,
+            others,
+            phase: 0,
+            starts,
+        }
     }
 
     pub(super) fn queue_wake(&mut self, group: GroupId, is_urgent: bool) {
@@ -84,9 +101,20 @@ impl Pacer {
         self.turns.retain(|_, deadline| *deadline > now);
     }
 
+    /// Halves the limit if the hosts' heartbeats are delayed, or else raises it if it was reached.
+    /// Call it once per heartbeat interval.
+    pub(super) fn adapt(&mut self, is_congested: bool) {
+        if is_congested {
+            self.window = (self.window / 2).max(STEP);
+        } else if self.turns.len() >= self.window {
+            self.window += STEP;
+        }
+        self.window = self.window.min(self.turns_max);
+    }
+
     /// Gives out the next turn, if one is free. Returns its group.
     pub(super) fn next(&mut self, now: Time) -> Option<GroupId> {
-        if self.turns.len() >= self.turns_max {
+        if self.turns.len() >= self.window {
             return None;
         }
         let preferred = match CYCLE - self.phase {
@@ -136,6 +164,20 @@ mod tests {
         pacer.expire(Time::ZERO.after(length));
         assert_eq!([(); 2].map(|()| pacer.next(Time::ZERO)), [Some(id(1)), None]);
         assert!(started.try_recv().is_ok());
+    }
+
+    #[test]
+    fn limit_grows_while_it_is_reached_and_halves_under_congestion() {
+        let length = Duration::from_secs(2);
+        let mut pacer = Pacer::new(6 * STEP, length);
+        (0..10_000).for_each(|group| pacer.queue_wake(GroupId::new(group), true));
+        let limits = [false, false, false, true, true, true, false].map(|is_congested| {
+            pacer.expire(Time::ZERO.after(length));
+            let turns = core::iter::from_fn(|| pacer.next(Time::ZERO)).count();
+            pacer.adapt(is_congested);
+            turns
+        });
+        assert_eq!(limits, [128, 160, 192, 192, 96, 48, 32]);
     }
 
     #[test]

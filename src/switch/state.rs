@@ -231,6 +231,8 @@ impl State {
             let next = self.next_heartbeat.after(interval);
             self.next_heartbeat = if next > now { next } else { now.after(interval) };
             self.pacer.expire(now);
+            let peers = self.peers.values_mut().filter_map(|peer| peer.liveness.as_mut());
+            self.pacer.adapt(peers.map(Liveness::take_congestion).max() == Some(true));
         }
         let mut due = self.next_heartbeat;
         for id in self.peers.keys().copied().collect::<Vec<_>>() {

@@ -32,6 +32,10 @@ pub(crate) struct Liveness {
     received: (u64, u64, Time),
     /// The send time of the newest heartbeat that the peer has echoed.
     confirmed: Option<Time>,
+    /// The sequence number of that heartbeat, or of a later one whose echo came too late.
+    echoed: u64,
+    /// Whether an echo has been slow since [`Liveness::take_congestion`].
+    is_congested: bool,
     /// Whether the current nonce has been part of an epoch.
     is_established: bool,
     /// Stopped groups, each with the first heartbeat that names it.
@@ -49,6 +53,8 @@ impl Liveness {
             sent: VecDeque::new(),
             received: (0, 0, Time::ZERO),
             confirmed: None,
+            echoed: 0,
+            is_congested: false,
             is_established: false,
             stopped: Vec::new(),
         }
@@ -93,6 +99,12 @@ impl Liveness {
         }
     }
 
+    /// Returns whether an echo has taken more than half an election timeout since the last call. A
+    /// peer that is down or cut off sends no new echo, so it does not count.
+    pub(crate) fn take_congestion(&mut self) -> bool {
+        core::mem::take(&mut self.is_congested)
+    }
+
     pub(crate) fn next_heartbeat(&mut self, now: Time) -> HostHeartbeat {
         self.expire(now);
         self.sequence += 1;
@@ -116,6 +128,10 @@ impl Liveness {
         self.received = (heartbeat.sequence, heartbeat.nonce, now);
         let age = self.sequence.checked_sub(echoed);
         let sent = age.and_then(|age| self.sent.get(usize::try_from(age).ok()?));
+        if echoed > self.echoed {
+            self.echoed = echoed;
+            self.is_congested |= sent.is_none_or(|at| now.since(*at) > self.timeout / 2);
+        }
         if let Some(at) = sent.filter(|at| now < at.after(self.timeout)) {
             (self.confirmed, self.is_established) = (self.confirmed.max(Some(*at)), true);
             self.stopped.retain(|(_, first)| *first > echoed);
@@ -190,6 +206,16 @@ mod tests {
         exchange(&mut one, &mut other, at(300));
         exchange(&mut one, &mut other, at(400));
         assert!(one.epoch(at(400)).is_some() && one.epoch(at(400)) == other.epoch(at(400)));
+    }
+
+    #[test]
+    fn only_a_new_and_slow_echo_signals_congestion() {
+        let (mut one, mut other) = connected();
+        assert!(!one.take_congestion());
+        one.on_heartbeat(&other.next_heartbeat(at(400)), at(400));
+        assert!(one.take_congestion(), "the echo of the heartbeat at 100 ms took 300 ms");
+        one.on_heartbeat(&other.next_heartbeat(at(500)), at(500));
+        assert!(!one.take_congestion());
     }
 
     #[test]

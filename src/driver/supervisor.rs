@@ -54,7 +54,16 @@ impl Supervisor {
     }
 
     /// Runs the driver to its end, then waits for the transport, the apply task and the threads.
-    pub(crate) async fn run<W: Waiter>(mut self, mut driver: Driver<W>, applier: JoinHandle<()>) {
+    pub(crate) fn run<W: Waiter>(
+        self,
+        driver: Driver<W>,
+        applier: JoinHandle<()>,
+    ) -> impl Future<Output = ()> {
+        // A future would reserve room for the driver once for each move.
+        self.run_boxed(Box::new(driver), applier)
+    }
+
+    async fn run_boxed<W: Waiter>(mut self, mut driver: Box<Driver<W>>, applier: JoinHandle<()>) {
         let replica = self.replica;
         // Dropping the driver closes its queues, which ends the other parts.
         let driving = async move {

@@ -123,11 +123,14 @@ pub(crate) struct Tally {
 
 impl Tally {
     pub(crate) fn new() -> Self {
-        Self { buckets: vec![(0, 0); LANES], touched: Vec::new() }
+        Self { buckets: Vec::new(), touched: Vec::new() }
     }
 
     /// Adds a completed request.
     pub(crate) fn add(&mut self, load: Load) {
+        if self.buckets.len() <= load.lane.index() {
+            self.buckets.resize(load.lane.index() + 1, (0, 0));
+        }
         let (count, bytes) = &mut self.buckets[load.lane.index()];
         if *count == 0 {
             self.touched.push(load.lane);

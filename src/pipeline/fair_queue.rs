@@ -6,7 +6,7 @@
 //! - Unless it is paused, an owner with items is served after at most one turn of each other
 //!   bucket.
 //! - Each owner's items keep their order.
-//! - Memory besides the items is constant.
+//! - Memory besides the items is bounded.
 
 use std::collections::VecDeque;
 
@@ -14,6 +14,7 @@ use crate::pipeline::admission::LANES;
 
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
+    /// Grows on demand, since a host may have thousands of unused queues.
     buckets: Vec<VecDeque<T>>,
     /// The non-empty buckets, next turn first.
     turns: VecDeque<usize>,
@@ -24,8 +25,7 @@ pub(crate) struct FairQueue<T> {
 
 impl<T> FairQueue<T> {
     pub(crate) fn new() -> Self {
-        let buckets = (0..LANES).map(|_| VecDeque::new()).collect();
-        Self { buckets, turns: VecDeque::new(), paused: Vec::new(), len: 0 }
+        Self { buckets: Vec::new(), turns: VecDeque::new(), paused: Vec::new(), len: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -39,6 +39,9 @@ impl<T> FairQueue<T> {
     /// Appends an item to its owner's bucket.
     pub(crate) fn push(&mut self, owner: u64, item: T) {
         let lane = (owner % LANES as u64) as usize;
+        if self.buckets.len() <= lane {
+            self.buckets.resize_with(lane + 1, VecDeque::new);
+        }
         if self.buckets[lane].is_empty() {
             self.turns.push_back(lane);
         }

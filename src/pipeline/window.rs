@@ -81,7 +81,7 @@ pub(crate) struct InflightWindow {
     last: Option<(Owner, Time)>,
     other: Option<(Owner, Time)>,
     window: usize,
-    /// By owner.
+    /// By owner, up to the highest that has sent a request.
     demands: Vec<Option<Demand>>,
     /// A lower bound on the smallest demand of the active owners.
     smallest_demand: u64,
@@ -101,7 +101,7 @@ impl InflightWindow {
             last: None,
             other: None,
             window: WINDOW_MIN,
-            demands: vec![None; 2 * LANES],
+            demands: Vec::new(),
             smallest_demand: 0,
             limited: false,
             probe: None,
@@ -122,6 +122,9 @@ impl InflightWindow {
             self.other = Some(last);
         }
         self.last = Some((owner, now));
+        if self.demands.len() <= owner.0 {
+            self.demands.resize(owner.0 + 1, None);
+        }
         let demand = &mut self.demands[owner.0];
         if demand.is_none_or(|demand| now.since(demand.since) > DEMAND_LASTS) {
             *demand = Some(Demand { bytes: 0, since: now });
@@ -137,7 +140,7 @@ impl InflightWindow {
         let in_flight = self.in_flight(owner);
         let window = if owner.0 < LANES { self.window } else { self.window * PEER_WINDOWS };
         let wanted = in_flight + bytes as u64;
-        if let Some(demand) = &mut self.demands[owner.0] {
+        if let Some(Some(demand)) = self.demands.get_mut(owner.0) {
             demand.bytes = demand.bytes.max(wanted);
         }
         let has_room = in_flight == 0 || wanted <= (window as u64).max(2 * self.smallest_demand);

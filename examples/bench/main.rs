@@ -16,6 +16,7 @@ mod cluster;
 mod contrast;
 mod fault;
 mod floor;
+mod groups;
 mod kv;
 mod load;
 mod options;
@@ -41,6 +42,7 @@ use paxos::{Consistency, Delivery};
 
 use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
+use crate::groups::Hosts;
 use crate::options::{Options, Scenario, parse};
 use crate::report::{Report, Row};
 use crate::target::{Placement, Target};
@@ -68,6 +70,9 @@ async fn run(mut options: Options) -> Result<(), String> {
         format!("cannot create a directory in {}: {error}", options.dir.display())
     })?;
     options.plan.disk = options.is_durable.then(|| scratch.path().to_owned());
+    if !options.groups.is_empty() {
+        return run_groups(&options).await;
+    }
     let disk = options.plan.disk.as_deref();
     let (mut floor, mut target) = if options.kv.is_empty() {
         // A load that needs no round trip has no floor to compare with.
@@ -106,6 +111,22 @@ async fn run(mut options: Options) -> Result<(), String> {
         return Ok(());
     }
     publish(&options, &Report { setting, arguments, floor, rows, dip })
+}
+
+/// Measures each load on new hosts for each number of groups.
+async fn run_groups(options: &Options) -> Result<(), String> {
+    let mut all = Vec::new();
+    for &groups in &options.groups {
+        let hosts = Hosts::start(&options.plan, groups).await;
+        let target = Target::Hosts(hosts.map_err(|error| error.to_string())?);
+        let measured = rows(options, &target).await?;
+        all.extend(measured.into_iter().map(|row| Row { groups: Some(groups), ..row }));
+        if let Target::Hosts(hosts) = target {
+            hosts.stop().await?;
+        }
+    }
+    let (setting, arguments) = (setting(options), options.arguments.clone());
+    publish(options, &Report { setting, arguments, floor: None, rows: all, dip: None })
 }
 
 /// Measures each load with each payload in turn.
@@ -172,7 +193,8 @@ fn setting(options: &Options) -> String {
     let mut words = if kv.is_empty() {
         let transport = plan.carrier.map_or("memory".to_owned(), |carrier| carrier.to_string());
         let storage = if options.is_durable { "fsynced logs" } else { "logs in memory" };
-        vec![format!("{} replicas over {transport}, {storage}", plan.replicas)]
+        let unit = if options.groups.is_empty() { "replicas" } else { "hosts" };
+        vec![format!("{} {unit} over {transport}, {storage}", plan.replicas)]
     } else {
         vec![format!("kv at {}", kv.join(", "))]
     };

@@ -22,6 +22,7 @@ Examples:
   bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
   bench --rate 10000,50000,100000 --storage wal --transport quic
   bench --clients 16,1024 --payload 256,4096,65536 --transport quic --round-trip 20 --svg bench.svg
+  bench --groups 1,4,16,64,256 --storage wal --transport quic --html groups.html
   bench --reads 100 --clients 256 --lease 300
   bench --fault kill-leader --transport quic --html fault.html
   bench --kv 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --payload 256 --clients 256";
@@ -59,6 +60,12 @@ struct Cli {
     /// Number of in-process nodes
     #[arg(long, value_name = "N", default_value = "3", value_parser = within(1..=9_u16))]
     replicas: u16,
+    /// Run hosts of this many groups instead of plain nodes; a list is run in turn. The clients are
+    /// spread over the groups' leaders
+    #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
+    #[arg(value_parser = within(1..=65_536_usize))]
+    #[arg(conflicts_with_all = ["kv", "remote", "lease", "spread", "at", "scenario", "metrics"])]
+    groups: Vec<usize>,
     /// Transport between nodes: memory, quic, tcp (both with mutual TLS) or tcp-plain
     #[arg(long, value_name = "NAME", default_value = "memory", value_parser = transport)]
     transport: Transport,
@@ -158,7 +165,7 @@ struct Cli {
     /// Write a page with tables and plots
     #[arg(long, value_name = "FILE", help_heading = "Output")]
     html: Option<PathBuf>,
-    /// Write a plot of the throughput: by payload if there are several, or else by load
+    /// Write a plot of the throughput: by groups or payload if there are several, or else by load
     #[arg(long, value_name = "FILE", conflicts_with = "scenario", help_heading = "Output")]
     svg: Option<PathBuf>,
     /// Also print the leader's metrics
@@ -196,6 +203,8 @@ pub(crate) struct Options {
     pub(crate) is_remote: bool,
     /// The addresses of running `kv` servers.
     pub(crate) kv: Vec<String>,
+    /// The numbers of groups. Empty for plain nodes.
+    pub(crate) groups: Vec<usize>,
     pub(crate) trial: Trial,
     pub(crate) levels: Vec<LoadLevel>,
     /// The command sizes. `trial` has the first.
@@ -246,6 +255,7 @@ impl Cli {
             dir: self.dir.unwrap_or_else(std::env::temp_dir),
             is_remote: self.remote,
             kv: self.kv,
+            groups: self.groups,
             levels,
             payloads: self.payload,
             scenario,
@@ -388,6 +398,7 @@ mod tests {
             ("--flood 3 --json f", "'--flood <N>' cannot be used with '--json"),
             ("--fault loss --clients 1,2", "needs a single load"),
             ("--fault loss --payload 1,2", "needs a single load"),
+            ("--groups 4 --remote", "cannot be used with '--remote'"),
             ("--round-trip 20", "needs --transport quic"),
             ("--rate 10 --clients 1,2", "--rate needs a single value for --clients"),
             ("--consistency quorum", "add --reads"),

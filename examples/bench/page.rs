@@ -90,8 +90,19 @@ fn over_load(rows: &[Row], of: impl Fn(&Row) -> Option<f64>) -> Vec<(f64, f64)> 
 }
 
 /// Plots the bytes per second of each load by payload or, with one payload, the answers by load.
+/// With several numbers of groups, plots the answers of each load by groups.
 pub(crate) fn throughput(report: &Report) -> Plot {
     let rows = &report.rows;
+    if report.has_several_groups() {
+        let line = |first: &Row| {
+            let same = rows.iter().filter(|row| report.load(row) == report.load(first));
+            let points = same.filter_map(|row| Some((row.groups? as f64, row.answers_per_second)));
+            series(&report.load(first), points.collect())
+        };
+        let lines = rows.iter().filter(|row| row.groups == rows[0].groups).map(line).collect();
+        let y = ("answers per second", Scale::Linear);
+        return plot("Throughput", ("groups", Scale::Logarithmic), y, lines);
+    }
     if !report.has_several_payloads() {
         let answered = series("answered", over_load(rows, |row| Some(row.answers_per_second)));
         let y = ("answers per second", Scale::Linear);
@@ -162,6 +173,7 @@ mod tests {
         let latency =
             Latency { count: 9, mean: 2.0, p50: 2.0, p90: 3.0, p99: 4.0, p999: 5.0, max: 6.0 };
         Row {
+            groups: None,
             clients,
             rate: None,
             payload: 1000,
@@ -191,6 +203,17 @@ mod tests {
         let lines: Vec<_> = plot.series.iter().map(|line| line.points.clone()).collect();
         assert_eq!(lines, [[(1000.0, 1.0), (4000.0, 4.0)], [(1000.0, 8.0), (4000.0, 32.0)]]);
         assert!(plot.svg_file().expect("the plot renders").contains("8 clients"));
+    }
+
+    #[test]
+    fn several_group_counts_are_plotted_with_one_line_per_load() {
+        let of = |groups, clients| Row { groups: Some(groups), ..row(clients) };
+        let rows = vec![of(1, 1), of(1, 8), of(4, 1), of(4, 8)];
+        let (setting, arguments) = (String::new(), String::new());
+        let report = Report { setting, arguments, floor: None, rows, dip: None };
+        let lines: Vec<_> = throughput(&report).series.into_iter().map(|of| of.points).collect();
+        assert_eq!(lines, [[(1.0, 1000.0), (4.0, 1000.0)], [(1.0, 8000.0), (4.0, 8000.0)]]);
+        assert!(html(&report).expect("the page renders").contains("4 groups, 8 clients"));
     }
 
     #[test]

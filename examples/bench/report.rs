@@ -31,17 +31,33 @@ impl Report {
 
     /// Names a row among the others.
     pub(crate) fn label(&self, row: &Row) -> String {
+        match row.groups {
+            Some(1) => format!("1 group, {}", self.load(row)),
+            Some(groups) => format!("{groups} groups, {}", self.load(row)),
+            None => self.load(row),
+        }
+    }
+
+    /// Names a row's load.
+    pub(crate) fn load(&self, row: &Row) -> String {
         if self.has_several_payloads() {
             format!("{}, {} bytes", row.level(), row.payload)
         } else {
             row.level().to_string()
         }
     }
+
+    /// Returns whether the rows differ in their number of groups.
+    pub(crate) fn has_several_groups(&self) -> bool {
+        self.rows.iter().any(|row| row.groups != self.rows[0].groups)
+    }
 }
 
 /// The results of one load.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Row {
+    /// The number of groups on each host. `None` for plain nodes.
+    pub(crate) groups: Option<usize>,
     pub(crate) clients: usize,
     /// The target requests per second. `None` in a closed loop.
     pub(crate) rate: Option<f64>,
@@ -138,6 +154,7 @@ impl Row {
         let micros = |late: &Histogram<u64>, at| late.value_at_quantile(at) as f64 / 1e3;
         let answered = measured.answered.max(1) as f64;
         Self {
+            groups: None,
             clients: level.clients,
             rate: level.rate,
             payload,

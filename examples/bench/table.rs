@@ -9,7 +9,7 @@ use crate::report::{Delays, Latency, Report, Row};
 const NOTHING: &str = "-";
 
 /// The name and description of each column. The HTML page uses the same.
-pub(crate) const COLUMNS: [(&str, &str); 17] = [
+pub(crate) const COLUMNS: [(&str, &str); 18] = [
     ("clients", "concurrent clients"),
     ("asked/s", "target requests per second of an open loop"),
     ("answers/s", "requests answered per second"),
@@ -27,6 +27,7 @@ pub(crate) const COLUMNS: [(&str, &str); 17] = [
     ("of limit", "throughput as a fraction of one log's limit at this concurrency"),
     ("payload", "bytes per command"),
     ("MB/s", "payload written per second, in millions of bytes"),
+    ("groups", "groups on each host"),
 ];
 
 /// Returns the lines of a load: one for writes and one for reads. Shared costs appear only once.
@@ -59,12 +60,13 @@ pub(crate) fn cells(report: &Report, row: &Row) -> Vec<[String; COLUMNS.len()]> 
             number(row.of_limit(), 3),
             row.payload.to_string(),
             number(Some(row.megabytes_per_second()), 1),
+            number(row.groups.map(|groups| groups as f64), 0),
         ]
     };
     match (row.writes, row.reads) {
         (Some(writes), Some(reads)) => {
             let mut second = line("read", Some(reads));
-            second[COLUMNS.len() - 8..].fill(NOTHING.to_owned());
+            second[COLUMNS.len() - 9..COLUMNS.len() - 1].fill(NOTHING.to_owned());
             vec![line("write", Some(writes)), second]
         }
         (None, Some(reads)) => vec![line("read", Some(reads))],

@@ -6,6 +6,7 @@ use paxos::{Member, Node, RemoteClient, RemoteOptions, ServeOptions, Serving};
 
 use crate::client::Client;
 use crate::cluster::{CLUSTER, Cluster, Plan, REQUEST_TIMEOUT, Sink};
+use crate::groups::Hosts;
 use crate::kv::Connection;
 
 /// The default number of clients per connection.
@@ -30,6 +31,8 @@ pub(crate) enum Target {
     Nodes(Cluster),
     /// In-process nodes, reached through their client ports.
     ClientPorts(Cluster, ClientPorts),
+    /// In-process hosts of many groups.
+    Hosts(Hosts),
     /// Addresses of `kv` servers.
     Kv(Vec<String>),
 }
@@ -49,14 +52,14 @@ impl Target {
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Kv(_) => None,
+            Self::Hosts(_) | Self::Kv(_) => None,
         }
     }
 
     pub(crate) fn cluster_mut(&mut self) -> Option<&mut Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Kv(_) => None,
+            Self::Hosts(_) | Self::Kv(_) => None,
         }
     }
 
@@ -77,6 +80,7 @@ impl Target {
                 let client = |place: usize| Client::Node(nodes[place % nodes.len()].client());
                 return Ok((0..count).map(client).collect());
             }
+            Self::Hosts(hosts) => return hosts.clients(count),
             Self::ClientPorts(_, ports) => {
                 for _ in 0..links {
                     distinct.push(Client::Remote(ports.connect().await?));

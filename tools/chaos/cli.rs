@@ -23,6 +23,7 @@ Exit codes: 0 passed, 1 violation, 2 invalid arguments, 3 inconclusive (too few 
 #[derive(Parser)]
 #[command(name = "chaos", args_override_self = true, after_help = AFTER_HELP)]
 #[allow(unused_qualifications, reason = "see above")]
+#[expect(clippy::struct_excessive_bools, reason = "one field per flag")]
 struct Cli {
     /// Run for M minutes (0.1 to 1440)
     #[arg(long, value_name = "M", value_parser = minutes)]
@@ -35,6 +36,15 @@ struct Cli {
     /// to-follower, from-follower, flapping-link, flapping-follower. Some need --nodes 5
     #[arg(long, value_name = "NAME", value_parser = preset::parse)]
     preset: Option<std::vec::Vec<Preset>>,
+    /// Run three hosts of N groups instead of `kv`, under kills, pauses, loss and partitions, while
+    /// groups are created and retired. Needs no root
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(conflicts_with_all = ["preset", "nodes", "faults", "lease", "kv"])]
+    groups: Option<u32>,
+    /// With --groups: measure their creation, their cost while idle, and the loss and return of a
+    /// host. Takes about a minute
+    #[arg(long, requires = "groups", conflicts_with_all = ["minutes", "smoke", "history"])]
+    measure: bool,
     /// Check a history saved by an earlier run
     #[arg(long, value_name = "FILE")]
     check: Option<PathBuf>,
@@ -90,6 +100,9 @@ pub(crate) struct Options {
     pub(crate) lease: Option<String>,
     /// The partial partitions to measure. Empty means random faults.
     pub(crate) presets: Vec<Preset>,
+    /// The number of groups, if hosts run instead of `kv`.
+    pub(crate) groups: Option<usize>,
+    pub(crate) measure: bool,
     pub(crate) rootless: bool,
     pub(crate) kv: Option<PathBuf>,
     pub(crate) history: Option<PathBuf>,
@@ -115,7 +128,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
         Some(presets) if !presets.iter().any(|preset| preset.fits(cli.nodes)) => {
             Err("this preset needs --nodes 5".into())
         }
-        None if duration.is_none() => {
+        None if duration.is_none() && !cli.measure => {
             Err("one of --minutes, --smoke, --preset or --check is required".into())
         }
         Some(_) | None => Ok(Invocation::Run(Options {
@@ -125,6 +138,8 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
             faults: cli.faults,
             lease: cli.lease,
             presets: cli.preset.unwrap_or_default(),
+            groups: cli.groups.map(|groups| groups as usize),
+            measure: cli.measure,
             rootless: cli.rootless || cli.smoke,
             kv: cli.kv,
             history: cli.history,

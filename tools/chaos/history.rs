@@ -73,7 +73,7 @@ impl Call {
         }
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let (name, value) = match text.split_once(' ') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (text, None),
@@ -92,7 +92,7 @@ impl Call {
 }
 
 impl Outcome {
-    fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let (name, value) = match text.split_once(' ') {
             Some((name, value)) => (name, Some(value)),
             None => (text, None),

@@ -155,7 +155,10 @@ impl SmallDisk {
 /// Returns a replica's client and peer addresses. In a namespace, fixed ports are always free.
 /// Otherwise the OS picks ports on a loopback address dedicated to the replica, so that no client's
 /// ephemeral port blocks a restart.
-fn addresses(place: usize, space: Option<&Netns>) -> io::Result<(SocketAddr, SocketAddr)> {
+pub(crate) fn addresses(
+    place: usize,
+    space: Option<&Netns>,
+) -> io::Result<(SocketAddr, SocketAddr)> {
     if let Some(space) = space {
         return Ok(((space.inside, 7001).into(), (space.inside, 7101).into()));
     }
@@ -166,7 +169,7 @@ fn addresses(place: usize, space: Option<&Netns>) -> io::Result<(SocketAddr, Soc
 }
 
 /// Returns a loopback address derived from the pid, or 127.0.0.1 if the system has no others.
-fn loopback(place: usize) -> IpAddr {
+pub(crate) fn loopback(place: usize) -> IpAddr {
     let id = std::process::id();
     let own = Ipv4Addr::new(127, (id % 250) as u8 + 2, (id / 250 % 250) as u8, place as u8 + 1);
     let there = TcpListener::bind((own, 0)).is_ok();

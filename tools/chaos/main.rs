@@ -3,6 +3,7 @@
 //! ```text
 //! cargo run --release --example chaos -- --minutes 10 --nodes 5
 //! cargo run --release --example chaos -- --preset chained
+//! cargo run --release --example chaos -- --minutes 10 --groups 100
 //! cargo run --release --example chaos -- --check FILE
 //! ```
 //!
@@ -18,6 +19,7 @@ mod downtime;
 mod driver;
 mod episode;
 mod fault;
+mod groups;
 mod guard;
 mod history;
 mod info;
@@ -75,13 +77,21 @@ fn main() -> ExitCode {
             Err(error) => fail(&error),
         };
     }
+    if std::env::args().nth(1).as_deref() == Some(groups::server::ARGUMENT) {
+        let served = groups::server::run(&std::env::args().skip(2).collect::<Vec<_>>());
+        return served.map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS);
+    }
     match cli::parse(std::env::args()) {
         Ok(Invocation::Help(text)) => {
             say(text.trim_end());
             ExitCode::SUCCESS
         }
         Ok(Invocation::Check(file)) => check(&file).unwrap_or_else(|error| fail(&error)),
-        Ok(Invocation::Run(options)) => run(&options).unwrap_or_else(|error| fail(&error)),
+        Ok(Invocation::Run(options)) => {
+            let ran =
+                options.groups.map_or_else(|| run(&options), |count| run_groups(&options, count));
+            ran.unwrap_or_else(|error| fail(&error))
+        }
         Err(error) => {
             fail(&error);
             ExitCode::from(EXIT_USAGE)
@@ -117,16 +127,31 @@ fn verdict(violations: &[String]) -> ExitCode {
     ExitCode::from(EXIT_VIOLATION)
 }
 
+fn seed_of(options: &Options) -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    options.seed.unwrap_or(u64::from(since.subsec_nanos()) << 20 ^ since.as_secs())
+}
+
+fn run_groups(options: &Options, count: usize) -> Result<ExitCode, String> {
+    let interrupted = on_interrupt()?;
+    let guard = Guard::start()?;
+    let dir = directory(&guard)?;
+    let code = groups::run(options, (count, seed_of(options)), (&dir, &guard), &interrupted);
+    let has_failed = code.is_err() || code == Ok(ExitCode::from(EXIT_VIOLATION));
+    if options.keep || has_failed && !interrupted.load(Ordering::Relaxed) {
+        guard.announce(&Resource::Kept(dir.clone()))?;
+        say(format_args!("kept: {}", dir.display()));
+    }
+    code
+}
+
 fn run(options: &Options) -> Result<ExitCode, String> {
     let kv = kv_program(options)?;
     let interrupted = on_interrupt()?;
     let guard = Guard::start()?;
     let dir = directory(&guard)?;
     let capabilities = Capabilities::find(options.rootless, &dir, &guard)?;
-    let seed = options.seed.unwrap_or_else(|| {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        u64::from(since.subsec_nanos()) << 20 ^ since.as_secs()
-    });
+    let seed = seed_of(options);
     say(format_args!("chaos: {} replicas, {:?}, seed {seed}", options.nodes, options.duration));
     capabilities.lines.iter().for_each(say);
     let menu: Vec<Fault> =

@@ -140,11 +140,40 @@ impl Proxy {
                 link: Arc::clone(&links[to * nodes + from]),
             };
             let purpose = 1000 + (from * nodes + to) as u64 * 2;
-            tokio::spawn(pump(ahead, Rng::new(seed, purpose)));
-            tokio::spawn(pump(reply, Rng::new(seed, purpose + 1)));
+            tokio::spawn(pump(vec![ahead], Rng::new(seed, purpose)));
+            tokio::spawn(pump(vec![reply], Rng::new(seed, purpose + 1)));
         }
         drop(inside);
         Ok(Self { nodes, links, pairs, runtime: Some(runtime) })
+    }
+
+    /// Starts a proxy for hosts that all know each other by the same addresses, and returns those.
+    /// A packet for `b` from `a` enters at the socket of `b` and leaves through that of `a`.
+    pub(crate) fn start_shared(
+        listens: &[SocketAddr],
+        side: IpAddr,
+        seed: u64,
+    ) -> io::Result<(Self, Vec<SocketAddr>)> {
+        let nodes = listens.len();
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let links: Vec<_> = (0..nodes * nodes).map(|_| Arc::new(Link::default())).collect();
+        let inside = runtime.enter();
+        let sockets =
+            (0..nodes).map(|_| bind(side).map(Arc::new)).collect::<io::Result<Vec<_>>>()?;
+        for to in 0..nodes {
+            // A host also dials itself, to find out which of the peers it is.
+            let route = |from: usize| Route {
+                inlet: Arc::clone(&sockets[to]),
+                outlet: Arc::clone(&sockets[from]),
+                source: listens[from],
+                target: listens[to],
+                link: Arc::clone(&links[from * nodes + to]),
+            };
+            tokio::spawn(pump((0..nodes).map(route).collect(), Rng::new(seed, 1000 + to as u64)));
+        }
+        drop(inside);
+        let fronts = sockets.iter().map(|socket| socket.local_addr()).collect::<io::Result<_>>()?;
+        Ok((Self { nodes, links, pairs: Vec::new(), runtime: Some(runtime) }, fronts))
     }
 
     /// Returns the addresses used when `from` dials `to`.
@@ -215,14 +244,16 @@ struct Route {
     link: Arc<Link>,
 }
 
-async fn pump(route: Route, mut rng: Rng) {
+/// Forwards the packets of routes that share one inlet.
+async fn pump(routes: Vec<Route>, mut rng: Rng) {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     loop {
-        match route.inlet.recv_from(&mut buffer).await {
-            Ok((length, source)) if source == route.source => {
-                route.treat(&buffer[..length], &mut rng);
+        match routes[0].inlet.recv_from(&mut buffer).await {
+            Ok((length, source)) => {
+                if let Some(route) = routes.iter().find(|route| route.source == source) {
+                    route.treat(&buffer[..length], &mut rng);
+                }
             }
-            Ok(_) => {}
             Err(_) => tokio::time::sleep(ERROR_PAUSE).await,
         }
     }

@@ -137,18 +137,21 @@ impl Cluster {
     }
 }
 
+pub(crate) fn node_options() -> NodeOptions {
+    NodeOptions {
+        requests_max: REQUESTS_MAX,
+        request_timeout: REQUEST_TIMEOUT,
+        ..NodeOptions::default()
+    }
+}
+
 async fn start_node(
     plan: &Plan,
     setup: &NodeSetup,
     throttle: &Throttle,
     transport: impl Transport + 'static,
 ) -> Result<Node<Sink>, String> {
-    let options = NodeOptions {
-        requests_max: REQUESTS_MAX,
-        request_timeout: REQUEST_TIMEOUT,
-        ..NodeOptions::default()
-    };
-    let builder = Node::builder().transport(transport).options(options);
+    let builder = Node::builder().transport(transport).options(node_options());
     let builder = match &plan.disk {
         None => {
             with_throttle(plan, throttle, builder, MemoryStorage::formatted(setup.format.clone()))

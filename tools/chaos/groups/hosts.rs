@@ -1,0 +1,224 @@
+//! Starts, signals and queries the host processes.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::server;
+use crate::capabilities::must;
+use crate::guard::{Guard, Resource};
+use crate::layout::{addresses, loopback};
+use crate::proxy::Proxy;
+use crate::rng::Rng;
+
+/// The number of hosts. Every group has a replica on each.
+pub(super) const HOSTS: usize = 3;
+/// The longest wait for the hosts to reach a state, with no fault active.
+const SETTLE_WITHIN: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Sends one request over a new connection, and returns the reply. The outer error means that
+/// nothing was sent.
+pub(super) fn ask(
+    address: SocketAddr,
+    request: &str,
+    timeout: Duration,
+) -> io::Result<io::Result<String>> {
+    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    let mut reply = String::new();
+    let sent = stream.write_all(format!("{request}\n").as_bytes());
+    Ok(sent.and_then(|()| BufReader::new(stream).read_line(&mut reply)).and_then(|_| {
+        reply.strip_suffix('\n').map(str::to_owned).ok_or(io::ErrorKind::UnexpectedEof.into())
+    }))
+}
+
+/// One host's counts of its groups.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct Status {
+    pub(super) running: usize,
+    pub(super) leading: usize,
+    pub(super) quiescent: usize,
+    pub(super) failed: usize,
+}
+
+pub(super) struct Hosts<'run> {
+    dir: PathBuf,
+    pub(super) clients: Vec<SocketAddr>,
+    listens: Vec<SocketAddr>,
+    /// The addresses that the hosts dial.
+    peers: Vec<SocketAddr>,
+    secret: String,
+    /// Settings beyond the addresses, as environment variables.
+    settings: &'static [(&'static str, &'static str)],
+    pub(super) proxy: Option<Proxy>,
+    children: [Option<Child>; HOSTS],
+    pub(super) interrupted: &'run AtomicBool,
+}
+
+impl<'run> Hosts<'run> {
+    /// Starts the hosts. With a seed, their packets go through a proxy.
+    pub(super) fn start(
+        (dir, guard): (&Path, &Guard),
+        proxy_seed: Option<u64>,
+        settings: &'static [(&'static str, &'static str)],
+        interrupted: &'run AtomicBool,
+    ) -> Result<Self, String> {
+        guard.announce(&Resource::Servers(dir.to_owned()))?;
+        let failed = |error: io::Error| format!("cannot bind: {error}");
+        let bound: io::Result<Vec<_>> = (0..HOSTS).map(|place| addresses(place, None)).collect();
+        let (clients, listens): (Vec<_>, Vec<_>) = bound.map_err(failed)?.into_iter().unzip();
+        let proxy = proxy_seed.map(|seed| Proxy::start_shared(&listens, loopback(100), seed));
+        let (proxy, peers) = proxy.transpose().map_err(failed)?.unzip();
+        let mut rng = Rng::new(std::process::id().into(), 0);
+        let mut hosts = Self {
+            dir: dir.to_owned(),
+            clients,
+            peers: peers.unwrap_or_else(|| listens.clone()),
+            listens,
+            secret: [(); 4].map(|()| format!("{:016x}", rng.next())).concat(),
+            settings,
+            proxy,
+            children: Default::default(),
+            interrupted,
+        };
+        (0..HOSTS).try_for_each(|at| hosts.restart(at))?;
+        Ok(hosts)
+    }
+
+    fn log(&self, at: usize) -> PathBuf {
+        self.dir.join(format!("host-{}.log", at + 1))
+    }
+
+    /// Starts a host, unless it is running.
+    pub(super) fn restart(&mut self, at: usize) -> Result<(), String> {
+        if self.children[at].is_some() {
+            return Ok(());
+        }
+        let failed = |error: io::Error| format!("cannot start host {}: {error}", at + 1);
+        let log =
+            OpenOptions::new().create(true).append(true).open(self.log(at)).map_err(failed)?;
+        let peers: Vec<_> = self.peers.iter().map(SocketAddr::to_string).collect();
+        let child = Command::new(std::env::current_exe().map_err(failed)?)
+            .args([server::ARGUMENT, "serve"])
+            .arg(self.dir.join((at + 1).to_string()))
+            .arg(self.clients[at].to_string())
+            .env("PAXOS_PEERS", peers.join(","))
+            .env("PAXOS_ADVERTISE", &peers[at])
+            .env("PAXOS_LISTEN", self.listens[at].to_string())
+            .env("PAXOS_SECRET", &self.secret)
+            .envs(self.settings.iter().copied())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log)
+            .spawn();
+        self.children[at] = Some(child.map_err(failed)?);
+        Ok(())
+    }
+
+    pub(super) fn pid(&self, at: usize) -> Option<u32> {
+        self.children[at].as_ref().map(Child::id)
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub(super) fn kill(&mut self, at: usize) {
+        if let Some(mut child) = self.children[at].take() {
+            // The process may already have exited.
+            let _killed = child.kill();
+            let _ended = child.wait();
+        }
+    }
+
+    pub(super) fn signal(&self, at: usize, signal: &str) -> Result<(), String> {
+        // The child has not been reaped, so its pid cannot have been reused.
+        self.pid(at).map_or(Ok(()), |pid| must("kill", &[signal, &pid.to_string()]).map(drop))
+    }
+
+    /// Describes each host that has exited by itself since the last call.
+    pub(super) fn exits(&mut self) -> Vec<String> {
+        let mut exits = Vec::new();
+        for at in 0..HOSTS {
+            if let Some(Ok(Some(status))) = self.children[at].as_mut().map(Child::try_wait) {
+                self.children[at] = None;
+                exits.push(format!(
+                    "host {} exited ({status}); see {}",
+                    at + 1,
+                    self.log(at).display()
+                ));
+            }
+        }
+        exits
+    }
+
+    /// Returns the panic lines in the hosts' output.
+    pub(super) fn panics(&self) -> Vec<String> {
+        let logs = (0..HOSTS).map(|at| fs::read_to_string(self.log(at)).unwrap_or_default());
+        let logs = logs.collect::<String>();
+        logs.lines().filter(|line| line.contains("panicked at")).map(str::to_owned).collect()
+    }
+
+    /// Returns a host's status, or all zeros if it does not answer.
+    pub(super) fn status(&self, at: usize) -> Status {
+        let reply = ask(self.clients[at], "status", Duration::from_secs(5)).and_then(|reply| reply);
+        let numbers: Vec<usize> =
+            reply.unwrap_or_default().split(' ').flat_map(str::parse).collect();
+        let [running, leading, quiescent, failed] = numbers[..] else { return Status::default() };
+        Status { running, leading, quiescent, failed }
+    }
+
+    /// Repeats a request at the first host until it succeeds.
+    pub(super) fn insist(&self, request: &str) -> Result<(), String> {
+        let begin = Instant::now();
+        loop {
+            match ask(self.clients[0], request, SETTLE_WITHIN).and_then(|reply| reply) {
+                Ok(reply) if reply == "ok" => return Ok(()),
+                reply if self.is_overdue(begin) => return Err(format!("{request}: {reply:?}")),
+                _ => thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    fn is_overdue(&self, begin: Instant) -> bool {
+        begin.elapsed() > SETTLE_WITHIN || self.interrupted.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the statuses of the running hosts satisfy `holds`.
+    pub(super) fn wait(&self, what: &str, holds: impl Fn(&[Status]) -> bool) -> Result<(), String> {
+        let begin = Instant::now();
+        loop {
+            let running = (0..HOSTS).filter(|at| self.children[*at].is_some());
+            let statuses: Vec<_> = running.map(|at| self.status(at)).collect();
+            if holds(&statuses) {
+                return Ok(());
+            }
+            if self.is_overdue(begin) {
+                return Err(format!("no {what} within {SETTLE_WITHIN:?}: {statuses:?}"));
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Waits until each host runs exactly `groups` groups, all of them quiescent and led.
+    pub(super) fn wait_for_quiescence(&self, groups: usize) -> Result<(), String> {
+        self.wait(&format!("quiescence of {groups} groups"), |all| {
+            let is_idle =
+                |of: &Status| (of.running, of.quiescent, of.failed) == (groups, groups, 0);
+            leaders(all) == groups && all.iter().all(is_idle)
+        })
+    }
+}
+
+impl Drop for Hosts<'_> {
+    fn drop(&mut self) {
+        (0..HOSTS).for_each(|at| self.kill(at));
+    }
+}
+
+pub(super) fn leaders(statuses: &[Status]) -> usize {
+    statuses.iter().map(|status| status.leading).sum()
+}

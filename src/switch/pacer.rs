@@ -22,6 +22,13 @@ const CYCLE: u8 = 8;
 
 /// The smallest limit, and the amount by which it grows in one heartbeat interval.
 const STEP: usize = 32;
+/// For this many intervals after congestion, the limit counts every group that is awake. A turn
+/// that has ended may have left its group awake, and frames from peers wake groups without a turn.
+const DRAIN_INTERVALS: u32 = 20;
+/// For this many intervals after congestion, the limit grows by [`TRICKLE`] instead of [`STEP`].
+const CAUTION_INTERVALS: u32 = 600;
+/// This many turns are given even if groups with requests keep the host congested.
+const TRICKLE: usize = 4;
 
 /// Groups that wait to be woken. They are served in sweeps over their ids, so that the replicas of
 /// a group wake at about the same time on all hosts.
@@ -51,6 +58,8 @@ pub(super) struct Pacer {
     turns_max: usize,
     /// The current limit on turns.
     window: usize,
+    /// The number of heartbeat intervals since the last congestion.
+    calm: u32,
     /// A turn ends when its group is quiescent, or after this long.
     turn_length: Duration,
     /// The deadline of each turn.
@@ -70,6 +79,7 @@ impl Pacer {
         Self {
             turns_max,
             window: turns_max.min(4 * STEP),
+            calm: u32::MAX,
             turn_length,
             turns,
             urgent,
@@ -104,17 +114,20 @@ impl Pacer {
     /// Halves the limit if the hosts' heartbeats are delayed, or else raises it if it was reached.
     /// Call it once per heartbeat interval.
     pub(super) fn adapt(&mut self, is_congested: bool) {
+        self.calm = if is_congested { 0 } else { self.calm.saturating_add(1) };
         if is_congested {
             self.window = (self.window / 2).max(STEP);
         } else if self.turns.len() >= self.window {
-            self.window += STEP;
+            self.window += if self.calm < CAUTION_INTERVALS { TRICKLE } else { STEP };
         }
         self.window = self.window.min(self.turns_max);
     }
 
-    /// Gives out the next turn, if one is free. Returns its group.
-    pub(super) fn next(&mut self, now: Time) -> Option<GroupId> {
-        if self.turns.len() >= self.window {
+    /// Gives out the next turn, if one is free. Returns its group. `awake` counts the running groups
+    /// that are not quiescent.
+    pub(super) fn next(&mut self, now: Time, awake: usize) -> Option<GroupId> {
+        let is_draining = self.calm < DRAIN_INTERVALS && awake >= self.window;
+        if self.turns.len() >= if is_draining { TRICKLE.min(self.window) } else { self.window } {
             return None;
         }
         let preferred = match CYCLE - self.phase {
@@ -156,13 +169,13 @@ mod tests {
         pacer.queue_wake(id(2), false);
         pacer.queue_wake(id(3), false);
         pacer.queue_wake(id(4), true);
-        let turns = [(); 3].map(|()| pacer.next(Time::ZERO));
+        let turns = [(); 3].map(|()| pacer.next(Time::ZERO, 0));
         assert_eq!(turns, [Some(id(4)), Some(id(2)), None]);
         pacer.end_turn(id(4));
-        assert_eq!([(); 2].map(|()| pacer.next(Time::ZERO)), [Some(id(3)), None]);
+        assert_eq!([(); 2].map(|()| pacer.next(Time::ZERO, 0)), [Some(id(3)), None]);
         assert!(started.try_recv().is_err());
         pacer.expire(Time::ZERO.after(length));
-        assert_eq!([(); 2].map(|()| pacer.next(Time::ZERO)), [Some(id(1)), None]);
+        assert_eq!([(); 2].map(|()| pacer.next(Time::ZERO, 0)), [Some(id(1)), None]);
         assert!(started.try_recv().is_ok());
     }
 
@@ -173,11 +186,14 @@ mod tests {
         (0..10_000).for_each(|group| pacer.queue_wake(GroupId::new(group), true));
         let limits = [false, false, false, true, true, true, false].map(|is_congested| {
             pacer.expire(Time::ZERO.after(length));
-            let turns = core::iter::from_fn(|| pacer.next(Time::ZERO)).count();
+            let turns = core::iter::from_fn(|| pacer.next(Time::ZERO, 0)).count();
             pacer.adapt(is_congested);
             turns
         });
         assert_eq!(limits, [128, 160, 192, 192, 96, 48, 32]);
+        pacer.expire(Time::ZERO.after(length));
+        let turns = core::iter::from_fn(|| pacer.next(Time::ZERO, 2 * STEP)).count();
+        assert_eq!(turns, TRICKLE, "the groups that are still awake go first");
     }
 
     #[test]
@@ -188,7 +204,7 @@ mod tests {
         let mut served = BTreeSet::new();
         for _ in 0..CYCLE * 2 {
             (1..=6).for_each(|group| pacer.queue_wake(id(group), group > 2));
-            let group = pacer.next(Time::ZERO).expect("groups are waiting");
+            let group = pacer.next(Time::ZERO, 0).expect("groups are waiting");
             pacer.end_turn(group);
             served.insert(group);
         }

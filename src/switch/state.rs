@@ -294,7 +294,7 @@ impl State {
     /// Wakes or starts the groups that wait, as far as the pacer allows.
     pub(super) fn pace(&mut self) {
         let now = self.clock.now();
-        while let Some(group) = self.pacer.next(now) {
+        while let Some(group) = self.pacer.next(now, self.routes.len() - self.quiescent) {
             self.routes.get(&group).inspect(|route| route.notify());
         }
     }

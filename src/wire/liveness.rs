@@ -99,8 +99,8 @@ impl Liveness {
         }
     }
 
-    /// Returns whether an echo has taken more than half an election timeout since the last call. A
-    /// peer that is down or cut off sends no new echo, so it does not count.
+    /// Returns whether an echo has taken more than half an election timeout, or has followed the end
+    /// of an epoch, since the last call. A peer that is down sends no new echo, so it does not count.
     pub(crate) fn take_congestion(&mut self) -> bool {
         core::mem::take(&mut self.is_congested)
     }
@@ -133,6 +133,7 @@ impl Liveness {
             self.is_congested |= sent.is_none_or(|at| now.since(*at) > self.timeout / 2);
         }
         if let Some(at) = sent.filter(|at| now < at.after(self.timeout)) {
+            self.is_congested |= !self.is_established && self.confirmed.is_some();
             (self.confirmed, self.is_established) = (self.confirmed.max(Some(*at)), true);
             self.stopped.retain(|(_, first)| *first > echoed);
         }

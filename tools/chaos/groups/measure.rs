@@ -78,6 +78,15 @@ pub(super) fn run(mut hosts: Hosts<'_>, groups: usize) -> Result<(), String> {
     thread::sleep(BALANCE_WITHIN.saturating_sub(begin.elapsed()));
     let leading: Vec<_> = (0..HOSTS).map(|at| hosts.status(at).leading).collect();
     time(&format!("leaders per host are {leading:?}"), begin);
+
+    // The end of every liveness epoch wakes all groups, which must not end the next epoch too.
+    (0..HOSTS).try_for_each(|at| hosts.signal(at, "-STOP"))?;
+    thread::sleep(Duration::from_secs(1));
+    (0..HOSTS).try_for_each(|at| hosts.signal(at, "-CONT"))?;
+    let begin = Instant::now();
+    thread::sleep(Duration::from_secs(1));
+    hosts.wait_for_quiescence(groups)?;
+    time("all led and quiescent after a pause of every host", begin);
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Messages between the driver, its workers and the node's handles.
 
 mod apply_queue;
+pub(crate) mod permits;
 mod source;
 #[cfg(test)]
 mod tests;

@@ -15,12 +15,12 @@ use paxos_core::trace::Event;
 
 use crate::driver::Driver;
 use crate::error::{MakeSnapshotError, TrimLogError};
+use crate::mailbox::permits::Permit;
 use crate::mailbox::{
     ApplyMsg, Image, ImageResult, OpenRequest, SnapshotEvent, SnapshotJob, SnapshotRequest,
 };
 use crate::pipeline::waiters::Waiter;
 use crate::snapshot::frame::{self, Name, SnapshotFrame};
-use crate::snapshot::permits::Permit;
 use crate::snapshot::receive::Act;
 use crate::snapshot::status::SnapshotInfo;
 

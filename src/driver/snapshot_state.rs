@@ -14,11 +14,11 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::driver::log_budget::PendingTrim;
+use crate::mailbox::permits::Permit;
 use crate::mailbox::{JobQueue, SnapshotJob, SnapshotRequest};
 use crate::options::NodeOptions;
 use crate::snapshot::frame::{CHUNK_HEAD_LEN, Name};
 use crate::snapshot::log_bytes::LogBytes;
-use crate::snapshot::permits::Permit;
 use crate::snapshot::rate_limit::SharedRate;
 use crate::snapshot::receive::Receiver;
 use crate::snapshot::retry::Retry;

@@ -23,10 +23,10 @@ use crate::clock::Clock;
 use crate::driver::{END_TIMEOUT, SnapshotInit};
 use crate::error::StopReason;
 use crate::host::error::HostError;
+use crate::mailbox::permits::Permits;
 use crate::mailbox::{JobQueue, WorkerEvent};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
-use crate::snapshot::permits::Permits;
 use crate::snapshot::rate_limit::SharedRate;
 use crate::worker::journal::{Job, Journal, Recovery};
 

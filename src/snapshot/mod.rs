@@ -3,7 +3,6 @@
 pub(crate) mod frame;
 pub(crate) mod image;
 pub(crate) mod log_bytes;
-pub(crate) mod permits;
 pub(crate) mod rate_limit;
 pub(crate) mod receive;
 pub(crate) mod retry;

@@ -9,9 +9,7 @@ use std::sync::Arc;
 use paxos_core::config::Config;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot, Time};
 use paxos_core::output::RecoverError;
-use paxos_core::port::{
-    Format, Recovered, SnapshotReader, SnapshotStore, Storage, StorageError, Transport,
-};
+use paxos_core::port::{Format, Recovered, SnapshotStore, Storage, Transport};
 use paxos_core::quorum::QuorumRule;
 use paxos_core::replica::Replica;
 use paxos_core::session::{Bounds, SessionTable};
@@ -266,22 +264,18 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
         shelf: SnapshotInit { trimmed: recovered.trimmed, ..SnapshotInit::default() },
         store: None,
     };
-    let Some(store) = store else { return Ok(restored) };
+    let Some(mut store) = store else { return Ok(restored) };
     let group = recovered.format.group;
-    let read = move |store: &mut dyn SnapshotStore| {
-        Ok((store.list(group)?, store.unfinished(group)?, Checkpoints::load(store, group)))
-    };
-    let (mut store, found) = call_store(store, place, read).await?;
-    (restored.shelf.known, restored.shelf.unfinished, restored.shelf.checkpoints) = found;
+    restored.shelf.known = store.list(group).map_err(StartError::Storage)?;
+    restored.shelf.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
+    restored.shelf.checkpoints = Checkpoints::load(store.as_mut(), group);
     let (replica, trimmed) = (recovered.format.replica, recovered.trimmed);
     let mut included = machine.applied();
     let mut first = None;
     let can_restore = implements_restore(machine);
     while let Some(meta) = recovered.snapshot.take() {
-        let (slot, wanted) = (meta.slot, meta.clone());
-        let reader;
-        (store, reader) = call_store(store, place, move |store| store.open(&wanted)).await?;
-        match restore(reader, &meta, machine, (included, bounds), place).await {
+        let slot = meta.slot;
+        match restore(store.as_mut(), &meta, machine, (included, bounds), place).await? {
             Ok(kept) => {
                 tracing::info!(%replica, %slot, "restored a snapshot");
                 restored.kept = kept;
@@ -322,26 +316,6 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     Ok(restored)
 }
 
-/// Makes a call that may block: on a host, the store waits for the fsyncs of other groups.
-async fn call_store<T: Send + 'static>(
-    mut store: Box<dyn SnapshotStore>,
-    place: Place,
-    call: impl FnOnce(&mut dyn SnapshotStore) -> Result<T, StorageError> + Send + 'static,
-) -> Result<(Box<dyn SnapshotStore>, T), StartError> {
-    let span = tracing::Span::current();
-    let run = move || {
-        let result = span.in_scope(|| call(store.as_mut())).map_err(StartError::Storage)?;
-        Ok((store, result))
-    };
-    match place {
-        Place::Here => run(),
-        Place::Aside => {
-            let ran = tokio::task::spawn_blocking(run).await;
-            ran.map_err(|error| StartError::Thread(std::io::Error::other(error)))?
-        }
-    }
-}
-
 /// Returns whether the state machine implements both `snapshot` and `restore`.
 async fn supports_snapshots(
     machine: &impl StateMachine,
@@ -362,18 +336,18 @@ async fn supports_snapshots(
 
 /// Restores the state machine from one snapshot and returns its session state.
 async fn restore<M: StateMachine>(
-    reader: Option<Box<dyn SnapshotReader>>,
+    store: &mut dyn SnapshotStore,
     meta: &SnapshotMeta,
     machine: &mut M,
     (included, bounds): (Slot, Bounds),
     place: Place,
-) -> Result<SessionState, SnapshotError> {
-    let Some(reader) = reader else {
+) -> Result<Result<SessionState, SnapshotError>, StartError> {
+    let Some(reader) = store.open(meta).map_err(StartError::Storage)? else {
         let gone = std::io::Error::new(std::io::ErrorKind::NotFound, "its image is gone");
-        return Err(SnapshotError::Io(gone));
+        return Ok(Err(SnapshotError::Io(gone)));
     };
     let image = Image(image::stream(reader, meta, place));
-    recall(machine, included, meta, image, bounds).await
+    Ok(recall(machine, included, meta, image, bounds).await)
 }
 
 /// An assembled node. The caller must poll the driver and the applier.

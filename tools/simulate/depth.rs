@@ -164,6 +164,13 @@ mod tests {
         }
     }
 
+    /// After the faults end, a connected follower of an idle group stays one slot behind.
+    #[test]
+    #[ignore = "fails: the cause is not known yet"]
+    fn follower_of_an_idle_group_catches_up() {
+        assert_eq!(Depth::Host.run(7030, &Limits::default()).violation, None);
+    }
+
     /// Two replicas without a quorum kept waking each other with requests to compare histories.
     #[test]
     fn connected_minority_becomes_quiescent() {

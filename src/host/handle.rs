@@ -30,7 +30,7 @@ use crate::switch::Switch;
 /// A drain gives up after this many rounds in which no leadership moved.
 const DRAIN_RETRIES: u32 = 4;
 
-/// What a host's groups share.
+/// The storage, switch, clock and settings that a host's groups share.
 #[derive(Debug)]
 pub(crate) struct Resources {
     pub(super) store: Store,

@@ -21,7 +21,7 @@ pub(super) const SLOW_THREADS_MAX: usize = 32;
 /// moves only after `SLOW_POLLS_MAX` of them that outnumber its quick ones.
 const SLOW_POLL: Duration = Duration::from_millis(20);
 const SLOW_POLLS_MAX: u32 = 3;
-/// How long a task keeps its thread before it makes way for another, or returns if it was quick.
+/// The time slice on a blocking thread. A task with no slow poll in it returns to the runtime.
 const TURN: Duration = Duration::from_secs(1);
 
 /// Polls `task` until it ends, which gives `true`, or `is_over` after the duration of a poll.

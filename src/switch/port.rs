@@ -138,7 +138,7 @@ impl Drop for GroupPort {
     }
 }
 
-/// What a group needs to know of its own host.
+/// The local host's drain state, and a group's share of its memory.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct HostView {
     pub(crate) is_draining: bool,

@@ -18,7 +18,7 @@ use crate::wire::switch_frame::HostHeartbeat;
 /// With more unacknowledged notices of stopped groups than this, ending the epoch is cheaper.
 const STOPPED_MAX: usize = 1024;
 
-/// What one host knows of one incarnation of a peer.
+/// The heartbeat state for one incarnation of a peer host.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     own: Incarnation,

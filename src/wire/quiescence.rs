@@ -17,7 +17,7 @@ use crate::wire::switch_frame::Offer;
 /// The number of times that a heartbeat is repeated before it is offered.
 const REPEATS_MIN: u64 = 2;
 
-/// What a host knows of the host of a group's peer.
+/// The liveness of a peer's host, as the local host sees it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Reach {
     /// The peer is linked and sends no host heartbeats, so the group's own are always needed.
@@ -56,7 +56,7 @@ impl Newest {
     }
 }
 
-/// What to send to a peer when a heartbeat is due.
+/// The frames to send to a peer when a heartbeat is due.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Due {
     Nothing,

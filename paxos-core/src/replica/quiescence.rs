@@ -1,5 +1,5 @@
-//! What a host of many groups needs in order to stop an idle replica's heartbeats and timers, and
-//! to share leadership and memory among its groups.
+//! Hooks for a multi-group host: stop an idle replica's heartbeats and timers, and change its
+//! priority and cache limit.
 //!
 //! None of this affects safety: it changes only failure detection, leader preference and caching.
 //! See "Quiescence" in protocol.md.

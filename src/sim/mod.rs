@@ -12,7 +12,7 @@
 //!
 //! A nondeterministic state machine, such as one that reads a local clock or iterates over a hash
 //! map, fails the second check. Client histories can also be passed to your own checks and to a
-//! linearizability checker.
+//! linearizability checker, and histories of transactions to the checkers in [`transactions`].
 //!
 //! State machines are rebuilt after every restart; storage that they manage themselves is not
 //! simulated. There is no async runtime, so their futures must not depend on one.
@@ -66,6 +66,7 @@ mod roamer;
 mod settings;
 mod simulation;
 pub mod suite;
+pub mod transactions;
 mod turn;
 mod watched;
 mod wire;

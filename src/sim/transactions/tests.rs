@@ -25,7 +25,7 @@ fn ok(actions: &[Action]) -> Transaction {
 #[track_caller]
 fn assert_rejected(history: &[Transaction], message: &str) {
     for isolation in [Serializable, StrictSerializable] {
-        let found = check_appends(history, isolation).unwrap_err().to_string();
+        let found = check_appends(history, isolation).expect_err("an anomaly").to_string();
         assert!(found.starts_with(message), "{found}");
     }
 }
@@ -33,7 +33,7 @@ fn assert_rejected(history: &[Transaction], message: &str) {
 #[track_caller]
 fn assert_only_serializable(history: &[Transaction], message: &str) {
     assert_eq!(check_appends(history, Serializable), Ok(()));
-    let found = check_appends(history, StrictSerializable).unwrap_err().to_string();
+    let found = check_appends(history, StrictSerializable).expect_err("an anomaly").to_string();
     assert!(found.starts_with(message), "{found}");
 }
 
@@ -215,7 +215,7 @@ fn agrees_with_exhaustive_search_on_damaged_histories() {
                 match action {
                     Action::Read { list, .. } if rng.chance(200) => drop(list.pop()),
                     Action::Read { list, .. } if rng.chance(50) => list.push(rng.between(0, 9)),
-                    _ => {}
+                    Action::Append { .. } | Action::Read { .. } => {}
                 }
             }
         }

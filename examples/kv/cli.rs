@@ -7,11 +7,11 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
 use paxos::quic::Carrier;
 use paxos::{Consistency, ReplicaId};
+use resp_server::usage::{self, Parsed};
 
 use crate::limits::{
     LEASE_MILLIS, REPLICAS_MAX, SNAPSHOT_MIB, SNAPSHOT_MIB_DEFAULT, SNAPSHOT_RATE_DEFAULT, THREADS,
 };
-use crate::usage::{self, Parsed};
 
 const AFTER_HELP: &str = "\
 Examples:

@@ -4,14 +4,12 @@
 //! so an operation that this module returns can be executed.
 
 use bytes::Bytes;
+use resp_server::arguments::{NAME_MAX, key, keys, shown, uppercase, value, wrong_number_unless};
+use resp_server::common::{self, Common};
+use resp_server::resp::{Reply, parse_integer};
+use resp_server::session::SessionCommand;
 
-use crate::arguments::{
-    NAME_MAX, key, keys, shown, unknown, unknown_subcommand, uppercase, value, wrong_number,
-    wrong_number_unless,
-};
 use crate::limits::VALUE_BYTES_MAX;
-use crate::resp::{Reply, parse_integer};
-use crate::session::{self, SessionCommand};
 use crate::store::{Condition, Op, Outcome, Read, Refusal, Write};
 
 /// A parsed request.
@@ -33,6 +31,20 @@ impl Request {
     /// Returns a request that is answered with a fixed reply.
     pub(crate) fn ready(reply: Reply) -> Self {
         Self::Command(None, Deferred::Ready(reply))
+    }
+}
+
+impl From<Common> for Request {
+    fn from(common: Common) -> Self {
+        match common {
+            Common::Reply(reply) => Self::ready(reply),
+            Common::Session(command) => Self::Command(None, Deferred::Session(command)),
+            Common::Multi => Self::Multi,
+            Common::Exec => Self::Exec,
+            Common::Discard => Self::Discard,
+            Common::Reset => Self::Reset,
+            Common::Close(reply) => Self::Close(reply),
+        }
     }
 }
 
@@ -98,14 +110,14 @@ pub(crate) enum InfoSection {
 /// An operation, and the shape of its reply.
 type Shaped = (Op, Shape);
 
-/// Parses a request, moving its arguments out of the list.
-pub(crate) fn parse(arguments: &mut Vec<Bytes>) -> Request {
+/// Parses a request, taking its arguments.
+pub(crate) fn parse(arguments: &mut [Bytes]) -> Request {
     let mut upper = [0; NAME_MAX];
     let name = uppercase(&arguments[0], &mut upper);
     dispatch(name, arguments).unwrap_or_else(|error| Request::ready(Reply::Error(error)))
 }
 
-fn dispatch(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
+fn dispatch(name: &[u8], arguments: &mut [Bytes]) -> Result<Request, String> {
     let shaped = match read(name, arguments)? {
         None => write(name, arguments)?,
         found => found,
@@ -200,38 +212,14 @@ fn write(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String>
 }
 
 /// Parses the commands that do not use the map.
-fn local(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
+fn local(name: &[u8], arguments: &mut [Bytes]) -> Result<Request, String> {
     let given = arguments.len();
-    let alone = |request| wrong_number_unless(given == 1, name).map(|()| request);
-    let deferred = |reply| Ok(Request::Command(None, reply));
     let reply = match name {
-        b"PING" => {
-            wrong_number_unless(given <= 2, name)?;
-            match arguments.pop() {
-                Some(text) if given == 2 => Reply::Bulk(text),
-                _ => Reply::Simple("PONG"),
-            }
+        b"INFO" => {
+            return Ok(Request::Command(None, Deferred::Info(info_sections(&arguments[1..]))));
         }
-        b"ECHO" => {
-            wrong_number_unless(given == 2, name)?;
-            Reply::Bulk(std::mem::take(&mut arguments[1]))
-        }
-        b"INFO" => return deferred(Deferred::Info(info_sections(&arguments[1..]))),
-        b"QUIT" => return Ok(Request::Close(Reply::OK)),
-        b"MULTI" => return alone(Request::Multi),
-        b"EXEC" => return alone(Request::Exec),
-        b"DISCARD" => return alone(Request::Discard),
-        b"RESET" => return alone(Request::Reset),
-        b"UNWATCH" => return alone(Request::ready(Reply::OK)),
+        b"UNWATCH" => wrong_number_unless(given == 1, name).map(|()| Reply::OK)?,
         b"WATCH" => return Err("ERR WATCH is not supported: no key is watched".into()),
-        b"SETEX" | b"PSETEX" | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" => {
-            return Err(format!("ERR {} is not supported: keys do not expire here", shown(name)));
-        }
-        // A web page in a local browser can send HTTP requests to this port.
-        b"POST" | b"HOST:" => {
-            let why = "ERR this is not an HTTP server: nothing was done";
-            return Ok(Request::Close(Reply::Error(why.into())));
-        }
         b"SELECT" => {
             wrong_number_unless(given == 2, name)?;
             match parse_integer(&arguments[1]) {
@@ -240,15 +228,7 @@ fn local(name: &[u8], arguments: &mut Vec<Bytes>) -> Result<Request, String> {
                 None => return Err("ERR invalid DB index".into()),
             }
         }
-        b"HELLO" => return deferred(Deferred::Session(session::hello(&arguments[1..])?)),
-        b"AUTH" => session::auth(&arguments[1..]).map(|()| Reply::OK)?,
-        b"CLIENT" => match session::client(&arguments[1..])? {
-            Some(command) => return deferred(Deferred::Session(command)),
-            None => Reply::OK,
-        },
-        b"COMMAND" => command(&arguments[1..])?,
-        b"CONFIG" => config(arguments)?,
-        _ => return Err(unknown(arguments)),
+        _ => return Ok(common::parse("kv", name, arguments)?.into()),
     };
     Ok(Request::ready(reply))
 }
@@ -306,38 +286,6 @@ fn msetex(arguments: &mut [Bytes]) -> Result<Write, String> {
     let (pairs, options) = split.ok_or("ERR wrong number of key-value pairs")?;
     only_option(b"MSETEX", options, Some(b"KEEPTTL"))?;
     mset(pairs)
-}
-
-/// Answers `COMMAND` with empty tables. Clients use them only for hints.
-fn command(arguments: &[Bytes]) -> Result<Reply, String> {
-    let mut upper = [0; NAME_MAX];
-    match arguments.first().map(|sub| uppercase(sub, &mut upper)) {
-        None | Some(b"INFO" | b"LIST") => Ok(Reply::Array(Vec::new())),
-        Some(b"DOCS") => Ok(Reply::Map(Vec::new())),
-        Some(b"COUNT") => Ok(Reply::Integer(0)),
-        Some(_) => Err(unknown_subcommand(&arguments[0], "COMMAND")),
-    }
-}
-
-fn config(arguments: &[Bytes]) -> Result<Reply, String> {
-    let mut upper = [0; NAME_MAX];
-    match arguments.get(1).map(|sub| uppercase(sub, &mut upper)) {
-        Some(b"GET") if arguments.len() >= 3 => {
-            let mut pairs = Vec::new();
-            for name in &arguments[2..] {
-                let mut upper = [0; NAME_MAX];
-                match uppercase(name, &mut upper) {
-                    b"SAVE" => pairs.push(("save", Reply::text(""))),
-                    // Every acknowledged write is on the disks of an accept quorum.
-                    b"APPENDONLY" => pairs.push(("appendonly", Reply::text("yes"))),
-                    _ => {}
-                }
-            }
-            Ok(Reply::Map(pairs))
-        }
-        None | Some(b"GET") => Err(wrong_number(b"CONFIG")),
-        Some(_) => Err(unknown_subcommand(&arguments[1], "CONFIG")),
-    }
 }
 
 /// Returns the sections that `INFO` names, each once. Unknown ones are left out, as in Redis.

@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
 use paxos::{DiskSpace, Health, Metrics, NodeStatus, Slot, SnapshotStatus};
+use resp_server::server::Shared;
 use tokio::runtime::Handle;
 
 use crate::command::InfoSection;
 use crate::machine::Summary;
 use crate::memory;
-use crate::server::Shared;
 
 /// Returns the text of one section, or of all.
 pub(crate) fn text(

@@ -7,38 +7,26 @@
 //! A startup error prints one line on standard error and exits non-zero. The process also exits if
 //! a node stops by itself.
 
-mod acceptor;
 mod admin;
-mod arguments;
 mod backend;
-mod budget;
 mod cli;
 mod command;
 mod config;
-mod connection;
-mod console;
-mod descriptors;
 mod digest;
 mod group;
+mod handler;
 mod image;
 mod info;
 mod join;
 mod limits;
-mod log;
 mod machine;
 mod map;
 mod memory;
-mod read_ahead;
 mod replica;
-mod resp;
 mod run;
-mod server;
-mod session;
 mod setup;
-mod signals;
 mod store;
 mod transaction;
-mod usage;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -47,20 +35,21 @@ use futures::future::{join_all, select_all};
 use paxos::backup::Backup;
 use paxos::storage::StagedDir;
 use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
+use resp_server::budget::Budget;
+use resp_server::console::{self, say};
+use resp_server::descriptors::Allowance;
+use resp_server::log;
+use resp_server::signals::interrupted;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::budget::Budget;
 use crate::cli::{
     BASE_PORT_DEFAULT, InitOptions, Invocation, JoinOptions, LOOPBACK, SnapshotPolicy,
 };
 use crate::config::Settings;
-use crate::console::say;
-use crate::descriptors::Allowance;
 use crate::join::JoinInstructions;
 use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::replica::{Prepared, Replica};
 use crate::setup::Plan;
-use crate::signals::interrupted;
 
 /// Threads here often free memory that other threads allocated; see
 /// docs/adr/0015-kv-allocator.md.
@@ -217,7 +206,7 @@ fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, S
 
 /// Starts the log, and returns a runtime with one thread per CPU unless `threads` is given.
 fn runtime(threads: Option<usize>) -> Result<Runtime, String> {
-    log::start()?;
+    log::start("kv", "KV_LOG")?;
     let mut builder = Builder::new_multi_thread();
     if let Some(threads) = threads {
         builder.worker_threads(threads);

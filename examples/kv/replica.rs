@@ -17,20 +17,21 @@ use paxos::{
     Client, ClientError, Config, Consistency, MemoryNetwork, MemoryTransport, Node, NodeOptions,
     Rejection, ReplicaId, StopReason, TraceFile, Uncertainty,
 };
+use resp_server::budget::Budget;
+use resp_server::descriptors::Allowance;
+use resp_server::server::Shared;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::admin;
 use crate::backend::{Backend, Executed, Failure};
-use crate::budget::Budget;
 use crate::command::InfoSection;
 use crate::config::Settings;
-use crate::descriptors::Allowance;
+use crate::handler;
 use crate::info;
 use crate::limits::{BATCH_BYTES_MAX, CONNECTIONS_MAX};
 use crate::machine::{Command, Machine, Published};
-use crate::server::{self, Shared};
 use crate::store::{Op, Read};
 
 /// Returns log options with small segments, suitable for an example.
@@ -167,7 +168,7 @@ impl Prepared {
             settings: self.settings,
             node,
             admin,
-            server: tokio::spawn(server::serve(self.listener, backend, shared, closed)),
+            server: tokio::spawn(handler::serve(self.listener, backend, shared, closed)),
             closing,
         })
     }

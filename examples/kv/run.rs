@@ -7,20 +7,21 @@ use std::sync::Arc;
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
 use paxos::{Consistency, Settings};
+use resp_server::budget::Budget;
+use resp_server::console::say;
+use resp_server::descriptors::Allowance;
+use resp_server::server::Shared;
+use resp_server::signals::interrupted;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::backend::{Backend, Executed, Failure};
-use crate::budget::Budget;
 use crate::cli::NodeOptions;
 use crate::command::InfoSection;
-use crate::console::say;
-use crate::descriptors::Allowance;
+use crate::handler;
 use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::machine::{Command, Machine, Published};
 use crate::replica::{self, failure};
-use crate::server::{self, Shared};
-use crate::signals::interrupted;
 use crate::store::{Op, Read};
 use crate::{info, memory};
 
@@ -45,7 +46,7 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     let (consistency, (closing, closed)) = (options.run.reads, watch::channel(false));
     let backend =
         ServiceBackend { node: node.clone(), consistency, published, shared: Arc::clone(&shared) };
-    let server = tokio::spawn(server::serve(listener, backend, shared, closed));
+    let server = tokio::spawn(handler::serve(listener, backend, shared, closed));
     tokio::select! {
         name = signal => say(format_args!("kv run: {name}, stopping")),
         _ = node.stopped() => {}

@@ -7,6 +7,7 @@
 //! - `digest` is the sum of the entries' hashes.
 
 use bytes::Bytes;
+use resp_server::resp::parse_integer;
 use serde::{Deserialize, Serialize};
 
 use crate::backend::Executed;
@@ -14,7 +15,6 @@ use crate::digest;
 use crate::image;
 use crate::limits::{REPLY_BYTES_MAX, REPLY_BYTES_SOFT, VALUE_BYTES_MAX};
 use crate::map::Map;
-use crate::resp::parse_integer;
 
 /// A read-only operation.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -13,107 +13,57 @@
 //! holds the prefetched keys. That is exact, because no write depends on another key.
 
 use std::collections::BTreeSet;
-use std::mem;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
 use bytes::Bytes;
+use resp_server::budget::{Budget, Reservation};
+use resp_server::multi::Queue;
+use resp_server::resp::Reply;
 
 use crate::backend::{Backend, Failure};
-use crate::budget::{Budget, Reservation};
 use crate::command::Deferred;
 use crate::group::Group;
-use crate::limits::{REPLY_BYTES_SOFT, TRANSACTION_ARGUMENTS_MAX, TRANSACTION_BYTES_MAX};
-use crate::resp::Reply;
+use crate::limits::REPLY_BYTES_SOFT;
 use crate::store::{Op, Outcome, Read, Store, Write};
-
-/// The memory that an argument takes besides its bytes, with its share of operation and reply.
-const ARGUMENT_OVERHEAD_BYTES: usize = 256;
 
 /// The commands queued since `MULTI`.
 #[derive(Debug)]
-pub(crate) struct Transaction {
-    ops: Vec<Op>,
-    replies: Vec<Deferred>,
-    bytes: usize,
-    arguments: usize,
-    reservation: Reservation,
-    /// Whether a command was refused, so that `EXEC` must apply nothing.
-    aborted: bool,
-}
+pub(crate) struct Transaction(Queue<(Option<Op>, Deferred)>);
 
 impl Transaction {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        let reservation = Reservation::new(budget);
-        Self {
-            ops: Vec::new(),
-            replies: Vec::new(),
-            bytes: 0,
-            arguments: 0,
-            reservation,
-            aborted: false,
-        }
+        Self(Queue::new(budget))
     }
 
-    /// Copies a request out of the receive buffer, which it would keep alive, and counts its size.
+    /// See [`Queue::retain`].
     pub(crate) fn retain(&mut self, arguments: &mut [Bytes]) {
-        self.arguments += arguments.len();
-        for argument in arguments {
-            self.bytes += argument.len();
-            *argument = Bytes::copy_from_slice(argument);
-        }
+        self.0.retain(arguments);
     }
 
     /// Queues the command that was last retained, and returns the immediate reply.
     pub(crate) fn queue(&mut self, op: Option<Op>, reply: Deferred) -> Reply {
         if let Deferred::Ready(error @ Reply::Error(_)) = reply {
-            self.abort();
+            self.0.abort();
             return error;
         }
-        if !self.aborted {
-            if let Err(failure) = self.reserve() {
-                self.abort();
-                return Reply::Error(failure.to_string());
-            }
-            self.ops.extend(op);
-            self.replies.push(reply);
-        }
-        Reply::Simple("QUEUED")
-    }
-
-    fn reserve(&mut self) -> Result<(), Failure> {
-        if self.bytes > TRANSACTION_BYTES_MAX || self.arguments > TRANSACTION_ARGUMENTS_MAX {
-            return Err(Failure::TooLarge(format!(
-                "a transaction has at most {TRANSACTION_BYTES_MAX} bytes in \
-                 {TRANSACTION_ARGUMENTS_MAX} arguments: split it, or pipeline without MULTI"
-            )));
-        }
-        if !self.reservation.resize(self.bytes + self.arguments * ARGUMENT_OVERHEAD_BYTES) {
-            return Err(Failure::Busy("the buffers for clients' requests are full".into()));
-        }
-        Ok(())
-    }
-
-    fn abort(&mut self) {
-        (self.ops, self.replies, self.aborted) = (Vec::new(), Vec::new(), true);
-        let released = self.reservation.resize(0);
-        debug_assert!(released, "shrinking a reservation cannot fail");
+        self.0.push((op, reply))
     }
 
     /// Applies the transaction. The error is the reply to `EXEC`.
     pub(crate) async fn execute<B: Backend>(
-        mut self,
+        self,
         backend: &B,
     ) -> Result<(Vec<Deferred>, Outcomes), String> {
-        if self.aborted {
-            return Err("EXECABORT Transaction discarded because of previous errors.".into());
-        }
-        let keys: BTreeSet<_> = self.ops.iter().flat_map(returned_keys).cloned().collect();
+        let (queued, reservation) = self.0.finish()?;
+        let (ops, replies): (Vec<_>, Vec<_>) = queued.into_iter().unzip();
+        let ops: Vec<Op> = ops.into_iter().flatten().collect();
+        let keys: BTreeSet<_> = ops.iter().flat_map(returned_keys).cloned().collect();
         let mut group = Group::default();
         for key in &keys {
             group.push(Op::Read(Read::Get(key.clone())));
         }
-        self.ops.iter().filter_map(without_values).for_each(|op| group.push(op));
+        ops.iter().filter_map(without_values).for_each(|op| group.push(op));
         let mut applied = Vec::new().into_iter();
         if !group.is_empty() {
             let (outcomes, rest) = group.execute(backend).await.map_err(|why| why.to_string())?;
@@ -134,11 +84,8 @@ impl Transaction {
                 scratch.restore_entry(key, value);
             }
         }
-        let ops = mem::take(&mut self.ops).into_iter();
-        Ok((
-            self.replies,
-            Outcomes { ops, applied, scratch, prefetched_bytes, _lease: self.reservation },
-        ))
+        let ops = ops.into_iter();
+        Ok((replies, Outcomes { ops, applied, scratch, prefetched_bytes, _lease: reservation }))
     }
 }
 

@@ -1,10 +1,10 @@
 //! The fuzz targets as functions. `./run` calls them through the fuzzer, and `tests/corpora` calls
 //! them directly on the committed corpora.
 
-#[path = "../../examples/kv/limits.rs"]
+#[path = "../../examples/resp-server/src/limits.rs"]
 #[allow(dead_code, reason = "only the parser is fuzzed")]
 mod limits;
-#[path = "../../examples/kv/resp.rs"]
+#[path = "../../examples/resp-server/src/resp.rs"]
 #[allow(dead_code, reason = "only the parser is fuzzed")]
 mod resp;
 mod targets;

@@ -1,10 +1,10 @@
 //! Command semantics, checked against the replies that Redis gives.
 
 use bytes::Bytes;
+use resp_server::resp::Reply;
+use resp_server::session::Session;
 
 use crate::command::{Deferred, Request, parse};
-use crate::resp::Reply;
-use crate::session::Session;
 use crate::store::{Op, Outcome, Store, Write};
 
 /// Executes a command line and returns its reply.
@@ -13,7 +13,9 @@ fn say(store: &mut Store, line: &str) -> Reply {
         line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     match parse(&mut arguments) {
         Request::Command(None, Deferred::Ready(reply)) => reply,
-        Request::Command(None, Deferred::Session(command)) => Session::new(None).execute(command),
+        Request::Command(None, Deferred::Session(command)) => {
+            Session::new("multi-paxos kv", None).execute(command)
+        }
         Request::Command(Some(op), Deferred::Outcome(shape)) => {
             let mut executed = store.execute(vec![op]);
             assert!(executed.rest.is_empty());
@@ -29,7 +31,7 @@ fn shown(reply: &Reply) -> String {
         Reply::Error(text) => format!("-{text}"),
         Reply::Integer(number) => format!(":{number}"),
         Reply::Bulk(bytes) => format!("{:?}", std::str::from_utf8(bytes).unwrap()),
-        Reply::Nil => "nil".into(),
+        Reply::Nil | Reply::NilArray => "nil".into(),
         Reply::Verbatim(text) => format!("={text}"),
         Reply::Map(entries) => {
             let entries = entries.iter().map(|(name, value)| format!("{name}: {}", shown(value)));

@@ -7,7 +7,8 @@ use crate::paxosctl::settled;
 
 #[test]
 fn times_are_utc_to_the_millisecond() {
-    let pattern = crate::console::timestamp().replace(|char: char| char.is_ascii_digit(), "0");
+    let pattern =
+        resp_server::console::timestamp().replace(|char: char| char.is_ascii_digit(), "0");
     assert_eq!(pattern, "0000-00-00T00:00:00.000Z");
 }
 

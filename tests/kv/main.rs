@@ -14,46 +14,28 @@
 #[path = "../programs/examples.rs"]
 mod examples;
 
-#[path = "../../examples/kv/acceptor.rs"]
-mod acceptor;
-#[path = "../../examples/kv/arguments.rs"]
-mod arguments;
 #[path = "../../examples/kv/backend.rs"]
 mod backend;
-#[path = "../../examples/kv/budget.rs"]
-mod budget;
 #[path = "../../examples/kv/cli.rs"]
 mod cli;
 #[path = "../../examples/kv/command.rs"]
 mod command;
-#[path = "../../examples/kv/connection.rs"]
-mod connection;
-#[path = "../../examples/kv/console.rs"]
-mod console;
 #[path = "../../examples/kv/digest.rs"]
 mod digest;
 #[path = "../../examples/kv/group.rs"]
 mod group;
+#[path = "../../examples/kv/handler.rs"]
+mod handler;
 #[path = "../../examples/kv/image.rs"]
 mod image;
 #[path = "../../examples/kv/limits.rs"]
 mod limits;
 #[path = "../../examples/kv/map.rs"]
 mod map;
-#[path = "../../examples/kv/read_ahead.rs"]
-mod read_ahead;
-#[path = "../../examples/kv/resp.rs"]
-mod resp;
-#[path = "../../examples/kv/server.rs"]
-mod server;
-#[path = "../../examples/kv/session.rs"]
-mod session;
 #[path = "../../examples/kv/store.rs"]
 mod store;
 #[path = "../../examples/kv/transaction.rs"]
 mod transaction;
-#[path = "../../examples/kv/usage.rs"]
-mod usage;
 
 mod client;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

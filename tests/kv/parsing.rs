@@ -1,9 +1,9 @@
 //! The RESP parser, with arbitrary bytes and arbitrary fragmentation.
 
 use bytes::Bytes;
+use resp_server::resp::{Parser, Protocol, ProtocolError, Reply, parse_integer};
 
 use crate::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::resp::{Parser, Protocol, ProtocolError, Reply, parse_integer};
 
 type Requests = Vec<Vec<Bytes>>;
 
@@ -225,7 +225,7 @@ fn only_canonical_integers_parse() {
     for (text, number) in good {
         assert_eq!(parse_integer(text), Some(number));
         let mut written = Vec::new();
-        crate::resp::write_decimal(&mut written, number);
+        resp_server::resp::write_decimal(&mut written, number);
         assert_eq!(written, text);
     }
     let bad: [&[u8]; 10] =

@@ -6,9 +6,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 
+use resp_server::console::Queue;
+
 use crate::client::Answer;
 use crate::cluster::{Cluster, Process};
-use crate::console::Queue;
 use crate::examples::{PATIENCE, wait_for};
 
 /// Returns a stream whose buffer is full, like the socket of a hung log collector, and its reading

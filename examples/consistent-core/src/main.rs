@@ -9,8 +9,6 @@
 //! The state machine (`machine` and `store`) is independent of the front end (`api`). The front end
 //! makes no decision that must be the same on all members.
 
-#[path = "../../kv/acceptor.rs"]
-mod acceptor;
 mod api;
 mod authority;
 mod backup;
@@ -19,11 +17,7 @@ mod cli;
 mod client;
 mod clocks;
 mod coalesce;
-#[path = "../../kv/console.rs"]
-mod console;
 mod deployment;
-#[path = "../../kv/descriptors.rs"]
-mod descriptors;
 #[path = "../../kv/digest.rs"]
 mod digest;
 mod flags;
@@ -44,16 +38,12 @@ mod restore;
 mod roster;
 mod run;
 mod server;
-#[path = "../../kv/signals.rs"]
-mod signals;
 mod store;
 #[cfg(test)]
 mod tests;
 mod tls;
 mod upkeep;
 mod url;
-#[path = "../../kv/usage.rs"]
-mod usage;
 
 use std::env;
 use std::ffi::OsString;
@@ -63,6 +53,7 @@ use std::process::ExitCode;
 use futures::future::{join_all, select_all};
 use paxos::StopReason;
 use paxos::quic::Carrier;
+use resp_server::{acceptor, console, descriptors, signals, usage};
 use tracing::Level;
 
 #[cfg(test)]

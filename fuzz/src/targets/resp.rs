@@ -1,4 +1,4 @@
-//! Fuzzes the Redis protocol parser in examples/kv/resp.rs.
+//! Fuzzes the Redis protocol parser in examples/resp-server/src/resp.rs.
 //!
 //! However the stream is split, it must yield the same requests and the same error. An encoded
 //! request must parse back, and buffers must grow only in proportion to the bytes received.

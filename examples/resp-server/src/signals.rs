@@ -4,7 +4,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Installs SIGINT and SIGTERM handlers now, and returns a future for the first signal's
 /// description.
-pub(crate) fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
+pub fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
     let listen = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;

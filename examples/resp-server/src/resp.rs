@@ -21,7 +21,7 @@ const LENGTH_LINE_MAX: usize = 32;
 
 /// A malformed or oversized request.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum ProtocolError {
+pub enum ProtocolError {
     /// The argument count is not a number.
     MultibulkLength,
     /// An argument's length is negative or not a number.
@@ -43,7 +43,7 @@ pub(crate) enum ProtocolError {
 impl ProtocolError {
     /// Returns whether the parser can skip the request and continue. After any other error the
     /// start of the next request is unknown, so the connection must close.
-    pub(crate) fn is_recoverable(&self) -> bool {
+    pub fn is_recoverable(&self) -> bool {
         matches!(self, Self::TooManyArguments(size) | Self::RequestTooLarge(size) if *size <= DISCARDED_MAX)
     }
 }
@@ -88,7 +88,7 @@ enum Expecting {
 
 /// Splits a connection's input into requests.
 #[derive(Debug)]
-pub(crate) struct Parser {
+pub struct Parser {
     buffer: BytesMut,
     /// Offset in the buffer up to which the input is parsed.
     at: usize,
@@ -99,8 +99,15 @@ pub(crate) struct Parser {
     discarding: bool,
 }
 
+impl Default for Parser {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Parser {
-    pub(crate) fn new() -> Self {
+    /// Returns a parser with an empty buffer.
+    pub fn new() -> Self {
         Self {
             buffer: BytesMut::new(),
             at: 0,
@@ -111,22 +118,22 @@ impl Parser {
     }
 
     /// Returns the buffer to which the caller appends received bytes.
-    pub(crate) fn buffer_mut(&mut self) -> &mut BytesMut {
+    pub fn buffer_mut(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
     /// Returns the number of bytes received but not yet returned as requests.
-    pub(crate) fn unread(&self) -> usize {
+    pub fn unread(&self) -> usize {
         self.buffer.len()
     }
 
     /// Returns the buffer's capacity.
-    pub(crate) fn capacity(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         self.buffer.capacity()
     }
 
     /// Frees the buffer if it is empty.
-    pub(crate) fn shrink(&mut self) {
+    pub fn shrink(&mut self) {
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
         }
@@ -137,7 +144,7 @@ impl Parser {
     ///
     /// After an error, call it again only if the error [is
     /// recoverable](ProtocolError::is_recoverable).
-    pub(crate) fn next(&mut self, arguments: &mut Vec<Bytes>) -> Result<bool, ProtocolError> {
+    pub fn next(&mut self, arguments: &mut Vec<Bytes>) -> Result<bool, ProtocolError> {
         arguments.clear();
         // The previous call may have returned an error before dropping the bytes it had parsed.
         if self.discarding {
@@ -294,7 +301,7 @@ impl Parser {
 }
 
 /// Parses a canonical decimal integer: no plus sign, leading zero or space.
-pub(crate) fn parse_integer(digits: &[u8]) -> Option<i64> {
+pub fn parse_integer(digits: &[u8]) -> Option<i64> {
     let magnitude = digits.strip_prefix(b"-").unwrap_or(digits);
     let plain = match magnitude {
         [b'0'] => digits.len() == 1,
@@ -390,23 +397,29 @@ fn hex_digit(digit: u8) -> u8 {
 
 /// The version of the protocol. Requests are the same in both; RESP3 has more types of replies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Protocol {
+pub enum Protocol {
+    /// The protocol of a new connection.
     Resp2 = 2,
+    /// The protocol after `HELLO 3`.
     Resp3 = 3,
 }
 
 /// A reply, or an element of one.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Reply {
+pub enum Reply {
     /// A simple string.
     Simple(&'static str),
     /// An error whose first word is its code. CR and LF are replaced by spaces.
     Error(String),
+    /// A signed integer.
     Integer(i64),
     /// A binary-safe string.
     Bulk(Bytes),
     /// A missing value.
     Nil,
+    /// A missing array, which is the reply to an `EXEC` whose watched keys changed.
+    NilArray,
+    /// A list of replies.
     Array(Vec<Reply>),
     /// Named replies. In RESP2, an array of alternating names and replies.
     Map(Vec<(&'static str, Reply)>),
@@ -415,15 +428,16 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    pub(crate) const OK: Self = Self::Simple("OK");
+    /// The reply `+OK`.
+    pub const OK: Self = Self::Simple("OK");
 
     /// Returns a bulk reply holding `text`.
-    pub(crate) fn text(text: &'static str) -> Self {
+    pub fn text(text: &'static str) -> Self {
         Self::Bulk(Bytes::from_static(text.as_bytes()))
     }
 
     /// Appends the encoded reply to `out`.
-    pub(crate) fn write(&self, protocol: Protocol, out: &mut Vec<u8>) {
+    pub fn write(&self, protocol: Protocol, out: &mut Vec<u8>) {
         match self {
             Self::Simple(text) => write_line(out, b'+', text.as_bytes()),
             Self::Error(text) => {
@@ -440,6 +454,10 @@ impl Reply {
             Self::Bulk(bytes) => write_bulk(out, bytes),
             Self::Nil => out.extend_from_slice(match protocol {
                 Protocol::Resp2 => b"$-1\r\n",
+                Protocol::Resp3 => b"_\r\n",
+            }),
+            Self::NilArray => out.extend_from_slice(match protocol {
+                Protocol::Resp2 => b"*-1\r\n",
                 Protocol::Resp3 => b"_\r\n",
             }),
             Self::Array(items) => {
@@ -477,12 +495,12 @@ fn write_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Writes the header of a bulk reply. The caller writes the bytes and CRLF.
-pub(crate) fn write_bulk_head(out: &mut Vec<u8>, bytes: usize) {
+pub fn write_bulk_head(out: &mut Vec<u8>, bytes: usize) {
     write_length(out, b'$', bytes);
 }
 
 /// Writes the header of an array. The caller writes the items.
-pub(crate) fn write_array_head(out: &mut Vec<u8>, items: usize) {
+pub fn write_array_head(out: &mut Vec<u8>, items: usize) {
     write_length(out, b'*', items);
 }
 
@@ -503,7 +521,7 @@ fn write_number(out: &mut Vec<u8>, kind: u8, number: i64) {
 }
 
 /// Appends a number in decimal, without a temporary allocation.
-pub(crate) fn write_decimal(out: &mut Vec<u8>, number: i64) {
+pub fn write_decimal(out: &mut Vec<u8>, number: i64) {
     // `i64::MIN` is the longest: a sign and 19 digits.
     let mut digits = [0_u8; 20];
     let mut at = digits.len();

@@ -1,4 +1,4 @@
-//! Command-line conventions that `kv` and `consistent-core` share, on top of `clap`.
+//! Command-line conventions that the example servers share, on top of `clap`.
 //!
 //! Options may come before the subcommand, a repeated option overrides the earlier one, a value may
 //! start with a hyphen, and every usage error is a single line.
@@ -8,14 +8,15 @@ use clap::{Arg, Parser};
 
 /// The result of parsing a valid command line.
 #[derive(Debug)]
-pub(crate) enum Parsed<T> {
+pub enum Parsed<T> {
+    /// The options to run with.
     Run(T),
     /// The help or version text that was requested.
     Print(String),
 }
 
 /// Parses the arguments that follow the program name.
-pub(crate) fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, String> {
+pub fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, String> {
     let allow_hyphens = |arg: Arg| {
         let is_option = !arg.is_positional();
         arg.allow_hyphen_values(is_option)
@@ -48,7 +49,7 @@ pub(crate) fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, 
 }
 
 /// Returns the indexes of the arguments that are neither an option nor an option's value.
-pub(crate) fn positionals(arguments: &[String]) -> Vec<usize> {
+pub fn positionals(arguments: &[String]) -> Vec<usize> {
     let mut found = Vec::new();
     let mut arguments = arguments.iter().enumerate();
     while let Some((index, argument)) = arguments.next() {

@@ -13,9 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
-use crate::backend::Backend;
 use crate::budget::Budget;
-use crate::connection::Connection;
+use crate::connection::{Connection, Handler};
 use crate::limits::DRAIN_TIMEOUT;
 
 /// The reply to a connection over the limit. Clients match on Redis's wording.
@@ -23,25 +22,27 @@ const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// State shared by the connections of one replica.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) started: Instant,
+pub struct Shared {
+    /// When the server started.
+    pub started: Instant,
     /// Upper limit on the process's memory, excluding keys and values.
-    pub(crate) memory_bound: usize,
+    pub memory_bound: usize,
     /// Maximum number of connections.
-    pub(crate) clients_max: usize,
+    pub clients_max: usize,
     /// Buffer memory for the connections.
-    pub(crate) budget: Arc<Budget>,
+    pub budget: Arc<Budget>,
     /// Commands answered.
-    pub(crate) commands: AtomicU64,
+    pub commands: AtomicU64,
     /// Connections accepted since startup.
-    pub(crate) accepted: AtomicU64,
+    pub accepted: AtomicU64,
     /// Connections refused because there were too many.
-    pub(crate) refused: AtomicU64,
+    pub refused: AtomicU64,
     slots: Arc<Semaphore>,
 }
 
 impl Shared {
-    pub(crate) fn new(budget: Arc<Budget>, memory_bound: usize, clients_max: usize) -> Arc<Self> {
+    /// Returns the state of a server without connections.
+    pub fn new(budget: Arc<Budget>, memory_bound: usize, clients_max: usize) -> Arc<Self> {
         Arc::new(Self {
             memory_bound,
             clients_max,
@@ -55,16 +56,16 @@ impl Shared {
     }
 
     /// Returns the number of open connections.
-    pub(crate) fn connections(&self) -> usize {
+    pub fn connections(&self) -> usize {
         self.clients_max - self.slots.available_permits()
     }
 }
 
-/// Serves clients until `closing` becomes true. Then stops accepting, and gives open connections
-/// [`DRAIN_TIMEOUT`] to receive their outstanding replies.
-pub(crate) async fn serve<B: Backend>(
+/// Serves each client with a new handler, until `closing` becomes true. Then stops accepting, and
+/// gives open connections [`DRAIN_TIMEOUT`] to receive their outstanding replies.
+pub async fn serve<H: Handler>(
     listener: TcpListener,
-    backend: B,
+    mut handler: impl FnMut() -> H,
     shared: Arc<Shared>,
     mut closing: watch::Receiver<bool>,
 ) {
@@ -85,10 +86,11 @@ pub(crate) async fn serve<B: Backend>(
             }
         };
         shared.accepted.fetch_add(1, Ordering::Relaxed);
-        let connection = Connection::new(socket, backend.clone(), Arc::clone(&shared));
+        let connection = Connection::new(H::SERVER, socket, Arc::clone(&shared));
+        let handler = handler();
         let (alive, closing) = (alive.clone(), closing.clone());
         tokio::spawn(async move {
-            if let Err(error) = connection.run(closing).await {
+            if let Err(error) = connection.run(handler, closing).await {
                 tracing::debug!(%error, "client connection failed");
             }
             drop((slot, alive));

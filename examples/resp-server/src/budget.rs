@@ -9,17 +9,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Bytes available to connections for requests and replies.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     free: AtomicUsize,
 }
 
 impl Budget {
-    pub(crate) fn new(bytes: usize) -> Arc<Self> {
+    /// Returns a budget of this size.
+    pub fn new(bytes: usize) -> Arc<Self> {
         Arc::new(Self { free: AtomicUsize::new(bytes) })
     }
 
     /// Returns the number of unreserved bytes.
-    pub(crate) fn free(&self) -> usize {
+    pub fn free(&self) -> usize {
         self.free.load(Ordering::Relaxed)
     }
 
@@ -32,20 +33,21 @@ impl Budget {
 
 /// One connection's share of the budget.
 #[derive(Debug)]
-pub(crate) struct Reservation {
+pub struct Reservation {
     budget: Arc<Budget>,
     held: usize,
 }
 
 impl Reservation {
-    pub(crate) fn new(budget: Arc<Budget>) -> Self {
+    /// Returns an empty reservation.
+    pub fn new(budget: Arc<Budget>) -> Self {
         Self { budget, held: 0 }
     }
 
     /// Grows or shrinks the reservation to `bytes`. Returns false and changes nothing if the budget
     /// is exhausted.
     #[must_use]
-    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
+    pub fn resize(&mut self, bytes: usize) -> bool {
         if bytes > self.held {
             if !self.budget.take(bytes - self.held) {
                 return false;

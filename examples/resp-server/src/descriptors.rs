@@ -1,11 +1,11 @@
 //! Divides the process's file descriptors between its replicas, and between their ports.
 //!
 //! Clients get only what is left after the log, snapshots, peers and the admin socket have their
-//! reserve, so no number of connections can starve a replica. The consistent core uses this file too.
+//! reserve, so no number of connections can starve a replica.
 
 use std::fs;
 
-use paxos::quic::Limits;
+use paxos_transport_quic::Limits;
 
 /// A replica's full reserve: 128 sockets in TCP handshakes, 16 admin connections, 16 clients being
 /// refused, and 96 for links to peers, the log and snapshots.
@@ -17,16 +17,16 @@ const CLIENTS_MIN: usize = 4;
 
 /// One replica's part of the descriptor limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Allowance {
+pub struct Allowance {
     /// The most client connections.
-    pub(crate) clients: usize,
+    pub clients: usize,
     reserve: usize,
 }
 
 impl Allowance {
     /// Raises the soft limit to the hard limit, and divides it between `replicas` that would each
     /// like `clients_max` connections. Warns if they get fewer.
-    pub(crate) fn claim(replicas: usize, clients_max: usize) -> Result<Self, String> {
+    pub fn claim(replicas: usize, clients_max: usize) -> Result<Self, String> {
         let limit = rlimit::increase_nofile_limit(u64::MAX)
             .or_else(|_| rlimit::Resource::NOFILE.get_soft())
             .map_err(|error| format!("cannot read the limit on open files: {error}"))?;
@@ -46,14 +46,14 @@ impl Allowance {
     }
 
     /// Returns the allowance of a replica that may use this many descriptors.
-    pub(crate) fn of(descriptors: usize, clients_max: usize) -> Self {
+    pub fn of(descriptors: usize, clients_max: usize) -> Self {
         let reserve = (descriptors / 2).clamp(RESERVE_MIN, RESERVE_MAX);
         let clients = descriptors.saturating_sub(reserve).max(CLIENTS_MIN).min(clients_max);
         Self { clients, reserve }
     }
 
     /// Transport limits under which unauthenticated connections to the peer port stay within the reserve.
-    pub(crate) fn transport_limits(self) -> Limits {
+    pub fn transport_limits(self) -> Limits {
         let limits = Limits::default();
         if self.reserve == RESERVE_MAX {
             return limits;

@@ -1,7 +1,5 @@
 //! Accepts client connections up to a limit, and sets the surplus aside to be refused.
 //!
-//! The consistent core uses this file too.
-//!
 //! # Invariants
 //!
 //! - Admitted and lingering connections each hold a permit, so their descriptors are bounded.
@@ -17,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The most refused connections that stay open while their clients read the reason.
 const LINGERING_MAX: usize = 16;
 /// How long each of them may stay open.
-pub(crate) const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+pub const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a failed `accept`. Without a free descriptor it would fail again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two warnings of one kind.
@@ -25,7 +23,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A new connection. Its permit must be kept until it is closed.
 #[derive(Debug)]
-pub(crate) enum Accepted {
+pub enum Accepted {
+    /// Within the limit.
     Admitted(TcpStream, OwnedSemaphorePermit),
     /// Over the limit. With a permit it may linger for [`REFUSAL_TIMEOUT`]; without one it must be
     /// closed at once.
@@ -34,7 +33,7 @@ pub(crate) enum Accepted {
 
 /// A listener with a connection limit.
 #[derive(Debug)]
-pub(crate) struct Acceptor {
+pub struct Acceptor {
     listener: TcpListener,
     slots: Arc<Semaphore>,
     lingering: Arc<Semaphore>,
@@ -44,7 +43,7 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     /// Admits one connection for each permit of `slots`.
-    pub(crate) fn new(listener: TcpListener, slots: Arc<Semaphore>) -> Self {
+    pub fn new(listener: TcpListener, slots: Arc<Semaphore>) -> Self {
         Self {
             listener,
             slots,
@@ -55,7 +54,7 @@ impl Acceptor {
     }
 
     /// Waits for the next connection. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Accepted {
+    pub async fn next(&mut self) -> Accepted {
         let socket = loop {
             match self.listener.accept().await {
                 Ok((socket, _)) => break socket,

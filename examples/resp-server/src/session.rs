@@ -16,22 +16,38 @@ use crate::resp::{Protocol, Reply, parse_integer};
 
 /// A command that reads or changes the session.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum SessionCommand {
-    Hello { protocol: Option<Protocol>, name: Option<Bytes> },
+pub enum SessionCommand {
+    /// `HELLO`.
+    Hello {
+        /// The protocol to switch to.
+        protocol: Option<Protocol>,
+        /// The client's new name.
+        name: Option<Bytes>,
+    },
+    /// `CLIENT SETNAME`.
     SetName(Bytes),
+    /// `CLIENT SETINFO LIB-NAME`.
     SetLibraryName(Bytes),
+    /// `CLIENT SETINFO LIB-VER`.
     SetLibraryVersion(Bytes),
+    /// `CLIENT GETNAME`.
     GetName,
+    /// `CLIENT ID`.
     Id,
+    /// `CLIENT INFO`.
     Info,
+    /// `RESET`.
     Reset,
 }
 
 /// The settings of one client connection.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub struct Session {
     /// The version in which replies are written.
-    pub(crate) protocol: Protocol,
+    pub protocol: Protocol,
+    /// The selected database, as `CLIENT INFO` reports it.
+    pub database: u8,
+    server: &'static str,
     id: i64,
     address: Option<SocketAddr>,
     name: Bytes,
@@ -40,10 +56,13 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(address: Option<SocketAddr>) -> Self {
+    /// Returns the session of a new client of the named server.
+    pub fn new(server: &'static str, address: Option<SocketAddr>) -> Self {
         static NEXT_ID: AtomicI64 = AtomicI64::new(1);
         Self {
             protocol: Protocol::Resp2,
+            database: 0,
+            server,
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             address,
             name: Bytes::new(),
@@ -53,7 +72,7 @@ impl Session {
     }
 
     /// Runs a command. Its reply is to be written in the protocol that the session has afterwards.
-    pub(crate) fn execute(&mut self, command: SessionCommand) -> Reply {
+    pub fn execute(&mut self, command: SessionCommand) -> Reply {
         match command {
             SessionCommand::Hello { protocol, name } => {
                 self.protocol = protocol.unwrap_or(self.protocol);
@@ -70,7 +89,7 @@ impl Session {
             SessionCommand::Id => return Reply::Integer(self.id),
             SessionCommand::Info => return self.info(),
             SessionCommand::Reset => {
-                (self.protocol, self.name) = (Protocol::Resp2, Bytes::new());
+                (self.protocol, self.database, self.name) = (Protocol::Resp2, 0, Bytes::new());
                 return Reply::Simple("RESET");
             }
         }
@@ -79,7 +98,7 @@ impl Session {
 
     fn greeting(&self) -> Reply {
         Reply::Map(vec![
-            ("server", Reply::text("multi-paxos kv")),
+            ("server", Reply::text(self.server)),
             ("version", Reply::text(env!("CARGO_PKG_VERSION"))),
             ("proto", Reply::Integer(self.protocol as i64)),
             ("id", Reply::Integer(self.id)),
@@ -92,10 +111,11 @@ impl Session {
     fn info(&self) -> Reply {
         let word = |label: &Bytes| label.escape_ascii().to_string().replace(' ', "\\x20");
         Reply::Verbatim(format!(
-            "id={} addr={} name={} db=0 user=default resp={} lib-name={} lib-ver={}\n",
+            "id={} addr={} name={} db={} user=default resp={} lib-name={} lib-ver={}\n",
             self.id,
             self.address.map(|address| address.to_string()).unwrap_or_default(),
             word(&self.name),
+            self.database,
             self.protocol as i64,
             word(&self.library_name),
             word(&self.library_version),
@@ -149,7 +169,7 @@ fn check_user(user: &[u8]) -> Result<(), String> {
 }
 
 /// Parses what follows `CLIENT`. `None` is a setting that has no effect here.
-pub(crate) fn client(arguments: &[Bytes]) -> Result<Option<SessionCommand>, String> {
+pub(crate) fn client(program: &str, arguments: &[Bytes]) -> Result<Option<SessionCommand>, String> {
     let [subcommand, values @ ..] = arguments else {
         return Err(wrong_number(b"CLIENT"));
     };
@@ -173,7 +193,7 @@ pub(crate) fn client(arguments: &[Bytes]) -> Result<Option<SessionCommand>, Stri
         b"ID" => exactly(0).map(|()| SessionCommand::Id)?,
         b"INFO" => exactly(0).map(|()| SessionCommand::Info)?,
         b"NO-EVICT" | b"NO-TOUCH" => return exactly(1).map(|()| None),
-        _ => return Err(unknown_subcommand(subcommand, "CLIENT")),
+        _ => return Err(unknown_subcommand(program, subcommand, "CLIENT")),
     }))
 }
 

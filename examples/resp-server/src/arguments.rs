@@ -5,17 +5,20 @@ use bytes::Bytes;
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// Longer than any name of a command or an option.
-pub(crate) const NAME_MAX: usize = 16;
+pub const NAME_MAX: usize = 16;
 
-pub(crate) fn keys(arguments: &mut [Bytes]) -> Result<Vec<Bytes>, String> {
+/// Takes all arguments after the command name, as keys.
+pub fn keys(arguments: &mut [Bytes]) -> Result<Vec<Bytes>, String> {
     (1..arguments.len()).map(|at| key(arguments, at)).collect()
 }
 
-pub(crate) fn key(arguments: &mut [Bytes], at: usize) -> Result<Bytes, String> {
+/// Takes the argument at this index, if it is short enough for a key.
+pub fn key(arguments: &mut [Bytes], at: usize) -> Result<Bytes, String> {
     bounded(arguments, at, "key", KEY_BYTES_MAX)
 }
 
-pub(crate) fn value(arguments: &mut [Bytes], at: usize) -> Result<Bytes, String> {
+/// Takes the argument at this index, if it is short enough for a value.
+pub fn value(arguments: &mut [Bytes], at: usize) -> Result<Bytes, String> {
     bounded(arguments, at, "value", VALUE_BYTES_MAX)
 }
 
@@ -35,18 +38,21 @@ fn bounded(
     Ok(argument)
 }
 
-pub(crate) fn wrong_number_unless(right: bool, name: &[u8]) -> Result<(), String> {
+/// Fails with [`wrong_number`] unless `right`.
+pub fn wrong_number_unless(right: bool, name: &[u8]) -> Result<(), String> {
     if right { Ok(()) } else { Err(wrong_number(name)) }
 }
 
-pub(crate) fn wrong_number(name: &[u8]) -> String {
+/// Returns the error for a command with the wrong number of arguments.
+pub fn wrong_number(name: &[u8]) -> String {
     format!(
         "ERR wrong number of arguments for '{}' command",
         name.to_ascii_lowercase().escape_ascii()
     )
 }
 
-pub(crate) fn unknown(arguments: &[Bytes]) -> String {
+/// Returns the error for an unknown command.
+pub fn unknown(arguments: &[Bytes]) -> String {
     let mut text =
         format!("ERR unknown command '{}', with args beginning with: ", shown(&arguments[0]));
     for argument in arguments[1..].iter().take(3) {
@@ -57,17 +63,18 @@ pub(crate) fn unknown(arguments: &[Bytes]) -> String {
     text
 }
 
-pub(crate) fn unknown_subcommand(sub: &[u8], of: &str) -> String {
-    format!("ERR unknown subcommand '{}'. kv does not support it for {of}.", shown(sub))
+/// Returns the error for a subcommand that `program` lacks.
+pub fn unknown_subcommand(program: &str, sub: &[u8], of: &str) -> String {
+    format!("ERR unknown subcommand '{}'. {program} does not support it for {of}.", shown(sub))
 }
 
 /// Shortens and escapes an argument for an error reply.
-pub(crate) fn shown(argument: &[u8]) -> String {
+pub fn shown(argument: &[u8]) -> String {
     argument[..argument.len().min(64)].escape_ascii().to_string()
 }
 
 /// Returns the name in upper case, or an empty slice if it is too long to be valid.
-pub(crate) fn uppercase<'room>(name: &[u8], room: &'room mut [u8; NAME_MAX]) -> &'room [u8] {
+pub fn uppercase<'room>(name: &[u8], room: &'room mut [u8; NAME_MAX]) -> &'room [u8] {
     let Some(upper) = room.get_mut(..name.len()) else {
         return &[];
     };

@@ -13,18 +13,20 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::console::{self, LogWriter};
 
-/// Starts logging at the level in `KV_LOG`: `error`, `warn`, `info` (the default) or `debug`.
-pub(crate) fn start() -> Result<(), String> {
+/// Starts logging the library and the crate `program`, at the level in the environment variable
+/// `variable`: `error`, `warn`, `info` (the default) or `debug`.
+pub fn start(program: &str, variable: &str) -> Result<(), String> {
     console::start()?;
-    let level = match std::env::var("KV_LOG").as_deref() {
+    let level = match std::env::var(variable).as_deref() {
         Ok("error") => Level::ERROR,
         Ok("warn") => Level::WARN,
         Ok("debug") => Level::DEBUG,
         _ => Level::INFO,
     };
     // Of the QUIC and TLS libraries, only errors are of use to an operator.
-    let targets =
-        Targets::new().with_default(Level::ERROR).with_targets([("paxos", level), ("kv", level)]);
+    let targets = Targets::new()
+        .with_default(Level::ERROR)
+        .with_targets(["paxos", "resp_server", program].map(|it| (it, level)));
     let lines = tracing_subscriber::fmt::layer().event_format(Format).with_writer(|| LogWriter);
     tracing_subscriber::registry().with(targets).with(lines).init();
     Ok(())

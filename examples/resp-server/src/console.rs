@@ -1,8 +1,7 @@
 //! Standard output and standard error that never block a running server.
 //!
-//! After [`start`], lines go through a bounded queue per stream and a thread writes them. The
-//! consistent core uses this file too. docs/adr/0023-server-output-and-descriptors.md explains why
-//! it is not `tracing-appender`.
+//! After [`start`], lines go through a bounded queue per stream and a thread writes them.
+//! docs/adr/0023-server-output-and-descriptors.md explains why it is not `tracing-appender`.
 //!
 //! # Invariants
 //!
@@ -35,7 +34,7 @@ static STDOUT: OnceLock<Arc<Queue>> = OnceLock::new();
 static STDERR: OnceLock<Arc<Queue>> = OnceLock::new();
 
 /// Makes all later output of this module, and panic messages, non-blocking.
-pub(crate) fn start() -> Result<(), String> {
+pub fn start() -> Result<(), String> {
     let spawn = |stream: BorrowedFd<'_>, notice| {
         let queue = stream.try_clone_to_owned().and_then(|fd| Queue::spawn(File::from(fd), notice));
         queue.map_err(|error| format!("cannot start the thread that writes the log: {error}"))
@@ -60,7 +59,7 @@ pub(crate) fn start() -> Result<(), String> {
 }
 
 /// Waits until queued lines are written, for three seconds at most. Call it just before exit.
-pub(crate) fn finish() {
+pub fn finish() {
     let queues: Vec<_> = [&STDOUT, &STDERR].into_iter().filter_map(OnceLock::get).collect();
     let deadline = Instant::now() + BACKLOG_TIMEOUT;
     for queue in &queues {
@@ -73,12 +72,12 @@ pub(crate) fn finish() {
 }
 
 /// Prints text and a newline on standard output.
-pub(crate) fn say(text: impl fmt::Display) {
+pub fn say(text: impl fmt::Display) {
     print(&STDOUT, io::stdout(), format!("{text}\n"));
 }
 
 /// Prints one line on standard error, with control characters escaped.
-pub(crate) fn error_line(text: &str) {
+pub fn error_line(text: &str) {
     let mut line = String::with_capacity(text.len() + 1);
     for char in text.chars() {
         if char.is_control() {
@@ -101,7 +100,7 @@ fn print(queue: &OnceLock<Arc<Queue>>, mut stream: impl io::Write, line: String)
 
 /// The writer for `tracing-subscriber`, which hands it each event in one call.
 #[derive(Debug)]
-pub(crate) struct LogWriter;
+pub struct LogWriter;
 
 impl io::Write for LogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
@@ -115,7 +114,7 @@ impl io::Write for LogWriter {
 }
 
 /// Returns the UTC time in RFC 3339 format, to the millisecond.
-pub(crate) fn timestamp() -> String {
+pub fn timestamp() -> String {
     let mut time = String::new();
     SystemTime.format_time(&mut Writer::new(&mut time)).expect("a string accepts any text");
     if let Some(point) = time.rfind('.') {
@@ -131,7 +130,7 @@ fn dropped_notice(lines: u64) -> String {
 
 /// Lines waiting for one stream.
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
+pub struct Queue {
     backlog: Mutex<Backlog>,
     changed: Condvar,
 }
@@ -164,14 +163,15 @@ impl Backlog {
 
 impl Queue {
     /// Starts the thread that writes to `stream`. `notice` words the line that reports a gap.
-    pub(crate) fn spawn(stream: File, notice: Option<fn(u64) -> String>) -> io::Result<Arc<Self>> {
+    pub fn spawn(stream: File, notice: Option<fn(u64) -> String>) -> io::Result<Arc<Self>> {
         let queue = Arc::new(Self::default());
         let writer = Arc::clone(&queue);
         thread::Builder::new().name("console".into()).spawn(move || writer.run(&stream, notice))?;
         Ok(queue)
     }
 
-    pub(crate) fn push(&self, line: String) {
+    /// Queues a line. A full queue drops its oldest ones.
+    pub fn push(&self, line: String) {
         let mut backlog = self.lock();
         backlog.bytes += line.len();
         backlog.lines.push_back(line);

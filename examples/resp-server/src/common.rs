@@ -1,0 +1,103 @@
+//! The commands that do not depend on the data: connection setup, `PING` and transaction control.
+
+use std::mem;
+
+use bytes::Bytes;
+
+use crate::arguments::{
+    NAME_MAX, shown, unknown, unknown_subcommand, uppercase, wrong_number, wrong_number_unless,
+};
+use crate::resp::Reply;
+use crate::session::{self, SessionCommand};
+
+/// A parsed command that every server has.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Common {
+    /// Send this reply.
+    Reply(Reply),
+    /// Run this on the connection's session.
+    Session(SessionCommand),
+    /// Open a transaction.
+    Multi,
+    /// Apply the transaction.
+    Exec,
+    /// Discard the transaction.
+    Discard,
+    /// Discard the transaction and reset the session.
+    Reset,
+    /// Send this reply and close the connection.
+    Close(Reply),
+}
+
+/// Parses a request that is none of `program`'s own commands. `name` is its first argument in upper
+/// case. The error is the reply.
+pub fn parse(program: &str, name: &[u8], arguments: &mut [Bytes]) -> Result<Common, String> {
+    let given = arguments.len();
+    let alone = |command| wrong_number_unless(given == 1, name).map(|()| command);
+    let reply = match name {
+        b"PING" => match arguments {
+            [_] => Reply::Simple("PONG"),
+            [_, text] => Reply::Bulk(mem::take(text)),
+            _ => return Err(wrong_number(name)),
+        },
+        b"ECHO" => {
+            wrong_number_unless(given == 2, name)?;
+            Reply::Bulk(mem::take(&mut arguments[1]))
+        }
+        b"QUIT" => return Ok(Common::Close(Reply::OK)),
+        b"MULTI" => return alone(Common::Multi),
+        b"EXEC" => return alone(Common::Exec),
+        b"DISCARD" => return alone(Common::Discard),
+        b"RESET" => return alone(Common::Reset),
+        b"SETEX" | b"PSETEX" | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" => {
+            return Err(format!("ERR {} is not supported: keys do not expire here", shown(name)));
+        }
+        // A web page in a local browser can send HTTP requests to this port.
+        b"POST" | b"HOST:" => {
+            let why = "ERR this is not an HTTP server: nothing was done";
+            return Ok(Common::Close(Reply::Error(why.into())));
+        }
+        b"HELLO" => return session::hello(&arguments[1..]).map(Common::Session),
+        b"AUTH" => session::auth(&arguments[1..]).map(|()| Reply::OK)?,
+        b"CLIENT" => match session::client(program, &arguments[1..])? {
+            Some(command) => return Ok(Common::Session(command)),
+            None => Reply::OK,
+        },
+        b"COMMAND" => command(program, &arguments[1..])?,
+        b"CONFIG" => config(program, arguments)?,
+        _ => return Err(unknown(arguments)),
+    };
+    Ok(Common::Reply(reply))
+}
+
+/// Answers `COMMAND` with empty tables. Clients use them only for hints.
+fn command(program: &str, arguments: &[Bytes]) -> Result<Reply, String> {
+    let mut upper = [0; NAME_MAX];
+    match arguments.first().map(|sub| uppercase(sub, &mut upper)) {
+        None | Some(b"INFO" | b"LIST") => Ok(Reply::Array(Vec::new())),
+        Some(b"DOCS") => Ok(Reply::Map(Vec::new())),
+        Some(b"COUNT") => Ok(Reply::Integer(0)),
+        Some(_) => Err(unknown_subcommand(program, &arguments[0], "COMMAND")),
+    }
+}
+
+fn config(program: &str, arguments: &[Bytes]) -> Result<Reply, String> {
+    let mut upper = [0; NAME_MAX];
+    match arguments.get(1).map(|sub| uppercase(sub, &mut upper)) {
+        Some(b"GET") if arguments.len() >= 3 => {
+            let mut pairs = Vec::new();
+            for name in &arguments[2..] {
+                let mut upper = [0; NAME_MAX];
+                match uppercase(name, &mut upper) {
+                    b"SAVE" => pairs.push(("save", Reply::text(""))),
+                    // Every acknowledged write is on the disks of an accept quorum.
+                    b"APPENDONLY" => pairs.push(("appendonly", Reply::text("yes"))),
+                    _ => {}
+                }
+            }
+            Ok(Reply::Map(pairs))
+        }
+        None | Some(b"GET") => Err(wrong_number(b"CONFIG")),
+        Some(_) => Err(unknown_subcommand(program, &arguments[1], "CONFIG")),
+    }
+}

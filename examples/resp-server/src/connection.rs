@@ -1,0 +1,280 @@
+//! One client connection: reads requests and writes their replies in order.
+//!
+//! The requests received so far form one group, which a [`Handler`] plans and then answers. The
+//! next group starts once the previous one is answered, and meanwhile further requests accumulate
+//! in the socket. A handler can therefore execute a pipeline in one consensus round, and a retry
+//! cannot reorder it. These are the Request Pipeline and Request Batch patterns.
+//!
+//! # Invariants
+//!
+//! - Commands take effect in the order sent, and each sees the ones before it.
+//! - Replies are written in the same order.
+//! - Buffer memory is reserved from the [`Budget`](crate::budget::Budget).
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::budget::Reservation;
+use crate::failure::Failure;
+use crate::limits::{
+    GROUP_BYTES_SOFT, GROUP_COMMANDS_MAX, LINGER_TIMEOUT, OUT_BYTES_KEPT, READ_BYTES_MIN,
+    WRITE_BYTES, WRITE_TIMEOUT,
+};
+use crate::read_ahead::ReadAhead;
+use crate::resp::{Parser, Reply, write_array_head, write_bulk_head};
+use crate::server::Shared;
+use crate::session::Session;
+
+/// The commands of a server, and the state that they keep for one connection.
+pub trait Handler: Send + 'static {
+    /// The server's name in the reply to `HELLO`.
+    const SERVER: &'static str;
+
+    /// Plans the reply to one request, or to one that could not be parsed. Returns what follows if
+    /// the request must be the last of its group.
+    fn plan(&mut self, request: Result<&mut Vec<Bytes>, String>) -> Option<Next>;
+
+    /// Executes the planned requests and writes one reply for each, in order.
+    fn answer(
+        &mut self,
+        connection: &mut Connection,
+    ) -> impl Future<Output = io::Result<()>> + Send;
+}
+
+/// The step that follows sending the planned replies.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Next {
+    /// Read more bytes.
+    Receive,
+    /// The group was full, and the buffer may hold more requests.
+    Again,
+    /// Close the connection, on request or after a protocol error.
+    Close,
+}
+
+/// A client connection.
+#[derive(Debug)]
+pub struct Connection {
+    /// The settings that the client chose.
+    pub session: Session,
+    socket: TcpStream,
+    shared: Arc<Shared>,
+    reservation: Reservation,
+    read_ahead: ReadAhead,
+    parser: Parser,
+    /// The current request's arguments. A field so that the allocation is reused.
+    arguments: Vec<Bytes>,
+    out: Vec<u8>,
+}
+
+impl Connection {
+    pub(crate) fn new(server: &'static str, socket: TcpStream, shared: Arc<Shared>) -> Self {
+        Self {
+            session: Session::new(server, socket.peer_addr().ok()),
+            socket,
+            reservation: Reservation::new(Arc::clone(&shared.budget)),
+            read_ahead: ReadAhead::new(Arc::clone(&shared.budget)),
+            shared,
+            parser: Parser::new(),
+            arguments: Vec::new(),
+            out: Vec::new(),
+        }
+    }
+
+    /// Serves the client until it disconnects, violates the protocol, or `closing` becomes true.
+    /// Requests already read are answered first.
+    pub(crate) async fn run(
+        mut self,
+        mut handler: impl Handler,
+        mut closing: watch::Receiver<bool>,
+    ) -> io::Result<()> {
+        self.socket.set_nodelay(true)?;
+        loop {
+            let (requests, next) = self.plan(&mut handler);
+            self.shared.commands.fetch_add(requests as u64, Ordering::Relaxed);
+            handler.answer(&mut self).await?;
+            self.flush().await?;
+            match next {
+                Next::Again => continue,
+                Next::Close => return self.end().await,
+                Next::Receive => {}
+            }
+            let more = tokio::select! {
+                more = self.receive() => more?,
+                _ = closing.wait_for(|closing| *closing) => return Ok(()),
+            };
+            if !more {
+                return self.end().await;
+            }
+        }
+    }
+
+    /// Waits for input, then drains the socket up to the size of a group, so that a pipeline is not
+    /// split into several log commands. Returns false at end of input or if the budget is
+    /// exhausted.
+    ///
+    /// Cancel safe.
+    async fn receive(&mut self) -> io::Result<bool> {
+        if self.parser.capacity() > WRITE_BYTES {
+            self.parser.shrink();
+        }
+        let was_read_ahead = self.read_ahead.move_to(self.parser.buffer_mut());
+        if !self.grow_input() {
+            self.write_error(buffers_full());
+            self.flush().await?;
+            return Ok(false);
+        }
+        if was_read_ahead {
+            return Ok(true);
+        }
+        let mut spare_capacity = self.spare_capacity();
+        let mut read = self.socket.read_buf(self.parser.buffer_mut()).await?;
+        let is_open = read > 0;
+        while read > 0
+            && read == spare_capacity
+            && self.parser.unread() < GROUP_BYTES_SOFT
+            && self.grow_input()
+        {
+            spare_capacity = self.spare_capacity();
+            read = match self.socket.try_read_buf(self.parser.buffer_mut()) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                read => read?,
+            };
+        }
+        Ok(is_open)
+    }
+
+    /// Grows the input buffer for one read, in proportion to its contents. Returns false if the
+    /// budget is exhausted.
+    fn grow_input(&mut self) -> bool {
+        let buffer = self.parser.buffer_mut();
+        buffer.reserve(READ_BYTES_MIN.max(buffer.len().min(WRITE_BYTES)));
+        self.reservation.resize(self.parser.capacity() + self.out.capacity())
+    }
+
+    fn spare_capacity(&mut self) -> usize {
+        let buffer = self.parser.buffer_mut();
+        buffer.capacity() - buffer.len()
+    }
+
+    /// Hands the handler up to one group of the requests received. Returns how many they were.
+    fn plan(&mut self, handler: &mut impl Handler) -> (usize, Next) {
+        let (mut requests, mut bytes) = (0, 0);
+        while requests < GROUP_COMMANDS_MAX && bytes < GROUP_BYTES_SOFT {
+            let before = self.parser.unread();
+            let next = match self.parser.next(&mut self.arguments) {
+                Ok(false) => return (requests, Next::Receive),
+                Ok(true) => handler.plan(Ok(&mut self.arguments)),
+                Err(error) => {
+                    let next = handler.plan(Err(error.to_string()));
+                    if error.is_recoverable() { next } else { Some(Next::Close) }
+                }
+            };
+            requests += 1;
+            bytes += before - self.parser.unread();
+            if let Some(next) = next {
+                return (requests, next);
+            }
+        }
+        (requests, Next::Again)
+    }
+
+    /// Reserves memory for reply values until they are sent.
+    pub async fn hold(&mut self, bytes: usize) -> io::Result<()> {
+        if bytes < WRITE_BYTES || self.reservation.resize(self.parser.capacity() + bytes) {
+            return Ok(());
+        }
+        self.write_error(
+            "UNKNOWN the server's buffers are too full for the replies; the commands were \
+             applied"
+                .into(),
+        );
+        self.flush().await?;
+        Err(io::ErrorKind::OutOfMemory.into())
+    }
+
+    /// Starts an array reply. The caller then writes this many replies.
+    pub fn begin_array(&mut self, items: usize) {
+        write_array_head(&mut self.out, items);
+    }
+
+    /// Writes a reply. It is sent at the latest when the group has been answered.
+    pub async fn write(&mut self, reply: Reply) -> io::Result<()> {
+        let Reply::Array(items) = reply else {
+            return self.write_item(reply).await;
+        };
+        write_array_head(&mut self.out, items.len());
+        for item in items {
+            self.write_item(item).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a large value directly to the socket, and buffers anything else.
+    async fn write_item(&mut self, reply: Reply) -> io::Result<()> {
+        if let Reply::Bulk(value) = &reply
+            && value.len() >= WRITE_BYTES
+        {
+            write_bulk_head(&mut self.out, value.len());
+            self.flush().await?;
+            send(&mut self.socket, &mut self.read_ahead, value).await?;
+            self.out.extend_from_slice(b"\r\n");
+            return Ok(());
+        }
+        reply.write(self.session.protocol, &mut self.out);
+        if self.out.len() >= WRITE_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    fn write_error(&mut self, error: String) {
+        Reply::Error(error).write(self.session.protocol, &mut self.out);
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        if self.out.is_empty() {
+            return Ok(());
+        }
+        send(&mut self.socket, &mut self.read_ahead, &self.out).await?;
+        self.out.clear();
+        // Release the capacity that large replies needed.
+        self.out.shrink_to(OUT_BYTES_KEPT);
+        Ok(())
+    }
+
+    /// Closes gracefully. Closing with unread input would send a TCP reset, which can discard the
+    /// last reply at the client.
+    async fn end(mut self) -> io::Result<()> {
+        self.socket.shutdown().await?;
+        let mut discarded = vec![0; 64 << 10];
+        let drained = async {
+            while self.socket.read(&mut discarded).await? > 0 {}
+            Ok(())
+        };
+        timeout(LINGER_TIMEOUT, drained).await.unwrap_or(Ok(()))
+    }
+}
+
+/// Writes all of `bytes`, or fails after [`WRITE_TIMEOUT`].
+async fn send(socket: &mut TcpStream, read_ahead: &mut ReadAhead, bytes: &[u8]) -> io::Result<()> {
+    let (reader, mut writer) = socket.split();
+    tokio::select! {
+        biased;
+        sent = timeout(WRITE_TIMEOUT, writer.write_all(bytes)) => {
+            sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        }
+        never = read_ahead.fill(reader) => match never {},
+    }
+}
+
+fn buffers_full() -> String {
+    Failure::Busy("the server's request buffers are full".into()).to_string()
+}

@@ -1,0 +1,50 @@
+//! The limits of requests and connections, each with its reason.
+
+use std::time::Duration;
+
+/// Maximum key size. Every read and write carries its keys, so they are kept short.
+pub const KEY_BYTES_MAX: usize = 64 << 10;
+/// Maximum value size. Several fit in one log batch, so one writer cannot delay the others for
+/// long.
+pub const VALUE_BYTES_MAX: usize = 512 << 10;
+/// Maximum request size, including framing. This limits `MSET`.
+pub const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of arguments in a request, including the command name.
+pub const ARGUMENTS_MAX: usize = 1025;
+/// An oversized request is discarded and its connection stays open, unless it declares more bytes
+/// or arguments than this. Redis has the same limit on one argument.
+pub const DISCARDED_MAX: usize = 512 << 20;
+/// Maximum length of a client's name, library name or library version.
+pub const LABEL_BYTES_MAX: usize = 256;
+/// Maximum size of the arguments that a transaction queues.
+pub const TRANSACTION_BYTES_MAX: usize = 3 << 19;
+/// Maximum number of arguments that a transaction queues.
+pub const TRANSACTION_ARGUMENTS_MAX: usize = 1 << 17;
+/// Maximum length of an inline command.
+pub const INLINE_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of pipelined commands executed as one group. Further commands wait in the socket,
+/// which applies backpressure to the client.
+pub const GROUP_COMMANDS_MAX: usize = 1024;
+/// A group takes no more requests once it has this many bytes, so it can be larger by one request.
+pub const GROUP_BYTES_SOFT: usize = 512 << 10;
+/// Maximum number of clients per replica, if the open-file limit allows.
+pub const CONNECTIONS_MAX: usize = 10_000;
+/// Minimum buffer space for one socket read. An idle connection holds about twice as much.
+pub const READ_BYTES_MIN: usize = 4 << 10;
+/// Output buffer capacity that a connection keeps between replies.
+pub const OUT_BYTES_KEPT: usize = 16 << 10;
+/// Total buffer memory for all connections of a process.
+pub const BUFFERS_BYTES_MAX: usize = 128 << 20;
+/// Replies are flushed in chunks of about this size. A larger value is written without copying.
+pub const WRITE_BYTES: usize = 64 << 10;
+/// A client that does not read its replies for this long is disconnected.
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a closing connection discards further input, so that the client receives the last
+/// reply.
+pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that connections get to finish during shutdown.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+// Idle connections cannot exhaust the buffer budget.
+const _: () = assert!(CONNECTIONS_MAX * 2 * READ_BYTES_MIN < BUFFERS_BYTES_MAX);
+const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX + 128 < REQUEST_BYTES_MAX);

@@ -219,8 +219,8 @@ pub use crate::remote::server::{Serving, ServingStatus};
 pub use crate::request::{Applied, Consistency, Delivery, SessionRequest};
 #[cfg(feature = "service")]
 pub use crate::service::{
-    AppClient, AppGroup, AppNode, GroupError, Health, HostService, Kinds, Placement, Service,
-    ServiceError, connect, open, open_host,
+    AppClient, AppGroup, AppNode, GroupError, Health, HostInfo, HostService, Kinds, LOAD_BYTES_MAX,
+    Placement, Service, ServiceError, connect, open, open_host,
 };
 #[cfg(feature = "service")]
 pub use crate::settings::{Credentials, Secret, Settings, SettingsError};
@@ -229,4 +229,6 @@ pub use crate::status::{
     Changed, ClockStatus, ComparisonStatus, Difference, Leadership, Mismatch, NodeEventState,
     NodeStatus,
 };
+#[cfg(feature = "service")]
+pub use crate::switch::{CALL_BYTES_MAX, CallError};
 pub use crate::trace::{TraceFile, TraceSink};

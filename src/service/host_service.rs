@@ -2,8 +2,11 @@
 
 use core::any::{Any, type_name};
 use core::fmt;
+use core::time::Duration;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::{Change, Membership};
 use tokio::time::timeout;
@@ -13,13 +16,16 @@ use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::service::app_group::AppGroup;
+use crate::service::calls;
 use crate::service::error::{OperationError, ServiceError};
+use crate::service::gossip::HostInfo;
 use crate::service::groups::{Catalog, Command, GroupError, Groups, Kinds, Placement};
 use crate::service::handle::Service;
 use crate::service::health::Health;
 use crate::service::runner::{self, StartGroups};
 use crate::service::state::State;
 use crate::settings::Settings;
+use crate::switch::CallError;
 
 /// The room in a peer's control lane for each group that is waking: its heartbeats, its offer to
 /// quiesce and an election, at under 200 bytes a frame.
@@ -161,6 +167,72 @@ impl HostService {
         to: ReplicaId,
     ) -> Result<(), GroupError> {
         self.groups().await?.execute(Command::Move { group, from: Some(from), to: Some(to) }).await
+    }
+
+    /// Starts to move a few replicas from the most to the least loaded hosts, and returns how many.
+    ///
+    /// Does nothing if the hosts' numbers of replicas differ by at most one, while four groups are
+    /// moving, or while a host is down. Call it every second or so, on one host at a time, to give a
+    /// new host its share.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog is unavailable. Some moves may have started.
+    ///
+    /// # Cancel safety
+    ///
+    /// Moves may start even if the future is dropped.
+    pub async fn rebalance(&self) -> Result<usize, GroupError> {
+        self.groups().await?.rebalance().await
+    }
+
+    /// Sets the handler of [calls](HostService::call), in place of any earlier one. It receives the
+    /// caller's id and the request, and returns the reply. This works before the host is a member.
+    ///
+    /// Each call runs in a task of its own, to its end even if the caller gives up. The handler is
+    /// dropped when the host stops. One that holds a clone of this handle keeps the host running
+    /// until [`HostService::shutdown`].
+    pub fn serve_calls(
+        &self,
+        handler: impl Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync + 'static,
+    ) {
+        self.state.handler.set(Arc::new(handler));
+    }
+
+    /// Runs the [handler](HostService::serve_calls) of a host, which may be this one, at most once,
+    /// and returns its reply. Calls are not ordered. A request or a reply may have up to
+    /// [`crate::CALL_BYTES_MAX`] bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails without waiting for the timeout if the host is or becomes unreachable.
+    /// [`CallError::is_unknown`] says whether the handler may have run.
+    ///
+    /// # Cancel safety
+    ///
+    /// The handler may run even if the future is dropped.
+    pub async fn call(
+        &self,
+        host: ReplicaId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let switch = &self.host().ok_or(CallError::Unreachable(host))?.resources().switch;
+        calls::call(switch, (host, calls::APPLICATION), request, timeout).await
+    }
+
+    /// Sets the load report that [gossip](HostService::gossip) carries to the other hosts. One above
+    /// [`crate::LOAD_BYTES_MAX`] is logged and ignored.
+    #[expect(clippy::needless_pass_by_value, reason = "the host takes over the report")]
+    pub fn publish_load(&self, load: Bytes) {
+        self.state.gossip.publish_load(&load);
+    }
+
+    /// Returns all hosts in ascending order, including this one, with the addresses and load reports
+    /// that have arrived by gossip. Empty until this host is a member.
+    pub fn gossip(&self) -> Vec<HostInfo> {
+        let Some((view, host)) = self.state.view().zip(self.host()) else { return Vec::new() };
+        self.state.gossip.hosts(&view, &host.resources().switch)
     }
 
     /// Returns this host's replica of a group whose kind was registered with [`Kinds::app`].

@@ -25,9 +25,11 @@ use crate::error::{StartError, StopReason, panic_message};
 use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::Node;
+use crate::service::calls::{self, HandlerSlot};
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
 use crate::service::forward::AdminForward;
+use crate::service::gossip::{self, Gossip};
 use crate::service::groups::Groups;
 use crate::service::plan::{Planner, canonical};
 use crate::service::state::{Phase, Running, State};
@@ -83,6 +85,7 @@ impl<M: StateMachine> Drop for End<M> {
             groups.close();
             groups.host.abort();
         }
+        self.state.handler.close();
         self.state.endpoint.close();
         self.state.phase.send_replace(Phase::Stopped(self.error.clone()));
     }
@@ -174,6 +177,8 @@ fn new_state<M: StateMachine>(
         format: opened.format.clone().map_or_else(OnceLock::new, OnceLock::from),
         running: OnceLock::new(),
         groups: OnceLock::new(),
+        handler: HandlerSlot::default(),
+        gossip: Gossip::new(),
         clients: OnceLock::new(),
         contacts: Mutex::default(),
         admitting: tokio::sync::Mutex::default(),
@@ -380,6 +385,9 @@ impl<M: StateMachine> Runner<M> {
         let node = host.group(GroupId::default()).codec(Cbor).start(catalog).await?;
         let groups = self.state.groups.get_or_init(|| Arc::new(start_groups(host, &node)));
         self.tasks.spawn(Arc::clone(groups).run());
+        let switch = &groups.host.resources().switch;
+        self.tasks.spawn(calls::serve(Arc::clone(&self.state), switch.clone()));
+        self.tasks.spawn(gossip::run(Arc::clone(&self.state), switch.clone()));
         Ok(node)
     }
 

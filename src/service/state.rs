@@ -16,7 +16,9 @@ use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::remote::server::options::ServeOptions;
+use crate::service::calls::HandlerSlot;
 use crate::service::error::ServiceError;
+use crate::service::gossip::Gossip;
 use crate::service::groups::Groups;
 use crate::service::message::{Description, Standing, View};
 
@@ -66,6 +68,9 @@ pub(super) struct State<M: StateMachine> {
     pub(super) running: OnceLock<Running<M>>,
     /// A host's other groups. Set before `running`.
     pub(super) groups: OnceLock<Arc<Groups>>,
+    /// Answers the calls of other hosts.
+    pub(super) handler: HandlerSlot,
+    pub(super) gossip: Gossip,
     /// Takes the links of remote clients, once they are served.
     pub(super) clients: OnceLock<mpsc::Sender<Box<dyn ClientLink>>>,
     /// The addresses of members that contacted this node while it was empty, and are not among

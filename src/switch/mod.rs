@@ -11,12 +11,21 @@
 //!   groups exceed [`QUEUED_BYTES_MAX`].
 //! - Every change of a peer's link or liveness epoch reaches each group that has this peer.
 
+#[cfg_attr(
+    not(feature = "service"),
+    allow(dead_code, unreachable_pub, reason = "only `open_host` calls")
+)]
+mod calls;
 mod lanes;
 mod pacer;
 mod port;
 mod route;
 mod state;
 
+#[cfg(feature = "service")]
+pub(crate) use self::calls::Incoming;
+#[cfg(feature = "service")]
+pub use self::calls::{CALL_BYTES_MAX, CallError};
 pub(crate) use self::port::{GroupLink, GroupPort};
 
 use core::fmt;

@@ -11,10 +11,12 @@ use paxos_core::membership::Member;
 use paxos_core::port::{Channel, Released, Transport, TransportEvent};
 
 use crate::clock::{Alarm, Clock};
+use crate::switch::calls::Calls;
 use crate::switch::lanes::Lanes;
 use crate::switch::pacer::Pacer;
 use crate::switch::route::{Link, Route};
 use crate::switch::{QUEUED_BYTES_MAX, SwitchOptions};
+use crate::wire::call_frame::CallFrame;
 use crate::wire::liveness::Liveness;
 use crate::wire::switch_frame::{HostHeartbeat, SwitchFrame, announced_host, group_of};
 
@@ -42,7 +44,7 @@ pub(super) struct State {
     /// `None` once the switch is closed.
     pub(super) transport: Option<Box<dyn Transport>>,
     pub(super) replica: ReplicaId,
-    incarnation: Incarnation,
+    pub(super) incarnation: Incarnation,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) options: SwitchOptions,
     pub(super) routes: BTreeMap<GroupId, Route>,
@@ -50,6 +52,7 @@ pub(super) struct State {
     /// The ids of all hosts, if they were ever set.
     pub(super) hosts: Option<Vec<ReplicaId>>,
     pub(super) pacer: Pacer,
+    pub(super) calls: Calls,
     /// The number of quiescent routes.
     pub(super) quiescent: usize,
     pub(super) is_draining: bool,
@@ -82,6 +85,7 @@ impl State {
             peers: BTreeMap::new(),
             hosts: None,
             pacer: Pacer::new(options.waking_max, options.election_timeout * TURN_TIMEOUTS),
+            calls: Calls::new(),
             quiescent: 0,
             is_draining: false,
             link_changes: 0,
@@ -129,6 +133,7 @@ impl State {
             }
             TransportEvent::Down { peer: id, reason } => {
                 tracing::info!(%replica, peer = %id, reason, "link down");
+                self.calls.on_down(id);
                 if let Some(peer) = self.peers.get_mut(&id) {
                     (peer.link, peer.lanes, peer.notified) = (None, Lanes::default(), None);
                     peer.liveness.iter_mut().for_each(Liveness::end);
@@ -152,6 +157,7 @@ impl State {
         if peer.link.is_none() {
             self.link_changes += 1;
             peer.link = Some(self.link_changes);
+            self.calls.on_down(id);
             self.notify_groups(Some(id));
         }
     }
@@ -159,6 +165,9 @@ impl State {
     fn on_frame(&mut self, from: ReplicaId, channel: Channel, bytes: Bytes) {
         let Some(group) = group_of(channel, &bytes) else { return };
         if channel == Channel::Host {
+            if let Some(call) = CallFrame::decode(&bytes) {
+                return self.on_call(from, call);
+            }
             if let Some(origin) = announced_host(&bytes) {
                 self.liveness_of(from, origin);
             }
@@ -218,6 +227,7 @@ impl State {
         let replica = self.replica;
         if epoch.is_none() {
             tracing::warn!(%replica, peer = %id, "a host has stopped answering heartbeats");
+            self.calls.fail(id);
         } else if before.is_none() {
             tracing::info!(%replica, peer = %id, "a host answers heartbeats");
         }
@@ -271,6 +281,7 @@ impl State {
                 route.push(TransportEvent::Drained { peer, lane });
             }
         }
+        self.flush_calls(peer);
     }
 
     /// Tells the groups that have this peer, or all groups, to look at their host again.
@@ -354,6 +365,7 @@ impl State {
 
     pub(super) fn close(&mut self) -> Released {
         self.pacer.close();
+        self.calls = Calls::new();
         self.routes.values().for_each(Route::notify);
         self.task.wake_by_ref();
         match self.transport.take() {

@@ -1,6 +1,7 @@
 //! Encodings of the frames and payloads that nodes exchange outside the core protocol.
 
 pub(crate) mod backlog;
+pub(crate) mod call_frame;
 pub(crate) mod frame;
 pub(crate) mod liveness;
 pub(crate) mod payload;

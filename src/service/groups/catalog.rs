@@ -147,6 +147,36 @@ impl Catalog {
             || self.groups.get(&group).is_some_and(|entry| entry.left.contains(&host))
     }
 
+    /// Returns moves from the most to the least loaded hosts, each as a group, its source and its
+    /// destination. Afterwards at most `moving_max` groups are moving.
+    pub(super) fn plan_moves(&self, moving_max: usize) -> Vec<(GroupId, ReplicaId, ReplicaId)> {
+        let moving = self.groups.values().filter(|entry| entry.is_moving()).count();
+        let mut loads: Vec<_> = self.loads.iter().map(|(host, load)| (*load, *host)).collect();
+        let mut moves: Vec<(GroupId, ReplicaId, ReplicaId)> = Vec::new();
+        while moving + moves.len() < moving_max {
+            loads.sort_unstable();
+            let pairs =
+                (0..loads.len()).flat_map(|to| (to..loads.len()).rev().map(move |from| (from, to)));
+            let mut uneven = pairs.filter(|(from, to)| loads[*from].0 > loads[*to].0 + 1);
+            let found = uneven.find_map(|(from, to)| {
+                let (source, destination) = (loads[from].1, loads[to].1);
+                let (group, _) = self.entries().find(|(group, entry)| {
+                    entry.target.contains(&source)
+                        && !entry.target.contains(&destination)
+                        && !entry.left.contains(&destination)
+                        && !entry.is_moving()
+                        && moves.iter().all(|(planned, ..)| planned != group)
+                })?;
+                Some((group, from, to))
+            });
+            let Some((group, from, to)) = found else { break };
+            loads[from].0 -= 1;
+            loads[to].0 += 1;
+            moves.push((group, loads[from].1, loads[to].1));
+        }
+        moves
+    }
+
     fn set_hosts(&mut self, epoch: Epoch, hosts: &BTreeSet<ReplicaId>) {
         if self.hosts_epoch >= Some(epoch) {
             return;

@@ -9,6 +9,7 @@ mod catalog;
 mod error;
 mod kinds;
 mod moves;
+mod rebalance;
 mod replicas;
 
 pub use self::catalog::Placement;

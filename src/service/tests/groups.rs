@@ -24,7 +24,7 @@ impl App for Sum {
     }
 }
 
-fn kinds() -> Kinds {
+pub(super) fn kinds() -> Kinds {
     Kinds::new()
         .app("words", |_| Words::default())
         .app("sum", |group| Sum(group.number()))
@@ -40,7 +40,7 @@ impl Site {
         open_host(self.settings(host), kinds()).await.unwrap()
     }
 
-    async fn ready_hosts<const N: usize>(&self, hosts: [usize; N]) -> [HostService; N] {
+    pub(super) async fn ready_hosts<const N: usize>(&self, hosts: [usize; N]) -> [HostService; N] {
         let hosts = join_all(hosts.map(|host| self.host(host))).await;
         for host in &hosts {
             let outcome = timeout(PATIENCE, host.ready()).await;
@@ -57,7 +57,7 @@ async fn settled<T>(mut call: impl AsyncFnMut() -> Result<T, GroupError>) -> Res
     eventually("the catalog", attempt).await
 }
 
-async fn create(host: &HostService, numbers: impl IntoIterator<Item = u64>, kind: &str) {
+pub(super) async fn create(host: &HostService, numbers: impl IntoIterator<Item = u64>, kind: &str) {
     let create = async |number| settled(async || host.create(group(number), kind).await).await;
     try_join_all(numbers.into_iter().map(create)).await.unwrap();
 }
@@ -66,7 +66,7 @@ async fn sum_of(host: &HostService, number: u64) -> AppGroup<Sum> {
     settled(async || host.app(group(number)).await).await.unwrap()
 }
 
-async fn add(host: &HostService, number: u64, amount: u64) -> u64 {
+pub(super) async fn add(host: &HostService, number: u64, amount: u64) -> u64 {
     let sum = sum_of(host, number).await;
     let attempt = async || match sum.execute(amount).await {
         Err(error) if error.is_retryable() => None,
@@ -75,7 +75,7 @@ async fn add(host: &HostService, number: u64, amount: u64) -> u64 {
     eventually("a reply", attempt).await
 }
 
-async fn total(host: &HostService, number: u64) -> u64 {
+pub(super) async fn total(host: &HostService, number: u64) -> u64 {
     let sum = sum_of(host, number).await;
     eventually("a read", async || sum.read(|sum| sum.0).await.ok()).await
 }
@@ -252,4 +252,25 @@ async fn nodes_and_hosts_refuse_each_others_directories_and_clusters() {
     assert!(error.contains("belongs to a single node; start it with `paxos::open`"), "{error}");
     let error = open(alone(1), Words::default()).await.unwrap_err().to_string();
     assert!(error.contains("start it with `paxos::open_host`"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebalancing_gives_a_new_host_its_share() {
+    let site = Site::new().await;
+    let [a, _b, _c] = site.ready_hosts([0, 1, 2]).await;
+    create(&a, 1..=8, "sum").await;
+    assert_eq!(a.rebalance().await, Ok(0));
+    let settings = site.settings(3).advertise(&site.addresses[3]);
+    let d = open_host(settings, kinds()).await.unwrap();
+    let mut moves = 0;
+    let step = async || {
+        moves += a.rebalance().await.unwrap_or_default();
+        let (placements, new) = (a.placements(), d.id()?);
+        assert!(placements.iter().filter(|group| group.is_moving).count() <= 4);
+        (placements.iter().filter(|group| group.voters.contains(&new)).count() == 6).then_some(())
+    };
+    eventually("the fourth host's share", step).await;
+    all_moved_to(&a, &[1, 2, 3, 4]).await;
+    assert!((1..=6).contains(&moves), "{moves} moves");
+    assert_eq!(a.rebalance().await, Ok(0));
 }

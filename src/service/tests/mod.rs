@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod bootstrap;
+mod calls;
 mod crashes;
 mod credentials;
+mod gossip;
 mod groups;
 mod handles;
 

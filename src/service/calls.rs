@@ -1,0 +1,98 @@
+//! Runs the handlers of the calls that a host receives.
+
+use core::time::Duration;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use paxos_core::ids::ReplicaId;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::error::panic_message;
+use crate::machine::StateMachine;
+use crate::service::gossip;
+use crate::service::state::State;
+use crate::switch::{CallError, Incoming, Switch};
+use crate::wire::call_frame::CallKind;
+
+/// The service numbers in requests.
+pub(super) const APPLICATION: u64 = 0;
+pub(super) const GOSSIP: u64 = 1;
+
+type Handler = Arc<dyn Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
+
+/// The application's handler.
+#[derive(Default)]
+pub(super) struct HandlerSlot(Mutex<Slot>);
+
+#[derive(Clone, Default)]
+enum Slot {
+    #[default]
+    Empty,
+    Serving(Handler),
+    Closed,
+}
+
+impl HandlerSlot {
+    fn lock(&self) -> MutexGuard<'_, Slot> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set(&self, handler: Handler) {
+        self.replace(Slot::Serving(handler));
+    }
+
+    /// Drops the handler, and any that is set later.
+    pub(super) fn close(&self) {
+        self.replace(Slot::Closed);
+    }
+
+    fn replace(&self, mut other: Slot) {
+        let mut slot = self.lock();
+        if !matches!(*slot, Slot::Closed) {
+            core::mem::swap(&mut *slot, &mut other);
+        }
+        // `other` is dropped after the lock, because that runs the application's code.
+    }
+}
+
+pub(super) async fn call(
+    switch: &Switch,
+    (host, service): (ReplicaId, u64),
+    request: Bytes,
+    limit: Duration,
+) -> Result<Bytes, CallError> {
+    let outcome = timeout(limit, switch.call(host, service, request)).await;
+    outcome.unwrap_or(Err(CallError::TimedOut(host, limit)))
+}
+
+/// Answers calls until it is cancelled, which cancels the handlers. The switch limits their number.
+pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, switch: Switch) {
+    let (mut requests, mut handlers) = (switch.accept_calls(), JoinSet::new());
+    while let Some(call) = requests.recv().await {
+        while handlers.try_join_next().is_some() {}
+        let slot = state.handler.lock().clone();
+        match (call.request.service, slot) {
+            (APPLICATION, Slot::Serving(handler)) => {
+                handlers.spawn(run(handler, call, switch.clone()));
+            }
+            (GOSSIP, _) => {
+                let reply = gossip::answer_call(&state, &call.request.body);
+                switch.answer(&call, reply.ok_or(CallKind::NotServed));
+            }
+            _ => switch.answer(&call, Err(CallKind::NotServed)),
+        }
+    }
+}
+
+async fn run(handler: Handler, call: Incoming, switch: Switch) {
+    let handling = AssertUnwindSafe(async { handler(call.from, call.request.body.clone()).await });
+    let outcome = handling.catch_unwind().await.map_err(|panic| {
+        tracing::error!(panic = panic_message(&*panic), "the handler of a call panicked");
+        CallKind::Failed
+    });
+    switch.answer(&call, outcome);
+}

@@ -1,0 +1,33 @@
+//! Evens out the number of replicas per host, a few moves at a time.
+
+use std::sync::Arc;
+
+use crate::service::groups::{Command, GroupError, Groups};
+
+/// The number of groups that may be moving before rebalancing waits.
+const MOVING_MAX: usize = 4;
+
+impl Groups {
+    /// Starts the next moves, and returns their number.
+    pub(in crate::service) async fn rebalance(self: &Arc<Self>) -> Result<usize, GroupError> {
+        let plan = || {
+            let is_whole = self.unreachable_hosts().is_empty();
+            if is_whole { self.catalog().plan_moves(MOVING_MAX) } else { Vec::new() }
+        };
+        // A balanced cluster needs no read barrier, so group 0 stays quiescent.
+        if plan().is_empty() {
+            return Ok(0);
+        }
+        self.refresh().await?;
+        let mut started = 0;
+        for (group, from, to) in plan() {
+            match self.execute(Command::Move { group, from: Some(from), to: Some(to) }).await {
+                Ok(()) => started += 1,
+                Err(error) if error.is_retryable() => return Err(error),
+                // The catalog has changed since the plan was made.
+                Err(_) => break,
+            }
+        }
+        Ok(started)
+    }
+}

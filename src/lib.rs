@@ -138,11 +138,14 @@ pub mod machine;
 pub mod memory;
 pub mod metrics;
 #[cfg(feature = "service")]
+pub mod placement;
+#[cfg(feature = "service")]
 pub mod service;
 #[cfg(feature = "service")]
 pub mod settings;
 #[cfg(feature = "sim")]
 pub mod sim;
+pub mod time;
 
 mod clock;
 mod driver;

@@ -1,0 +1,82 @@
+//! The interface between the store and its host, which the simulator also implements.
+
+use core::time::Duration;
+
+use futures::future::BoxFuture;
+use paxos::GroupId;
+use paxos::placement::{MapCommand, ShardMap};
+use paxos::time::{ClockFault, Interval};
+use serde::{Deserialize, Serialize};
+
+use crate::shard::{Command, Query, Reply, Shard};
+
+/// A request to a group got no reply.
+#[derive(Clone, Debug, Deserialize, Serialize, thiserror::Error)]
+#[error("{reason}")]
+pub struct Failure {
+    /// Whether the request may take effect, now or later.
+    pub is_unknown: bool,
+    /// The cause.
+    pub reason: String,
+}
+
+impl Failure {
+    /// Returns the failure of a request that certainly has no effect.
+    #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+    pub fn rejected(reason: impl ToString) -> Self {
+        Self { is_unknown: false, reason: reason.to_string() }
+    }
+}
+
+/// One host's clocks, tasks and access to the groups. Every request ends within a bounded time.
+pub trait Environment: Send + Sync + 'static {
+    /// Reads the bounded clock.
+    fn now(&self) -> Interval;
+
+    /// Reads the bounded clock, unless it cannot be trusted.
+    fn checked_now(&self) -> Result<Interval, ClockFault>;
+
+    /// Reads the monotonic clock.
+    fn elapsed(&self) -> Duration;
+
+    /// Waits for at least `span`.
+    fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send;
+
+    /// Runs a task until it ends or the host stops.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+
+    /// Returns a number that no host has used before, with overwhelming probability.
+    fn random(&self) -> u64;
+
+    /// Applies a command to a shard, at most once.
+    fn execute(
+        &self,
+        group: GroupId,
+        command: Command,
+    ) -> impl Future<Output = Result<Reply, Failure>> + Send;
+
+    /// Asks any replica of a shard.
+    fn query(
+        &self,
+        group: GroupId,
+        query: &Query,
+    ) -> impl Future<Output = Result<Reply, Failure>> + Send;
+
+    /// Applies `command`, if any, to the metadata group, and returns some replica's map.
+    fn map(
+        &self,
+        command: Option<MapCommand>,
+    ) -> impl Future<Output = Result<ShardMap, Failure>> + Send;
+
+    /// Returns whether this host believes that it leads a group.
+    fn leads(&self, group: GroupId) -> bool;
+
+    /// Looks at this host's replica of a shard, if it has one.
+    fn inspect<T>(&self, group: GroupId, look: impl FnOnce(&Shard) -> T) -> Option<T>;
+
+    /// Creates a shard's group, unless it exists.
+    fn create(&self, group: GroupId) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Starts moving replicas to hosts that have too few.
+    fn rebalance(&self) -> impl Future<Output = Result<(), Failure>> + Send;
+}

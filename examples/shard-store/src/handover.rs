@@ -1,0 +1,146 @@
+//! Runs the library's placement loop for the store, and copies the data of a split.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use paxos::GroupId;
+use paxos::placement::{self, MapCommand, Plan, ShardMap, Shards};
+use paxos::time::Timestamp;
+
+use crate::environment::{Environment, Failure};
+use crate::shard::{Command, Export, Refusal, Reply, Step};
+use crate::store::Store;
+
+/// The time between two steps of the placement loop.
+const STEP_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause and the number of tries while a new group starts and elects a leader.
+const BEGIN_PAUSE: Duration = Duration::from_millis(50);
+const BEGIN_TRIES: u32 = 40;
+
+/// How keys are divided among shards.
+#[derive(Clone, Debug)]
+pub struct Layout {
+    /// The boundaries between the shards of a new cluster.
+    pub boundaries: Vec<Vec<u8>>,
+    /// A shard is split when its keys and newest values exceed this size.
+    pub split_bytes: usize,
+}
+
+/// One host's part in creating, splitting and moving shards.
+#[derive(Debug)]
+pub struct Placer<E> {
+    store: Store<E>,
+    layout: Layout,
+}
+
+impl<E: Environment> Placer<E> {
+    /// Runs until it is dropped.
+    pub async fn run(store: Store<E>, layout: Layout) {
+        let placer = Self { store, layout };
+        loop {
+            if let Err(error) = placement::step(&placer, &placer.layout.boundaries).await {
+                tracing::debug!(%error, "a placement step failed; retrying");
+            }
+            placer.env().sleep(STEP_INTERVAL).await;
+        }
+    }
+
+    fn env(&self) -> &E {
+        self.store.environment()
+    }
+
+    /// Applies one step. Returns false if the target has adopted its span already.
+    async fn send(&self, group: GroupId, step: Step) -> Result<bool, Failure> {
+        match self.env().execute(group, Command::Handover(step)).await? {
+            Reply::Refused(Refusal::Adopted) => Ok(false),
+            Reply::Refused(refusal) => Err(Failure::rejected(refusal)),
+            Reply::Done | Reply::Outcomes(..) | Reply::Page(..) | Reply::Verdict(_) => Ok(true),
+        }
+    }
+
+    async fn begin(&self, target: GroupId, copy: u64) -> Result<bool, Failure> {
+        for _ in 1..BEGIN_TRIES {
+            match self.send(target, Step::Begin(copy)).await {
+                Err(failure) if !failure.is_unknown => self.env().sleep(BEGIN_PAUSE).await,
+                outcome => return outcome,
+            }
+        }
+        self.send(target, Step::Begin(copy)).await
+    }
+
+    /// Sends each chunk once and after the one before it, so the target has a prefix of them.
+    async fn import(
+        &self,
+        (source, target): (GroupId, GroupId),
+        copy: u64,
+        chunks: impl Iterator<Item = Bytes>,
+    ) -> Result<(), Failure> {
+        for chunk in chunks {
+            if !self.env().leads(source) {
+                return Err(Failure::rejected(format!("{source} has another leader")));
+            }
+            self.send(target, Step::Import(copy, chunk)).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the span, freezes it, and copies what has changed meanwhile.
+    async fn split(&self, source: GroupId, plan: &Plan, copy: u64) -> Result<(), Failure> {
+        let (env, start, groups) = (self.env(), &plan.span.start, (source, plan.target));
+        let missing = || Failure::rejected(format!("this host does not have the span of {source}"));
+        let copied = env.inspect(source, |shard| shard.rows_from(start)).ok_or_else(missing)?;
+        self.import(groups, copy, Export::first_pass(&copied)).await?;
+
+        let frozen_at = env.elapsed();
+        self.send(source, Step::Freeze(start.clone())).await?;
+        let export =
+            env.inspect(source, |shard| shard.export(start)).flatten().ok_or_else(missing)?;
+        let clock = export.clock;
+        self.import(groups, copy, export.second_pass(&copied)).await?;
+        self.send(plan.target, Step::Adopt(copy, plan.span.clone(), clock)).await?;
+        let frozen_ms = env.elapsed().saturating_sub(frozen_at).as_millis();
+        tracing::info!(keys = copied.len(), frozen_ms, "split {source} into {}", plan.target);
+        Ok(())
+    }
+}
+
+impl<E: Environment> Shards for Placer<E> {
+    type Error = Failure;
+
+    async fn map(&self, command: Option<MapCommand>) -> Result<ShardMap, Failure> {
+        let map = self.env().map(command).await?;
+        self.store.learn(&map);
+        Ok(map)
+    }
+
+    fn leads(&self, group: GroupId) -> bool {
+        self.env().leads(group)
+    }
+
+    fn split_key(&self, group: GroupId) -> Option<Vec<u8>> {
+        self.env().inspect(group, |shard| shard.split_key(self.layout.split_bytes))?
+    }
+
+    async fn hand_over(&self, plan: &Plan) -> Result<(), Failure> {
+        let copy = self.env().random();
+        self.env().create(plan.target).await?;
+        if !self.begin(plan.target, copy).await? {
+            return Ok(());
+        }
+        if let Some(source) = plan.source {
+            return self.split(source, plan, copy).await;
+        }
+        self.send(plan.target, Step::Adopt(copy, plan.span.clone(), Timestamp::ZERO))
+            .await
+            .map(drop)
+    }
+
+    async fn release(&self, plan: &Plan) -> Result<(), Failure> {
+        let Some(source) = plan.source else { return Ok(()) };
+        self.send(source, Step::Release(plan.span.start.clone())).await.map(drop)
+    }
+
+    async fn rebalance(&self) -> Result<(), Failure> {
+        self.env().rebalance().await
+    }
+}

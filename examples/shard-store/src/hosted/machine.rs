@@ -1,0 +1,47 @@
+//! Runs a [`Shard`] as a group's state machine.
+
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use futures::{StreamExt as _, stream};
+use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateMachine, async_trait};
+
+use crate::shard::{Command, Reply, Restore, Shard};
+
+/// A shard, shared with the host so that reads need no request to the group.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Machine(Arc<RwLock<Shard>>);
+
+impl Machine {
+    pub(super) fn state(&self) -> RwLockReadGuard<'_, Shard> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[async_trait]
+impl StateMachine for Machine {
+    type Command = Command;
+    type Reply = Reply;
+    type Query = ();
+    type Answer = ();
+
+    async fn apply(&mut self, batch: Batch<Command>) -> Vec<Reply> {
+        let mut shard = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        batch.commands.into_iter().map(|command| shard.apply(command)).collect()
+    }
+
+    async fn query(&self, (): ()) {}
+
+    async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        Ok(stream::iter(self.state().snapshot()).map(Ok).boxed())
+    }
+
+    async fn restore(&mut self, _: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
+        let mut restore = Restore::default();
+        while let Some(chunk) = from.next().await {
+            chunk.and_then(|chunk| restore.push(&chunk)).map_err(SnapshotError::Io)?;
+        }
+        let shard = restore.finish().map_err(SnapshotError::Io)?;
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = shard;
+        Ok(())
+    }
+}

@@ -1,0 +1,182 @@
+//! The store on a real host.
+
+mod clock;
+mod machine;
+mod network;
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::{join_all, join5};
+use paxos::placement::ShardMap;
+use paxos::settings::Codec;
+use paxos::time::ClockFault;
+use paxos::{HostService, Kinds, ServiceError, Settings};
+use tokio::time::sleep;
+
+use self::clock::Clock;
+use self::machine::Machine;
+pub use self::network::Network;
+use self::network::Started;
+use crate::environment::Environment as _;
+use crate::handover::{Layout, Placer};
+use crate::key;
+use crate::overview::{self, Overview};
+use crate::store::{Store, lock};
+
+const MAP_KIND: &str = "shard-map";
+const SHARD_KIND: &str = "shard";
+/// How often a host looks for new replicas, and compares clocks and publishes its load.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The settings of the store, besides those of its host.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The largest error of any host's clock.
+    pub clock_bound: Duration,
+    /// The number of shards in a new cluster.
+    pub shards: u16,
+    /// A shard is split when its keys and newest values exceed this size.
+    pub split_bytes: usize,
+    /// Whether to refuse requests while this host's clock disagrees with the others'.
+    pub guards_clock: bool,
+    /// Added to this host's clock, for tests.
+    pub clock_offset_millis: i64,
+}
+
+impl Options {
+    /// Returns the defaults: 16 shards, split at 16 MiB, with the clock guard on.
+    pub fn new(clock_bound: Duration) -> Self {
+        Self {
+            clock_bound,
+            shards: 16,
+            split_bytes: 16 << 20,
+            guards_clock: true,
+            clock_offset_millis: 0,
+        }
+    }
+}
+
+/// One running host of the store. Cheap to clone. It runs until its [`Hosted::service`] is shut down.
+#[derive(Clone, Debug)]
+pub struct Hosted {
+    store: Store<Network>,
+}
+
+impl Hosted {
+    /// Starts a host, which founds or joins its cluster in the background.
+    pub async fn open(mut settings: Settings, options: Options) -> Result<Self, ServiceError> {
+        settings.codec = Codec::Postcard;
+        let started = Started::default();
+        let registry = Arc::clone(&started);
+        let kinds = Kinds::new().app(MAP_KIND, |_| ShardMap::default());
+        let kinds = kinds.machine(SHARD_KIND, move |group| {
+            let machine = Machine::default();
+            lock(&registry).insert(group, machine.clone());
+            machine
+        });
+        let service = paxos::open_host(settings, kinds).await?;
+        let store = Store::new(Network::new(service.clone(), Clock::new(&options), started));
+        let server = store.clone();
+        service.serve_calls(move |_, request| {
+            let server = server.clone();
+            async move { server.environment().serve(request).await }.boxed()
+        });
+        let hosted = Self { store };
+        let boundaries = key::even_boundaries(options.shards);
+        let work = hosted.clone().work(Layout { boundaries, split_bytes: options.split_bytes });
+        tokio::spawn(async move {
+            tokio::select! {
+                () = work => {}
+                _ = service.stopped() => {}
+            }
+        });
+        Ok(hosted)
+    }
+
+    /// Waits until this host is a member, the first shards exist and its clock has been compared.
+    pub async fn ready(&self) -> Result<(), ServiceError> {
+        self.service().ready().await?;
+        let is_ready = || {
+            let (map, clock) = (self.store.map(), self.store.environment().checked_now());
+            map.version() > 0
+                && map.plans().all(|plan| plan.source.is_some())
+                && clock != Err(ClockFault::Unchecked)
+        };
+        while !is_ready() {
+            tokio::select! {
+                () = sleep(REFRESH_INTERVAL) => {}
+                error = self.service().stopped() => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the gateway for this host's clients.
+    pub fn store(&self) -> &Store<Network> {
+        &self.store
+    }
+
+    /// Returns the host, for its health, metrics and shutdown.
+    pub fn service(&self) -> &HostService {
+        &self.store.environment().service
+    }
+
+    /// Returns the state of the cluster, from this host's copy of the map and from gossip.
+    pub fn overview(&self) -> Overview {
+        Overview::collect(self.service(), &self.store.map())
+    }
+
+    async fn work(self, layout: Layout) {
+        let network = self.store.environment();
+        let refresh = async {
+            loop {
+                network.refresh().await;
+                sleep(REFRESH_INTERVAL).await;
+            }
+        };
+        let report = async {
+            loop {
+                self.service().publish_load(overview::load(&self.store));
+                sleep(REPORT_INTERVAL).await;
+            }
+        };
+        let place = async {
+            while self.service().ready().await.is_err() || network.create_map().await.is_err() {
+                sleep(REFRESH_INTERVAL).await;
+            }
+            Placer::run(self.store.clone(), layout).await;
+        };
+        join5(refresh, report, place, self.guard_clock(), self.store.clone().maintain()).await;
+    }
+
+    async fn guard_clock(&self) {
+        let (network, mut was_skewed) = (self.store.environment(), false);
+        loop {
+            if let Some((hosts, own)) = self.service().hosts().zip(self.service().id()) {
+                let peers: Vec<_> =
+                    hosts.members().map(|host| host.id).filter(|id| *id != own).collect();
+                let start = (network.elapsed(), network.now());
+                let asked: Vec<_> = peers.iter().map(|peer| network.read_clock(*peer)).collect();
+                let readings: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+                if !readings.is_empty() || peers.is_empty() {
+                    network.clock.compare(start, &readings);
+                }
+            }
+            match network.checked_now() {
+                Err(fault @ ClockFault::Skewed(_)) if !was_skewed => {
+                    was_skewed = true;
+                    tracing::error!("refusing requests: {fault}");
+                }
+                Ok(_) if was_skewed => {
+                    was_skewed = false;
+                    tracing::info!("this host's clock agrees with the others' again");
+                }
+                Ok(_) | Err(_) => {}
+            }
+            sleep(REPORT_INTERVAL).await;
+        }
+    }
+}

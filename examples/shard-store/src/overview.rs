@@ -1,0 +1,141 @@
+//! The state of the cluster, for people. Each host gossips the sizes of the shards that it leads.
+
+use bytes::Bytes;
+use paxos::placement::ShardMap;
+use paxos::{GroupId, HostService, ReplicaId};
+use serde::{Deserialize, Serialize};
+
+use crate::environment::Environment;
+use crate::key;
+use crate::shard::{Shard, Usage};
+use crate::store::Store;
+
+/// The most shards in one load report, which keeps it within gossip's limit.
+const REPORTED_MAX: usize = 2000;
+
+/// A host's load report.
+#[derive(Debug, Default, Deserialize, Serialize)]
+struct Load {
+    clock_fault: Option<String>,
+    led: Vec<(GroupId, Usage)>,
+}
+
+/// Hosts, shards and splits. It may be about a second old.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Overview {
+    /// The host that made it, once that is a member.
+    pub own: Option<u16>,
+    /// The hosts.
+    pub hosts: Vec<HostRow>,
+    /// The shards, in the order of their keys.
+    pub shards: Vec<ShardRow>,
+    /// The shards that are being set up.
+    pub splits: Vec<SplitRow>,
+}
+
+/// One host.
+#[derive(Clone, Debug, Serialize)]
+pub struct HostRow {
+    /// Its id.
+    pub id: u16,
+    /// The address at which other hosts reach it.
+    pub address: String,
+    /// Whether this host hears from it.
+    pub is_reachable: bool,
+    /// The number of shards that it votes in.
+    pub replicas: usize,
+    /// The number of shards that it leads.
+    pub leaders: usize,
+    /// The reason why its clock guard refuses requests.
+    pub clock_fault: Option<String>,
+}
+
+/// One shard.
+#[derive(Clone, Debug, Serialize)]
+pub struct ShardRow {
+    /// Its group.
+    pub group: u64,
+    /// Its first key, described. It may contain any ASCII text of a user.
+    pub start: String,
+    /// The first key after it, described in the same way.
+    pub end: Option<String>,
+    /// The reachable host that says that it leads it.
+    pub leader: Option<u16>,
+    /// The hosts of its voters.
+    pub voters: Vec<u16>,
+    /// The hosts that it is moving to.
+    pub moving_to: Option<Vec<u16>>,
+    /// Its size, according to its leader.
+    pub usage: Option<Usage>,
+}
+
+/// One split in progress.
+#[derive(Clone, Debug, Serialize)]
+pub struct SplitRow {
+    /// The shard that is split, or `None` for one of the first shards.
+    pub source: Option<u64>,
+    /// The new shard.
+    pub target: u64,
+    /// The new shard's first key, described.
+    pub start: String,
+}
+
+/// Encodes this host's load report.
+pub(crate) fn load(store: &Store<impl Environment>) -> Bytes {
+    let (env, map) = (store.environment(), store.map());
+    let led = map.shards().map(|(group, _)| group).filter(|group| env.leads(*group));
+    let led = led.filter_map(|group| Some((group, env.inspect(group, Shard::usage)?)));
+    let clock_fault = env.checked_now().err().map(|fault| fault.to_string());
+    let load = Load { clock_fault, led: led.take(REPORTED_MAX).collect() };
+    postcard::to_stdvec(&load).expect("a report can be encoded").into()
+}
+
+fn numbers(hosts: &[ReplicaId]) -> Vec<u16> {
+    hosts.iter().map(|host| host.number()).collect()
+}
+
+impl Overview {
+    pub(crate) fn collect(service: &HostService, map: &ShardMap) -> Self {
+        let gossip = service.gossip();
+        let loads: Vec<Load> = gossip
+            .iter()
+            .map(|host| postcard::from_bytes(&host.load).unwrap_or_default())
+            .collect();
+        let mut leaders = std::collections::BTreeMap::new();
+        for (host, load) in gossip.iter().zip(&loads).filter(|(host, _)| host.is_reachable) {
+            leaders
+                .extend(load.led.iter().map(|(group, usage)| (*group, (host.id.number(), *usage))));
+        }
+        let shards = map.shards().map(|(group, span)| {
+            let (placement, leader) = (service.placement(group), leaders.get(&group));
+            ShardRow {
+                group: group.number(),
+                start: key::describe(&span.start),
+                end: span.end.as_deref().map(key::describe),
+                leader: leader.map(|(host, _)| *host),
+                voters: placement.as_ref().map(|of| numbers(&of.voters)).unwrap_or_default(),
+                moving_to: placement.filter(|of| of.is_moving).map(|of| numbers(&of.target)),
+                usage: leader.map(|(_, usage)| *usage),
+            }
+        });
+        let shards: Vec<_> = shards.collect();
+        let hosts = gossip.into_iter().zip(loads).map(|(host, load)| {
+            let id = host.id.number();
+            HostRow {
+                id,
+                address: host.address,
+                is_reachable: host.is_reachable,
+                replicas: shards.iter().filter(|shard| shard.voters.contains(&id)).count(),
+                leaders: shards.iter().filter(|shard| shard.leader == Some(id)).count(),
+                clock_fault: load.clock_fault,
+            }
+        });
+        let splits = map.plans().map(|plan| SplitRow {
+            source: plan.source.map(GroupId::number),
+            target: plan.target.number(),
+            start: key::describe(&plan.span.start),
+        });
+        let (own, hosts) = (service.id().map(ReplicaId::number), hosts.collect());
+        Self { own, hosts, shards, splits: splits.collect() }
+    }
+}

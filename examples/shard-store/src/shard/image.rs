@@ -1,0 +1,113 @@
+//! A shard's state as a stream of records, for snapshots and splits.
+//!
+//! A record is its length (8 bytes, little-endian) and its postcard encoding. The stream is cut
+//! into chunks without regard to records, so a row may be larger than a command.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use paxos::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::table::Row;
+use super::{Decision, Header, Lock, Shard};
+use crate::key::Key;
+
+const CHUNK_BYTES: usize = 128 << 10;
+
+/// A new format gets new variants.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Record {
+    /// Ends a snapshot. Also holds the time of the last deletion that has left no row.
+    Header(Header, Timestamp),
+    Row(Key, Option<Arc<Row>>),
+    Lock(Key, Lock),
+    Decision(Decision),
+}
+
+/// Encodes records on demand.
+pub(super) fn chunks(mut records: impl Iterator<Item = Record>) -> impl Iterator<Item = Bytes> {
+    let mut ready = Bytes::new();
+    core::iter::from_fn(move || {
+        if ready.is_empty() {
+            let mut bytes = Vec::new();
+            while bytes.len() < CHUNK_BYTES / 2
+                && let Some(record) = records.next()
+            {
+                let start = bytes.len();
+                bytes.extend([0; 8]);
+                bytes = postcard::to_extend(&record, bytes).expect("a record can be encoded");
+                let length = (bytes.len() - start - 8) as u64;
+                bytes[start..start + 8].copy_from_slice(&length.to_le_bytes());
+            }
+            ready = bytes.into();
+        }
+        (!ready.is_empty()).then(|| ready.split_to(ready.len().min(CHUNK_BYTES)))
+    })
+}
+
+impl Shard {
+    /// Returns the current state in chunks, which later commands do not affect.
+    pub fn snapshot(&self) -> impl Iterator<Item = Bytes> + Send + use<> {
+        let rows =
+            self.table.rows().clone().into_iter().map(|(key, row)| Record::Row(key, Some(row)));
+        let header = Record::Header(self.header.clone(), self.table.forgotten);
+        chunks(rows.chain(self.transaction_records(&[])).chain([header]))
+    }
+
+    /// Returns the locks and decisions of the keys from `start` on.
+    pub(super) fn transaction_records(&self, start: &[u8]) -> Vec<Record> {
+        let locks = self.locks.iter().filter(|(key, _)| ***key >= *start);
+        let decisions = self.decisions.values().filter(|decision| *decision.attempt.home >= *start);
+        let locks = locks.map(|(key, lock)| Record::Lock(key.clone(), lock.clone()));
+        locks.chain(decisions.cloned().map(Record::Decision)).collect()
+    }
+
+    /// Adds the whole records in `pending` to the state, and removes them from it. Returns whether
+    /// one was a header.
+    pub(super) fn load(&mut self, pending: &mut Vec<u8>) -> postcard::Result<bool> {
+        let (mut rest, mut has_header) = (&pending[..], false);
+        while let Some((length, after)) = rest.split_first_chunk()
+            && let Some((record, after)) =
+                after.split_at_checked(u64::from_le_bytes(*length) as usize)
+        {
+            rest = after;
+            match postcard::from_bytes(record)? {
+                Record::Header(header, forgotten) => {
+                    (self.header, self.table.forgotten, has_header) = (header, forgotten, true);
+                }
+                Record::Row(key, row) => self.table.put(key, row),
+                Record::Lock(key, lock) => drop(self.locks.insert(key, lock)),
+                Record::Decision(decision) => self.record(decision),
+            }
+        }
+        pending.drain(..pending.len() - rest.len());
+        Ok(has_header)
+    }
+}
+
+/// Rebuilds a shard from the chunks of [`Shard::snapshot`].
+#[derive(Debug, Default)]
+pub struct Restore {
+    shard: Shard,
+    pending: Vec<u8>,
+    is_complete: bool,
+}
+
+impl Restore {
+    /// Adds the next chunk.
+    pub fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.pending.extend_from_slice(chunk);
+        self.is_complete |= self.shard.load(&mut self.pending).map_err(io::Error::other)?;
+        Ok(())
+    }
+
+    /// Returns the shard, or fails if the snapshot was cut short.
+    pub fn finish(self) -> io::Result<Shard> {
+        if !self.is_complete || !self.pending.is_empty() {
+            return Err(io::Error::other("the shard's snapshot is incomplete"));
+        }
+        Ok(self.shard)
+    }
+}

@@ -1,0 +1,283 @@
+//! One shard's replicated state: versioned values, locks, decisions and a hybrid clock.
+//!
+//! # Invariants
+//!
+//! - Every new lock and commit gets a timestamp above the clock, which never goes back.
+//! - A locked key changes only when its lock is resolved, at a time above the lock's.
+//! - An attempt commits only at its home, before its deadline and while it has no decision there.
+//! - A decision is kept until the deadline, and a commit also until it has no locks left.
+//! - Nothing is read or changed outside the span.
+
+mod image;
+mod message;
+mod read;
+mod split;
+mod table;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use paxos::placement::Span;
+use paxos::time::{HybridClock, Timestamp};
+use serde::{Deserialize, Serialize};
+
+pub use self::image::Restore;
+pub use self::message::{Attempt, AttemptId, Command, Part, Query, Refusal, Reply, Step, Verdict};
+pub(crate) use self::split::Export;
+pub(crate) use self::table::Rows;
+use self::table::Table;
+use crate::key::Key;
+use crate::op::{Op, Outcome, RESULT_BYTES_MAX};
+use crate::value::Patch;
+
+/// How long a replaced version stays readable. All replicas must agree on it.
+pub const RETENTION: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+struct Lock {
+    holder: Attempt,
+    at: Timestamp,
+    /// The write to make if the holder commits.
+    patch: Option<Patch>,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+struct Decision {
+    attempt: Attempt,
+    verdict: Verdict,
+    /// The keys that a committed attempt may still have locked.
+    locked: Vec<Key>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+struct Header {
+    /// `None` until the shard has adopted its span.
+    span: Option<Span>,
+    /// The first key of a span that was frozen and is not yet released.
+    frozen: Option<Vec<u8>>,
+    /// The id of the copy that is being imported, and its bytes that are not yet a whole record.
+    import: Option<(u64, Vec<u8>)>,
+    clock: HybridClock,
+    /// The earliest time that can be read.
+    horizon: Timestamp,
+}
+
+/// The state of one shard. Every prefix of its log gives a state that may be queried.
+#[derive(Debug, Default, Eq, PartialEq)]
+pub struct Shard {
+    header: Header,
+    table: Table,
+    locks: BTreeMap<Key, Lock>,
+    decisions: BTreeMap<AttemptId, Decision>,
+    /// The decisions that are dropped at their deadlines.
+    expiry: BTreeSet<(Timestamp, AttemptId)>,
+}
+
+/// The size of a shard.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Usage {
+    /// The number of existing keys.
+    pub keys: usize,
+    /// The size of their names and newest values.
+    pub bytes: usize,
+    /// The number of locked keys.
+    pub locks: usize,
+    /// The number of decisions that are kept.
+    pub decisions: usize,
+}
+
+/// An attempt that may hold locks on these keys.
+#[derive(Debug)]
+pub(crate) struct Unresolved {
+    pub(crate) attempt: Attempt,
+    pub(crate) keys: Vec<Key>,
+    /// Whether it committed on this shard, so that the keys are all that it has locked.
+    pub(crate) is_home: bool,
+}
+
+/// The results of a part, and the write to each of its keys.
+type Evaluated = (Vec<Outcome>, Vec<(Key, Option<Patch>)>);
+
+impl Shard {
+    /// Applies a command. The result depends only on the state and the command.
+    pub fn apply(&mut self, command: Command) -> Reply {
+        let reply = match command {
+            Command::Lock { attempt, part, now } => self.lock(&attempt, &part, now),
+            Command::Commit { attempt, part, now, locked } => {
+                self.commit(attempt, &part, now, locked)
+            }
+            Command::Abort(attempt) => self.abort(attempt),
+            Command::Resolve(id, verdict, keys) => self.resolve(id, verdict, &keys),
+            Command::Finish(ids) => Ok(self.finish(&ids)),
+            Command::Advance(to) => {
+                self.header.clock.observe(to);
+                Ok(Reply::Done)
+            }
+            Command::Handover(step) => self.hand_over(step).map(|()| Reply::Done),
+        };
+        self.collect_garbage();
+        reply.unwrap_or_else(Reply::Refused)
+    }
+
+    /// Returns the shard's size.
+    pub fn usage(&self) -> Usage {
+        let (locks, decisions) = (self.locks.len(), self.decisions.len());
+        Usage { keys: self.table.keys, bytes: self.table.bytes, locks, decisions }
+    }
+
+    /// Returns whether advancing the clock to `now` would drop old versions or decisions.
+    pub fn has_garbage(&self, now: Timestamp) -> bool {
+        self.table.next_expiry().is_some_and(|at| at <= now.before(RETENTION))
+            || self.expiry.first().is_some_and(|(deadline, _)| *deadline < now)
+    }
+
+    /// Returns the attempts that hold locks here, or have committed here and are not finished.
+    pub(crate) fn unresolved(&self) -> Vec<Unresolved> {
+        let mut holders = BTreeMap::new();
+        for (key, Lock { holder, .. }) in self.locks.iter().filter(|(key, _)| self.owns(key)) {
+            let new = || Unresolved { attempt: holder.clone(), keys: Vec::new(), is_home: false };
+            holders.entry(holder.id).or_insert_with(new).keys.push(key.clone());
+        }
+        let unfinished = self.decisions.values().filter(|of| !of.locked.is_empty());
+        let committed = unfinished.filter(|of| self.owns(&of.attempt.home)).map(|of| Unresolved {
+            attempt: of.attempt.clone(),
+            keys: of.locked.clone(),
+            is_home: true,
+        });
+        holders.into_values().chain(committed).collect()
+    }
+
+    fn owns(&self, key: &[u8]) -> bool {
+        self.header.span.as_ref().is_some_and(|span| span.contains(key))
+    }
+
+    fn check_owned<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<(), Refusal> {
+        keys.into_iter().all(|key| self.owns(key)).then_some(()).ok_or(Refusal::WrongShard)
+    }
+
+    fn is_expired(&self, attempt: &Attempt) -> bool {
+        self.header.clock.last() > attempt.deadline
+    }
+
+    /// Runs a part on the newest values, without changing them.
+    fn evaluate(&self, attempt: &Attempt, part: &Part) -> Result<Evaluated, Refusal> {
+        self.check_owned(part.keys())?;
+        if self.is_expired(attempt) {
+            return Err(Refusal::Expired);
+        }
+        for (key, since) in &part.watched {
+            let (_, written) = self.table.read(key, None);
+            if written > *since {
+                return Err(Refusal::Changed(written));
+            }
+        }
+        let mut drafts = BTreeMap::new();
+        for key in part.keys() {
+            if let Some(lock) = self.locks.get(key) {
+                return Err(Refusal::Locked(key.clone(), lock.holder.clone()));
+            }
+            drafts.entry(key).or_insert_with(|| self.table.read(key, None).0);
+        }
+        let run = |op: &Op| drafts.get_mut(&op.key).expect("a key").run(&op.action);
+        let outcomes = within_limit(part.ops.iter().map(run))?;
+        let writes = drafts.into_iter().map(|(key, draft)| (key.clone(), draft.into_patch()));
+        Ok((outcomes, writes.collect()))
+    }
+
+    fn lock(&mut self, attempt: &Attempt, part: &Part, now: Timestamp) -> Result<Reply, Refusal> {
+        let (outcomes, writes) = self.evaluate(attempt, part)?;
+        let at = self.header.clock.tick(now);
+        for (key, patch) in writes {
+            self.locks.insert(key, Lock { holder: attempt.clone(), at, patch });
+        }
+        Ok(Reply::Outcomes(outcomes, at))
+    }
+
+    fn commit(
+        &mut self,
+        attempt: Attempt,
+        part: &Part,
+        now: Timestamp,
+        locked: Vec<Key>,
+    ) -> Result<Reply, Refusal> {
+        self.check_owned([&attempt.home])?;
+        if self.decisions.contains_key(&attempt.id) {
+            return Err(Refusal::Aborted);
+        }
+        let (outcomes, writes) = self.evaluate(&attempt, part)?;
+        let at = self.header.clock.tick(now);
+        for (key, patch) in writes {
+            if let Some(patch) = patch {
+                self.table.write(&key, patch, at);
+            }
+        }
+        if !locked.is_empty() {
+            self.record(Decision { attempt, verdict: Verdict::Committed(at), locked });
+        }
+        Ok(Reply::Outcomes(outcomes, at))
+    }
+
+    fn abort(&mut self, attempt: Attempt) -> Result<Reply, Refusal> {
+        self.check_owned([&attempt.home])?;
+        let verdict = if let Some(decision) = self.decisions.get(&attempt.id) {
+            decision.verdict
+        } else if self.is_expired(&attempt) {
+            Verdict::Forgotten
+        } else {
+            self.record(Decision { attempt, verdict: Verdict::Aborted, locked: Vec::new() });
+            Verdict::Aborted
+        };
+        Ok(Reply::Verdict(verdict))
+    }
+
+    fn resolve(&mut self, id: AttemptId, verdict: Verdict, keys: &[Key]) -> Result<Reply, Refusal> {
+        self.check_owned(keys)?;
+        for key in keys {
+            if self.locks.get(key).is_some_and(|lock| lock.holder.id == id)
+                && let (Some(lock), Verdict::Committed(at)) = (self.locks.remove(key), verdict)
+            {
+                self.header.clock.observe(at);
+                lock.patch.into_iter().for_each(|patch| self.table.write(key, patch, at));
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn finish(&mut self, ids: &[AttemptId]) -> Reply {
+        for id in ids {
+            if let Some(decision) = self.decisions.remove(id) {
+                self.record(Decision { locked: Vec::new(), ..decision });
+            }
+        }
+        Reply::Done
+    }
+
+    fn record(&mut self, decision: Decision) {
+        if decision.locked.is_empty() {
+            self.expiry.insert((decision.attempt.deadline, decision.attempt.id));
+        }
+        self.decisions.insert(decision.attempt.id, decision);
+    }
+
+    fn collect_garbage(&mut self) {
+        let now = self.header.clock.last();
+        self.header.horizon = self.header.horizon.max(now.before(RETENTION));
+        self.table.prune(self.header.horizon);
+        while let Some(&(deadline, id)) = self.expiry.first()
+            && deadline < now
+        {
+            self.expiry.pop_first();
+            self.decisions.remove(&id);
+        }
+    }
+}
+
+/// Collects outcomes, and stops as soon as they are too large.
+fn within_limit(outcomes: impl Iterator<Item = Outcome>) -> Result<Vec<Outcome>, Refusal> {
+    let mut bytes = 0;
+    let count = |outcome: Outcome| {
+        bytes += outcome.bytes();
+        if bytes > RESULT_BYTES_MAX { Err(Refusal::TooLarge) } else { Ok(outcome) }
+    };
+    outcomes.map(count).collect()
+}

@@ -1,0 +1,98 @@
+//! Snapshot reads, which take no locks and run on any replica.
+//!
+//! The snapshot at a time is final once the clock has reached it and no lock at or below it has a
+//! pending write.
+
+use core::ops::Bound;
+
+use paxos::placement::Span;
+use paxos::time::Timestamp;
+
+use super::{Lock, Query, Refusal, Reply, Shard, within_limit};
+use crate::key::Key;
+use crate::op::{Action, OVERHEAD, Op, Outcome, RESULT_BYTES_MAX};
+
+/// The most rows that one scan visits, deleted ones included.
+const SCAN_ROWS_MAX: usize = 10_000;
+
+fn check_lock(at: Timestamp, (key, lock): (&Key, &Lock)) -> Result<(), Refusal> {
+    if lock.at <= at && lock.patch.is_some() {
+        return Err(Refusal::Locked(key.clone(), lock.holder.clone()));
+    }
+    Ok(())
+}
+
+impl Shard {
+    /// Answers a query.
+    pub fn query(&self, query: &Query) -> Reply {
+        let reply = match query {
+            Query::Read(at, ops) => self.read(*at, ops),
+            Query::Scan(at, span, limit, action) => self.scan(*at, span, *limit, action),
+            Query::Unlocked(key) => match self.locks.get(key).filter(|_| self.owns(key)) {
+                Some(lock) => Err(Refusal::Locked(key.clone(), lock.holder.clone())),
+                None => Ok(Reply::Done),
+            },
+        };
+        reply.unwrap_or_else(Reply::Refused)
+    }
+
+    fn check_time(&self, at: Timestamp) -> Result<(), Refusal> {
+        if at > self.header.clock.last() {
+            return Err(Refusal::Behind);
+        }
+        if at < self.header.horizon {
+            return Err(Refusal::TooOld(self.header.horizon));
+        }
+        Ok(())
+    }
+
+    fn read(&self, at: Timestamp, ops: &[Op]) -> Result<Reply, Refusal> {
+        self.check_owned(ops.iter().map(|op| &op.key))?;
+        self.check_time(at)?;
+        let mut locks = ops.iter().filter_map(|op| self.locks.get_key_value(&op.key));
+        locks.try_for_each(|lock| check_lock(at, lock))?;
+        let mut revealed = Timestamp::ZERO;
+        let outcomes = within_limit(ops.iter().map(|op| {
+            let (mut draft, written) = self.table.read(&op.key, Some(at));
+            revealed = revealed.max(written);
+            draft.run(&op.action)
+        }))?;
+        Ok(Reply::Outcomes(outcomes, revealed))
+    }
+
+    fn scan(
+        &self,
+        at: Timestamp,
+        span: &Span,
+        limit: usize,
+        action: &Action,
+    ) -> Result<Reply, Refusal> {
+        let own = self.header.span.as_ref().filter(|own| own.contains(&span.start));
+        let own = own.ok_or(Refusal::WrongShard)?;
+        self.check_time(at)?;
+        let from = (Bound::Included(&span.start[..]), Bound::Unbounded);
+        let is_wanted = |key: &[u8]| span.contains(key) && own.contains(key);
+        let mut next = own.end.clone().filter(|end| span.contains(end));
+        let (mut found, mut bytes, mut revealed) = (Vec::new(), 0, self.table.forgotten);
+        let keys = self.table.rows().range::<[u8], _>(from).map(|(key, _)| key);
+        for (visited, key) in keys.take_while(|key| is_wanted(key)).enumerate() {
+            let (mut draft, written) = self.table.read(key, Some(at));
+            let outcome = (draft.run(&Action::Kind) != Outcome::Nil).then(|| draft.run(action));
+            bytes += outcome.as_ref().map_or(0, |outcome| key.len() + OVERHEAD + outcome.bytes());
+            if bytes > RESULT_BYTES_MAX && found.is_empty() {
+                return Err(Refusal::TooLarge);
+            }
+            if found.len() == limit || visited == SCAN_ROWS_MAX || bytes > RESULT_BYTES_MAX {
+                next = Some(key.to_vec());
+                break;
+            }
+            revealed = revealed.max(written);
+            found.extend(outcome.map(|outcome| (key.clone(), outcome)));
+        }
+        // A pending write may create a key that has no row yet.
+        let is_covered = |key: &[u8]| is_wanted(key) && next.as_deref().is_none_or(|end| key < end);
+        let mut locks = self.locks.range::<[u8], _>(from).take_while(|(key, _)| is_covered(key));
+        locks.try_for_each(|lock| check_lock(at, lock))?;
+        Ok(Reply::Page(found, next, revealed))
+    }
+}

@@ -1,0 +1,139 @@
+//! A shard's side of a split: freezing and exporting a span, or importing and adopting one.
+
+use core::ops::Bound;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use paxos::time::Timestamp;
+
+use super::image::{Record, chunks};
+use super::table::Row;
+use super::{Header, Refusal, Rows, Shard, Step};
+use crate::key::{self, Key};
+use crate::value::Value;
+
+/// The state of a frozen span at one instant.
+#[derive(Debug)]
+pub(crate) struct Export {
+    rows: Rows,
+    transactions: Vec<Record>,
+    /// The clock at the same instant, so it is past the deadline of every decision that is gone.
+    pub(crate) clock: Timestamp,
+}
+
+/// Returns a row's record, without older versions.
+fn newest(key: &Key, row: &Arc<Row>) -> Record {
+    let bare = || Row { value: row.value.clone(), written: row.written, history: VecDeque::new() };
+    let row = Some(row).filter(|row| row.value != Value::Absent);
+    let row =
+        row.map(|row| if row.history.is_empty() { Arc::clone(row) } else { Arc::new(bare()) });
+    Record::Row(key.clone(), row)
+}
+
+impl Export {
+    /// Encodes the rows that are copied before the freeze.
+    pub(crate) fn first_pass(rows: &Rows) -> impl Iterator<Item = Bytes> {
+        chunks(rows.iter().map(|(key, row)| newest(key, row)))
+    }
+
+    /// Encodes what a target that has `copied` still lacks.
+    pub(crate) fn second_pass(self, copied: &Rows) -> impl Iterator<Item = Bytes> + use<> {
+        let (mut records, mut old) = (Vec::new(), copied.iter().peekable());
+        for (key, row) in &self.rows {
+            while let Some((deleted, _)) = old.next_if(|(old, _)| *old < key) {
+                records.push(Record::Row(deleted.clone(), None));
+            }
+            // A key's timestamps only grow, so an equal one means an equal value.
+            if old.next_if(|(old, _)| *old == key).is_none_or(|(_, old)| old.written != row.written)
+            {
+                records.push(newest(key, row));
+            }
+        }
+        records.extend(old.map(|(deleted, _)| Record::Row(deleted.clone(), None)));
+        chunks(records.into_iter().chain(self.transactions))
+    }
+}
+
+impl Shard {
+    /// Returns the boundary nearest to the middle, if the shard is larger than `bytes_max`.
+    pub(crate) fn split_key(&self, bytes_max: usize) -> Option<Vec<u8>> {
+        let span = self.header.span.as_ref().filter(|_| self.table.bytes > bytes_max)?;
+        let (mut before, mut last, mut best) = (0, None, None);
+        for (key, row) in self.table.rows() {
+            let at = key::boundary(key);
+            if last.replace(at) != Some(at) && before > 0 && span.can_split_at(at) {
+                let smaller = before.min(self.table.bytes - before);
+                best = best.max(Some((smaller, at)).filter(|_| smaller > 0));
+                if smaller < before {
+                    break;
+                }
+            }
+            before += row.bytes(key);
+        }
+        best.map(|(_, at)| at.to_vec())
+    }
+
+    /// Returns the rows from `start` on, which later commands do not affect.
+    pub(crate) fn rows_from(&self, start: &[u8]) -> Rows {
+        let rows = self.table.rows().range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
+        rows.map(|(key, row)| (key.clone(), Arc::clone(row))).collect()
+    }
+
+    /// Returns the frozen span that begins at `start`, if this replica has it.
+    pub(crate) fn export(&self, start: &[u8]) -> Option<Export> {
+        (self.header.frozen.as_deref() == Some(start)).then(|| Export {
+            rows: self.rows_from(start),
+            transactions: self.transaction_records(start),
+            clock: self.header.clock.last(),
+        })
+    }
+
+    pub(super) fn hand_over(&mut self, step: Step) -> Result<(), Refusal> {
+        match step {
+            Step::Begin(_) | Step::Import(..) | Step::Adopt(..) if self.header.span.is_some() => {
+                return Err(Refusal::Adopted);
+            }
+            Step::Begin(copy) => {
+                let header = Header { import: Some((copy, Vec::new())), ..Header::default() };
+                // The clock is kept, because readers may rely on an `Advance`.
+                let header = Header { clock: self.header.clock, ..header };
+                *self = Self { header, ..Self::default() };
+            }
+            Step::Import(copy, bytes) => {
+                let mut pending = self.take_import(copy)?;
+                pending.extend_from_slice(&bytes);
+                self.load(&mut pending).map_err(|_| Refusal::Interrupted)?;
+                self.header.import = Some((copy, pending));
+            }
+            Step::Adopt(copy, span, clock) => {
+                self.take_import(copy)?;
+                self.header.span = Some(span);
+                self.header.clock.observe(clock);
+                // Older versions and deletions were not copied.
+                self.header.horizon = self.header.horizon.max(clock);
+                self.table.forgotten = clock;
+            }
+            Step::Freeze(at) => {
+                if let Some(span) = self.header.span.as_mut().filter(|span| span.can_split_at(&at))
+                {
+                    (span.end, self.header.frozen) = (Some(at.clone()), Some(at));
+                }
+            }
+            Step::Release(at) => {
+                if self.header.frozen.take_if(|frozen| *frozen == at).is_some() {
+                    self.rows_from(&at).into_keys().for_each(|key| self.table.put(key, None));
+                    self.locks.retain(|key, _| **key < *at);
+                    self.decisions.retain(|_, decision| *decision.attempt.home < *at);
+                    self.expiry.retain(|(_, id)| self.decisions.contains_key(id));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn take_import(&mut self, copy: u64) -> Result<Vec<u8>, Refusal> {
+        let import = self.header.import.take_if(|(current, _)| *current == copy);
+        import.map(|(_, pending)| pending).ok_or(Refusal::Interrupted)
+    }
+}

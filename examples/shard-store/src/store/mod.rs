@@ -1,0 +1,313 @@
+//! The gateway: takes a client's request on any host, and runs it on the shards.
+//!
+//! It keeps nothing that correctness depends on, so it may stop at any moment.
+
+mod advance;
+mod read;
+mod recovery;
+mod write;
+
+use core::fmt;
+use core::pin::pin;
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::future::{Either, select};
+use paxos::GroupId;
+use paxos::placement::{ShardMap, Span};
+use paxos::time::{Interval, Timestamp};
+
+use self::advance::Advances;
+use crate::environment::Environment;
+use crate::error::StoreError;
+use crate::key::Key;
+use crate::op::{Action, KEY_BYTES_MAX, OVERHEAD, Op, Outcome, TRANSACTION_BYTES_MAX};
+use crate::shard::{AttemptId, Part};
+
+/// Every request is answered within this time, which is below redis-py's timeout of 5 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// No new attempt or wait starts after this time, so that most failures have a known outcome.
+const RETRY_TIMEOUT: Duration = Duration::from_millis(3500);
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(32);
+
+/// The state of one client connection.
+#[derive(Clone, Debug, Default)]
+pub struct Session {
+    /// Lets reads see a snapshot that is up to a second old, which usually needs no log write. They
+    /// still see everything that this session has written or read.
+    pub allows_stale_reads: bool,
+    /// The highest timestamp that the session has seen.
+    floor: Timestamp,
+    watched: BTreeMap<Key, Timestamp>,
+    watched_bytes: usize,
+}
+
+impl Session {
+    /// Forgets the watched keys.
+    pub fn unwatch(&mut self) {
+        (self.watched, self.watched_bytes) = (BTreeMap::new(), 0);
+    }
+}
+
+/// One page of a scan.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Page {
+    /// Existing keys in order, each with the result of the action.
+    pub entries: Vec<(Key, Outcome)>,
+    /// The start of the rest of the span, or `None` at its end.
+    pub next: Option<Vec<u8>>,
+}
+
+struct Inner<E> {
+    env: E,
+    map: Mutex<Arc<ShardMap>>,
+    advances: Mutex<BTreeMap<GroupId, Advances>>,
+    /// Committed attempts whose locks are released, until their homes are told.
+    finished: Mutex<Vec<(Key, AttemptId)>>,
+}
+
+/// A handle to the store. Cheap to clone.
+pub struct Store<E>(Arc<Inner<E>>);
+
+impl<E> Clone for Store<E> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<E> fmt::Debug for Store<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store").finish_non_exhaustive()
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// One shard's part of a request, with the position of each of its operations in the request.
+type Routed = (GroupId, Part, Vec<usize>);
+
+/// The reason why one try of a request failed.
+#[derive(Debug)]
+enum Setback {
+    /// It had no effect, and another may succeed.
+    Retry(String),
+    Fail(StoreError),
+}
+
+impl Setback {
+    #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+    fn retry(reason: impl ToString) -> Self {
+        Self::Retry(reason.to_string())
+    }
+}
+
+/// The pauses between tries, and their end.
+#[derive(Clone, Copy, Debug)]
+struct Backoff {
+    pause: Duration,
+    until: Duration,
+}
+
+impl Backoff {
+    fn new(env: &impl Environment) -> Self {
+        Self { pause: PAUSE_MIN, until: env.elapsed() + RETRY_TIMEOUT }
+    }
+
+    /// Pauses, and returns whether there is time for another try.
+    async fn pause(&mut self, env: &impl Environment) -> bool {
+        env.sleep(self.pause).await;
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        env.elapsed() < self.until
+    }
+}
+
+impl<E: Environment> Store<E> {
+    /// Creates a gateway. Also run [`Store::maintain`] and [`crate::Placer::run`].
+    pub fn new(env: E) -> Self {
+        let (map, advances, finished) = Default::default();
+        Self(Arc::new(Inner { env, map, advances, finished }))
+    }
+
+    /// Returns its environment.
+    pub fn environment(&self) -> &E {
+        &self.0.env
+    }
+
+    /// Returns this host's copy of the map.
+    pub fn map(&self) -> Arc<ShardMap> {
+        Arc::clone(&lock(&self.0.map))
+    }
+
+    /// Runs operations as one transaction, and returns their results in order. If they only read,
+    /// they take no locks.
+    pub async fn execute(
+        &self,
+        session: &mut Session,
+        ops: Vec<Op>,
+    ) -> Result<Vec<Outcome>, StoreError> {
+        self.run(session, Part { ops, watched: Vec::new() }).await
+    }
+
+    /// Like [`Store::execute`], but fails with [`StoreError::Conflict`] if a watched key has
+    /// changed. The session watches nothing afterwards.
+    pub async fn exec(
+        &self,
+        session: &mut Session,
+        ops: Vec<Op>,
+    ) -> Result<Vec<Outcome>, StoreError> {
+        let watched = session.watched.iter().map(|(key, since)| (key.clone(), *since)).collect();
+        session.unwatch();
+        self.run(session, Part { ops, watched }).await
+    }
+
+    /// Watches keys for writes after now. It needs no shard: the session's later reads see every
+    /// write up to this time.
+    pub async fn watch(&self, session: &mut Session, keys: Vec<Key>) -> Result<(), StoreError> {
+        if session.watched_bytes + keys.iter().map(watch_bytes).sum::<usize>()
+            > TRANSACTION_BYTES_MAX
+        {
+            return Err(StoreError::TooLarge);
+        }
+        let floor = session.floor;
+        let work = async {
+            let since = self.retry(|_| async { Ok(self.now()?.latest.max(floor)) }).await?;
+            Ok((since, since))
+        };
+        let since = self.answer(session, StoreError::Unavailable, work).await?;
+        for key in keys {
+            let bytes = watch_bytes(&key);
+            session.watched.entry(key).or_insert_with(|| {
+                session.watched_bytes += bytes;
+                since
+            });
+        }
+        Ok(())
+    }
+
+    /// Runs a reading action on up to `limit` keys from the start of a span, in one snapshot. A
+    /// page may be shorter, even empty, before the end.
+    pub async fn scan(
+        &self,
+        session: &mut Session,
+        span: &Span,
+        limit: usize,
+        action: &Action,
+    ) -> Result<Page, StoreError> {
+        let floor = session.floor;
+        let work = self.retry(|backoff| self.try_scan((span, limit, action), floor, backoff));
+        self.answer(session, StoreError::Unavailable, work).await
+    }
+
+    async fn run(&self, session: &mut Session, whole: Part) -> Result<Vec<Outcome>, StoreError> {
+        let watched = whole.watched.iter().map(|(key, _)| watch_bytes(key));
+        let bytes: usize = whole.ops.iter().map(Op::bytes).chain(watched).sum();
+        if bytes > TRANSACTION_BYTES_MAX || whole.keys().any(|key| key.len() > KEY_BYTES_MAX) {
+            return Err(StoreError::TooLarge);
+        }
+        let (floor, is_stale) = (session.floor, session.allows_stale_reads);
+        if whole.watched.is_empty() && whole.ops.iter().all(Op::is_read) {
+            let work = self.retry(|backoff| self.try_read(&whole, (floor, is_stale), backoff));
+            return self.answer(session, StoreError::Unavailable, work).await;
+        }
+        let start = self.0.env.now().latest;
+        let work = self.retry(|backoff| self.try_write(&whole, (start, floor), backoff));
+        self.answer(session, StoreError::Unknown, work).await?.ok_or(StoreError::Conflict)
+    }
+
+    /// Runs `work` and the commit wait for the timestamp that it reveals, within the time limit.
+    async fn answer<T>(
+        &self,
+        session: &mut Session,
+        late: fn(String) -> StoreError,
+        work: impl Future<Output = Result<(T, Timestamp), StoreError>>,
+    ) -> Result<T, StoreError> {
+        let env = &self.0.env;
+        let work = async {
+            let (result, revealed) = work.await?;
+            while let Some(left) = env.now().wait_for(revealed) {
+                env.sleep(left).await;
+            }
+            session.floor = session.floor.max(revealed);
+            Ok(result)
+        };
+        match select(pin!(work), pin!(env.sleep(REQUEST_TIMEOUT))).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => {
+                Err(late(format!("a shard did not answer within {REQUEST_TIMEOUT:?}")))
+            }
+        }
+    }
+
+    /// Repeats `once` with a fresh map, until it succeeds, fails for good or runs out of time.
+    async fn retry<T, F>(&self, once: impl Fn(Backoff) -> F) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, Setback>>,
+    {
+        let env = &self.0.env;
+        let mut backoff = Backoff::new(env);
+        loop {
+            let reason = match once(Backoff { pause: PAUSE_MIN, ..backoff }).await {
+                Ok(result) => return Ok(result),
+                Err(Setback::Fail(error)) => return Err(error),
+                Err(Setback::Retry(reason)) => reason,
+            };
+            if !backoff.pause(env).await {
+                return Err(StoreError::Unavailable(reason));
+            }
+            if let Ok(map) = env.map(None).await {
+                self.learn(&map);
+            }
+        }
+    }
+
+    pub(crate) fn learn(&self, map: &ShardMap) {
+        let mut known = lock(&self.0.map);
+        if map.version() > known.version() {
+            *known = Arc::new(map.clone());
+        }
+    }
+
+    fn now(&self) -> Result<Interval, Setback> {
+        self.0.env.checked_now().map_err(Setback::retry)
+    }
+
+    fn owner(&self, key: &[u8]) -> Result<GroupId, Setback> {
+        lock(&self.0.map).owner(key).ok_or_else(no_shards)
+    }
+
+    /// Divides a request among the shards.
+    fn route(&self, whole: &Part) -> Result<Vec<Routed>, Setback> {
+        // One map for all keys, so that the operations on a key are in one part.
+        let map = self.map();
+        let owner = |key: &Key| map.owner(key).ok_or_else(no_shards);
+        let mut parts = BTreeMap::<_, (Part, Vec<_>)>::new();
+        for (position, op) in whole.ops.iter().enumerate() {
+            let (part, positions) = parts.entry(owner(&op.key)?).or_default();
+            part.ops.push(op.clone());
+            positions.push(position);
+        }
+        for watch in &whole.watched {
+            parts.entry(owner(&watch.0)?).or_default().0.watched.push(watch.clone());
+        }
+        Ok(parts.into_iter().map(|(group, (part, positions))| (group, part, positions)).collect())
+    }
+}
+
+fn no_shards() -> Setback {
+    Setback::retry("the shards are not created yet")
+}
+
+fn watch_bytes(key: &Key) -> usize {
+    key.len() + 2 * OVERHEAD
+}
+
+/// Puts one shard's outcomes at their positions in the request.
+fn place(all: &mut [Outcome], positions: &[usize], outcomes: Vec<Outcome>) {
+    for (position, outcome) in positions.iter().zip(outcomes) {
+        all[*position] = outcome;
+    }
+}

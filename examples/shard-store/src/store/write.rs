@@ -1,0 +1,146 @@
+//! Two-phase commit. The other shards lock, then the home runs its part and decides in one command,
+//! then the others resolve. A transaction within one shard is only that one command.
+//!
+//! # Invariants
+//!
+//! - A `Lock` or `Commit` is sent again only after a refusal, so each applies at most once.
+//! - Locks are released as aborted only if `Commit` can no longer succeed.
+//! - A new attempt starts only if the one before can never commit.
+
+use core::time::Duration;
+
+use futures::future::join_all;
+use paxos::GroupId;
+use paxos::time::Timestamp;
+
+use super::read::unexpected;
+use super::{Backoff, Routed, Setback, Store, place};
+use crate::environment::Environment;
+use crate::error::StoreError;
+use crate::key::Key;
+use crate::op::Outcome;
+use crate::shard::{Attempt, AttemptId, Command, Part, Refusal, Reply, Verdict};
+
+/// The time from the start of an attempt to its deadline. A write is refused if its shard's clock
+/// is further ahead, because its commit wait could not end in time.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The outcomes, or `None` if a watched key has changed, and the timestamp that this reveals.
+type Written = (Option<Vec<Outcome>>, Timestamp);
+
+/// The reason why a shard did not lock or commit.
+enum Stop {
+    Changed(Timestamp),
+    Unknown(String),
+    Refused(Setback),
+}
+
+impl Stop {
+    /// Ends an attempt that can never commit.
+    fn end(self) -> Result<Written, Setback> {
+        match self {
+            Self::Changed(at) => Ok((None, at)),
+            Self::Unknown(reason) => Err(Setback::Retry(reason)),
+            Self::Refused(setback) => Err(setback),
+        }
+    }
+}
+
+impl<E: Environment> Store<E> {
+    /// Makes one attempt.
+    pub(super) async fn try_write(
+        &self,
+        whole: &Part,
+        (start, floor): (Timestamp, Timestamp),
+        backoff: Backoff,
+    ) -> Result<Written, Setback> {
+        let (now, mut others) = (self.now()?.latest.max(floor), self.route(whole)?);
+        let home = whole.keys().next().expect("a write has a key").clone();
+        let first = others.iter().position(|(_, part, _)| part.keys().any(|key| *key == home));
+        let (group, part, positions) = others.swap_remove(first.expect("each key is in a part"));
+        let id = AttemptId { start, nonce: self.0.env.random() };
+        let attempt = Attempt { id, home, deadline: now.after(ATTEMPT_TIMEOUT) };
+        let locked: Vec<_> = others.iter().flat_map(|(_, part, _)| part.keys().cloned()).collect();
+
+        let mut all = vec![Outcome::Nil; whole.ops.len()];
+        let now = match self.lock_all(&attempt, (others, now), &mut all, backoff).await {
+            Ok(highest) => highest,
+            Err(stop) => {
+                self.resolve_later(&attempt, Verdict::Aborted, locked);
+                return stop.end();
+            }
+        };
+        let commit =
+            Command::Commit { attempt: attempt.clone(), part, now, locked: locked.clone() };
+        match self.submit(group, id, commit, backoff).await {
+            Ok((outcomes, at)) => {
+                self.resolve_later(&attempt, Verdict::Committed(at), locked);
+                place(&mut all, &positions, outcomes);
+                Ok((Some(all), at))
+            }
+            Err(Stop::Unknown(reason)) => Err(self.find_out(&attempt, locked, reason).await),
+            Err(stop) => {
+                self.resolve_later(&attempt, Verdict::Aborted, locked);
+                stop.end()
+            }
+        }
+    }
+
+    /// Locks the parts in parallel, stores their outcomes, and returns the highest timestamp.
+    async fn lock_all(
+        &self,
+        attempt: &Attempt,
+        (parts, now): (Vec<Routed>, Timestamp),
+        all: &mut [Outcome],
+        backoff: Backoff,
+    ) -> Result<Timestamp, Stop> {
+        let locks = parts.into_iter().map(|(group, part, positions)| async move {
+            let lock = Command::Lock { attempt: attempt.clone(), part, now };
+            (self.submit(group, attempt.id, lock, backoff).await, positions)
+        });
+        let mut highest = now;
+        // All are awaited, so that no lock arrives after the attempt has been resolved.
+        for (locked, positions) in join_all(locks.collect::<Vec<_>>()).await {
+            let (outcomes, at) = locked?;
+            place(all, &positions, outcomes);
+            highest = highest.max(at);
+        }
+        Ok(highest)
+    }
+
+    /// Sends a `Lock` or a `Commit`, and again whenever a lock that refused it is gone.
+    async fn submit(
+        &self,
+        group: GroupId,
+        id: AttemptId,
+        command: Command,
+        backoff: Backoff,
+    ) -> Result<(Vec<Outcome>, Timestamp), Stop> {
+        loop {
+            match self.0.env.execute(group, command.clone()).await {
+                Ok(Reply::Outcomes(outcomes, at)) => return Ok((outcomes, at)),
+                Ok(Reply::Refused(Refusal::Locked(key, holder))) => {
+                    let waited = self.wait_for_lock(group, (key, holder), Some(id), backoff).await;
+                    waited.map_err(Stop::Refused)?;
+                }
+                Ok(Reply::Refused(Refusal::Changed(at))) => return Err(Stop::Changed(at)),
+                Ok(reply) => return Err(Stop::Refused(unexpected(&reply))),
+                Err(failure) if failure.is_unknown => return Err(Stop::Unknown(failure.reason)),
+                Err(failure) => return Err(Stop::Refused(Setback::Retry(failure.reason))),
+            }
+        }
+    }
+
+    /// Handles a `Commit` whose reply was lost. One without locks leaves no decision to ask for.
+    async fn find_out(&self, attempt: &Attempt, locked: Vec<Key>, reason: String) -> Setback {
+        if !locked.is_empty()
+            && let Ok(verdict) = self.abort(attempt).await
+        {
+            self.resolve_later(attempt, verdict, locked);
+            if verdict == Verdict::Aborted {
+                return Setback::Retry(reason);
+            }
+        }
+        Setback::Fail(StoreError::Unknown(reason))
+    }
+}

@@ -11,7 +11,8 @@ use crate::layer::Layer;
 use crate::source::{Change, Sources};
 
 /// The packages that have a catalogue.
-const PACKAGES: [&str; 4] = ["paxos-core", "paxos-storage", "paxos-transport-quic", "multi-paxos"];
+const PACKAGES: [&str; 5] =
+    ["paxos-core", "paxos-storage", "paxos-transport-quic", "multi-paxos", "shard-store"];
 
 /// The kind of rule that a mutant breaks.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq)]
@@ -19,6 +20,8 @@ const PACKAGES: [&str; 4] = ["paxos-core", "paxos-storage", "paxos-transport-qui
 pub(crate) enum Kind {
     /// Something that must never happen can happen. At least two layers must catch it.
     Safety,
+    /// Transactions can show an anomaly, which the checker of their histories must find.
+    Isolation,
     /// Something that must happen may not.
     Liveness,
     /// A limit, or a check of input from a peer, a user or a file.

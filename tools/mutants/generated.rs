@@ -45,6 +45,7 @@ pub(crate) fn read(list: &Path, sources: &Sources) -> Result<Vec<Mutant>, String
                     vec![Layer::Rules, Layer::Properties, Layer::Codec, Layer::SeedsCore]
                 }
                 "paxos-storage" => vec![Layer::Log],
+                "shard-store" => vec![Layer::Store],
                 _ => vec![Layer::HostUnit],
             },
             killed_by: BTreeMap::new(),

@@ -48,9 +48,11 @@ pub(crate) enum Layer {
     Host,
     /// The tests of the QUIC transport.
     Quic,
+    /// The simulation of the sharded store.
+    Store,
 }
 
-const ALL: [Layer; 20] = [
+const ALL: [Layer; 21] = [
     Layer::Compile,
     Layer::Rules,
     Layer::Properties,
@@ -71,6 +73,7 @@ const ALL: [Layer; 20] = [
     Layer::HostUnit,
     Layer::Host,
     Layer::Quic,
+    Layer::Store,
 ];
 
 impl fmt::Display for Layer {
@@ -96,6 +99,7 @@ impl fmt::Display for Layer {
             Self::HostUnit => "host-unit",
             Self::Host => "host",
             Self::Quic => "quic",
+            Self::Store => "store",
         })
     }
 }
@@ -266,6 +270,7 @@ impl Layer {
             Self::HostUnit => of("multi-paxos", &["--lib"]),
             Self::Host => of("multi-paxos", it),
             Self::Quic => of("paxos-transport-quic", both),
+            Self::Store => of("shard-store", &["--test", "simulation"]),
         })
     }
 }

@@ -200,8 +200,11 @@ impl Runner {
                 self.execute(&program, &words)
             }
             Work::Tests(tests) => {
-                let root = tests.package == "multi-paxos";
-                let dir = if root { self.tree.clone() } else { self.tree.join(tests.package) };
+                let dir = match tests.package {
+                    "multi-paxos" => self.tree.clone(),
+                    "shard-store" => self.tree.join("examples/shard-store"),
+                    package => self.tree.join(package),
+                };
                 let programs =
                     built.0.iter().map(|(path, _)| program(path, dir.clone(), tests.seeds));
                 let programs: Vec<_> = programs.collect();

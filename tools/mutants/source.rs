@@ -164,6 +164,8 @@ pub(crate) fn package_of(file: &Path) -> Option<&str> {
     }
     match parts[..] {
         ["src", ..] => Some("multi-paxos"),
+        ["examples", "shard-store", "src", "bin", ..] => None,
+        ["examples", "shard-store", "src", ..] => Some("shard-store"),
         [package, "src", ..] if package.starts_with("paxos-") => Some(package),
         _ => None,
     }

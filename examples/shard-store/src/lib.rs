@@ -9,6 +9,7 @@ pub mod environment;
 pub mod key;
 pub mod op;
 pub mod shard;
+pub mod status;
 
 mod error;
 mod handover;

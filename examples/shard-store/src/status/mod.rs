@@ -1,0 +1,45 @@
+//! The status page: one host's view of the cluster, as HTML and as JSON.
+//!
+//! | Path | Content |
+//! |---|---|
+//! | `/` | The page, which reloads itself. |
+//! | `/paused` | The page without reloading, for screen readers and for copying text. |
+//! | `/status.json` | The [`Overview`](crate::Overview). |
+//!
+//! There is no authentication, and the boundaries of shards reveal keys.
+
+mod page;
+
+use axum::extract::State;
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
+use axum::response::{Html, IntoResponse};
+use axum::routing::get;
+use axum::{Json, Router};
+use tokio::net::TcpListener;
+
+use crate::Hosted;
+
+/// Serves the status page until the future is dropped.
+pub async fn serve(listener: TcpListener, hosted: Hosted) {
+    let html = |refreshes| {
+        get(move |State(hosted): State<Hosted>| async move {
+            respond(Html(page::render(&hosted.overview(), refreshes)))
+        })
+    };
+    let json = get(|State(hosted): State<Hosted>| async move { respond(Json(hosted.overview())) });
+    let routes = Router::new().route("/", html(true)).route("/paused", html(false));
+    let routes = routes.route("/status.json", json).with_state(hosted);
+    if let Err(error) = axum::serve(listener, routes).await {
+        tracing::error!(%error, "the status page has stopped");
+    }
+}
+
+fn respond(body: impl IntoResponse) -> impl IntoResponse {
+    let policy = "default-src 'none'; style-src 'unsafe-inline'";
+    let headers = [
+        (CACHE_CONTROL, "no-store"),
+        (CONTENT_SECURITY_POLICY, policy),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    (headers, body)
+}

@@ -1,0 +1,102 @@
+//! Loads the status page of a real host in Chromium, with markup and binary data in a shard boundary.
+
+#![cfg(unix)]
+#![allow(clippy::print_stderr, reason = "a skipped test says so")]
+
+use std::env;
+use std::net::UdpSocket;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use paxos::{Secret, Settings};
+use shard_store::key::Database;
+use shard_store::op::{Action, Condition, Op};
+use shard_store::{Hosted, Options, Session, status};
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
+
+const LIMIT: Duration = Duration::from_secs(120);
+const KEY: &[u8] = b"<script>document.title=1</script><img src=x>&lt;\xff\0";
+/// The key as a text node of a serialized DOM. Elements would keep their angle brackets.
+const KEY_AS_TEXT: &str =
+    r"&lt;script&gt;document.title=1&lt;/script&gt;&lt;img src=x&gt;&amp;lt;\xff\x00";
+
+fn find_chromium() -> Option<PathBuf> {
+    let path = env::var_os("PATH")?;
+    let candidates = |dir: PathBuf| ["chromium", "chromium-browser"].map(|name| dir.join(name));
+    env::split_paths(&path).flat_map(candidates).find(|program| program.is_file())
+}
+
+/// Returns the DOM that Chromium builds from `url`.
+async fn load(chromium: &Path, url: &str) -> String {
+    let profile = TempDir::new().expect("a temporary directory");
+    let is_root = profile.path().metadata().expect("our directory").uid() == 0;
+    let output = Command::new(chromium)
+        .args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"])
+        .args(["--disable-background-networking", "--disable-component-update"])
+        .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+        .arg(format!("--user-data-dir={}", profile.path().display()))
+        // Chromium refuses to start as root with its sandbox.
+        .args(is_root.then_some("--no-sandbox"))
+        .args(["--dump-dom", url])
+        .kill_on_drop(true)
+        .output();
+    let output = timeout(LIMIT, output).await.expect("Chromium exits").expect("Chromium starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+/// Writes two keys that overflow the only shard, and waits for the split at the second.
+async fn split_at_key(hosted: &Hosted) {
+    hosted.ready().await.expect("the host starts");
+    for name in [b"0", KEY] {
+        let action = Action::Set(vec![0; 1000].into(), Condition::Always);
+        let op = Op { key: Database::Ordered.key(name), action };
+        while hosted.store().execute(&mut Session::default(), vec![op.clone()]).await.is_err() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+    let keys = || hosted.overview().shards.into_iter().map(|shard| shard.usage.map(|of| of.keys));
+    while !keys().eq([Some(1), Some(1)]) {
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
+    let Some(chromium) = find_chromium() else {
+        assert!(env::var_os("CI").is_none(), "chromium is not on PATH; CI must install it");
+        eprintln!("skipped: chromium is not on PATH");
+        return;
+    };
+    let dir = TempDir::new().expect("a temporary directory");
+    let address = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
+    let address = address.expect("a free port").to_string();
+    let secret: Secret = "the secret of the status page's test".parse().expect("a secret");
+    let settings = Settings::new(dir.path(), [&address], secret).listen(&address);
+    let options = Options::new(Duration::from_millis(1));
+    let options = Options { shards: 1, split_bytes: 1500, ..options };
+    let hosted = Hosted::open(settings, options).await.expect("the host opens");
+    timeout(LIMIT, split_at_key(&hosted)).await.expect("the shard splits");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let url = format!("http://{}/", listener.local_addr().expect("a bound socket"));
+    tokio::spawn(status::serve(listener, hosted.clone()));
+
+    let dom = load(&chromium, &url).await;
+    for expected in [
+        "<title>shard-store: host 1</title>",
+        r#"<meta http-equiv="refresh""#,
+        &format!("<td>{address}</td><td>yes</td>"),
+        "Shards with a leader: 2 of 2.",
+        &format!(r#"<code>db 1 key "{KEY_AS_TEXT}"</code>"#),
+    ] {
+        assert!(dom.contains(expected), "{expected} is not in {dom}");
+    }
+    assert!(!dom.contains("<script") && !dom.contains("<img"), "{dom}");
+    let paused = load(&chromium, &format!("{url}paused")).await;
+    assert!(paused.contains("Resume updates") && !paused.contains("http-equiv"), "{paused}");
+    hosted.service().shutdown().await.expect("a clean shutdown");
+}

@@ -100,6 +100,20 @@ impl<W: Waiter> Driver<W> {
         self.releases.lacks(peer, HISTORY) || self.history.may_learn_from(peer)
     }
 
+    /// Asks `peer` for whatever H8 still needs before this node may learn from it. The peer's
+    /// announcement or report may have been lost, or forgotten when the link was replaced, and an
+    /// idle peer does not repeat them.
+    pub(super) fn prepare_to_learn_from(&mut self, peer: ReplicaId) {
+        if self.may_learn_from(peer) {
+            return;
+        }
+        if self.releases.knows(peer, HISTORY) {
+            self.history.request_missing_report(peer);
+        } else {
+            self.announce(peer, true);
+        }
+    }
+
     /// Returns whether `message` carries fetched values that must be dropped. Rule H8.
     pub(crate) fn distrusts(&self, from: ReplicaId, message: &Message) -> bool {
         matches!(message.body, Body::Fetched(_)) && !self.may_learn_from(from)

@@ -26,7 +26,12 @@ impl<W: Waiter> Driver<W> {
     /// Sends one of the replica's messages.
     pub(super) fn send(&mut self, to: Recipients, message: &Message, now: Time) {
         match to {
-            Recipients::One(peer) => self.send_one(peer, message, now),
+            Recipients::One(peer) => {
+                if matches!(message.body, Body::Fetch(_)) {
+                    self.prepare_to_learn_from(peer);
+                }
+                self.send_one(peer, message, now);
+            }
             Recipients::AllPeers
                 if self.hosted.is_some() && matches!(message.body, Body::Heartbeat(_)) =>
             {

@@ -53,6 +53,8 @@ impl<W: Waiter> Driver<W> {
             return;
         };
         if matches!(frame, SnapshotFrame::Offer(_)) && !self.may_learn_from(from) {
+            // The receiver asks for the snapshot again.
+            self.prepare_to_learn_from(from);
             return;
         }
         let snapshots = &mut self.snapshots;

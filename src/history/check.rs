@@ -369,6 +369,15 @@ impl HistoryCheck {
         })
     }
 
+    /// Requests a report from `peer` if only the lack of one prevents learning from it. A peer
+    /// repeats a report unasked only when it has news.
+    pub(crate) fn request_missing_report(&mut self, peer: ReplicaId) {
+        let has_conflict = self.peers.get(&peer).is_some_and(|peer| peer.conflict.is_some());
+        if !has_conflict && !self.may_learn_from(peer) {
+            self.report(peer, true);
+        }
+    }
+
     /// Returns whether `peer` says that it has verified its own history.
     pub(crate) fn has_verified(&self, peer: ReplicaId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.verified)

@@ -164,9 +164,9 @@ mod tests {
         }
     }
 
-    /// After the faults end, a connected follower of an idle group stays one slot behind.
+    /// A follower forgot its peers' history reports when it reconnected, and the idle peers did not
+    /// repeat them. It dropped every value that it fetched (H8), and stayed one slot behind.
     #[test]
-    #[ignore = "fails: the cause is not known yet"]
     fn follower_of_an_idle_group_catches_up() {
         assert_eq!(Depth::Host.run(7030, &Limits::default()).violation, None);
     }

@@ -136,6 +136,26 @@ fn h8_verified_node_learns_only_from_a_compatible_peer() {
 }
 
 #[test]
+fn lost_report_is_requested_again_unless_the_histories_differ() {
+    for (fork, learns) in [(None, true), (Some(5), false)] {
+        let (mut behind, mut ahead) = (node(0, 10, None), node(0, 30, fork));
+        behind.set_verified();
+        ahead.set_verified();
+        behind.tend(B, true);
+        ahead.tend(A, true);
+        drop((behind.take_frames(), ahead.take_frames()));
+        exchange(&mut behind, &mut ahead);
+        assert!(!behind.may_learn_from(B), "neither has news, so neither reports");
+
+        behind.request_missing_report(B);
+        exchange(&mut behind, &mut ahead);
+        assert_eq!(behind.may_learn_from(B), learns);
+        behind.request_missing_report(B);
+        assert!(behind.take_frames().is_empty(), "no report is missing");
+    }
+}
+
+#[test]
 fn peer_that_replays_or_cannot_be_compared_does_not_vouch_for_a_leader() {
     let mut replaying = node(0, 3, None);
     replaying.restart(Slot::new(30));

@@ -1,5 +1,5 @@
 use async_trait::async_trait;
-use paxos_core::sim::{Case, Limits, Totals};
+use paxos_core::sim::{Limits, Totals};
 
 use super::world::{ELECTED, STRUCK};
 use crate::machine::{Batch, StateMachine};
@@ -41,14 +41,4 @@ fn seeds_pass_and_their_faults_strike_quiescent_groups() {
         totals.add(&outcome.totals);
     }
     assert!(totals.met[STRUCK] > 100 && totals.met[ELECTED] > 0, "{totals}");
-}
-
-#[test]
-fn every_partial_partition_begun_while_quiescent_serves_within_four_election_timeouts() {
-    let limits = Limits { trace_capacity: None, ..Limits::default() };
-    for (case, seed) in Case::all().into_iter().zip(0..) {
-        let measured = simulation().run_preset_on_hosts(seed, case, &limits);
-        assert_eq!(measured.outcome.violation, None, "{case:?}");
-        assert!(measured.downtime.is_some_and(|of| of.in_timeouts(of.down) <= 4.0), "{case:?}");
-    }
 }

@@ -7,7 +7,7 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
 use paxos::quic::Carrier;
 use paxos::{Consistency, ReplicaId};
-use resp_server::usage::{self, Parsed};
+use resp_server::usage::{self, Parsed, address, addresses, is_forbidden};
 
 use crate::limits::{
     LEASE_MILLIS, REPLICAS_MAX, SNAPSHOT_MIB, SNAPSHOT_MIB_DEFAULT, SNAPSHOT_RATE_DEFAULT, THREADS,
@@ -303,24 +303,6 @@ fn hosts(text: &str) -> Result<Hosts, String> {
         }
         None => Ok(hosts),
     }
-}
-
-/// Returns whether this character is invalid in a host name or address.
-pub(crate) fn is_forbidden(character: char) -> bool {
-    character.is_control() || character.is_whitespace() || "/\\\"".contains(character)
-}
-
-fn address(text: &str) -> Result<String, &'static str> {
-    let parts = text.rsplit_once(':').filter(|_| !text.contains(is_forbidden));
-    if parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-        Ok(text.to_owned())
-    } else {
-        Err("expected HOST:PORT")
-    }
-}
-
-fn addresses(text: &str) -> Result<Hosts, &'static str> {
-    text.split(',').map(str::trim).map(address).collect()
 }
 
 fn reads(text: &str) -> Result<Consistency, &'static str> {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use resp_server::arguments::{NAME_MAX, key, keys, shown, uppercase, value, wrong_number_unless};
-use resp_server::common::{self, Common};
+use resp_server::builtin::{self, Builtin};
 use resp_server::resp::{Reply, parse_integer};
 use resp_server::session::SessionCommand;
 
@@ -34,16 +34,16 @@ impl Request {
     }
 }
 
-impl From<Common> for Request {
-    fn from(common: Common) -> Self {
-        match common {
-            Common::Reply(reply) => Self::ready(reply),
-            Common::Session(command) => Self::Command(None, Deferred::Session(command)),
-            Common::Multi => Self::Multi,
-            Common::Exec => Self::Exec,
-            Common::Discard => Self::Discard,
-            Common::Reset => Self::Reset,
-            Common::Close(reply) => Self::Close(reply),
+impl From<Builtin> for Request {
+    fn from(builtin: Builtin) -> Self {
+        match builtin {
+            Builtin::Reply(reply) => Self::ready(reply),
+            Builtin::Session(command) => Self::Command(None, Deferred::Session(command)),
+            Builtin::Multi => Self::Multi,
+            Builtin::Exec => Self::Exec,
+            Builtin::Discard => Self::Discard,
+            Builtin::Reset => Self::Reset,
+            Builtin::Close(reply) => Self::Close(reply),
         }
     }
 }
@@ -228,7 +228,7 @@ fn local(name: &[u8], arguments: &mut [Bytes]) -> Result<Request, String> {
                 None => return Err("ERR invalid DB index".into()),
             }
         }
-        _ => return Ok(common::parse("kv", name, arguments)?.into()),
+        _ => return Ok(builtin::parse("kv", name, arguments)?.into()),
     };
     Ok(Request::ready(reply))
 }

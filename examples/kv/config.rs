@@ -17,10 +17,11 @@ use paxos::core::membership::{LeaseTerms, Member, Membership, MembershipError, W
 use paxos::core::quorum::QuorumRule;
 use paxos::quic::Carrier;
 use paxos::{ClusterId, Consistency, Epoch, Format, GroupId, ReplicaId, format_pin, parse_pin};
+use resp_server::usage::is_forbidden;
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::cli::{SnapshotPolicy, is_forbidden};
+use crate::cli::SnapshotPolicy;
 use crate::limits::{LEASE_DRIFT_PPM, LEASE_MILLIS};
 
 /// The config file's name in a replica's directory.

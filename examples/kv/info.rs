@@ -1,9 +1,9 @@
 //! Renders the `INFO` reply. Scripts depend on its section and field names.
 
-use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
 use paxos::{DiskSpace, Health, Metrics, NodeStatus, Slot, SnapshotStatus};
+use resp_server::info::Section;
 use resp_server::server::Shared;
 use tokio::runtime::Handle;
 
@@ -53,21 +53,6 @@ pub(crate) fn without_replica(section: InfoSection, health: &Health, shared: &Sh
         | InfoSection::Stats
         | InfoSection::Snapshots
         | InfoSection::Keyspace => String::new(),
-    }
-}
-
-/// Builder for a section: a heading and its fields.
-#[derive(Debug)]
-struct Section(String);
-
-impl Section {
-    fn new(name: &str) -> Self {
-        Self(format!("# {name}\r\n"))
-    }
-
-    fn line(mut self, name: &str, value: impl std::fmt::Display) -> Self {
-        write!(self.0, "{name}:{value}\r\n").expect("writing to a string does not fail");
-        self
     }
 }
 

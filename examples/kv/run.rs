@@ -1,7 +1,5 @@
 //! `kv run`: one replica that founds or joins its cluster by itself, through [`paxos::service`].
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 
 use paxos::service::{self, Service};
@@ -10,9 +8,9 @@ use paxos::{Consistency, Settings};
 use resp_server::budget::Budget;
 use resp_server::console::say;
 use resp_server::descriptors::Allowance;
+use resp_server::listen::listen;
 use resp_server::server::Shared;
 use resp_server::signals::interrupted;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::backend::{Backend, Executed, Failure};
@@ -24,10 +22,6 @@ use crate::machine::{Command, Machine, Published};
 use crate::replica::{self, failure};
 use crate::store::{Op, Read};
 use crate::{info, memory};
-
-/// The file in which a directory remembers `--clients`.
-const CLIENTS_FILE: &str = "clients";
-const CLIENTS_DEFAULT: &str = "127.0.0.1:6379";
 
 /// Runs the replica until a signal arrives or it stops by itself.
 pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
@@ -84,23 +78,6 @@ fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, pax
     settings.advertise = options.advertise.clone().or(settings.advertise);
     settings.peers = options.peers.clone().unwrap_or(settings.peers);
     Ok(settings)
-}
-
-/// Listens for clients on the given address, or else on the one that the directory remembers.
-async fn listen(dir: &Path, given: Option<String>) -> Result<(TcpListener, String), String> {
-    let file = dir.join(CLIENTS_FILE);
-    let remembered = fs::read_to_string(&file).ok().filter(|text| !text.trim().is_empty());
-    let remembered = remembered.map(|text| text.trim().to_owned());
-    let address = given.or(remembered.clone()).unwrap_or_else(|| CLIENTS_DEFAULT.to_owned());
-    let listener = TcpListener::bind(&address).await.map_err(|error| {
-        format!("cannot listen for clients on {address}: {error}; choose another with --clients")
-    })?;
-    if remembered.as_ref() != Some(&address)
-        && let Err(error) = fs::write(&file, &address)
-    {
-        tracing::warn!(%error, "cannot remember --clients in {}", file.display());
-    }
-    Ok((listener, address))
 }
 
 /// The [`Backend`] of a node that may not be a member yet.

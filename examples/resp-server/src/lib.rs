@@ -1,19 +1,21 @@
 //! The Redis protocol front end that the `kv` and `shard-store` examples share.
 //!
 //! A server implements [`connection::Handler`] for its own commands, leaves the rest to
-//! [`common::parse`], and calls [`server::serve`]. The modules [`acceptor`], [`console`],
+//! [`builtin::parse`], and calls [`server::serve`]. The modules [`acceptor`], [`console`],
 //! [`descriptors`], [`log`], [`signals`] and [`usage`] suit any server process, and
 //! `consistent-core` uses most of them too.
 
 pub mod acceptor;
 pub mod arguments;
 pub mod budget;
-pub mod common;
+pub mod builtin;
 pub mod connection;
 pub mod console;
 pub mod descriptors;
 pub mod failure;
+pub mod info;
 pub mod limits;
+pub mod listen;
 pub mod log;
 pub mod multi;
 mod read_ahead;

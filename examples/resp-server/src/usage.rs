@@ -61,3 +61,23 @@ pub fn positionals(arguments: &[String]) -> Vec<usize> {
     }
     found
 }
+
+/// Returns whether this character is invalid in a host name or address.
+pub fn is_forbidden(character: char) -> bool {
+    character.is_control() || character.is_whitespace() || "/\\\"".contains(character)
+}
+
+/// Parses `HOST:PORT`.
+pub fn address(text: &str) -> Result<String, &'static str> {
+    let parts = text.rsplit_once(':').filter(|_| !text.contains(is_forbidden));
+    if parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected HOST:PORT")
+    }
+}
+
+/// Parses a comma-separated list of addresses.
+pub fn addresses(text: &str) -> Result<Vec<String>, &'static str> {
+    text.split(',').map(str::trim).map(address).collect()
+}

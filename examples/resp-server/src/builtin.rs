@@ -12,7 +12,7 @@ use crate::session::{self, SessionCommand};
 
 /// A parsed command that every server has.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Common {
+pub enum Builtin {
     /// Send this reply.
     Reply(Reply),
     /// Run this on the connection's session.
@@ -31,7 +31,7 @@ pub enum Common {
 
 /// Parses a request that is none of `program`'s own commands. `name` is its first argument in upper
 /// case. The error is the reply.
-pub fn parse(program: &str, name: &[u8], arguments: &mut [Bytes]) -> Result<Common, String> {
+pub fn parse(program: &str, name: &[u8], arguments: &mut [Bytes]) -> Result<Builtin, String> {
     let given = arguments.len();
     let alone = |command| wrong_number_unless(given == 1, name).map(|()| command);
     let reply = match name {
@@ -44,30 +44,30 @@ pub fn parse(program: &str, name: &[u8], arguments: &mut [Bytes]) -> Result<Comm
             wrong_number_unless(given == 2, name)?;
             Reply::Bulk(mem::take(&mut arguments[1]))
         }
-        b"QUIT" => return Ok(Common::Close(Reply::OK)),
-        b"MULTI" => return alone(Common::Multi),
-        b"EXEC" => return alone(Common::Exec),
-        b"DISCARD" => return alone(Common::Discard),
-        b"RESET" => return alone(Common::Reset),
+        b"QUIT" => return Ok(Builtin::Close(Reply::OK)),
+        b"MULTI" => return alone(Builtin::Multi),
+        b"EXEC" => return alone(Builtin::Exec),
+        b"DISCARD" => return alone(Builtin::Discard),
+        b"RESET" => return alone(Builtin::Reset),
         b"SETEX" | b"PSETEX" | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" => {
             return Err(format!("ERR {} is not supported: keys do not expire here", shown(name)));
         }
         // A web page in a local browser can send HTTP requests to this port.
         b"POST" | b"HOST:" => {
             let why = "ERR this is not an HTTP server: nothing was done";
-            return Ok(Common::Close(Reply::Error(why.into())));
+            return Ok(Builtin::Close(Reply::Error(why.into())));
         }
-        b"HELLO" => return session::hello(&arguments[1..]).map(Common::Session),
+        b"HELLO" => return session::hello(&arguments[1..]).map(Builtin::Session),
         b"AUTH" => session::auth(&arguments[1..]).map(|()| Reply::OK)?,
         b"CLIENT" => match session::client(program, &arguments[1..])? {
-            Some(command) => return Ok(Common::Session(command)),
+            Some(command) => return Ok(Builtin::Session(command)),
             None => Reply::OK,
         },
         b"COMMAND" => command(program, &arguments[1..])?,
         b"CONFIG" => config(program, arguments)?,
         _ => return Err(unknown(arguments)),
     };
-    Ok(Common::Reply(reply))
+    Ok(Builtin::Reply(reply))
 }
 
 /// Answers `COMMAND` with empty tables. Clients use them only for hints.

@@ -1,0 +1,342 @@
+//! Executes the requests of one client connection on the store.
+//!
+//! Consecutive pipelined commands on keys run as one transaction, so they share its log writes and
+//! its commit wait. Any other command that uses the store's session ends such a batch.
+//!
+//! # Invariants
+//!
+//! - Commands take effect in the order sent, unless one has an unknown outcome.
+//! - Being in a batch never makes a command too large: the batch is halved instead.
+//! - `EXEC` applies nothing if a `WATCH` before it failed.
+
+use std::collections::VecDeque;
+use std::io;
+use std::mem;
+use std::sync::Arc;
+use std::vec::IntoIter;
+
+use bytes::Bytes;
+use resp_server::builtin::Builtin;
+use resp_server::connection::{Connection, Handler, Next};
+use resp_server::failure::Failure;
+use resp_server::multi::Queue;
+use resp_server::resp::Reply;
+use resp_server::session::SessionCommand;
+use shard_store::key::{Database, Key};
+use shard_store::op::{Op, Outcome, TRANSACTION_BYTES_MAX};
+use shard_store::{Session, StoreError};
+
+use crate::command::{self, Data, Request};
+use crate::host::Gateway;
+use crate::info;
+use crate::reply::failure;
+use crate::scan::Scan;
+
+/// A command that a transaction can queue.
+#[derive(Debug)]
+enum Command {
+    Data(Data),
+    Ready(Reply),
+    Session(SessionCommand),
+    Info(Vec<Bytes>),
+}
+
+/// The work for one reply.
+#[derive(Debug)]
+enum Step {
+    Command(Command),
+    Exec(Queue<Command>),
+    Scan(Scan),
+    Select(Database),
+    Watch(Vec<Key>),
+    /// A `WATCH` that could not be parsed, with its error.
+    FailedWatch(String),
+    Unwatch,
+    AllowStaleReads(bool),
+    Reset,
+}
+
+impl Step {
+    fn ready(reply: Reply) -> Self {
+        Self::Command(Command::Ready(reply))
+    }
+
+    fn error(text: impl Into<String>) -> Self {
+        Self::ready(Reply::Error(text.into()))
+    }
+}
+
+/// The state of one connection.
+#[derive(Debug)]
+pub(crate) struct StoreHandler {
+    gateway: Arc<Gateway>,
+    /// The database of the next request to be planned.
+    database: Database,
+    /// Open between `MULTI` and `EXEC`.
+    transaction: Option<Queue<Command>>,
+    plan: VecDeque<Step>,
+    session: Session,
+    has_failed_watch: bool,
+}
+
+/// The progress of a group's batches.
+#[derive(Debug)]
+struct Batches {
+    /// The most commands in a batch. It is lowered when a batch turns out too large.
+    commands_max: usize,
+    /// Whether a batch has timed out. The rest of the group then fails at once, so that the client
+    /// does not wait for one timeout after another.
+    has_failed: bool,
+}
+
+impl Handler for StoreHandler {
+    const SERVER: &'static str = "multi-paxos shard-store";
+
+    fn plan(&mut self, request: Result<&mut Vec<Bytes>, String>) -> Option<Next> {
+        let is_watch = request.as_ref().is_ok_and(|words| words[0].eq_ignore_ascii_case(b"WATCH"));
+        let request = request.and_then(|arguments| {
+            if let Some(transaction) = &mut self.transaction {
+                transaction.retain(arguments);
+            }
+            command::parse(self.database, arguments)
+        });
+        let next =
+            matches!(request, Ok(Request::Builtin(Builtin::Close(_)))).then_some(Next::Close);
+        let step = request.and_then(|request| self.step(request)).unwrap_or_else(|error| {
+            self.transaction.iter_mut().for_each(Queue::abort);
+            if is_watch { Step::FailedWatch(error) } else { Step::error(error) }
+        });
+        self.plan.push_back(step);
+        next
+    }
+
+    async fn answer(&mut self, connection: &mut Connection) -> io::Result<()> {
+        let mut batches = Batches { commands_max: usize::MAX, has_failed: false };
+        while let Some(step) = self.plan.pop_front() {
+            let reply = match step {
+                // The store's futures are boxed, so that idle connections do not carry their state.
+                Step::Command(command @ Command::Data(_)) => {
+                    self.plan.push_front(Step::Command(command));
+                    Box::pin(self.run_batch(connection, &mut batches)).await?;
+                    continue;
+                }
+                Step::Exec(transaction) => {
+                    Box::pin(self.exec(connection, transaction)).await?;
+                    continue;
+                }
+                Step::Command(command) => self.reply(connection, command, &mut IntoIter::default()),
+                Step::Scan(scan) => {
+                    let reply = Box::pin(scan.run(&self.gateway, &mut self.session)).await;
+                    let (reply, bytes) = reply.unwrap_or_else(|error| (Reply::Error(error), 0));
+                    connection.hold(bytes).await?;
+                    reply
+                }
+                Step::Watch(keys) => {
+                    let watch = self.gateway.hosted.store().watch(&mut self.session, keys);
+                    let watched = Box::pin(watch).await;
+                    self.has_failed_watch |= watched.is_err();
+                    watched.map_or_else(|error| Reply::Error(failure(error)), |()| Reply::OK)
+                }
+                Step::FailedWatch(error) => {
+                    self.has_failed_watch = true;
+                    Reply::Error(error)
+                }
+                Step::Unwatch => {
+                    self.unwatch();
+                    Reply::OK
+                }
+                Step::Select(database) => {
+                    connection.session.database = database as u8;
+                    Reply::OK
+                }
+                Step::AllowStaleReads(allows) => {
+                    self.session.allows_stale_reads = allows;
+                    Reply::OK
+                }
+                Step::Reset => {
+                    self.unwatch();
+                    self.session.allows_stale_reads = false;
+                    connection.session.execute(SessionCommand::Reset)
+                }
+            };
+            connection.write(reply).await?;
+        }
+        Ok(())
+    }
+}
+
+impl StoreHandler {
+    pub(crate) fn new(gateway: Arc<Gateway>) -> Self {
+        Self {
+            gateway,
+            database: Database::default(),
+            transaction: None,
+            plan: VecDeque::new(),
+            session: Session::default(),
+            has_failed_watch: false,
+        }
+    }
+
+    /// Returns the step for a request. An error aborts the open transaction.
+    fn step(&mut self, request: Request) -> Result<Step, String> {
+        let is_open = self.transaction.is_some();
+        let command = match request {
+            Request::Data(data) => Command::Data(data),
+            Request::Info(sections) => Command::Info(sections),
+            Request::Builtin(Builtin::Reply(reply)) => Command::Ready(reply),
+            Request::Builtin(Builtin::Session(command)) => Command::Session(command),
+            // `EXEC` checks the watched keys before this would run, and then forgets them.
+            Request::Unwatch if is_open => Command::Ready(Reply::OK),
+            Request::Watch(_) if is_open => {
+                return Err("ERR WATCH inside MULTI is not allowed".into());
+            }
+            Request::Scan(_) | Request::Select(_) | Request::AllowStaleReads(_) if is_open => {
+                return Err("ERR Command not allowed inside a transaction".into());
+            }
+            Request::Unwatch => return Ok(Step::Unwatch),
+            Request::Watch(keys) => return Ok(Step::Watch(keys)),
+            Request::Scan(scan) => return Ok(Step::Scan(scan)),
+            Request::AllowStaleReads(allows) => return Ok(Step::AllowStaleReads(allows)),
+            Request::Select(database) => {
+                self.database = database;
+                return Ok(Step::Select(database));
+            }
+            Request::Builtin(Builtin::Multi) if is_open => {
+                return Ok(Step::error("ERR MULTI calls can not be nested"));
+            }
+            Request::Builtin(Builtin::Multi) => {
+                self.transaction = Some(Queue::new(Arc::clone(&self.gateway.server.budget)));
+                Command::Ready(Reply::OK)
+            }
+            Request::Builtin(Builtin::Exec) => {
+                return Ok(Step::Exec(self.transaction.take().ok_or("ERR EXEC without MULTI")?));
+            }
+            Request::Builtin(Builtin::Discard) => {
+                self.transaction.take().ok_or("ERR DISCARD without MULTI")?;
+                return Ok(Step::Unwatch);
+            }
+            Request::Builtin(Builtin::Reset) => {
+                (self.transaction, self.database) = (None, Database::default());
+                return Ok(Step::Reset);
+            }
+            Request::Builtin(Builtin::Close(reply)) => return Ok(Step::ready(reply)),
+        };
+        Ok(match &mut self.transaction {
+            Some(transaction) if is_open => Step::ready(transaction.push(command)),
+            Some(_) | None => Step::Command(command),
+        })
+    }
+
+    fn unwatch(&mut self) {
+        self.session.unwatch();
+        self.has_failed_watch = false;
+    }
+
+    /// Returns the number of commands in the next batch, which is at least one, and its operations.
+    fn next_batch(&self, commands_max: usize) -> (usize, Vec<Op>) {
+        let (mut commands, mut ops, mut bytes) = (0, Vec::new(), 0);
+        for step in self.plan.iter().take(commands_max) {
+            let Step::Command(command) = step else { break };
+            if let Command::Data(data) = command {
+                bytes += data.ops.iter().map(Op::bytes).sum::<usize>();
+                if bytes > TRANSACTION_BYTES_MAX && commands > 0 {
+                    break;
+                }
+                ops.extend_from_slice(&data.ops);
+            }
+            commands += 1;
+        }
+        (commands, ops)
+    }
+
+    /// Runs and answers the commands at the front of the plan, of which the first has operations.
+    async fn run_batch(
+        &mut self,
+        connection: &mut Connection,
+        batches: &mut Batches,
+    ) -> io::Result<()> {
+        let (commands, mut outcomes) = loop {
+            let (commands, ops) = self.next_batch(batches.commands_max);
+            if batches.has_failed {
+                let why = "an earlier command of this pipeline failed";
+                break (commands, Err(Failure::Busy(why.into()).to_string()));
+            }
+            match self.gateway.hosted.store().execute(&mut self.session, ops).await {
+                Err(StoreError::TooLarge) if commands > 1 => batches.commands_max = commands / 2,
+                Err(error) => {
+                    batches.has_failed = error != StoreError::TooLarge;
+                    break (commands, Err(failure(error)));
+                }
+                Ok(outcomes) => {
+                    connection.hold(outcomes.iter().map(Outcome::bytes).sum()).await?;
+                    batches.commands_max = batches.commands_max.saturating_add(1);
+                    break (commands, Ok(outcomes.into_iter()));
+                }
+            }
+        };
+        for _ in 0..commands {
+            let Some(Step::Command(command)) = self.plan.pop_front() else {
+                unreachable!("a batch consists of commands");
+            };
+            let reply = match (&mut outcomes, command) {
+                (Ok(outcomes), command) => self.reply(connection, command, outcomes),
+                (Err(error), Command::Data(_)) => Reply::Error(error.clone()),
+                (Err(_), command) => self.reply(connection, command, &mut IntoIter::default()),
+            };
+            connection.write(reply).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies a transaction and writes the reply to its `EXEC`.
+    async fn exec(
+        &mut self,
+        connection: &mut Connection,
+        mut transaction: Queue<Command>,
+    ) -> io::Result<()> {
+        if mem::take(&mut self.has_failed_watch) {
+            transaction.abort();
+        }
+        let (commands, _reservation) = match transaction.finish() {
+            Ok(queued) => queued,
+            Err(error) => {
+                self.unwatch();
+                return connection.write(Reply::Error(error)).await;
+            }
+        };
+        let mut ops = Vec::new();
+        for command in &commands {
+            if let Command::Data(data) = command {
+                ops.extend_from_slice(&data.ops);
+            }
+        }
+        let outcomes = match self.gateway.hosted.store().exec(&mut self.session, ops).await {
+            Ok(outcomes) => outcomes,
+            Err(StoreError::Conflict) => return connection.write(Reply::NilArray).await,
+            Err(error) => return connection.write(Reply::Error(failure(error))).await,
+        };
+        connection.hold(outcomes.iter().map(Outcome::bytes).sum()).await?;
+        connection.begin_array(commands.len());
+        let mut outcomes = outcomes.into_iter();
+        for command in commands {
+            let reply = self.reply(connection, command, &mut outcomes);
+            connection.write(reply).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a command's reply, taking the outcomes of its operations if it has any.
+    fn reply(
+        &self,
+        connection: &mut Connection,
+        command: Command,
+        outcomes: &mut IntoIter<Outcome>,
+    ) -> Reply {
+        match command {
+            Command::Data(data) => data.shape.reply(outcomes.take(data.ops.len())),
+            Command::Ready(reply) => reply,
+            Command::Session(command) => connection.session.execute(command),
+            Command::Info(sections) => Reply::Verbatim(info::text(&self.gateway, &sections)),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Serves the clients and status pages of this process's hosts, and shuts them down.
+
+use std::sync::Arc;
+
+use futures::future::{join_all, select_all, try_join_all};
+use resp_server::budget::Budget;
+use resp_server::console::say;
+use resp_server::limits::BUFFERS_BYTES_MAX;
+use resp_server::server::{self, Shared};
+use resp_server::signals::interrupted;
+use shard_store::Hosted;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::cursors::Cursors;
+use crate::handler::StoreHandler;
+
+/// An open host, with its listeners.
+#[derive(Debug)]
+pub(crate) struct Host {
+    pub(crate) hosted: Hosted,
+    pub(crate) clients: TcpListener,
+    pub(crate) status: Option<TcpListener>,
+    pub(crate) clients_max: usize,
+}
+
+/// The state that the connections of one host share.
+#[derive(Debug)]
+pub(crate) struct Gateway {
+    pub(crate) hosted: Hosted,
+    pub(crate) server: Arc<Shared>,
+    pub(crate) cursors: Cursors,
+}
+
+/// Listens on an address that the option `flag` determines.
+pub(crate) async fn bind(address: &str, purpose: &str, flag: &str) -> Result<TcpListener, String> {
+    TcpListener::bind(address).await.map_err(|error| {
+        format!("cannot listen for {purpose} on {address}: {error}; choose another with {flag}")
+    })
+}
+
+/// Serves until the signal arrives or a host stops by itself. Prints `banner` once all are ready.
+pub(crate) async fn run(
+    hosts: Vec<Host>,
+    banner: &str,
+    signal: impl Future<Output = &'static str>,
+) -> Result<(), String> {
+    let (budget, (closing, closed)) = (Budget::new(BUFFERS_BYTES_MAX), watch::channel(false));
+    let (mut all, mut servers) = (Vec::new(), Vec::new());
+    for Host { hosted, clients, status, clients_max } in hosts {
+        let shared = Shared::new(Arc::clone(&budget), BUFFERS_BYTES_MAX, clients_max);
+        let (server, cursors) = (Arc::clone(&shared), Cursors::new());
+        let gateway = Arc::new(Gateway { hosted: hosted.clone(), server, cursors });
+        let handler = move || StoreHandler::new(Arc::clone(&gateway));
+        servers.push(tokio::spawn(server::serve(clients, handler, shared, closed.clone())));
+        if let Some(listener) = status {
+            tokio::spawn(shard_store::status::serve(listener, hosted.clone()));
+        }
+        all.push(hosted);
+    }
+    let stopped = async {
+        if try_join_all(all.iter().map(Hosted::ready)).await.is_ok() {
+            say(banner);
+        }
+        select_all(all.iter().map(|hosted| Box::pin(hosted.service().stopped()))).await;
+    };
+    tokio::select! {
+        name = signal => say(format_args!("shard-store: {name}, stopping")),
+        () = stopped => {}
+    }
+    let again = interrupted()?;
+    let stopping = async {
+        closing.send_replace(true);
+        for error in join_all(servers).await.into_iter().filter_map(Result::err) {
+            tracing::error!(%error, "the Redis server task failed");
+        }
+        let ended = join_all(all.iter().map(|hosted| hosted.service().shutdown())).await;
+        ended.into_iter().collect::<Result<(), _>>()
+    };
+    tokio::select! {
+        ended = stopping => ended.map_err(|error| format!("a host stopped by itself: {error}"))?,
+        name = again => return Err(format!("{name} again: exiting without a clean shutdown")),
+    }
+    say("shard-store: stopped; all acknowledged writes are on disk");
+    Ok(())
+}

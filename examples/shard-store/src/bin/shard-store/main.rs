@@ -1,0 +1,86 @@
+//! A sharded store with transactions across shards, which speaks the Redis protocol.
+//!
+//! Without a subcommand, `shard-store` runs three hosts in one process. `shard-store run` runs one
+//! host, which founds or joins its cluster by itself. See README.md and `shard-store --help`.
+
+mod cli;
+mod command;
+mod cursors;
+mod demo;
+mod glob;
+mod handler;
+mod host;
+mod info;
+mod reply;
+mod scan;
+
+use std::process::ExitCode;
+
+use resp_server::console::{self, say};
+use resp_server::descriptors::Allowance;
+use resp_server::limits::CONNECTIONS_MAX;
+use resp_server::listen::listen;
+use resp_server::signals::interrupted;
+use resp_server::usage::{self, Parsed};
+use shard_store::Hosted;
+
+use crate::cli::{Cli, Mode, RunOptions};
+use crate::host::Host;
+
+/// See docs/adr/0015-kv-allocator.md.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Exit code for an invalid command line.
+const EXIT_USAGE: u8 = 2;
+
+fn main() -> ExitCode {
+    let ended = match usage::parse(std::env::args().skip(1).collect()) {
+        Ok(Parsed::Run(cli)) => start(cli).map_err(|error| (error, ExitCode::FAILURE)),
+        Ok(Parsed::Print(text)) => {
+            say(text);
+            Ok(())
+        }
+        Err(error) => Err((error, ExitCode::from(EXIT_USAGE))),
+    };
+    let (Ok(code) | Err(code)) = ended.map(|()| ExitCode::SUCCESS).map_err(|(error, code)| {
+        console::error_line(&format!("shard-store: {}", error.replace('\n', " ")));
+        code
+    });
+    console::finish();
+    code
+}
+
+fn start(cli: Cli) -> Result<(), String> {
+    resp_server::log::start("shard_store", "SHARD_STORE_LOG")?;
+    let runtime = tokio::runtime::Runtime::new()
+        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
+    runtime.block_on(async {
+        let signal = interrupted()?;
+        let (hosts, banner) = match cli.mode {
+            Some(Mode::Run(options)) => open(options).await?,
+            None => demo::open(&cli.demo).await?,
+        };
+        host::run(hosts, &banner, signal).await
+    })
+}
+
+/// Opens the host of `shard-store run`, and returns it with the text to print when it is ready.
+async fn open(options: RunOptions) -> Result<(Vec<Host>, String), String> {
+    let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
+    let settings = options.settings(allowance).map_err(|error| error.to_string())?;
+    let dir = settings.dir.clone().unwrap_or_default();
+    let status = match &options.status {
+        Some(address) => Some(host::bind(address, "the status page", "--status").await?),
+        None => None,
+    };
+    let hosted = Hosted::open(settings, options.store_options()).await;
+    let hosted = hosted.map_err(|error| error.to_string())?;
+    let (clients, address) = listen(&dir, options.clients).await?;
+    say(format_args!("clients on {address}, data in {}", dir.display()));
+    if let Some(address) = &options.status {
+        say(format_args!("status page on http://{address}/"));
+    }
+    let host = Host { hosted, clients, status, clients_max: allowance.clients };
+    Ok((vec![host], "shard-store: ready".to_owned()))
+}

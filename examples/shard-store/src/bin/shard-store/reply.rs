@@ -1,0 +1,95 @@
+//! Turns the store's outcomes and errors into Redis replies.
+
+use resp_server::failure::Failure;
+use resp_server::resp::Reply;
+use shard_store::StoreError;
+use shard_store::op::{Kind, Outcome, STRING_BYTES_MAX};
+
+pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+
+/// The way in which the outcomes of a command become its reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Shape {
+    /// The one outcome as it is.
+    Plain,
+    /// `OK`, or nil if the condition did not hold.
+    Stored,
+    /// The number of keys that existed.
+    Count,
+    /// An array with each string, and nil for any other outcome.
+    Strings,
+    /// The first item of the list, or nil.
+    Item,
+    /// The list, or a nil array.
+    Items,
+    /// The name of the type.
+    Type,
+    /// The time to live, from whether the key exists: no key expires.
+    Expiry,
+}
+
+impl Shape {
+    /// Consumes the outcomes of one command, and returns its reply.
+    pub(crate) fn reply(self, mut outcomes: impl Iterator<Item = Outcome>) -> Reply {
+        let exists = |outcome: &Outcome| matches!(outcome, Outcome::Kind(_) | Outcome::Integer(1));
+        match self {
+            Self::Count => return Reply::Integer(outcomes.map(|it| i64::from(exists(&it))).sum()),
+            Self::Strings => return Reply::Array(outcomes.map(string_or_nil).collect()),
+            Self::Plain | Self::Stored | Self::Item | Self::Items | Self::Type | Self::Expiry => {}
+        }
+        // Only `MSET` has more than one outcome, and they are all the same.
+        let outcome = outcomes.next().expect("a command has an operation");
+        outcomes.for_each(drop);
+        match (self, outcome) {
+            (Self::Stored, Outcome::Integer(0)) => Reply::Nil,
+            (Self::Stored, Outcome::Integer(_)) => Reply::OK,
+            (Self::Item, Outcome::List(mut items)) => items.pop().map_or(Reply::Nil, Reply::Bulk),
+            (Self::Items, Outcome::Nil) => Reply::NilArray,
+            (Self::Type, Outcome::Nil) => Reply::Simple("none"),
+            (Self::Expiry, outcome) => Reply::Integer(if exists(&outcome) { -1 } else { -2 }),
+            (_, outcome) => plain(outcome),
+        }
+    }
+}
+
+pub(crate) fn string_or_nil(outcome: Outcome) -> Reply {
+    if let Outcome::String(value) = outcome { Reply::Bulk(value) } else { Reply::Nil }
+}
+
+pub(crate) fn type_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::String => "string",
+        Kind::List => "list",
+    }
+}
+
+fn plain(outcome: Outcome) -> Reply {
+    match outcome {
+        Outcome::Nil => Reply::Nil,
+        Outcome::Integer(number) => Reply::Integer(number),
+        Outcome::String(value) => Reply::Bulk(value),
+        Outcome::List(items) => Reply::Array(items.into_iter().map(Reply::Bulk).collect()),
+        Outcome::Kind(kind) => Reply::Simple(type_name(kind)),
+        Outcome::WrongType => {
+            Reply::Error("WRONGTYPE Operation against a key holding the wrong kind of value".into())
+        }
+        Outcome::NotAnInteger => Reply::Error(NOT_AN_INTEGER.into()),
+        Outcome::Overflow => Reply::Error("ERR increment or decrement would overflow".into()),
+        Outcome::TooLong => {
+            let why = format!("a string has at most {STRING_BYTES_MAX} bytes");
+            Reply::Error(Failure::TooLarge(why).to_string())
+        }
+    }
+}
+
+/// Returns the text of the error reply.
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(crate) fn failure(error: StoreError) -> String {
+    let failure = match error {
+        StoreError::Conflict => Failure::Fault,
+        StoreError::TooLarge => Failure::TooLarge,
+        StoreError::Unavailable(_) => Failure::Busy,
+        StoreError::Unknown(_) => Failure::Unknown,
+    };
+    failure(error.to_string()).to_string()
+}

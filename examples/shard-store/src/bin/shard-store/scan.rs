@@ -1,0 +1,274 @@
+//! The commands that page through a span of keys. Each page is a snapshot, but the whole is not.
+
+use bytes::Bytes;
+use paxos::placement::Span;
+use resp_server::arguments::{NAME_MAX, uppercase};
+use resp_server::failure::Failure;
+use resp_server::resp::Reply;
+use shard_store::key::{self, Database, Key};
+use shard_store::op::{Action, OVERHEAD, Op, Outcome, TRANSACTION_BYTES_MAX};
+use shard_store::{Session, StoreError};
+
+use crate::command::{Call, SYNTAX_ERROR, integer};
+use crate::glob;
+use crate::host::Gateway;
+use crate::reply::{failure, string_or_nil, type_name};
+
+/// The most keys that one request to the store asks for.
+const PAGE_KEYS: usize = 1000;
+/// The default `COUNT` of `SCAN`, as in Redis.
+const COUNT_DEFAULT: usize = 10;
+/// The size limit of the reply to `KEYS` or `RANGE`.
+const REPLY_BYTES_MAX: usize = 16 << 20;
+/// Matching takes time in proportion to the lengths of the pattern and the key.
+const PATTERN_BYTES_MAX: usize = 256;
+
+type Entry = (Key, Outcome);
+
+/// A parsed command.
+#[derive(Debug)]
+pub(crate) enum Scan {
+    /// `SCAN`.
+    Page {
+        database: Database,
+        cursor: u64,
+        count: usize,
+        filter: Filter,
+    },
+    Keys(Span, Filter),
+    /// `RANGE`, with its limit.
+    Range(Span, usize),
+    /// `DBSIZE`.
+    Count(Span),
+    /// `FLUSHDB` or `FLUSHALL`.
+    Flush(Span),
+}
+
+/// The `MATCH` and `TYPE` options.
+#[derive(Debug, Default)]
+pub(crate) struct Filter {
+    pattern: Option<Bytes>,
+    kind: Option<Bytes>,
+}
+
+impl Filter {
+    /// Returns the key's name if the entry passes.
+    fn name(&self, (key, outcome): &Entry) -> Option<Bytes> {
+        let has_kind = |name: &Bytes| matches!(outcome, Outcome::Kind(kind) if name.eq_ignore_ascii_case(type_name(*kind).as_bytes()));
+        Some(key::name(key)).filter(|name| {
+            self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
+                && self.kind.as_ref().is_none_or(has_kind)
+        })
+    }
+}
+
+impl Scan {
+    /// Parses the command if it is one of this module's.
+    pub(crate) fn parse(call: Call<'_>) -> Result<Option<Self>, String> {
+        let span = call.database.span();
+        Ok(Some(match call.name {
+            b"SCAN" => parse_scan(call)?,
+            b"KEYS" => {
+                let pattern = Some(pattern(&call.exactly::<1>()?[0])?);
+                Self::Keys(span, Filter { pattern, kind: None })
+            }
+            b"DBSIZE" => call.exactly::<0>().map(|_| Self::Count(span))?,
+            b"FLUSHDB" | b"FLUSHALL" => {
+                let is_mode =
+                    |mode| matches!(uppercase(mode, &mut [0; NAME_MAX]), b"SYNC" | b"ASYNC");
+                if call.arguments.len() > 1 || !call.arguments.iter().all(|it| is_mode(it)) {
+                    return Err(SYNTAX_ERROR.into());
+                }
+                let all = Span { start: Database::Hashed.span().start, ..Database::Ordered.span() };
+                Self::Flush(if call.name == b"FLUSHALL" { all } else { span })
+            }
+            b"RANGE" if call.database == Database::Hashed => {
+                return Err("ERR RANGE needs ordered keys: SELECT 1 first".into());
+            }
+            b"RANGE" => {
+                let ([start, end], options) = call.at_least()?;
+                let limit = match options {
+                    [] => usize::MAX,
+                    [option, limit] if option.eq_ignore_ascii_case(b"LIMIT") => positive(limit)?,
+                    _ => return Err(SYNTAX_ERROR.into()),
+                };
+                let end = if end.is_empty() { span.end } else { Some(call.key(end)?.into()) };
+                Self::Range(Span { start: call.key(start)?.into(), end }, limit)
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    /// Returns the reply and its size. The error is the reply.
+    pub(crate) async fn run(
+        self,
+        gateway: &Gateway,
+        session: &mut Session,
+    ) -> Result<(Reply, usize), String> {
+        let mut pages = Pages { gateway, session, rest: None };
+        let mut items = Items::default();
+        match self {
+            Self::Page { database, cursor, count, filter } => {
+                let (entries, cursor) = match database {
+                    Database::Hashed => pages.by_hash(cursor, count).await?,
+                    Database::Ordered => pages.in_order(cursor, count).await?,
+                };
+                items.add_names(&entries, &filter)?;
+                let cursor = Reply::Bulk(cursor.to_string().into());
+                return Ok((Reply::Array(vec![cursor, Reply::Array(items.replies)]), items.bytes));
+            }
+            Self::Keys(span, filter) => {
+                pages.rest = Some(span);
+                while let Some(entries) = pages.next(PAGE_KEYS, &Action::Kind).await? {
+                    items.add_names(&entries, &filter)?;
+                }
+            }
+            Self::Range(span, mut limit) => {
+                pages.rest = Some(span);
+                while limit > 0
+                    && let Some(entries) = pages.next(limit.min(PAGE_KEYS), &Action::Get).await?
+                {
+                    limit -= entries.len();
+                    for (key, outcome) in entries {
+                        items.add(key.len(), Reply::Bulk(key::name(&key)))?;
+                        items.add(outcome.bytes(), string_or_nil(outcome))?;
+                    }
+                }
+            }
+            Self::Count(span) => {
+                pages.rest = Some(span);
+                let mut count = 0;
+                while let Some(entries) = pages.next(PAGE_KEYS, &Action::Kind).await? {
+                    count += i64::try_from(entries.len()).expect("a page is short");
+                }
+                return Ok((Reply::Integer(count), 0));
+            }
+            Self::Flush(span) => {
+                pages.rest = Some(span);
+                return pages.delete_all().await.map(|()| (Reply::OK, 0));
+            }
+        }
+        Ok((Reply::Array(items.replies), items.bytes))
+    }
+}
+
+fn parse_scan(call: Call<'_>) -> Result<Scan, String> {
+    let ([cursor], options) = call.at_least()?;
+    let cursor = str::from_utf8(cursor).ok().and_then(|cursor| cursor.parse().ok());
+    let cursor = cursor.ok_or("ERR invalid cursor")?;
+    let (mut count, mut filter) = (COUNT_DEFAULT, Filter::default());
+    for option in options.chunks(2) {
+        match (uppercase(&option[0], &mut [0; NAME_MAX]), option.get(1)) {
+            (b"COUNT", Some(value)) => count = positive(value)?.min(PAGE_KEYS),
+            (b"MATCH", Some(value)) => filter.pattern = Some(pattern(value)?),
+            (b"TYPE", Some(value)) => filter.kind = Some(value.clone()),
+            _ => return Err(SYNTAX_ERROR.into()),
+        }
+    }
+    Ok(Scan::Page { database: call.database, cursor, count, filter })
+}
+
+fn positive(argument: &[u8]) -> Result<usize, String> {
+    let number = usize::try_from(integer(argument)?).ok().filter(|number| *number > 0);
+    number.ok_or_else(|| SYNTAX_ERROR.into())
+}
+
+fn pattern(argument: &Bytes) -> Result<Bytes, String> {
+    if argument.len() > PATTERN_BYTES_MAX {
+        let why = format!("a pattern has at most {PATTERN_BYTES_MAX} bytes");
+        return Err(Failure::TooLarge(why).to_string());
+    }
+    Ok(argument.clone())
+}
+
+/// The items of an array reply of bounded size.
+#[derive(Debug, Default)]
+struct Items {
+    replies: Vec<Reply>,
+    bytes: usize,
+}
+
+impl Items {
+    fn add(&mut self, bytes: usize, reply: Reply) -> Result<(), String> {
+        self.bytes += bytes + size_of::<Reply>();
+        if self.bytes > REPLY_BYTES_MAX {
+            let why = format!("a reply has at most {REPLY_BYTES_MAX} bytes: use SCAN or a LIMIT");
+            return Err(Failure::TooLarge(why).to_string());
+        }
+        self.replies.push(reply);
+        Ok(())
+    }
+
+    fn add_names(&mut self, entries: &[Entry], filter: &Filter) -> Result<(), String> {
+        let mut names = entries.iter().filter_map(|entry| filter.name(entry));
+        names.try_for_each(|name| self.add(name.len(), Reply::Bulk(name)))
+    }
+}
+
+/// Reads a span page by page.
+#[derive(Debug)]
+struct Pages<'a> {
+    gateway: &'a Gateway,
+    session: &'a mut Session,
+    /// The part that has not been read.
+    rest: Option<Span>,
+}
+
+impl Pages<'_> {
+    /// Returns the next page, which may be empty, or `None` after the last.
+    async fn next(&mut self, limit: usize, action: &Action) -> Result<Option<Vec<Entry>>, String> {
+        let Some(span) = self.rest.take() else { return Ok(None) };
+        let page = self.gateway.hosted.store().scan(self.session, &span, limit, action).await;
+        let page = page.map_err(failure)?;
+        self.rest = page.next.map(|start| Span { start, end: span.end });
+        Ok(Some(page.entries))
+    }
+
+    /// Returns a page of database 0 and the next cursor, which is a position in the hash order.
+    async fn by_hash(&mut self, cursor: u64, count: usize) -> Result<(Vec<Entry>, u64), String> {
+        self.rest = Some(Span { start: key::at_cursor(cursor), ..Database::Hashed.span() });
+        let mut entries = Vec::new();
+        while let Some(page) = self.next(count, &Action::Kind).await? {
+            entries.extend(page);
+            // Keys with equal hashes share a cursor, so they must be in one reply.
+            if let Some(next) = self.rest.as_ref().map(|rest| key::cursor(&rest.start))
+                && next > cursor
+            {
+                entries.retain(|(key, _)| key::cursor(key) < next);
+                return Ok((entries, next));
+            }
+        }
+        Ok((entries, 0))
+    }
+
+    /// Returns a page of database 1 and the next cursor, which this host remembers.
+    async fn in_order(&mut self, cursor: u64, count: usize) -> Result<(Vec<Entry>, u64), String> {
+        let (cursors, mut span) = (&self.gateway.cursors, Database::Ordered.span());
+        if cursor != 0 {
+            span.start = cursors.get(cursor).ok_or(
+                "ERR invalid cursor: it has expired or is another host's; restart the scan at 0",
+            )?;
+        }
+        self.rest = Some(span);
+        let entries = self.next(count, &Action::Kind).await?.unwrap_or_default();
+        Ok((entries, self.rest.take().map_or(0, |rest| cursors.add(rest.start))))
+    }
+
+    async fn delete_all(&mut self) -> Result<(), String> {
+        let interrupted = |reason: String| {
+            format!(
+                "UNKNOWN some keys may be deleted and others not; repeat the command ({reason})"
+            )
+        };
+        while let Some(entries) = self.next(PAGE_KEYS, &Action::Kind).await.map_err(interrupted)? {
+            let longest = entries.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
+            for chunk in entries.chunks(TRANSACTION_BYTES_MAX / (longest + 2 * OVERHEAD)) {
+                let delete = |(key, _): &Entry| Op { key: key.clone(), action: Action::Delete };
+                let ops = chunk.iter().map(delete).collect();
+                let deleted = self.gateway.hosted.store().execute(self.session, ops).await;
+                deleted.map_err(|error: StoreError| interrupted(error.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+}

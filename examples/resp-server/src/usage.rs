@@ -18,7 +18,7 @@ pub enum Parsed<T> {
 /// Parses the arguments that follow the program name.
 pub fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, String> {
     let allow_hyphens = |arg: Arg| {
-        let is_option = !arg.is_positional();
+        let is_option = !arg.is_positional() && arg.get_action().takes_values();
         arg.allow_hyphen_values(is_option)
     };
     let command = T::command()

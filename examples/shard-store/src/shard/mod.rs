@@ -13,6 +13,8 @@ mod message;
 mod read;
 mod split;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,8 @@
 //! Runs the library's placement loop for the store, and copies the data of a split.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use paxos::GroupId;
@@ -9,7 +11,7 @@ use paxos::time::Timestamp;
 
 use crate::environment::{Environment, Failure};
 use crate::shard::{Command, Export, Refusal, Reply, Step};
-use crate::store::Store;
+use crate::store::{Store, lock};
 
 /// The time between two steps of the placement loop.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,12 +33,14 @@ pub struct Layout {
 pub struct Placer<E> {
     store: Store<E>,
     layout: Layout,
+    /// The size at which each shard was last searched in vain for a boundary.
+    unsplittable: Mutex<BTreeMap<GroupId, usize>>,
 }
 
 impl<E: Environment> Placer<E> {
     /// Runs until it is dropped.
     pub async fn run(store: Store<E>, layout: Layout) {
-        let placer = Self { store, layout };
+        let placer = Self { store, layout, unsplittable: Mutex::default() };
         loop {
             if let Err(error) = placement::step(&placer, &placer.layout.boundaries).await {
                 tracing::debug!(%error, "a placement step failed; retrying");
@@ -54,7 +58,11 @@ impl<E: Environment> Placer<E> {
         match self.env().execute(group, Command::Handover(step)).await? {
             Reply::Refused(Refusal::Adopted) => Ok(false),
             Reply::Refused(refusal) => Err(Failure::rejected(refusal)),
-            Reply::Done | Reply::Outcomes(..) | Reply::Page(..) | Reply::Verdict(_) => Ok(true),
+            Reply::Done
+            | Reply::Outcomes(..)
+            | Reply::Page(..)
+            | Reply::Verdict(_)
+            | Reply::Keys(_) => Ok(true),
         }
     }
 
@@ -118,7 +126,18 @@ impl<E: Environment> Shards for Placer<E> {
     }
 
     fn split_key(&self, group: GroupId) -> Option<Vec<u8>> {
-        self.env().inspect(group, |shard| shard.split_key(self.layout.split_bytes))?
+        let limit = self.layout.split_bytes;
+        let bytes = self.env().inspect(group, |shard| shard.usage().bytes)?;
+        let tried = lock(&self.unsplittable).get(&group).copied();
+        if bytes <= limit || tried.is_some_and(|tried| tried.abs_diff(bytes) <= limit / 16) {
+            return None;
+        }
+        let key = self.env().inspect(group, |shard| shard.split_key(limit))?;
+        match key {
+            Some(_) => lock(&self.unsplittable).remove(&group),
+            None => lock(&self.unsplittable).insert(group, bytes),
+        };
+        key
     }
 
     async fn hand_over(&self, plan: &Plan) -> Result<(), Failure> {

@@ -88,6 +88,9 @@ impl Network {
             if let Ok(node) = self.service.node::<Machine>(group).await {
                 let client = node.client().with_timeout(COMMAND_TIMEOUT);
                 lock(&self.replicas).insert(group, Arc::new(Replica { node, client, machine }));
+            } else if self.is_voter(group) {
+                // A start that is being retried still reports its earlier failure.
+                lock(&self.started).entry(group).or_insert(machine);
             }
         }
         lock(&self.replicas).retain(|_, replica| replica.node.status().stopped.is_none());

@@ -114,6 +114,8 @@ pub enum Query {
     Scan(Timestamp, Span, usize, Action),
     /// Is refused with [`Refusal::Locked`] while this key is locked.
     Unlocked(Key),
+    /// Returns the keys that an attempt has locked here.
+    LockedBy(AttemptId),
 }
 
 /// The result of a command or a query.
@@ -129,6 +131,8 @@ pub enum Reply {
     Verdict(Verdict),
     /// It had no effect.
     Refused(Refusal),
+    /// Locked keys.
+    Keys(Vec<Key>),
 }
 
 /// The reason why a command or a query had no effect.

@@ -34,6 +34,8 @@ use crate::value::Patch;
 
 /// How long a replaced version stays readable. All replicas must agree on it.
 pub const RETENTION: Duration = Duration::from_secs(10);
+/// Above this size, the oldest versions are dropped early. All replicas must agree on it.
+const HISTORY_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Lock {
@@ -265,6 +267,12 @@ impl Shard {
         let now = self.header.clock.last();
         self.header.horizon = self.header.horizon.max(now.before(RETENTION));
         self.table.prune(self.header.horizon);
+        while self.table.history_bytes > HISTORY_BYTES_MAX
+            && let Some(at) = self.table.next_expiry()
+        {
+            self.header.horizon = at;
+            self.table.prune(at);
+        }
         while let Some(&(deadline, id)) = self.expiry.first()
             && deadline < now
         {

@@ -32,6 +32,10 @@ impl Shard {
                 Some(lock) => Err(Refusal::Locked(key.clone(), lock.holder.clone())),
                 None => Ok(Reply::Done),
             },
+            Query::LockedBy(id) => {
+                let held = self.locks.iter().filter(|(_, lock)| lock.holder.id == *id);
+                Ok(Reply::Keys(held.map(|(key, _)| key.clone()).collect()))
+            }
         };
         reply.unwrap_or_else(Reply::Refused)
     }

@@ -57,6 +57,7 @@ impl Export {
 
 impl Shard {
     /// Returns the boundary nearest to the middle, if the shard is larger than `bytes_max`.
+    /// There is none if it would only cut a sliver off one large key or slot.
     pub(crate) fn split_key(&self, bytes_max: usize) -> Option<Vec<u8>> {
         let span = self.header.span.as_ref().filter(|_| self.table.bytes > bytes_max)?;
         let (mut before, mut last, mut best) = (0, None, None);
@@ -64,7 +65,7 @@ impl Shard {
             let at = key::boundary(key);
             if last.replace(at) != Some(at) && before > 0 && span.can_split_at(at) {
                 let smaller = before.min(self.table.bytes - before);
-                best = best.max(Some((smaller, at)).filter(|_| smaller > 0));
+                best = best.max(Some((smaller, at)).filter(|_| smaller > bytes_max / 8));
                 if smaller < before {
                     break;
                 }

@@ -10,6 +10,9 @@ use crate::key::Key;
 use crate::op::OVERHEAD;
 use crate::value::{Draft, Patch, Value};
 
+/// The bytes counted for an older version, besides its data.
+const VERSION_BYTES: usize = 64;
+
 /// Rows by key. Shared rows make a copy for a snapshot or a split cheap.
 pub(crate) type Rows = BTreeMap<Key, Arc<Row>>;
 
@@ -32,6 +35,10 @@ impl Row {
         self.key_bytes(key) + self.value.bytes()
     }
 
+    fn history_bytes(&self) -> usize {
+        self.history.iter().map(|(_, undo)| undo.bytes() + VERSION_BYTES).sum()
+    }
+
     fn key_bytes(&self, key: &Key) -> usize {
         usize::from(self.exists()) * (key.len() + OVERHEAD)
     }
@@ -51,6 +58,8 @@ pub(crate) struct Table {
     /// The number of existing keys, and their size without older versions.
     pub(super) keys: usize,
     pub(super) bytes: usize,
+    /// The size of the older versions.
+    pub(super) history_bytes: usize,
 }
 
 impl Table {
@@ -85,6 +94,7 @@ impl Table {
             row.history.reserve_exact(1);
             self.expiry.insert((at, key.clone()));
         }
+        self.history_bytes += undo.bytes() + VERSION_BYTES;
         row.history.push_back((row.written, undo));
         row.written = at;
     }
@@ -94,6 +104,7 @@ impl Table {
         if let Some(old) = self.rows.remove(&key) {
             self.keys -= usize::from(old.exists());
             self.bytes -= old.bytes(&key);
+            self.history_bytes -= old.history_bytes();
             if let Some(at) = old.first_replaced() {
                 self.expiry.remove(&(at, key.clone()));
             }
@@ -101,6 +112,7 @@ impl Table {
         if let Some(row) = row {
             self.keys += usize::from(row.exists());
             self.bytes += row.bytes(&key);
+            self.history_bytes += row.history_bytes();
             self.expiry.extend(row.first_replaced().map(|at| (at, key.clone())));
             self.rows.insert(key, row);
         }
@@ -116,8 +128,10 @@ impl Table {
         while self.next_expiry().is_some_and(|at| at <= horizon) {
             let (_, key) = self.expiry.pop_first().expect("there is an entry");
             let row = Arc::make_mut(self.rows.get_mut(&key).expect("each entry has a row"));
-            while row.first_replaced().is_some_and(|at| at <= horizon) {
-                row.history.pop_front();
+            while row.first_replaced().is_some_and(|at| at <= horizon)
+                && let Some((_, undo)) = row.history.pop_front()
+            {
+                self.history_bytes -= undo.bytes() + VERSION_BYTES;
             }
             if let Some(at) = row.first_replaced() {
                 self.expiry.insert((at, key));

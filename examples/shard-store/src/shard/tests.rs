@@ -84,3 +84,25 @@ fn split_moves_a_row_larger_than_a_command_and_the_source_refuses_its_keys() {
     assert_eq!(read(&target, "y", Action::Get, 20), Ok(Outcome::Nil));
     assert_eq!((source.usage().keys, target.usage().keys), (1, 2));
 }
+
+#[test]
+fn appends_to_a_long_string_keep_a_bounded_history() {
+    let mut shard = whole_shard();
+    write(&mut shard, "a", Action::Append(vec![0; 400 << 10].into()), 1);
+    for micros in 2..100 {
+        write(&mut shard, "a", Action::Append("x".into()), micros);
+    }
+    assert!(shard.table.rows()[&b"a"[..]].history.len() <= 20);
+    assert!(read(&shard, "a", Action::Get, 5).is_err_and(|why| why.contains("TooOld")));
+    assert_eq!(read(&shard, "a", Action::StringLength, 99), Ok(Outcome::Integer((400 << 10) + 97)));
+}
+
+#[test]
+fn one_large_key_does_not_split_off_its_small_neighbours() {
+    let mut shard = whole_shard();
+    write(&mut shard, "a", Action::Append(vec![0; 2000].into()), 1);
+    write(&mut shard, "b", set("small"), 2);
+    assert_eq!(shard.split_key(1000), None);
+    write(&mut shard, "c", Action::Append(vec![0; 500].into()), 3);
+    assert_eq!(shard.split_key(1000), Some(b"b".to_vec()));
+}

@@ -110,17 +110,19 @@ impl Setback {
 struct Backoff {
     pause: Duration,
     until: Duration,
+    is_retry: bool,
 }
 
 impl Backoff {
     fn new(env: &impl Environment) -> Self {
-        Self { pause: PAUSE_MIN, until: env.elapsed() + RETRY_TIMEOUT }
+        Self { pause: PAUSE_MIN, until: env.elapsed() + RETRY_TIMEOUT, is_retry: false }
     }
 
     /// Pauses, and returns whether there is time for another try.
     async fn pause(&mut self, env: &impl Environment) -> bool {
         env.sleep(self.pause).await;
         self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.is_retry = true;
         env.elapsed() < self.until
     }
 }

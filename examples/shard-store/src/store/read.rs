@@ -27,7 +27,8 @@ impl<E: Environment> Store<E> {
     ) -> Result<(Vec<Outcome>, Timestamp), Setback> {
         let now = self.now()?.latest;
         let excess = Duration::from_micros(now.micros() % STALE_STEP.as_micros() as u64);
-        let at = floor.max(if is_stale { now.before(excess) } else { now });
+        // The older snapshot may be gone, as after a split.
+        let at = floor.max(if is_stale && !backoff.is_retry { now.before(excess) } else { now });
         let reads = self.route(whole)?.into_iter().map(|(group, part, positions)| async move {
             let reply = self.read_shard(group, &Query::Read(at, part.ops), at, backoff).await?;
             Ok((reply, positions))
@@ -96,7 +97,11 @@ pub(super) fn unexpected(reply: &Reply) -> Setback {
     match reply {
         Reply::Refused(Refusal::TooLarge) => Setback::Fail(StoreError::TooLarge),
         Reply::Refused(refusal) => Setback::retry(refusal),
-        Reply::Done | Reply::Outcomes(..) | Reply::Page(..) | Reply::Verdict(_) => {
+        Reply::Done
+        | Reply::Outcomes(..)
+        | Reply::Page(..)
+        | Reply::Verdict(_)
+        | Reply::Keys(_) => {
             Setback::Fail(StoreError::Unknown("a shard's reply does not fit the request".into()))
         }
     }

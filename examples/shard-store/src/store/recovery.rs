@@ -67,7 +67,9 @@ impl<E: Environment> Store<E> {
             }
             if is_older || env.elapsed() > patience {
                 let verdict = self.try_abort(&holder).await?;
-                return self.try_resolve(holder.id, verdict, &[key]).await;
+                let held = env.query(group, &Query::LockedBy(holder.id)).await;
+                let Ok(Reply::Keys(keys)) = held else { continue };
+                return self.try_resolve(holder.id, verdict, &keys).await;
             }
         }
         Err(Setback::retry(Refusal::Locked(key, holder)))

@@ -63,6 +63,7 @@ mod mistakes;
 mod options;
 mod parsing;
 mod paxosctl;
+mod recordings;
 mod redis_clients;
 mod refusals;
 mod released_data;

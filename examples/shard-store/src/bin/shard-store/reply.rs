@@ -93,3 +93,18 @@ pub(crate) fn failure(error: StoreError) -> String {
     };
     failure(error.to_string()).to_string()
 }
+
+#[cfg(test)]
+mod tests {
+    use shard_store::StoreError;
+
+    use super::failure;
+
+    #[test]
+    fn only_an_unknown_outcome_is_reported_as_unknown() {
+        let unknown = failure(StoreError::Unknown("no reply".into()));
+        assert_eq!(unknown, "UNKNOWN no reply; it may be applied, now or later");
+        let refused = failure(StoreError::Unavailable("no leader".into()));
+        assert_eq!(refused, "BUSY no leader; nothing was done");
+    }
+}

@@ -1,0 +1,81 @@
+//! Clusters of three hosts, restarts and the command line.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+
+use resp_client::Client;
+use tempfile::TempDir;
+
+use crate::process::{Process, check, connect, free_base_port, program, shown, turn, wait_for};
+
+/// Repeats an idempotent request while leaders change, and returns its reply.
+fn retry(client: &mut Client, request: &str) -> String {
+    let reply = wait_for(request, || client.say(request).ok().filter(|it| !it.is_of_the_moment()));
+    shown(&reply)
+}
+
+#[test]
+fn the_demo_serves_on_three_hosts_and_keeps_its_data_and_ports_across_restarts() {
+    let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
+    let demo = |flags: &[&str]| Process::spawn(program().arg("--data").arg(dir.path()).args(flags));
+    let mut first = demo(&["--base-port", &base.to_string()]);
+    first.wait_until_ready();
+    assert_eq!(retry(&mut connect(base + 1), "MSET alice 90 bob 10"), "OK");
+    assert_eq!(retry(&mut connect(base + 3), "MGET alice bob"), "['90' '10']");
+    assert_eq!(fs::metadata(dir.path().join("secret")).unwrap().permissions().mode() & 0o077, 0);
+    let (mut status, mut page) =
+        (TcpStream::connect(("127.0.0.1", base + 12)).unwrap(), Vec::new());
+    status.write_all(b"GET / HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").unwrap();
+    status.read_to_end(&mut page).unwrap();
+    assert!(page.starts_with(b"HTTP/1.0 200"), "{}", page.escape_ascii());
+    assert!(first.terminate().success(), "{}", first.output());
+
+    let mut moved = demo(&["--base-port", &(base + 1).to_string()]);
+    assert_eq!(moved.wait().code(), Some(1));
+    assert!(moved.output().contains(&format!("base port {base}")), "{}", moved.output());
+
+    let mut second = demo(&[]);
+    second.wait_until_ready();
+    assert_eq!(retry(&mut connect(base + 2), "MGET alice bob"), "['90' '10']");
+}
+
+#[test]
+fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
+    let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
+    let mut hosts: Vec<_> = (1..=3).map(|host| Process::run(dir.path(), base, host, 3)).collect();
+    hosts.iter_mut().for_each(Process::wait_until_ready);
+    let mut client = connect(base + 1);
+    assert_eq!(retry(&mut client, "MSET alice 90 bob 10"), "OK");
+
+    hosts.truncate(1);
+    check(&mut client, "MULTI => OK\nSET a 1 => QUEUED\nSET b 1 => QUEUED");
+    let reply = client.say("EXEC").unwrap();
+    assert!(["UNKNOWN", "BUSY"].contains(&reply.error_word()), "{reply:?}");
+    check(&mut client, "GET alice => -BUSY\nPING => PONG");
+
+    let _restarted = Process::run(dir.path(), base, 2, 3);
+    assert_eq!(retry(&mut client, "MGET alice bob"), "['90' '10']");
+    let written = retry(&mut client, "EXISTS a b");
+    assert!(written == ":0" || (written == ":2" && reply.error_word() == "UNKNOWN"), "{written}");
+}
+
+#[test]
+fn mistakes_get_an_error_and_create_nothing() {
+    let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
+    fs::write(dir.path().join("notes"), "").unwrap();
+    let _taken = TcpListener::bind(("127.0.0.1", base + 12)).unwrap();
+    for (arguments, code, text) in [
+        ("run --dir d".to_owned(), 2, "--clock-bound"),
+        ("run --dir d --clock-bound 5".to_owned(), 2, "from 1us to 500ms"),
+        ("run --clock-bound 1ms --clock-offset-ms -9 --no-clock-guard".to_owned(), 1, "PAXOS_"),
+        (format!("--data . --base-port {base}"), 1, "holds no hosts"),
+        (format!("--base-port {base}"), 1, "choose another with --base-port"),
+    ] {
+        let mut process = Process::spawn(program().current_dir(&dir).args(arguments.split(' ')));
+        assert_eq!(process.wait().code(), Some(code), "{arguments}: {}", process.output());
+        assert!(process.output().contains(text), "{arguments}: {}", process.output());
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "{arguments}");
+    }
+}

@@ -73,7 +73,7 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
 <main>
 <h1>{title}</h1>
 <p>Reachable hosts: {reachable} of {host_count}. Shards with a leader: {led} of {shard_count}.
-{toggle} · <a href="status.json">JSON</a></p>
+{toggle} &middot; <a href="status.json">JSON</a></p>
 {sections}</main>
 </body>
 </html>

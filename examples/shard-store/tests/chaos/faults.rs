@@ -80,8 +80,8 @@ fn apply(cluster: &mut Cluster, fault: Fault, host: usize, until: Instant, rng: 
         Fault::Isolate => cut(cluster, wait, |from, to| from == host || to == host),
         Fault::CutLinks => cut(cluster, wait, |_, _| rng.chance(333)),
         Fault::Partition => {
-            let side = [host, (host + 1) % size];
-            cut(cluster, wait, |from, to| side.contains(&from) != side.contains(&to));
+            let pair = [host, (host + 1) % size];
+            cut(cluster, wait, |from, to| pair.contains(&from) != pair.contains(&to));
         }
     }
 }

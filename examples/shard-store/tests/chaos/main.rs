@@ -101,8 +101,9 @@ fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().expect("a client failed; see its message above")
 }
 
-fn tally(outcomes: impl Iterator<Item = Outcome> + Clone) -> String {
-    let count = |outcome| outcomes.clone().filter(|other| *other == outcome).count();
+fn tally(outcomes: impl Iterator<Item = Outcome>) -> String {
+    let outcomes: Vec<_> = outcomes.collect();
+    let count = |outcome| outcomes.iter().filter(|other| **other == outcome).count();
     let [committed, aborted, unknown] =
         [Outcome::Committed, Outcome::Aborted, Outcome::Unknown].map(count);
     format!("{committed} committed, {aborted} aborted, {unknown} unknown")

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::service::error::OperationError;
+use crate::service::gossip::Update;
 use crate::status::Changed;
 
 /// The size limit of a message: more than the largest membership needs.
@@ -41,6 +42,8 @@ pub(super) enum Request {
     Transfer(Option<ReplicaId>),
     /// Continues the connection with the client protocol, if the node runs this replica.
     Client(ReplicaId),
+    /// Gossip from the host at this address, which has no link to the receiver.
+    Gossip { cluster: ClusterId, address: String, update: Update },
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -50,6 +53,7 @@ pub(super) enum Response {
     Accepted,
     Changed(Changed),
     Transferred(Ballot),
+    Gossip(Update),
     Failed(OperationError),
 }
 

@@ -387,7 +387,11 @@ impl<M: StateMachine> Runner<M> {
         self.tasks.spawn(Arc::clone(groups).run());
         let switch = &groups.host.resources().switch;
         self.tasks.spawn(calls::serve(Arc::clone(&self.state), switch.clone()));
-        self.tasks.spawn(gossip::run(Arc::clone(&self.state), switch.clone()));
+        self.tasks.spawn(gossip::run(
+            Arc::clone(&self.state),
+            switch.clone(),
+            self.settings.clone(),
+        ));
         Ok(node)
     }
 

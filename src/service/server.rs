@@ -19,7 +19,7 @@ use crate::service::error::OperationError;
 use crate::service::message::{self, Request, Response, WATCH_TIMEOUT};
 use crate::service::plan::canonical;
 use crate::service::state::State;
-use crate::service::{admit, forward};
+use crate::service::{admit, forward, gossip};
 
 /// How often a watch looks at the membership: as often as the driver publishes it by default.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -65,6 +65,12 @@ async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io:
             let _ = timeout(WATCH_TIMEOUT, later_membership(state, known)).await;
             Ok(Response::Description(Box::new(state.describe())))
         }
+        Ok(Request::Gossip { cluster, address, update }) if caller.may_be_node_at(&address) => {
+            gossip::answer_control(state, cluster, update).map(Response::Gossip)
+        }
+        Ok(Request::Gossip { address, .. }) => {
+            Err(not_a_node_at(&address.escape_debug().to_string()))
+        }
         Ok(request) => on_replica(state, &caller, request).await,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Err(OperationError::Refused(error.to_string()))
@@ -89,12 +95,9 @@ async fn on_replica<M: StateMachine>(
     request: Request,
 ) -> Result<Response, OperationError> {
     let node = state.node().ok_or_else(not_started)?;
-    let refused = |host: &str| {
-        Err(OperationError::Refused(format!("its certificate is not that of a node at {host}")))
-    };
     if let Request::Join { address, key } = request {
         if !caller.may_be_node_at(&address) {
-            return refused(&address.escape_debug().to_string());
+            return Err(not_a_node_at(&address.escape_debug().to_string()));
         }
         admit::admit(state, node, &canonical(&address), key).await?;
         return Ok(Response::Accepted);
@@ -102,7 +105,7 @@ async fn on_replica<M: StateMachine>(
     let membership = node.membership();
     let is_member = |member: &Member| member.addresses.iter().any(|at| caller.may_be_node_at(at));
     if !membership.members().any(is_member) {
-        return refused("a member's address");
+        return Err(not_a_node_at("a member's address"));
     }
     forward::execute(state, node, request).await
 }
@@ -122,6 +125,10 @@ fn client_queue<M: StateMachine>(
     }
     let refused = || "this node serves no remote clients: call `serve_clients` on it".to_owned();
     state.clients.get().ok_or_else(|| OperationError::Refused(refused()))
+}
+
+fn not_a_node_at(host: &str) -> OperationError {
+    OperationError::Refused(format!("its certificate is not that of a node at {host}"))
 }
 
 fn not_started() -> OperationError {

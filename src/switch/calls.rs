@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
-use paxos_core::port::{Frame, Sent};
+use paxos_core::port::Sent;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::switch::Switch;
@@ -85,7 +85,7 @@ pub(super) struct Calls {
     /// The calls that wait for an answer, by the host that was called.
     pending: BTreeMap<ReplicaId, BTreeMap<u64, oneshot::Sender<Answer>>>,
     /// The frames that wait for each peer's lane, and their total size.
-    backlogs: BTreeMap<ReplicaId, (VecDeque<Frame>, usize)>,
+    backlogs: BTreeMap<ReplicaId, (VecDeque<CallFrame>, usize)>,
     server: Option<mpsc::UnboundedSender<Incoming>>,
     serving: Arc<Semaphore>,
 }
@@ -101,9 +101,14 @@ impl Calls {
         }
     }
 
-    /// Fails the calls to a peer that has stopped answering.
+    /// Fails the calls to a peer that has stopped answering. Their requests leave the backlog, so
+    /// that retries do not pile up behind them.
     pub(super) fn fail(&mut self, peer: ReplicaId) {
         self.pending.remove(&peer);
+        if let Some((frames, bytes)) = self.backlogs.get_mut(&peer) {
+            frames.retain(|frame| frame.kind != CallKind::Request);
+            *bytes = frames.iter().map(CallFrame::size).sum();
+        }
     }
 
     /// Fails the calls to a peer whose link has ended, and drops the frames for it.
@@ -229,8 +234,8 @@ impl State {
         if to == self.replica {
             return self.on_call(to, frame);
         }
-        let (frame, (frames, bytes)) = (frame.encode(), self.calls.backlogs.entry(to).or_default());
-        *bytes += frame.len();
+        let (frames, bytes) = self.calls.backlogs.entry(to).or_default();
+        *bytes += frame.size();
         frames.push_back(frame);
         if frames.len() == 1 {
             self.flush_calls(to);
@@ -245,10 +250,10 @@ impl State {
             return;
         };
         while let Some(frame) = frames.front() {
-            if peer.lanes.send(transport.as_mut(), (TURN, to), frame.clone()) == Sent::Full {
+            if peer.lanes.send(transport.as_mut(), (TURN, to), frame.encode()) == Sent::Full {
                 return;
             }
-            *bytes -= frame.len();
+            *bytes -= frame.size();
             frames.pop_front();
         }
     }

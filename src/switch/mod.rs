@@ -119,6 +119,22 @@ impl Switch {
         self.lock().set_hosts(hosts);
     }
 
+    /// Sets the addresses at which to dial hosts before those given to [`Switch::set_hosts`]. Until
+    /// that is called, the hosts are those in `membership`.
+    #[cfg(feature = "service")]
+    pub(crate) fn set_learned_addresses(
+        &self,
+        membership: &paxos_core::membership::Membership,
+        learned: &std::collections::BTreeMap<ReplicaId, String>,
+    ) {
+        let mut state = self.lock();
+        if state.learned != *learned {
+            state.learned.clone_from(learned);
+            state.hosts.get_or_insert_with(|| membership.members().cloned().collect());
+            state.update_members();
+        }
+    }
+
     /// Makes every group prefer another leader, or stop doing so.
     pub(crate) fn set_draining(&self, is_draining: bool) {
         let mut state = self.lock();

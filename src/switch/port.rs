@@ -115,7 +115,8 @@ impl Transport for GroupPort {
             return Ok(());
         };
         // A current member may be a host that is gone, and about to be replaced.
-        let is_unknown = |id: &ReplicaId| !hosts.contains(id) && route.peer(*id).is_none();
+        let is_unknown =
+            |id: &ReplicaId| hosts.iter().all(|host| host.id != *id) && route.peer(*id).is_none();
         let unknown = members.iter().map(|member| member.id).find(is_unknown);
         unknown
             .map_or(Ok(()), |id| Err(format!("{id} is not one of the hosts; add the host first")))

@@ -49,8 +49,10 @@ pub(super) struct State {
     pub(super) options: SwitchOptions,
     pub(super) routes: BTreeMap<GroupId, Route>,
     pub(super) peers: BTreeMap<ReplicaId, Peer>,
-    /// The ids of all hosts, if they were ever set.
-    pub(super) hosts: Option<Vec<ReplicaId>>,
+    /// All hosts, if they were ever set.
+    pub(super) hosts: Option<Vec<Member>>,
+    /// The addresses to dial before those in `hosts`.
+    pub(super) learned: BTreeMap<ReplicaId, String>,
     pub(super) pacer: Pacer,
     pub(super) calls: Calls,
     /// The number of quiescent routes.
@@ -84,6 +86,7 @@ impl State {
             routes: BTreeMap::new(),
             peers: BTreeMap::new(),
             hosts: None,
+            learned: BTreeMap::new(),
             pacer: Pacer::new(options.waking_max, options.election_timeout * TURN_TIMEOUTS),
             calls: Calls::new(),
             quiescent: 0,
@@ -359,8 +362,22 @@ impl State {
     }
 
     pub(super) fn set_hosts(&mut self, hosts: &[Member]) {
-        self.hosts = Some(hosts.iter().map(|host| host.id).collect());
-        self.transport.iter_mut().for_each(|transport| transport.set_members(hosts));
+        self.hosts = Some(hosts.to_vec());
+        self.update_members();
+    }
+
+    /// Gives the transport the hosts, with their learned addresses first.
+    pub(super) fn update_members(&mut self) {
+        let (Some(transport), Some(mut hosts)) = (&mut self.transport, self.hosts.clone()) else {
+            return;
+        };
+        for host in &mut hosts {
+            if let Some(new) = self.learned.get(&host.id).filter(|at| !host.addresses.contains(at))
+            {
+                host.addresses.insert(0, new.clone());
+            }
+        }
+        transport.set_members(&hosts);
     }
 
     pub(super) fn close(&mut self) -> Released {

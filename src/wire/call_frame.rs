@@ -33,13 +33,19 @@ pub(crate) struct CallFrame {
 }
 
 impl CallFrame {
-    pub(crate) fn encode(self) -> Frame {
+    /// Returns the encoded length.
+    pub(crate) fn size(&self) -> usize {
+        HEADER_BYTES + self.body.len()
+    }
+
+    pub(crate) fn encode(&self) -> Frame {
         let mut head = BytesMut::with_capacity(HEADER_BYTES);
         head.put_slice(&[VERSION, self.kind as u8, 0, 0, 0, 0, 0, 0]);
         for word in [self.service, self.sender.bits(), self.number, self.receiver.bits()] {
             head.put_u64_le(word);
         }
-        let chunks = [head.freeze(), self.body].into_iter().filter(|it| !it.is_empty()).collect();
+        let chunks =
+            [head.freeze(), self.body.clone()].into_iter().filter(|it| !it.is_empty()).collect();
         Frame { lane: Lane::Log, key: None, channel: Channel::Host, chunks }
     }
 

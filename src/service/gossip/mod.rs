@@ -3,6 +3,7 @@
 //! Each round is a push-pull exchange with one random peer, with a version vector as the digest. Keys
 //! and membership stay in group 0. See docs/adr/0037-gossip-and-calls.md.
 
+mod addresses;
 mod table;
 mod version;
 
@@ -10,27 +11,34 @@ pub(super) use self::table::Update;
 
 use core::hash::BuildHasher as _;
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::hash::RandomState;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use paxos_core::ids::ReplicaId;
-use tokio::time::{MissedTickBehavior, interval};
+use futures::{FutureExt as _, StreamExt as _};
+use paxos_core::ids::{ClusterId, ReplicaId};
+use paxos_core::port::Format;
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::table::Table;
 use crate::machine::StateMachine;
 use crate::service::calls;
-use crate::service::message::View;
-use crate::service::state::State;
+use crate::service::error::OperationError;
+use crate::service::message::{self, Request, Response, View};
+use crate::service::plan::canonical;
+use crate::service::state::{Phase, State};
+use crate::settings::Settings;
 use crate::switch::Switch;
 
 /// The size limit of the report given to [`super::HostService::publish_load`].
 pub const LOAD_BYTES_MAX: usize = 64 << 10;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+/// While a host is missing, the time between control connections to an address without a link.
+const CONTROL_INTERVAL: Duration = Duration::from_secs(1);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One host, as another knows it by gossip.
@@ -88,20 +96,21 @@ impl Gossip {
         hosts
     }
 
-    /// Runs one round. `send` carries a message to the peer and returns its answer.
+    /// Runs one round. `send` carries a message to the peer and returns its answer, or `None`
+    /// if that fails.
     async fn sync<F: Future<Output = Option<Update>>>(
         &self,
         own: ReplicaId,
         send: impl Fn(Update) -> F,
-    ) {
+    ) -> Option<()> {
         let digest = self.table().update_for(own, None);
-        let Some(reply) = send(digest).await else { return };
+        let reply = send(digest).await?;
         let push = self.table().merge(own, reply);
-        if !push.entries.is_empty()
-            && let Some(reply) = send(push).await
-        {
+        if !push.entries.is_empty() {
+            let reply = send(push).await?;
             self.table().merge(own, reply);
         }
+        Some(())
     }
 }
 
@@ -126,27 +135,92 @@ fn choose<T>(among: &[T]) -> Option<&T> {
     among.get(random.checked_rem(among.len() as u64)? as usize)
 }
 
-/// Gossips with the linked hosts until it is cancelled.
-pub(super) async fn run<M: StateMachine>(state: Arc<State<M>>, switch: Switch) {
+/// Answers a message that came over a control connection.
+pub(super) fn answer_control<M: StateMachine>(
+    state: &State<M>,
+    cluster: ClusterId,
+    update: Update,
+) -> Result<Update, OperationError> {
+    let format = state.format.get().filter(|own| state.is_host && own.cluster == cluster);
+    let refused = || OperationError::Refused(format!("this is not a host of cluster {cluster}"));
+    Ok(state.gossip.table().merge(format.ok_or_else(refused)?.replica, update))
+}
+
+async fn send_over_control<M: StateMachine>(
+    state: &State<M>,
+    to: String,
+    update: Update,
+) -> Option<Update> {
+    let Format { cluster, replica, .. } = *state.format.get()?;
+    let address = state.gossip.table().entry(replica, replica)?.address.clone();
+    let request = Request::Gossip { cluster, address, update };
+    match message::call(&state.endpoint, &to, &request, EXCHANGE_TIMEOUT).await {
+        Ok((Response::Gossip(reply), _)) => Some(reply),
+        other => {
+            tracing::debug!(error = %message::failure(other), to, "cannot gossip");
+            None
+        }
+    }
+}
+
+/// Gossips, and acts on new addresses, until it is cancelled.
+pub(super) async fn run<M: StateMachine>(state: Arc<State<M>>, switch: Switch, settings: Settings) {
+    if state.started().await.is_ok() {
+        let recording = addresses::keep_recorded(&state, &switch);
+        futures::join!(run_rounds(&state, &switch, &settings), recording);
+    }
+}
+
+async fn run_rounds<M: StateMachine>(state: &State<M>, switch: &Switch, settings: &Settings) {
     let mut ticks = interval(ROUND_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut rounds, switch) = (FuturesUnordered::new(), &switch);
+    let (mut rounds, mut due) = (FuturesUnordered::new(), BTreeMap::new());
+    // Once the membership agrees with the settings, an operator may change it.
+    let mut is_recorded = false;
     loop {
         tokio::select! {
-            Some(()) = rounds.next() => continue,
+            Some(_) = rounds.next() => continue,
             _ = ticks.tick() => {}
         }
-        let Some(view) = state.view().filter(|_| state.node().is_some()) else { continue };
-        state.gossip.table().retain(|host| view.membership.contains(host));
-        let own = view.membership.members().find(|member| member.id == view.replica);
-        if let Some(address) = own.and_then(|own| own.addresses.first()) {
-            state.gossip.table().set_address(address, false);
-        }
-        let others = view.membership.members().map(|host| host.id).filter(|id| *id != view.replica);
-        let linked: Vec<_> = others.filter(|id| switch.is_reachable(*id)).collect();
-        if let Some(&peer) = choose(&linked) {
+        let is_caught_up = matches!(*state.phase.borrow(), Phase::Serving);
+        let Some(view) = state.view() else { continue };
+        let Some(own) = view.membership.members().find(|host| host.id == view.replica) else {
+            continue;
+        };
+        let moved = addresses::moved_to(settings, own).filter(|_| !is_recorded);
+        is_recorded |= is_caught_up && moved.is_none();
+        let learned = {
+            let mut table = state.gossip.table();
+            table.retain(|host| view.membership.contains(host));
+            if let Some(address) = moved.as_ref().or(own.addresses.first()) {
+                table.set_address(address, moved.is_some());
+            }
+            addresses::learned(&table, &view)
+        };
+        switch.set_learned_addresses(&view.membership, &learned);
+
+        let (reachable, missing): (Vec<_>, Vec<_>) =
+            view.membership.members().partition(|host| switch.is_reachable(host.id));
+        let peers: Vec<_> =
+            reachable.iter().map(|host| host.id).filter(|id| *id != own.id).collect();
+        if let Some(&peer) = choose(&peers) {
             let send = move |update| send_over_link(switch, peer, update);
-            rounds.push(state.gossip.sync(view.replica, send));
+            rounds.push(state.gossip.sync(own.id, send).left_future());
+        }
+        if missing.is_empty() {
+            continue;
+        }
+        let linked =
+            reachable.iter().filter_map(|host| learned.get(&host.id).or(host.addresses.first()));
+        let (linked, now): (Vec<_>, _) = (linked.map(|at| canonical(at)).collect(), Instant::now());
+        due.retain(|_, at| *at > now);
+        for address in state.founders.iter().chain(learned.values()) {
+            if !linked.contains(address) && !due.contains_key(address) {
+                due.insert(address.clone(), now + CONTROL_INTERVAL);
+                let address = address.clone();
+                let send = move |update| send_over_control(state, address.clone(), update);
+                rounds.push(state.gossip.sync(own.id, send).right_future());
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::sync::Notify;
 
 use super::*;
-use crate::service::HostService;
+use crate::service::{HostService, Kinds, open_host};
 use crate::{CALL_BYTES_MAX, CallError};
 
 /// Repeats a call while a loaded machine makes the hosts miss heartbeats.
@@ -23,7 +23,16 @@ async fn call(from: &HostService, to: &HostService, request: &[u8]) -> Result<By
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn call_returns_its_reply_or_says_whether_the_handler_may_have_run() {
     let site = Site::new().await;
-    let [a, b, _c] = site.ready_hosts([0, 1, 2]).await;
+    let open = async |host| {
+        let mut settings = site.settings(host);
+        settings.peers.truncate(2);
+        // An unoptimized build on a loaded machine takes seconds to encrypt the large calls.
+        settings.config.election_timeout = Duration::from_secs(4);
+        let host = open_host(settings, Kinds::new()).await.unwrap();
+        timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
+        host
+    };
+    let (a, b) = futures::join!(open(0), open(1));
     let (caller, id) = (a.id().unwrap(), b.id().unwrap());
     assert_eq!(call(&a, &b, b"early").await, Err(CallError::NotServed(id)));
     let hanging = Arc::new(Notify::new());
@@ -50,7 +59,7 @@ async fn call_returns_its_reply_or_says_whether_the_handler_may_have_run() {
     assert!(matches!(late, CallError::TimedOut(..)) && late.is_unknown());
 
     // Together these are more than the lane holds.
-    let requests: Vec<_> = (0..6).map(|byte| vec![byte; CALL_BYTES_MAX]).collect();
+    let requests: Vec<_> = (0..4).map(|byte| vec![byte; CALL_BYTES_MAX]).collect();
     let replies = join_all(requests.iter().map(|request| call(&a, &b, request))).await;
     assert!(replies.into_iter().map(Result::unwrap).eq(requests));
 

@@ -31,7 +31,7 @@ pub(super) fn kinds() -> Kinds {
         .app::<Sum>("broken", |_| panic!("no state today"))
 }
 
-fn group(number: u64) -> GroupId {
+pub(super) fn group(number: u64) -> GroupId {
     GroupId::new(number)
 }
 

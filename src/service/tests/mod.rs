@@ -56,20 +56,22 @@ impl Site {
     async fn new() -> Self {
         // Unoptimised handshakes are slow, and all nodes of a test share one thread.
         static RUNNING: Semaphore = Semaphore::const_new(3);
-        static NEXT: AtomicU16 = AtomicU16::new(0);
         let turn = RUNNING.acquire().await.unwrap();
+        Self {
+            scratch: tempfile::tempdir().unwrap(),
+            addresses: Self::free_addresses(),
+            secret: Secret::generate(),
+            _turn: turn,
+        }
+    }
+
+    fn free_addresses() -> Vec<String> {
+        static NEXT: AtomicU16 = AtomicU16::new(0);
         // Below the ephemeral range, so that a port stays free while its node is down.
         let port =
             || 9000 + (std::process::id() % 8) as u16 * 240 + NEXT.fetch_add(1, Ordering::Relaxed);
         let candidates = (0..200).map(|_| format!("127.0.0.1:{}", port()));
-        let addresses =
-            candidates.filter(|address| UdpSocket::bind(address).is_ok()).take(5).collect();
-        Self {
-            scratch: tempfile::tempdir().unwrap(),
-            addresses,
-            secret: Secret::generate(),
-            _turn: turn,
-        }
+        candidates.filter(|address| UdpSocket::bind(address).is_ok()).take(5).collect()
     }
 
     fn dir(&self, node: usize) -> PathBuf {

@@ -206,7 +206,7 @@ fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, S
 
 /// Starts the log, and returns a runtime with one thread per CPU unless `threads` is given.
 fn runtime(threads: Option<usize>) -> Result<Runtime, String> {
-    log::start("kv", "KV_LOG")?;
+    log::start("kv", "KV_LOG", tracing::Level::INFO)?;
     let mut builder = Builder::new_multi_thread();
     if let Some(threads) = threads {
         builder.worker_threads(threads);

@@ -16,6 +16,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use paxos_core::ids::ReplicaId;
 use paxos_core::message::Connectivity;
+use paxos_core::output::Halt;
 use paxos_core::output::Role;
 use paxos_core::port::Released;
 use tokio::sync::oneshot;
@@ -46,11 +47,18 @@ pub(crate) struct Supervisor {
     threads: Vec<Thread>,
     /// Set when the driver has ended.
     reason: Option<StopReason>,
+    /// Whether the node is one of a host's groups, which it may leave while the host keeps running.
+    is_hosted: bool,
 }
 
 impl Supervisor {
     pub(crate) fn new(replica: ReplicaId, shared: Arc<Shared>, threads: Vec<Thread>) -> Self {
-        Self { replica, shared, threads, reason: None }
+        Self { replica, shared, threads, reason: None, is_hosted: false }
+    }
+
+    /// Makes removal from the group a routine event, which says nothing about the host's directory.
+    pub(crate) fn set_hosted(&mut self, is_hosted: bool) {
+        self.is_hosted = is_hosted;
     }
 
     /// Runs the driver to its end, then waits for the transport, the apply task and the threads.
@@ -78,6 +86,8 @@ impl Supervisor {
             .unwrap_or_else(|panic| (StopReason::Panicked(panic_message(panic.as_ref())), None));
         if matches!(reason, StopReason::Shutdown) {
             tracing::info!(%replica, %reason, "stopping");
+        } else if self.is_hosted && matches!(reason, StopReason::Halt(Halt::Removed { .. })) {
+            tracing::info!(%replica, reason = "this host has left the group", "stopping");
         } else {
             tracing::error!(%replica, %reason, "stopping");
         }

@@ -127,7 +127,9 @@ impl<M: StateMachine> GroupBuilder<M> {
         applier.sweep_only_while_needed();
         host.register(node.place, Arc::clone(&shared));
         let applying = isolated(applier.run().in_current_span(), host.slow_threads());
-        let supervisor = Supervisor::new(host.id(), shared, ends);
+        let mut supervisor = Supervisor::new(host.id(), shared, ends);
+        // Removal from group 0 is removal from the cluster.
+        supervisor.set_hosted(group != GroupId::default());
         tokio::spawn(supervisor.run(driver, tokio::spawn(applying)).in_current_span());
         Ok(node)
     }

@@ -6,7 +6,7 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -14,20 +14,24 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::console::{self, LogWriter};
 
 /// Starts logging the library and the crate `program`, at the level in the environment variable
-/// `variable`: `error`, `warn`, `info` (the default) or `debug`.
-pub fn start(program: &str, variable: &str) -> Result<(), String> {
+/// `variable`: `error`, `warn`, `info` or `debug`. Otherwise the level is `default`.
+pub fn start(program: &str, variable: &str, default: Level) -> Result<(), String> {
     console::start()?;
     let level = match std::env::var(variable).as_deref() {
         Ok("error") => Level::ERROR,
         Ok("warn") => Level::WARN,
         Ok("debug") => Level::DEBUG,
-        _ => Level::INFO,
+        Ok("info") => Level::INFO,
+        _ => default,
     };
     // Of the QUIC and TLS libraries, only errors are of use to an operator.
     let targets = Targets::new()
         .with_default(Level::ERROR)
         .with_targets(["paxos", "resp_server", program].map(|it| (it, level)));
-    let lines = tracing_subscriber::fmt::layer().event_format(Format).with_writer(|| LogWriter);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_ansi(false)
+        .event_format(Format)
+        .with_writer(|| LogWriter);
     tracing_subscriber::registry().with(targets).with(lines).init();
     Ok(())
 }
@@ -43,11 +47,16 @@ where
 {
     fn format_event(
         &self,
-        _context: &FmtContext<'_, S, N>,
+        context: &FmtContext<'_, S, N>,
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
         let mut line = Line::default();
+        if let Some(span) = context.lookup_current().filter(|span| span.name() == "group")
+            && let Some(fields) = span.extensions().get::<FormattedFields<N>>()
+        {
+            write!(line.fields, " group={}", fields.trim_start_matches("id="))?;
+        }
         event.record(&mut line);
         let (time, level) = (console::timestamp(), event.metadata().level());
         writeln!(writer, "{time} {level:5} {}{}", line.message, line.fields)

@@ -23,6 +23,7 @@ use resp_server::listen::listen;
 use resp_server::signals::interrupted;
 use resp_server::usage::{self, Parsed};
 use shard_store::Hosted;
+use tracing::Level;
 
 use crate::cli::{Cli, Mode, RunOptions};
 use crate::host::Host;
@@ -52,7 +53,9 @@ fn main() -> ExitCode {
 }
 
 fn start(cli: Cli) -> Result<(), String> {
-    resp_server::log::start("shard_store", "SHARD_STORE_LOG")?;
+    // The elections of all shards on three hosts would bury the demo's instructions.
+    let level = if cli.mode.is_some() { Level::INFO } else { Level::WARN };
+    resp_server::log::start("shard_store", "SHARD_STORE_LOG", level)?;
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| format!("cannot start the async runtime: {error}"))?;
     runtime.block_on(async {

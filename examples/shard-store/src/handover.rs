@@ -10,7 +10,7 @@ use paxos::placement::{self, MapCommand, Plan, ShardMap, Shards};
 use paxos::time::Timestamp;
 
 use crate::environment::{Environment, Failure};
-use crate::shard::{Command, Export, Refusal, Reply, Step};
+use crate::shard::{Command, Export, Refusal, Reply, Rows, Step};
 use crate::store::{Store, lock};
 
 /// The time between two steps of the placement loop.
@@ -18,6 +18,8 @@ const STEP_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause and the number of tries while a new group starts and elects a leader.
 const BEGIN_PAUSE: Duration = Duration::from_millis(50);
 const BEGIN_TRIES: u32 = 40;
+/// The passes before the freeze. Each sends only what was written during the one before.
+const EARLY_PASSES: usize = 3;
 
 /// How keys are divided among shards.
 #[derive(Clone, Debug)]
@@ -96,16 +98,19 @@ impl<E: Environment> Placer<E> {
     async fn split(&self, source: GroupId, plan: &Plan, copy: u64) -> Result<(), Failure> {
         let (env, start, groups) = (self.env(), &plan.span.start, (source, plan.target));
         let missing = || Failure::rejected(format!("this host does not have the span of {source}"));
-        let copied = env.inspect(source, |shard| shard.rows_from(start)).ok_or_else(missing)?;
-        self.import(groups, copy, Export::first_pass(&copied)).await?;
+        let mut copied = Rows::new();
+        for _ in 0..EARLY_PASSES {
+            let rows = env.inspect(source, |shard| shard.rows_from(start)).ok_or_else(missing)?;
+            self.import(groups, copy, Export::early_pass(&copied, &rows)).await?;
+            copied = rows;
+        }
 
         let frozen_at = env.elapsed();
         self.send(source, Step::Freeze(start.clone())).await?;
-        let export =
+        let mut export =
             env.inspect(source, |shard| shard.export(start)).flatten().ok_or_else(missing)?;
-        let clock = export.clock;
-        self.import(groups, copy, export.second_pass(&copied)).await?;
-        self.send(plan.target, Step::Adopt(copy, plan.span.clone(), clock)).await?;
+        self.import(groups, copy, export.last_pass(&copied)).await?;
+        self.send(plan.target, Step::Adopt(copy, plan.span.clone(), export.clock)).await?;
         let frozen_ms = env.elapsed().saturating_sub(frozen_at).as_millis();
         tracing::info!(keys = copied.len(), frozen_ms, "split {source} into {}", plan.target);
         Ok(())

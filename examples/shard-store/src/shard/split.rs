@@ -2,6 +2,7 @@
 
 use core::ops::Bound;
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,27 +32,31 @@ fn newest(key: &Key, row: &Arc<Row>) -> Record {
     Record::Row(key.clone(), row)
 }
 
+/// Returns the records that turn `copied` into `rows`.
+fn changes(copied: &Rows, rows: &Rows) -> Vec<Record> {
+    let (mut records, mut old) = (Vec::new(), copied.iter().peekable());
+    for (key, row) in rows {
+        while let Some((deleted, _)) = old.next_if(|(old, _)| *old < key) {
+            records.push(Record::Row(deleted.clone(), None));
+        }
+        // A key's timestamps only grow, so an equal one means an equal value.
+        if old.next_if(|(old, _)| *old == key).is_none_or(|(_, old)| old.written != row.written) {
+            records.push(newest(key, row));
+        }
+    }
+    records.extend(old.map(|(deleted, _)| Record::Row(deleted.clone(), None)));
+    records
+}
+
 impl Export {
-    /// Encodes the rows that are copied before the freeze.
-    pub(crate) fn first_pass(rows: &Rows) -> impl Iterator<Item = Bytes> {
-        chunks(rows.iter().map(|(key, row)| newest(key, row)))
+    /// Encodes the rows that a target which has `copied` lacks, before the freeze.
+    pub(crate) fn early_pass(copied: &Rows, rows: &Rows) -> impl Iterator<Item = Bytes> + use<> {
+        chunks(changes(copied, rows).into_iter())
     }
 
-    /// Encodes what a target that has `copied` still lacks.
-    pub(crate) fn second_pass(self, copied: &Rows) -> impl Iterator<Item = Bytes> + use<> {
-        let (mut records, mut old) = (Vec::new(), copied.iter().peekable());
-        for (key, row) in &self.rows {
-            while let Some((deleted, _)) = old.next_if(|(old, _)| *old < key) {
-                records.push(Record::Row(deleted.clone(), None));
-            }
-            // A key's timestamps only grow, so an equal one means an equal value.
-            if old.next_if(|(old, _)| *old == key).is_none_or(|(_, old)| old.written != row.written)
-            {
-                records.push(newest(key, row));
-            }
-        }
-        records.extend(old.map(|(deleted, _)| Record::Row(deleted.clone(), None)));
-        chunks(records.into_iter().chain(self.transactions))
+    /// Encodes everything that a target which has `copied` still lacks.
+    pub(crate) fn last_pass(&mut self, copied: &Rows) -> impl Iterator<Item = Bytes> + use<> {
+        chunks(changes(copied, &self.rows).into_iter().chain(mem::take(&mut self.transactions)))
     }
 }
 

@@ -69,10 +69,10 @@ fn split_moves_a_row_larger_than_a_command_and_the_source_refuses_its_keys() {
     let refused = write(&mut source, "z", set("late"), 10);
     assert!(matches!(refused, Reply::Refused(Refusal::WrongShard)), "{refused:?}");
 
-    let export = source.export(&start).expect("it is frozen");
+    let mut export = source.export(&start).expect("it is frozen");
     let clock = export.clock;
     step(&mut target, Step::Begin(2));
-    for chunk in Export::first_pass(&copied).chain(export.second_pass(&copied)) {
+    for chunk in Export::early_pass(&Rows::new(), &copied).chain(export.last_pass(&copied)) {
         assert!(chunk.len() < 1 << 20);
         step(&mut target, Step::Import(2, chunk));
     }

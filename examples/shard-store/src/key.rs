@@ -15,6 +15,8 @@ pub type Key = Bytes;
 /// The length of a key's database and slot, and of everything before its name, in database 0.
 const SLOT_END: usize = 3;
 const HASH_END: usize = 7;
+/// The most bytes that a stored key has before its name.
+pub(crate) const PREFIX_BYTES_MAX: usize = HASH_END;
 
 /// One of the two databases.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

@@ -34,7 +34,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// The settings of the store, besides those of its host.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The largest error of any host's clock.
+    /// The largest error of this host's clock.
     pub clock_bound: Duration,
     /// The number of shards in a new cluster.
     pub shards: u16,

@@ -62,6 +62,22 @@ fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
+fn a_host_whose_clock_is_off_refuses_requests_and_the_others_serve() {
+    let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
+    let mut hosts: Vec<_> = (1..=2).map(|host| Process::run(dir.path(), base, host, 3)).collect();
+    let mut skewed = Process::command(dir.path(), base, 3, 3);
+    hosts.push(Process::spawn(skewed.args(["--clock-offset-ms", "60000"])));
+    hosts.iter_mut().for_each(Process::wait_until_ready);
+
+    let reply = connect(base + 3).say("SET a 1").unwrap();
+    assert_eq!(reply.error_word(), "BUSY");
+    assert!(format!("{reply:?}").contains("synchronize the clocks"), "{reply:?}");
+    assert!(retry(&mut connect(base + 3), "INFO").contains("health:refusing requests"));
+    assert_eq!(retry(&mut connect(base + 1), "GET a"), "nil");
+    assert_eq!(retry(&mut connect(base + 2), "SET a 2"), "OK");
+}
+
+#[test]
 fn mistakes_get_an_error_and_create_nothing() {
     let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
     fs::write(dir.path().join("notes"), "").unwrap();

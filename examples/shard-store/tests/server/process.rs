@@ -71,13 +71,19 @@ impl Process {
 
     /// Starts host `number` of `founders`, with the ports that the demo would give it.
     pub(crate) fn run(dir: &Path, base: u16, number: u16, founders: u16) -> Self {
+        Self::spawn(&mut Self::command(dir, base, number, founders))
+    }
+
+    /// Returns the command that [`Process::run`] starts.
+    pub(crate) fn command(dir: &Path, base: u16, number: u16, founders: u16) -> Command {
         let address = |port| format!("127.0.0.1:{}", base + port);
         let peers: Vec<_> = (1..=founders).map(|host| address(20 + host)).collect();
         let mut command = program();
         command.env("PAXOS_SECRET", SECRET).args(["run", "--clock-bound", "1ms"]);
         command.arg("--dir").arg(dir.join(number.to_string()));
         command.args(["--clients", &address(number), "--listen", &address(20 + number)]);
-        Self::spawn(command.args(["--peers", &peers.join(",")]))
+        command.args(["--peers", &peers.join(",")]);
+        command
     }
 
     pub(crate) fn output(&self) -> String {

@@ -49,7 +49,7 @@ pub(crate) struct Cli {
 pub(crate) enum Mode {
     /// Run one host, which founds a cluster with its peers or joins theirs
     ///
-    /// Give every host the same --peers and --clock-bound, and the same secret in the environment
+    /// Give every host the same --peers, and the same secret in the environment
     /// variable `PAXOS_SECRET`. A host that joins receives its share of the shards. docs/settings.md
     /// lists the other `PAXOS_*` variables.
     #[command(display_name = "shard-store")]

@@ -50,10 +50,16 @@ fn sharding(section: Section, Gateway { hosted, .. }: &Gateway) -> Section {
     let own = hosts.iter().find(|host| Some(host.id) == overview.own);
     let one_line = |text: &str| text.replace(['\r', '\n'], " ");
     let usages = || shards.iter().filter_map(|shard| shard.usage);
+    let clock_fault = own.and_then(|host| host.clock_fault.as_deref());
+    let health = hosted.service().health();
+    let health = match clock_fault.filter(|_| health.is_ready()) {
+        Some(fault) => format!("refusing requests: {fault}"),
+        None => health.to_string(),
+    };
     section
         .line("host_id", overview.own.unwrap_or(0))
-        .line("health", one_line(&hosted.service().health().to_string()))
-        .line("clock_fault", one_line(own.and_then(|it| it.clock_fault.as_deref()).unwrap_or("")))
+        .line("health", one_line(&health))
+        .line("clock_fault", one_line(clock_fault.unwrap_or("")))
         .line("hosts", hosts.len())
         .line("hosts_reachable", hosts.iter().filter(|host| host.is_reachable).count())
         .line("shards", shards.len())

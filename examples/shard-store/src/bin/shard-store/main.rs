@@ -72,7 +72,7 @@ fn start(cli: Cli) -> Result<(), String> {
 async fn open(options: RunOptions) -> Result<(Vec<Host>, String), String> {
     let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
     let settings = options.settings(allowance).map_err(|error| error.to_string())?;
-    let dir = settings.dir.clone().unwrap_or_default();
+    let dir = settings.dir.clone().ok_or("no directory is given: pass --dir, or set PAXOS_DIR")?;
     let status = match &options.status {
         Some(address) => Some(host::bind(address, "the status page", "--status").await?),
         None => None,

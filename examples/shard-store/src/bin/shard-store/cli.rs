@@ -76,7 +76,7 @@ pub(crate) struct RunOptions {
     /// The host's directory, created if it is missing
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The most by which any host's clock differs from true time, such as 5ms (at most 500ms)
+    /// The most by which this host's clock differs from true time, such as 5ms (at most 500ms)
     ///
     /// A write takes at least twice as long. If a clock is further off, reads may be stale.
     #[arg(long, value_name = "DURATION", value_parser = clock_bound)]

@@ -19,8 +19,7 @@ use self::workload::{Client, History, TOTAL};
 use self::world::{HOSTS, Host, World};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The longest delay of a request. Faults have ended only once it has passed.
-const DELAY_MAX: Duration = Duration::from_secs(12);
+const UNLOCKED_WITHIN: Duration = Duration::from_secs(10);
 
 /// One seed's cluster.
 struct Run {
@@ -98,7 +97,11 @@ impl Run {
                 host.world().restart(id);
                 self.stores[id] = self.start(id);
             }
-            2 => host.executor.pause(id, self.rng.duration(Duration::ZERO, self.faults_end / 3)),
+            2 => {
+                let span = self.rng.duration(Duration::ZERO, self.faults_end / 3);
+                host.executor.pause(id, span);
+                host.world().disturb_until(host.elapsed() + span);
+            }
             3 => host.world().is_cut_off[id] = true,
             4 => host.world().rotation[id] += 1,
             5 => self.set_clock(id),
@@ -126,8 +129,10 @@ impl Run {
         }
         let mut world = self.hosts[0].world();
         (world.fault_rate, world.rotation, world.is_cut_off) = (0, [0; HOSTS], [false; HOSTS]);
+        // A delayed command may still take a lock, so the faults end only when it has arrived.
+        let disturbed = world.disturbed_until.saturating_sub(self.hosts[0].elapsed());
         drop(world);
-        self.run_for(DELAY_MAX);
+        self.run_for(disturbed + UNLOCKED_WITHIN);
         require(self.locks_and_decisions().0 == 0, "a lock remains after the faults")?;
         self.run_for(SECOND * 8);
         require(self.locks_and_decisions().1 == 0, "a decision is never collected")?;
@@ -193,6 +198,11 @@ fn histories_are_strictly_serializable_while_clocks_keep_their_bound() {
 #[test]
 fn skew_of_ten_times_the_bound_breaks_only_the_order_in_real_time() {
     assert!(simulate(10, Isolation::Serializable, 50) > 0, "the skew had no visible effect");
+}
+
+#[test]
+fn lock_that_arrives_long_after_its_gateway_gave_up_is_released() {
+    assert_eq!(Run::new(6544, 1).run(), Ok(()));
 }
 
 #[test]

@@ -58,6 +58,8 @@ pub(crate) struct World {
     /// The chance per thousand of each fault of a request, and the usual longest delay.
     pub(crate) fault_rate: u32,
     pub(crate) latency: Duration,
+    /// The time at which the last delayed command arrives, or the last pause ends.
+    pub(crate) disturbed_until: Duration,
 }
 
 impl World {
@@ -73,6 +75,7 @@ impl World {
             is_cut_off: [false; HOSTS],
             fault_rate: 0,
             latency: Duration::from_millis(1),
+            disturbed_until: Duration::ZERO,
         }
     }
 
@@ -87,6 +90,10 @@ impl World {
             group.replicas[host] =
                 if self.rng.chance(700) { (restored, group.log.len()) } else { Default::default() };
         }
+    }
+
+    pub(crate) fn disturb_until(&mut self, end: Duration) {
+        self.disturbed_until = self.disturbed_until.max(end);
     }
 
     fn strikes(&mut self) -> bool {
@@ -140,6 +147,9 @@ impl Host {
             let rejected = world.is_cut_off[self.id] || world.strikes();
             (rejected, world.strikes(), world.strikes(), world.delay(), world.delay())
         };
+        if there > self.world().latency {
+            self.world().disturb_until(self.elapsed() + there);
+        }
         let (host, (sender, reply)) = (self.clone(), oneshot::channel());
         self.executor.spawn(None, async move {
             host.sleep(there).await;

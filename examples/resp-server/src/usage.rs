@@ -29,9 +29,11 @@ pub fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, String>
         .mut_args(allow_hyphens)
         .mut_subcommands(|subcommand| subcommand.mut_args(allow_hyphens));
     let name = command.get_name().to_owned();
+    let mut help = name.clone();
     if let Some(&first) = positionals(&arguments).first()
         && command.find_subcommand(&arguments[first]).is_some()
     {
+        help = format!("{name} {}", arguments[first]);
         arguments[..=first].rotate_right(1);
     }
     let matches = command.bin_name(&name).try_get_matches_from(arguments);
@@ -45,7 +47,7 @@ pub fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, String>
     }
     // The first paragraph is the error. Tips and the usage follow it.
     let lines = text.trim_start_matches("error: ").lines().take_while(|line| !line.is_empty());
-    Err(format!("{}; see {name} --help", lines.map(str::trim).collect::<Vec<_>>().join(" ")))
+    Err(format!("{}; see {help} --help", lines.map(str::trim).collect::<Vec<_>>().join(" ")))
 }
 
 /// Returns the indexes of the arguments that are neither an option nor an option's value.

@@ -96,14 +96,12 @@ impl Hosted {
         Ok(hosted)
     }
 
-    /// Waits until this host is a member, the first shards exist and its clock has been compared.
+    /// Waits until this host is a member, the first shards exist and its clock agrees with the others'.
     pub async fn ready(&self) -> Result<(), ServiceError> {
         self.service().ready().await?;
         let is_ready = || {
             let (map, clock) = (self.store.map(), self.store.environment().checked_now());
-            map.version() > 0
-                && map.plans().all(|plan| plan.source.is_some())
-                && clock != Err(ClockFault::Unchecked)
+            map.version() > 0 && map.plans().all(|plan| plan.source.is_some()) && clock.is_ok()
         };
         while !is_ready() {
             tokio::select! {

@@ -44,7 +44,7 @@ pub(crate) fn inject(run: &Run, cluster: &mut Cluster, rng: &mut Rng) -> BTreeMa
             cluster.add_host();
             run.hosts.store(cluster.size(), Ordering::Relaxed);
         }
-        // A long run also has faults that outlast the 10 s deadline of a transaction.
+        // A long run also has faults that outlast the 10 s for which old versions are kept.
         let (calm_ms, fault_ms) = match first.len() {
             0 if rng.chance(100) => (6000, 13_000),
             0 => (6000, 5000),

@@ -66,15 +66,18 @@ fn a_host_whose_clock_is_off_refuses_requests_and_the_others_serve() {
     let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
     let mut hosts: Vec<_> = (1..=2).map(|host| Process::run(dir.path(), base, host, 3)).collect();
     let mut skewed = Process::command(dir.path(), base, 3, 3);
-    hosts.push(Process::spawn(skewed.args(["--clock-offset-ms", "60000"])));
+    let skewed = Process::spawn(skewed.args(["--clock-offset-ms", "60000"]));
     hosts.iter_mut().for_each(Process::wait_until_ready);
+    wait_for("the log line", || skewed.output().contains("refusing requests").then_some(()));
 
     let reply = connect(base + 3).say("SET a 1").unwrap();
     assert_eq!(reply.error_word(), "BUSY");
     assert!(format!("{reply:?}").contains("synchronize the clocks"), "{reply:?}");
-    assert!(retry(&mut connect(base + 3), "INFO").contains("health:refusing requests"));
+    let is_reported = || retry(&mut connect(base + 3), "INFO").contains("health:refusing requests");
+    wait_for("the health line", || is_reported().then_some(()));
     assert_eq!(retry(&mut connect(base + 1), "GET a"), "nil");
     assert_eq!(retry(&mut connect(base + 2), "SET a 2"), "OK");
+    assert!(!skewed.output().contains("shard-store: ready"), "{}", skewed.output());
 }
 
 #[test]
@@ -84,7 +87,11 @@ fn mistakes_get_an_error_and_create_nothing() {
     let _taken = TcpListener::bind(("127.0.0.1", base + 12)).unwrap();
     for (arguments, code, text) in [
         ("run --dir d".to_owned(), 2, "--clock-bound"),
-        ("run --dir d --clock-bound 5".to_owned(), 2, "from 1us to 500ms"),
+        (
+            "run --dir d --clock-bound 5".to_owned(),
+            2,
+            "from 1us to 500ms; see shard-store run --help",
+        ),
         ("run --clock-bound 1ms --clock-offset-ms -9 --no-clock-guard".to_owned(), 1, "PAXOS_"),
         (format!("--data . --base-port {base}"), 1, "holds no hosts"),
         (format!("--base-port {base}"), 1, "choose another with --base-port"),

@@ -205,6 +205,36 @@ fn lock_that_arrives_long_after_its_gateway_gave_up_is_released() {
     assert_eq!(Run::new(6544, 1).run(), Ok(()));
 }
 
+/// The schedule of docs/sharding.md in which a plain read is wrong. Random seeds rarely reach it.
+#[test]
+fn get_that_misses_a_delayed_write_orders_it_after_a_slow_snapshot() {
+    let mut run = Run::new(0, 0);
+    *run.hosts[0].world() = World::new(run.rng.fork(), Duration::from_millis(1));
+    run.layout = Layout { boundaries: key::even_boundaries(16), split_bytes: usize::MAX };
+    run.faults_end = Duration::ZERO;
+    run.stores = (0..HOSTS).map(|id| run.start(id)).collect();
+    run.run_for(SECOND * 5);
+    run.hosts[0].world().slowness = [SECOND / 2, SECOND, Duration::ZERO];
+    let write_w = (0, &[(0, true)][..]);
+    let snapshot = (1, &[(0, false), (1, false)][..]);
+    let (write_x, get) = ((2, &[(1, true)][..]), (2, &[(0, false)][..]));
+    for (host, steps) in [write_w, snapshot, write_x, get] {
+        let mut client = run.client(&run.stores[host].clone());
+        let request = async move { client.append_and_read(steps).await.expect("it commits") };
+        run.hosts[host].spawn(request.boxed());
+        run.run_for(SECOND / 20);
+    }
+    run.run_for(SECOND * 3);
+    let last = run.client(&run.stores[2].clone()).final_requests();
+    run.hosts[2].spawn(last.map(|result| result.expect("they commit")).boxed());
+    run.run_for(SECOND);
+    let history = run.history.lock().expect("no task has panicked");
+    if let Err(anomaly) = check_appends(&history.appends, Isolation::StrictSerializable) {
+        panic!("{anomaly}");
+    }
+    assert!(history.appends.iter().all(|of| of.outcome == Outcome::Committed), "{history:?}");
+}
+
 #[test]
 fn one_seed_has_one_history() {
     let history = || {

@@ -136,7 +136,10 @@ impl Client {
     }
 
     /// Runs one transaction that appends to, or reads, each of these lists.
-    async fn append_and_read(&mut self, steps: &[(u64, bool)]) -> Result<(), StoreError> {
+    pub(crate) async fn append_and_read(
+        &mut self,
+        steps: &[(u64, bool)],
+    ) -> Result<(), StoreError> {
         let (mut ops, mut actions) = (Vec::new(), Vec::new());
         let place = self.history().appends.len();
         for (step, &(key, is_append)) in (0..).zip(steps) {

@@ -58,6 +58,8 @@ pub(crate) struct World {
     /// The chance per thousand of each fault of a request, and the usual longest delay.
     pub(crate) fault_rate: u32,
     pub(crate) latency: Duration,
+    /// A further delay of each host's commands on their way to the log.
+    pub(crate) slowness: [Duration; HOSTS],
     /// The time at which the last delayed command arrives, or the last pause ends.
     pub(crate) disturbed_until: Duration,
 }
@@ -75,6 +77,7 @@ impl World {
             is_cut_off: [false; HOSTS],
             fault_rate: 0,
             latency: Duration::from_millis(1),
+            slowness: [Duration::ZERO; HOSTS],
             disturbed_until: Duration::ZERO,
         }
     }
@@ -147,6 +150,7 @@ impl Host {
             let rejected = world.is_cut_off[self.id] || world.strikes();
             (rejected, world.strikes(), world.strikes(), world.delay(), world.delay())
         };
+        let there = there + self.world().slowness[self.id];
         if there > self.world().latency {
             self.world().disturb_until(self.elapsed() + there);
         }

@@ -35,6 +35,8 @@ pub struct GroupReport {
     /// The hosts of its voters, according to the catalog.
     #[serde(with = "plain")]
     pub voters: Vec<ReplicaId>,
+    /// The number of voters that it should have.
+    pub replicas: usize,
     /// The hosts that should be its voters, if its members have yet to be changed to them.
     #[serde(with = "plain")]
     pub moving_to: Option<Vec<ReplicaId>>,

@@ -56,6 +56,7 @@ fn find(agreements: &mut [(ReplicaId, Agreement)], peer: ReplicaId) -> Option<&m
 
 /// Returns the priority that spreads the leaders of consecutive groups evenly over their voters.
 /// The second choice varies too, so the groups of a host that is down are also spread evenly.
+/// The catalog's `preferred_leader` predicts the first choice.
 fn balanced(base: Priority, group: GroupId, own: ReplicaId, membership: &Membership) -> Priority {
     let mut voters: Vec<_> = membership.voters().iter().map(|voter| voter.id).collect();
     voters.sort_unstable();

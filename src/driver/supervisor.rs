@@ -84,7 +84,9 @@ impl Supervisor {
             .catch_unwind()
             .await
             .unwrap_or_else(|panic| (StopReason::Panicked(panic_message(panic.as_ref())), None));
-        if matches!(reason, StopReason::Shutdown) {
+        // A host that closes its transport logs the cause once, for all its groups.
+        let is_host_stopping = self.is_hosted && matches!(reason, StopReason::Transport);
+        if matches!(reason, StopReason::Shutdown) || is_host_stopping {
             tracing::info!(%replica, %reason, "stopping");
         } else if self.is_hosted && matches!(reason, StopReason::Halt(Halt::Removed { .. })) {
             tracing::info!(%replica, reason = "this host has left the group", "stopping");

@@ -148,9 +148,9 @@ pub(super) async fn execute<M: StateMachine>(
     timeout(state.operation_timeout, operation).await.map_err(late)?
 }
 
-/// On a host, refuses a change that would cost a group its quorum. Returns the epoch for which that
-/// was checked.
-async fn check_groups<M: StateMachine>(
+/// On a host, refuses a change that would cost a group its quorum or a replica. Returns the epoch
+/// for which that was checked.
+pub(super) async fn check_groups<M: StateMachine>(
     state: &State<M>,
     node: &Node<M>,
     change: &Change,

@@ -173,7 +173,7 @@ impl HostService {
     ///
     /// Does nothing if the hosts' numbers of replicas differ by at most one, while four groups are
     /// moving, or while a host is down. Call it every second or so, on one host at a time, to give a
-    /// new host its share.
+    /// new host its share. Of the groups that could move, it picks those that spread the leaders best.
     ///
     /// # Errors
     ///
@@ -295,7 +295,8 @@ impl HostService {
     ///
     /// # Errors
     ///
-    /// Refused if a group would lose its quorum. The error says whether the host may be removed.
+    /// Refused if a group would lose its quorum, or a running replica that no other host can take
+    /// over. The error says whether the host may be removed.
     pub async fn remove_host(&self, host: ReplicaId) -> Result<(), OperationError> {
         self.service.reconfigure(Change::Remove(host)).await.map(drop)
     }

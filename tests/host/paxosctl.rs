@@ -110,9 +110,13 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     assert_eq!(operator.json("status --group 1 .").await["nodes"].as_array().unwrap().len(), 3);
     operator.refuses("add --group 1 --replica 3 .", "cannot rejoin").await;
     operator.prints("remove --replica 3 1", "replica 3 was removed").await;
-    hosts.remove(2).stopped().await;
+    assert!(hosts.remove(2).stopped().await.to_string().contains("removed"));
     operator.lists("--replica 4", &[1, 2, 3, 4, 5, 6]).await;
     assert_eq!(operator.json("groups --group 6 .").await["groups"][0]["voters"], json!([1, 2, 4]));
+    operator.prints("groups --kind none .", "no group matches").await;
+    operator.prints("remove --replica 2 1", "applies to group 0 only").await;
+    operator.prints("groups 1 4", "6 groups, 6 degraded").await;
+    operator.prints("metrics 1", "paxos_catalog_groups_degraded{replica=\"1\"} 6").await;
     operator.refuses("recover 3", "belongs to a host of many groups").await;
     operator.refuses("export 3 stopped.backup", "only from a running host").await;
 }

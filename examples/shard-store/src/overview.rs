@@ -17,6 +17,7 @@ const REPORTED_MAX: usize = 2000;
 #[derive(Debug, Default, Deserialize, Serialize)]
 struct Load {
     clock_fault: Option<String>,
+    is_draining: bool,
     led: Vec<(GroupId, Usage)>,
 }
 
@@ -42,6 +43,8 @@ pub struct HostRow {
     pub address: String,
     /// Whether this host hears from it.
     pub is_reachable: bool,
+    /// Whether it avoids leading, before a planned stop.
+    pub is_draining: bool,
     /// The number of shards that it votes in.
     pub replicas: usize,
     /// The number of shards that it leads.
@@ -63,6 +66,8 @@ pub struct ShardRow {
     pub leader: Option<u16>,
     /// The hosts of its voters.
     pub voters: Vec<u16>,
+    /// The number of voters that it should have.
+    pub replicas: usize,
     /// The hosts that it is moving to.
     pub moving_to: Option<Vec<u16>>,
     /// Its size, according to its leader.
@@ -81,12 +86,12 @@ pub struct SplitRow {
 }
 
 /// Encodes this host's load report.
-pub(crate) fn load(store: &Store<impl Environment>) -> Bytes {
+pub(crate) fn load(store: &Store<impl Environment>, is_draining: bool) -> Bytes {
     let (env, map) = (store.environment(), store.map());
     let led = map.shards().map(|(group, _)| group).filter(|group| env.leads(*group));
     let led = led.filter_map(|group| Some((group, env.inspect(group, Shard::usage)?)));
     let clock_fault = env.checked_now().err().map(|fault| fault.to_string());
-    let load = Load { clock_fault, led: led.take(REPORTED_MAX).collect() };
+    let load = Load { clock_fault, is_draining, led: led.take(REPORTED_MAX).collect() };
     postcard::to_stdvec(&load).expect("a report can be encoded").into()
 }
 
@@ -114,6 +119,7 @@ impl Overview {
                 end: span.end.as_deref().map(key::describe),
                 leader: leader.map(|(host, _)| *host),
                 voters: placement.as_ref().map(|of| numbers(&of.voters)).unwrap_or_default(),
+                replicas: placement.as_ref().map_or(0, |of| of.replicas),
                 moving_to: placement.filter(|of| of.is_moving).map(|of| numbers(&of.target)),
                 usage: leader.map(|(_, usage)| *usage),
             }
@@ -125,6 +131,7 @@ impl Overview {
                 id,
                 address: host.address,
                 is_reachable: host.is_reachable,
+                is_draining: load.is_draining,
                 replicas: shards.iter().filter(|shard| shard.voters.contains(&id)).count(),
                 leaders: shards.iter().filter(|shard| shard.leader == Some(id)).count(),
                 clock_fault: load.clock_fault,

@@ -88,6 +88,11 @@ fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), F
             {
                 print_line(fault_tolerance(&report));
             }
+            if let Ok(Answer::Groups(_)) = ask::one(&socket, Request::Groups, target.timeout) {
+                print_line(
+                    "that applies to group 0 only: check paxosctl groups for moving or degraded ones",
+                );
+            }
         }
         Ok(Answer::Moving(report)) if target.json => print_line(json!(report)),
         Ok(Answer::Moving(MoveReport { group, target, .. })) => {

@@ -44,6 +44,8 @@ enum State {
     Leaderless,
     /// Its voters are being changed
     Moving,
+    /// It has fewer voters than it should, because too few hosts are available
+    Degraded,
     /// A replica is not idle
     Active,
     /// Every replica is idle
@@ -102,6 +104,7 @@ impl<'a> Row<'a> {
             (State::Stopped, !stopped.is_empty()),
             (State::Leaderless, newest.ballot.is_none()),
             (State::Moving, newest.moving_to.is_some()),
+            (State::Degraded, newest.voters.len() < newest.replicas),
             (State::Active, reports().any(|of| !of.quiescent)),
         ];
         Self {
@@ -187,6 +190,9 @@ pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
         let counts = summary.iter().filter(|(_, count)| *count > 0);
         let counts: Vec<_> = counts.map(|(state, count)| format!(", {count} {state}")).collect();
         print_line(format_args!("\n{total} groups{}", counts.concat()));
+        if matching == 0 && !replicas.is_empty() {
+            print_line("no group matches the filters");
+        }
         print_groups(&rows, matching);
         for error in &errors {
             print_line(format_args!("! {error}"));
@@ -229,6 +235,9 @@ fn print_groups(rows: &[Row<'_>], matching: usize) {
     }
     if matching > rows.len() {
         print_line(format_args!("{} more: raise --limit, or filter", matching - rows.len()));
+    }
+    if rows.iter().any(|row| row.state == State::Degraded) {
+        print_line("! degraded groups have too few voters: add a host before you stop or wipe one");
     }
     for row in rows {
         for (host, reason) in &row.stopped {

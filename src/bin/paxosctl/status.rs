@@ -8,7 +8,7 @@ use paxos::admin::{Answer, Request, StatusReport};
 use paxos::core::message::Connectivity;
 use paxos::core::port::DiskSpace;
 use paxos::storage::report::Table;
-use paxos::{Ballot, ReplicaId, Role, Slot};
+use paxos::{Ballot, GroupId, ReplicaId, Role, Slot};
 use serde_json::json;
 
 use crate::args::{ManyNodes, in_group};
@@ -52,7 +52,7 @@ pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
         print_line(json!({ "nodes": answered.iter().map(as_json).collect::<Vec<_>>() }));
     } else if !reports.is_empty() {
         print_line(table(&answered));
-        for note in notes(&answered) {
+        for note in notes(&answered, target.group) {
             print_line(note);
         }
     }
@@ -189,7 +189,7 @@ fn format_duration(time: Duration) -> String {
 }
 
 /// Returns the notes and alarms that follow the table.
-fn notes(answered: &[NodeAnswer]) -> Vec<String> {
+fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
     let reports = || answered.iter().filter_map(|one| one.report.as_ref().ok());
     let mut notes = Vec::new();
     let clusters: BTreeSet<_> =
@@ -201,7 +201,7 @@ fn notes(answered: &[NodeAnswer]) -> Vec<String> {
         notes.extend(clusters.into_iter().map(|cluster| format!("cluster {cluster}")));
         notes.extend(cluster_notes(answered));
     }
-    notes.extend(reports().flat_map(|report| node_notes(report)));
+    notes.extend(reports().flat_map(|report| node_notes(report, group)));
     for one in answered {
         if let Err(error) = &one.report {
             notes.push(format!("! {error}"));
@@ -265,7 +265,7 @@ fn disconnected_alarm(id: ReplicaId, reports: &[&StatusReport]) -> Option<String
         .then(|| format!("! {id} is not connected to {}", disconnected.join(", ")))
 }
 
-fn node_notes(report: &StatusReport) -> Vec<String> {
+fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
     let id = report.replica;
     let mut notes = Vec::new();
     if let Some(reason) = &report.stopped {
@@ -282,9 +282,13 @@ fn node_notes(report: &StatusReport) -> Vec<String> {
         notes.push(format!("! {id} has no disk space for new commands: free some space"));
     }
     if report.connectivity == Connectivity::Partial {
+        let remedy = match group.map(GroupId::number) {
+            None | Some(0) => "see paxosctl recover --help".to_owned(),
+            Some(group) => format!("save its state with paxosctl export --group {group}"),
+        };
         notes.push(format!(
             "! {id} cannot reach a quorum: check the other voters and the network; if a majority is \
-             permanently lost, see paxosctl recover --help"
+             permanently lost, {remedy}"
         ));
     }
     for mismatch in &report.disagreeing {

@@ -9,6 +9,7 @@ use paxos_core::ids::{GroupId, ReplicaId, Slot};
 
 use crate::admin::{Fault, FaultCode, GroupAdmin, GroupReport, GroupsReport, Handler, MoveReport};
 use crate::host::Host;
+use crate::service::groups::catalog::Entry;
 use crate::service::groups::replicas::Started;
 use crate::service::groups::{Command, GroupError, Groups, Placement};
 
@@ -20,11 +21,12 @@ fn fault(error: &GroupError) -> Fault {
 
 /// `node` is `None` while the replica is starting.
 fn report(placement: Placement, node: Option<Started>) -> GroupReport {
-    let Placement { group, kind, voters, target, is_moving } = placement;
+    let Placement { group, kind, voters, target, is_moving, replicas } = placement;
     let mut report = GroupReport {
         group,
         kind,
         voters,
+        replicas,
         moving_to: is_moving.then_some(target),
         ballot: None,
         applied: Slot::ZERO,
@@ -62,17 +64,21 @@ impl GroupAdmin for Groups {
     fn metrics(&self) -> String {
         let is_failed = |(_, node): &(_, _)| matches!(node, Some(Err(GroupError::Failed { .. })));
         let failed = self.replicas().into_iter().filter(is_failed).count();
-        let (total, moving) = {
-            let catalog = self.catalog();
-            (catalog.entries().len(), catalog.entries().filter(|(_, of)| of.is_moving()).count())
+        let count = |holds: fn(&Entry) -> bool| {
+            self.catalog().entries().filter(|(_, entry)| holds(entry)).count()
         };
         let (mut text, replica) = (self.host.prometheus(), self.host.id().number());
         for (name, help, value) in [
-            ("catalog_groups", "Groups in the cluster, on any host.", total),
+            ("catalog_groups", "Groups in the cluster, on any host.", count(|_| true)),
             (
                 "catalog_groups_moving",
                 "Groups in the cluster whose voters are being changed.",
-                moving,
+                count(Entry::is_moving),
+            ),
+            (
+                "catalog_groups_degraded",
+                "Groups in the cluster for whose replicas too few hosts are available.",
+                count(Entry::is_degraded),
             ),
             ("groups_failed", "Groups that could not start on this host.", failed),
         ] {

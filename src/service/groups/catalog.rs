@@ -10,6 +10,8 @@
 //!   host may act on either fact however old its copy of the catalog is.
 //! - Every target is a host, and a host's load is the number of targets that name it.
 
+mod plan;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use paxos_core::ids::{Epoch, GroupId, ReplicaId};
@@ -33,6 +35,9 @@ pub struct Placement {
     pub target: Vec<ReplicaId>,
     /// Whether its members have yet to be changed to the target.
     pub is_moving: bool,
+    /// The number of voters that it should have. The target is smaller if too few hosts are
+    /// available.
+    pub replicas: usize,
 }
 
 /// A change of the catalog. Each may be repeated without further effect.
@@ -119,7 +124,22 @@ impl Entry {
 
     pub(in crate::service) fn placement(&self, group: GroupId) -> Placement {
         let (voters, target) = (self.voters(), self.target.iter().copied().collect());
-        Placement { group, kind: self.kind.clone(), voters, target, is_moving: self.is_moving() }
+        let (kind, replicas) = (self.kind.clone(), self.replicas);
+        Placement { group, kind, voters, target, is_moving: self.is_moving(), replicas }
+    }
+
+    /// Returns whether too few hosts are available for its replicas.
+    pub(super) fn is_degraded(&self) -> bool {
+        self.target.len() < self.replicas
+    }
+
+    /// If only `hosts` remained, returns those of them that the group would need in order to keep
+    /// its number of voters, but has left or is leaving. Empty if it would need none.
+    pub(super) fn unusable_hosts(&self, hosts: &BTreeSet<ReplicaId>) -> Vec<ReplicaId> {
+        let is_leaving = |host| self.membership.contains(host) && !self.target.contains(&host);
+        let (unusable, usable): (Vec<_>, Vec<_>) =
+            hosts.iter().copied().partition(|host| self.left.contains(host) || is_leaving(*host));
+        if usable.len() < self.target.len() { unusable } else { Vec::new() }
     }
 }
 
@@ -147,36 +167,6 @@ impl Catalog {
             || self.groups.get(&group).is_some_and(|entry| entry.left.contains(&host))
     }
 
-    /// Returns moves from the most to the least loaded hosts, each as a group, its source and its
-    /// destination. Afterwards at most `moving_max` groups are moving.
-    pub(super) fn plan_moves(&self, moving_max: usize) -> Vec<(GroupId, ReplicaId, ReplicaId)> {
-        let moving = self.groups.values().filter(|entry| entry.is_moving()).count();
-        let mut loads: Vec<_> = self.loads.iter().map(|(host, load)| (*load, *host)).collect();
-        let mut moves: Vec<(GroupId, ReplicaId, ReplicaId)> = Vec::new();
-        while moving + moves.len() < moving_max {
-            loads.sort_unstable();
-            let pairs =
-                (0..loads.len()).flat_map(|to| (to..loads.len()).rev().map(move |from| (from, to)));
-            let mut uneven = pairs.filter(|(from, to)| loads[*from].0 > loads[*to].0 + 1);
-            let found = uneven.find_map(|(from, to)| {
-                let (source, destination) = (loads[from].1, loads[to].1);
-                let (group, _) = self.entries().find(|(group, entry)| {
-                    entry.target.contains(&source)
-                        && !entry.target.contains(&destination)
-                        && !entry.left.contains(&destination)
-                        && !entry.is_moving()
-                        && moves.iter().all(|(planned, ..)| planned != group)
-                })?;
-                Some((group, from, to))
-            });
-            let Some((group, from, to)) = found else { break };
-            loads[from].0 -= 1;
-            loads[to].0 += 1;
-            moves.push((group, loads[from].1, loads[to].1));
-        }
-        moves
-    }
-
     fn set_hosts(&mut self, epoch: Epoch, hosts: &BTreeSet<ReplicaId>) {
         if self.hosts_epoch >= Some(epoch) {
             return;
@@ -188,8 +178,7 @@ impl Catalog {
         for host in hosts {
             self.loads.entry(*host).or_default();
         }
-        let is_affected =
-            |entry: &Entry| entry.target.len() < entry.replicas || !entry.target.is_subset(hosts);
+        let is_affected = |entry: &Entry| entry.is_degraded() || !entry.target.is_subset(hosts);
         let affected = self.entries().filter(|(_, entry)| is_affected(entry));
         for (group, mut entry) in
             affected.map(|(id, entry)| (id, entry.clone())).collect::<Vec<_>>()
@@ -287,7 +276,7 @@ impl Catalog {
     fn complete_target(&self, group: GroupId, entry: &mut Entry, avoid: &[ReplicaId]) {
         entry.target.retain(|host| self.loads.contains_key(host) && !entry.left.contains(host));
         for host in self.ranked_hosts(group, avoid) {
-            if entry.target.len() < entry.replicas && !entry.left.contains(&host) {
+            if entry.is_degraded() && !entry.left.contains(&host) {
                 entry.target.insert(host);
             }
         }

@@ -41,7 +41,7 @@ pub enum GroupError {
     Unavailable(String),
 }
 
-fn numbers(hosts: &[ReplicaId]) -> String {
+pub(super) fn numbers(hosts: &[ReplicaId]) -> String {
     hosts.iter().map(|host| host.number().to_string()).collect::<Vec<_>>().join(", ")
 }
 

@@ -10,6 +10,7 @@ mod error;
 mod kinds;
 mod moves;
 mod rebalance;
+mod removal;
 mod replicas;
 
 pub use self::catalog::Placement;

@@ -43,7 +43,7 @@ fn leads(node: &Shared) -> bool {
 }
 
 /// Returns the next change toward `target`. There is none while a wanted voter is catching up.
-fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>) -> Option<Change> {
+pub(super) fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>) -> Option<Change> {
     let mut joining = membership.joining().iter().map(|joining| joining.id).peekable();
     if joining.peek().is_some() {
         return joining.find(|id| !target.contains(id)).map(Change::Remove);
@@ -55,24 +55,6 @@ fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>) -> Option<
         (None, new) => new.map(Change::AddVoter),
         (Some(old), None) => Some(Change::Remove(old)),
     }
-}
-
-/// Returns `listed`, and the memberships that follow it on the way to `target`. The group may have
-/// reached one of them without the catalog knowing yet.
-fn memberships_ahead(listed: &Membership, target: &BTreeSet<ReplicaId>) -> Vec<Membership> {
-    let promoted = |of: &Membership| of.promoted(*of.joining().first()?).ok();
-    let next = |of: &Membership| match next_change(of, target) {
-        Some(change) => of.changed(change).ok(),
-        None => promoted(of),
-    };
-    // A joiner that is no longer wanted may be promoted before it is removed.
-    let starts = [Some(listed.clone()), promoted(listed)];
-    starts.into_iter().flat_map(|start| core::iter::successors(start, next)).collect()
-}
-
-fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> bool) -> bool {
-    let (voters, quorums) = (membership.voters_where(counts), membership.quorums());
-    quorums.is_prepare_quorum(voters) && quorums.is_accept_quorum(voters)
 }
 
 impl Groups {
@@ -147,57 +129,11 @@ impl Groups {
             }
         }
     }
-
-    /// Refuses to go from `hosts` to `next` if that would cost a group its quorum, now or during a
-    /// move. A removed host loses its links at once, and its replicas are rebuilt from the other
-    /// voters. A group that is created or moved after this check is not protected.
-    pub(in crate::service) async fn check_removal(
-        self: &Arc<Self>,
-        hosts: &Membership,
-        next: &Membership,
-    ) -> Result<(), GroupError> {
-        let stays =
-            |id| next.contains(id) && next.joining().iter().all(|new| new.replaces != Some(id));
-        if hosts.members().all(|host| stays(host.id)) {
-            return Ok(());
-        }
-        self.refresh().await?;
-        let unreachable = self.unreachable_hosts();
-        let is_up = |id| hosts.contains(id) && !unreachable.contains(&id);
-        let is_endangered = |of: &Membership| {
-            has_quorum(of, |id| hosts.contains(id)) && !has_quorum(of, stays)
-                || has_quorum(of, is_up) && !has_quorum(of, |id| is_up(id) && stays(id))
-        };
-        let catalog = self.catalog();
-        let mut endangered = catalog.entries().filter(|(_, entry)| {
-            memberships_ahead(&entry.membership, &entry.target).iter().any(is_endangered)
-        });
-        let Some((first, _)) = endangered.next() else { return Ok(()) };
-        Err(GroupError::Refused(format!(
-            "{first} and {} other groups would lose their quorum; nothing has changed. Start the \
-             hosts that are down and wait until `paxosctl groups` shows none moving, or move or \
-             retire these groups first",
-            endangered.count()
-        )))
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn destination_of_a_move_counts_before_it_is_a_listed_voter() {
-        let [old, new] = [1, 2].map(ReplicaId::new);
-        let needs_new = |listed: &Membership, target| {
-            let ahead = memberships_ahead(listed, &BTreeSet::from([target]));
-            ahead.iter().any(|of| !has_quorum(of, |id| id != new))
-        };
-        let alone = Membership::voters_only([old]).expect("one voter");
-        let joining = alone.changed(Change::Replace { old, new: Member::new(new) }).expect("new");
-        assert!(!needs_new(&alone, old));
-        assert!(needs_new(&alone, new) && needs_new(&joining, new) && needs_new(&joining, old));
-    }
 
     #[test]
     fn changes_lead_to_any_target_and_drop_an_unwanted_joiner() {

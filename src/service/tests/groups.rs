@@ -212,18 +212,34 @@ async fn fourth_host_gets_new_groups_and_those_of_a_removed_host() {
     stores(&b, 2..=3 + u64::from(has_fourth)).await;
     assert!(a.move_replica(group(1), ids[3], ids[1]).await.is_err());
 
+    // Group 1 cannot return to the second host, so the third is removed only once it is down.
+    let refusal = async || {
+        let why = a.remove_host(ids[2]).await.unwrap_err().to_string();
+        why.contains("too few replicas").then_some(why)
+    };
+    let why = eventually("the refusal", refusal).await;
+    assert!(why.starts_with("group 1 would") && why.ends_with(&format!(": {}", ids[1].number())));
+    c.shutdown().await.unwrap();
     eventually("the removal", async || {
         drop(a.remove_host(ids[2]).await);
         (!a.hosts()?.contains(ids[2])).then_some(())
     })
     .await;
-    assert!(timeout(PATIENCE, c.stopped()).await.unwrap().to_string().contains("removed"));
     let voters = |number| d.placement(group(number)).unwrap().voters;
     let is_moved =
         || voters(1) == [ids[0], ids[3]] && (2..=4).all(|n| voters(n) == [ids[0], ids[1], ids[3]]);
     eventually("the moves", async || is_moved().then_some(())).await;
     // The fourth host replays a catalog in which its replicas were not listed at first.
     d.shutdown().await.unwrap();
+    // Group 1 needs its directory, so an empty one does not replace it.
+    let saved = site.dir(3).with_extension("saved");
+    std::fs::rename(site.dir(3), &saved).unwrap();
+    let empty = site.host(3).await;
+    let waits = async || empty.health().to_string().contains("group 1 would lose").then_some(());
+    eventually("the refusal to replace it", waits).await;
+    empty.shutdown().await.unwrap();
+    std::fs::remove_dir_all(site.dir(3)).unwrap();
+    std::fs::rename(saved, site.dir(3)).unwrap();
     let [d] = site.ready_hosts([3]).await;
     for number in 1..=4 {
         assert_eq!(add(&d, number, 1).await, number + 11);

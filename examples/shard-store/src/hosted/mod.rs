@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{join_all, join5};
+use paxos::host::Host;
 use paxos::placement::ShardMap;
 use paxos::settings::Codec;
 use paxos::time::ClockFault;
@@ -137,7 +138,8 @@ impl Hosted {
         };
         let report = async {
             loop {
-                self.service().publish_load(overview::load(&self.store));
+                let is_draining = self.service().host().is_some_and(Host::is_draining);
+                self.service().publish_load(overview::load(&self.store, is_draining));
                 sleep(REPORT_INTERVAL).await;
             }
         };

@@ -19,8 +19,8 @@ fn text(value: impl ToString + Copy) -> Cell {
     Cell::Text(value.to_string())
 }
 
-fn host_list(hosts: &[u16]) -> Cell {
-    Cell::Text(hosts.iter().map(u16::to_string).collect::<Vec<_>>().join(", "))
+fn host_list(hosts: &[u16]) -> String {
+    hosts.iter().map(u16::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Escapes the content of an element. The page has no variable attributes.
@@ -82,10 +82,11 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
 }
 
 fn host_row(host: &HostRow) -> [Cell; 6] {
+    let yes = text(if host.is_draining { "yes, draining" } else { "yes" });
     let (reachable, clock) = match (host.is_reachable, &host.clock_fault) {
         (false, _) => (Cell::Problem("no".into()), text("unknown")),
-        (true, Some(fault)) => (text("yes"), Cell::Problem(fault.clone())),
-        (true, None) => (text("yes"), text("ok")),
+        (true, Some(fault)) => (yes, Cell::Problem(fault.clone())),
+        (true, None) => (yes, text("ok")),
     };
     [text(host.id), text(&host.address), reachable, text(host.replicas), text(host.leaders), clock]
 }
@@ -96,17 +97,24 @@ fn split_row(split: &SplitRow) -> [Cell; 3] {
 }
 
 fn move_row(shard: &ShardRow) -> Option<[Cell; 3]> {
-    Some([text(shard.group), host_list(&shard.voters), host_list(shard.moving_to.as_ref()?)])
+    let (voters, target) = (host_list(&shard.voters), host_list(shard.moving_to.as_ref()?));
+    Some([text(shard.group), Cell::Text(voters), Cell::Text(target)])
 }
 
 fn shard_row(shard: &ShardRow) -> [Cell; 8] {
     let usage = |field: fn(Usage) -> usize| shard.usage.map(field).map_or(text("unknown"), text);
+    let (count, voters) = (shard.voters.len(), host_list(&shard.voters));
+    let voters = if count < shard.replicas {
+        Cell::Problem(format!("{voters} (only {count} of {})", shard.replicas))
+    } else {
+        Cell::Text(voters)
+    };
     [
         text(shard.group),
         Cell::Key(shard.start.clone()),
         shard.end.clone().map_or(text("the end"), Cell::Key),
         shard.leader.map_or(Cell::Problem("none".into()), text),
-        host_list(&shard.voters),
+        voters,
         usage(|usage| usage.keys),
         usage(|usage| usage.bytes),
         usage(|usage| usage.locks),
@@ -162,6 +170,7 @@ mod tests {
             id,
             address: "<i>address".into(),
             is_reachable,
+            is_draining: true,
             replicas: 1,
             leaders: 0,
             clock_fault: Some("<i>skewed".into()),
@@ -172,6 +181,7 @@ mod tests {
             end: Some("<i>end".into()),
             leader: None,
             voters: vec![1, 2, 3],
+            replicas: 5,
             moving_to: Some(vec![1, 2, 4]),
             usage: None,
         };
@@ -186,6 +196,8 @@ mod tests {
             "Reachable hosts: 1 of 2. Shards with a leader: 0 of 1.",
             "<strong>&lt;i&gt;skewed</strong>",
             "<strong>no</strong>",
+            "<td>yes, draining</td>",
+            "<strong>1, 2, 3 (only 3 of 5)</strong>",
             "8</th><td>7</td><td><code>&lt;i&gt;split</code>",
             "7</th><td>1, 2, 3</td><td>1, 2, 4</td>",
             "<code>&lt;i&gt;&amp;amp;</code>",

@@ -145,3 +145,31 @@ fn invalid_move_changes_nothing() {
         assert_eq!(catalog.target(), [1]);
     }
 }
+
+#[test]
+fn rebalancing_spreads_the_replicas_and_the_preferred_leaders() {
+    for (groups, hosts) in [(17, 4), (17, 5), (200, 4), (200, 6)] {
+        let mut catalog = Catalog::of(&[1, 2, 3], groups);
+        catalog.hosts(2, &(1..=hosts).collect::<Vec<_>>());
+        for _ in 0..groups {
+            for (group, old, new) in catalog.plan_moves(4) {
+                catalog.run(Command::Move { group, from: Some(old), to: Some(new) }).unwrap();
+                let change = Change::Replace { old, new: Member::new(new) };
+                let joined = catalog.entry(group).unwrap().membership.changed(change).unwrap();
+                let membership = joined.promoted(joined.joining()[0]).unwrap();
+                catalog.run(Command::Report { group, membership }).unwrap();
+            }
+        }
+        let led_by = |host| {
+            let leaders = catalog.entries().map(|(at, of)| plan::preferred_leader(at, &of.target));
+            leaders.filter(|leader| *leader == Some(id(host))).count() as u64
+        };
+        let (loads, leaders) = (catalog.load_list(), (1..=hosts).map(led_by).collect::<Vec<_>>());
+        // Within a tenth of an equal share, rounded up.
+        let is_even = |led: &u64| {
+            led.abs_diff(groups / u64::from(hosts)) <= groups.div_ceil(u64::from(hosts) * 10)
+        };
+        assert!(loads.iter().all(|load| load.abs_diff(loads[0]) <= 1), "{loads:?}");
+        assert!(leaders.iter().all(is_even), "{leaders:?}");
+    }
+}

@@ -1,0 +1,86 @@
+//! Chooses the moves that even out the hosts' numbers of replicas and of leaders.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use paxos_core::ids::{GroupId, ReplicaId};
+
+use super::{Catalog, Entry};
+
+/// A group, the host that it leaves and the host that it joins.
+type Move = (GroupId, ReplicaId, ReplicaId);
+
+/// Returns the voter that leader balancing ranks first.
+pub(super) fn preferred_leader(group: GroupId, voters: &BTreeSet<ReplicaId>) -> Option<ReplicaId> {
+    let index = group.number().checked_rem(voters.len() as u64)?;
+    voters.iter().nth(index as usize).copied()
+}
+
+/// The number of groups that prefer each host as their leader.
+struct Leaders(BTreeMap<Option<ReplicaId>, i64>);
+
+impl Leaders {
+    fn of(catalog: &Catalog) -> Self {
+        let mut counts = BTreeMap::new();
+        for (group, entry) in catalog.entries() {
+            *counts.entry(preferred_leader(group, &entry.target)).or_default() += 1;
+        }
+        Self(counts)
+    }
+
+    /// Returns a group's preferred leader before and after a move.
+    fn around(entry: &Entry, (group, from, to): Move) -> [Option<ReplicaId>; 2] {
+        let moved = entry.target.iter().map(|host| if *host == from { to } else { *host });
+        [preferred_leader(group, &entry.target), preferred_leader(group, &moved.collect())]
+    }
+
+    /// Returns half of what a move adds to the sum of the squared counts.
+    fn cost(&self, entry: &Entry, planned: Move) -> i64 {
+        let [old, new] = Self::around(entry, planned);
+        let count = |host| self.0.get(&host).copied().unwrap_or(0);
+        if old == new { 0 } else { count(new) - count(old) + 1 }
+    }
+
+    fn record(&mut self, entry: &Entry, planned: Move) {
+        let [old, new] = Self::around(entry, planned);
+        *self.0.entry(old).or_default() -= 1;
+        *self.0.entry(new).or_default() += 1;
+    }
+}
+
+impl Catalog {
+    /// Returns moves from the most to the least loaded hosts. Afterwards at most `moving_max` groups
+    /// are moving.
+    pub(in crate::service::groups) fn plan_moves(&self, moving_max: usize) -> Vec<Move> {
+        let moving = self.groups.values().filter(|entry| entry.is_moving()).count();
+        let mut loads: Vec<_> = self.loads.iter().map(|(host, load)| (*load, *host)).collect();
+        let (mut leaders, mut moves) = (Leaders::of(self), Vec::<Move>::new());
+        while moving + moves.len() < moving_max {
+            loads.sort_unstable();
+            let pairs =
+                (0..loads.len()).flat_map(|to| (to..loads.len()).rev().map(move |from| (from, to)));
+            let mut uneven = pairs.filter(|(from, to)| loads[*from].0 > loads[*to].0 + 1);
+            let found = uneven.find_map(|(from, to)| {
+                let (source, destination) = (loads[from].1, loads[to].1);
+                let movable = self.entries().filter(|(group, entry)| {
+                    entry.target.contains(&source)
+                        && !entry.target.contains(&destination)
+                        && !entry.left.contains(&destination)
+                        && !entry.is_moving()
+                        && moves.iter().all(|(planned, ..)| planned != group)
+                });
+                // A group cannot return to a host, so one that has left the fewest goes first.
+                let (group, entry) = movable.min_by_key(|(group, entry)| {
+                    let left = entry.left.iter().filter(|host| self.loads.contains_key(host));
+                    (left.count(), leaders.cost(entry, (*group, source, destination)))
+                })?;
+                Some((entry, (group, source, destination), from, to))
+            });
+            let Some((entry, planned, from, to)) = found else { break };
+            loads[from].0 -= 1;
+            loads[to].0 += 1;
+            leaders.record(entry, planned);
+            moves.push(planned);
+        }
+        moves
+    }
+}

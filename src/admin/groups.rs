@@ -80,3 +80,12 @@ pub struct MoveReport {
     #[serde(with = "plain")]
     pub target: Vec<ReplicaId>,
 }
+
+/// A retirement that the catalog has stored.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RetireReport {
+    /// The group.
+    #[serde(with = "plain")]
+    pub group: GroupId,
+}

@@ -13,7 +13,7 @@ use paxos_core::value::Level;
 use tokio::sync::watch;
 
 use crate::admin::change::ChangeRequest;
-use crate::admin::groups::{DrainReport, GroupsReport, MoveReport};
+use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
 use crate::admin::prometheus;
 use crate::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
@@ -56,6 +56,7 @@ pub(crate) trait GroupAdmin: Send + Sync {
         group: GroupId,
         hosts: (Option<ReplicaId>, Option<ReplicaId>),
     ) -> BoxFuture<'static, Result<MoveReport, Fault>>;
+    fn retire(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<RetireReport, Fault>>;
 }
 
 /// The outcome of [`Handler::route`].
@@ -90,6 +91,10 @@ impl Handler {
     /// Finds the node that a request is for, or answers it if it is for a whole host.
     pub(crate) async fn route(&self, request: Request) -> Routed {
         Routed::Answered(match (request, self.groups()) {
+            (Request::InGroup { group, request }, Some(groups)) if *request == Request::Retire => {
+                groups.retire(group).await.map_or_else(Answer::Error, Answer::Retired)
+            }
+            (Request::Retire, Some(_)) => error_answer(false, &"name the group to retire"),
             (Request::InGroup { group, request }, _) if group == self.place.group => {
                 return Routed::Node(*request, None);
             }
@@ -176,7 +181,11 @@ impl Handler {
             Request::Export { file } => self.export(&file).await,
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,
-            Request::Groups | Request::Drain | Request::Undrain | Request::InGroup { .. } => {
+            Request::Groups
+            | Request::Drain
+            | Request::Undrain
+            | Request::Retire
+            | Request::InGroup { .. } => {
                 let verb = request.verb();
                 error_answer(
                     false,

@@ -28,7 +28,7 @@ mod wire;
 
 pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
-pub use groups::{DrainReport, GroupReport, GroupsReport, MoveReport};
+pub use groups::{DrainReport, GroupReport, GroupsReport, MoveReport, RetireReport};
 #[cfg(feature = "service")]
 pub(crate) use handler::{Forward, GroupAdmin, Handler};
 pub use options::{AdminError, AdminOptions};

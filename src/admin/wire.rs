@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::admin::change::ChangeRequest;
-use crate::admin::groups::{DrainReport, GroupsReport, MoveReport};
+use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
 use crate::admin::plain;
 use crate::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
@@ -64,6 +64,8 @@ pub enum Request {
     Drain,
     /// Ends a drain.
     Undrain,
+    /// Deletes a group on every host, for good. It must be inside [`Request::InGroup`].
+    Retire,
     /// Applies a request to one group. A node that does not run this group refuses it. Without
     /// this, a host applies requests to group 0, whose members are the hosts.
     InGroup {
@@ -77,7 +79,7 @@ pub enum Request {
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 13] = [
+const VERBS: [(&str, ParseArguments); 14] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("metrics", |rest| no_arguments(rest, Request::Metrics)),
@@ -103,6 +105,7 @@ const VERBS: [(&str, ParseArguments); 13] = [
     ("groups", |rest| no_arguments(rest, Request::Groups)),
     ("drain", |rest| no_arguments(rest, Request::Drain)),
     ("undrain", |rest| no_arguments(rest, Request::Undrain)),
+    ("retire", |rest| no_arguments(rest, Request::Retire)),
 ];
 
 #[derive(Deserialize)]
@@ -186,7 +189,8 @@ impl Request {
             | Self::Snapshot
             | Self::Groups
             | Self::Drain
-            | Self::Undrain => {}
+            | Self::Undrain
+            | Self::Retire => {}
         }
     }
 
@@ -206,6 +210,7 @@ impl Request {
             Self::Groups => "groups",
             Self::Drain => "drain",
             Self::Undrain => "undrain",
+            Self::Retire => "retire",
             Self::InGroup { request, .. } => request.verb(),
         }
     }
@@ -288,6 +293,8 @@ pub enum Answer {
     Drained(DrainReport),
     /// The answer to a [`Request::Change`] of one of a host's groups, sent once the catalog has it.
     Moving(MoveReport),
+    /// The answer to [`Request::Retire`], sent once the catalog has it.
+    Retired(RetireReport),
     /// The request failed, or its outcome is unknown.
     Error(Fault),
 }
@@ -397,6 +404,7 @@ mod tests {
             Request::Groups,
             Request::Drain,
             Request::Undrain,
+            Request::InGroup { group: GroupId::new(7), request: Box::new(Request::Retire) },
             Request::InGroup {
                 group: GroupId::new(u64::MAX),
                 request: Box::new(Request::Change(ChangeRequest::Remove { id: ReplicaId::new(4) })),

@@ -44,7 +44,9 @@ pub(super) async fn admit<M: StateMachine>(
         }
         let change = next_change(&membership, address, key).map_err(OperationError::Refused)?;
         // The old directory becomes useless once its host is replaced, and a group may need it.
-        forward::check_groups(state, node, &change).await?;
+        if holder.is_some() {
+            forward::check_groups(state, node, &change).await?;
+        }
         // Rule J5: the id is unused only if no other change came first.
         let based_on = Some(membership.epoch());
         control::reconfigure_from(&node.shared(), change, based_on)

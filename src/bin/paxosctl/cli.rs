@@ -39,6 +39,7 @@ paxosctl groups --state leaderless c
 paxosctl groups --json --kind counter --leader 2 c
 paxosctl drain c/1
 paxosctl undrain c/1
+paxosctl retire --group 7 --yes c/1
 paxosctl snapshot c/1
 paxosctl trim c/1
 paxosctl trim --slot 120000 c/1

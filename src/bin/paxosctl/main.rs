@@ -19,6 +19,7 @@ mod raise;
 mod recover;
 #[cfg(feature = "service")]
 mod restore;
+mod retire;
 mod snapshot;
 mod status;
 mod transfer;
@@ -74,6 +75,7 @@ fn run() -> Result<(), Failure> {
         Verb::Groups { filter, target } => groups::run(&target, &filter),
         Verb::Drain(target) => drain::run(&target, Request::Drain),
         Verb::Undrain(target) => drain::run(&target, Request::Undrain),
+        Verb::Retire { group, yes, target } => retire::run(&target, group, yes),
         Verb::Snapshot(target) => snapshot::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Export { target, file } => export::run(&target, &file),

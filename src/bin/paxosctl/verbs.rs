@@ -247,6 +247,22 @@ pub(crate) enum Verb {
     #[command(mut_arg("timeout", default("5")))]
     Undrain(OneHost),
 
+    /// Delete a group and its data on every host, for good
+    ///
+    /// Use this for a group that has lost its quorum permanently, and so blocks the removal or
+    /// replacement of a host. Its id can never be used again.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
+    Retire {
+        /// The group
+        #[arg(long, value_name = "N", value_parser = args::group)]
+        group: GroupId,
+        /// Confirm the deletion
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        target: OneHost,
+    },
+
     /// Take a snapshot on a node, and wait until it is durable
     ///
     /// Nodes also take snapshots automatically as their logs grow. If nothing was applied since the

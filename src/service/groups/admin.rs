@@ -7,7 +7,9 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
 
-use crate::admin::{Fault, FaultCode, GroupAdmin, GroupReport, GroupsReport, Handler, MoveReport};
+use crate::admin::{
+    Fault, FaultCode, GroupAdmin, GroupReport, GroupsReport, Handler, MoveReport, RetireReport,
+};
 use crate::host::Host;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::replicas::Started;
@@ -107,5 +109,17 @@ impl GroupAdmin for Groups {
             Ok(MoveReport { group, target })
         };
         moving.map(|moved| moved.map_err(|error| fault(&error))).boxed()
+    }
+
+    fn retire(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<RetireReport, Fault>> {
+        let retiring = async move {
+            self.refresh().await?;
+            // A mistyped id must not be used up.
+            if matches!(self.catalog().entry(group), Err(GroupError::Unknown(_))) {
+                return Err(GroupError::Refused(format!("{group} does not exist")));
+            }
+            self.execute(Command::Retire(group)).await.map(|()| RetireReport { group })
+        };
+        retiring.map(|retired| retired.map_err(|error| fault(&error))).boxed()
     }
 }

@@ -39,7 +39,7 @@ fn name_groups(mut groups: impl Iterator<Item = GroupId>) -> Option<String> {
 
 impl Groups {
     /// Refuses to go from `hosts` to `next` if that would cost a group its quorum, now or during a
-    /// move, or would take a running replica from it that no other host can take over.
+    /// move, or would take a running replica that only hosts which have left it could take over.
     ///
     /// A removed host loses its links at once, and its replicas are rebuilt from the other voters.
     /// A group that is created or moved after this check is not protected.
@@ -68,11 +68,12 @@ impl Groups {
             return Err(GroupError::Refused(format!(
                 "{groups} would lose their quorum; nothing has changed. Start the hosts that are \
                  down, with their old directories, and wait until `paxosctl groups` shows none \
-                 moving or degraded, or move or retire these groups first"
+                 moving or degraded. If a group is lost for good, see `paxosctl retire --help`"
             )));
         }
         // Removing a host that is down takes no replica away, and lets other groups be repaired.
-        let remaining = next.members().map(|host| host.id).filter(|id| stays(*id)).collect();
+        let remaining = next.members().map(|host| host.id);
+        let remaining = remaining.filter(|id| stays(*id) && !unreachable.contains(id)).collect();
         let (mut degraded, mut unusable) = (Vec::new(), BTreeSet::new());
         for (group, entry) in catalog.entries() {
             if entry.target.iter().any(|id| is_up(*id) && !stays(*id)) {
@@ -84,8 +85,8 @@ impl Groups {
         let Some(groups) = name_groups(degraded.into_iter()) else { return Ok(()) };
         Err(GroupError::Refused(format!(
             "{groups} would have too few replicas, because a group cannot return to a host that it \
-             has left; nothing has changed. First add a host, or replace these hosts one at a \
-             time: {}",
+             has left; nothing has changed. First add a host, start any that is down, or replace \
+             these hosts one at a time: {}",
             numbers(&Vec::from_iter(unusable))
         )))
     }

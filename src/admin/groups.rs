@@ -17,6 +17,9 @@ pub struct GroupsReport {
     pub replica: ReplicaId,
     /// Whether the host avoids leading.
     pub draining: bool,
+    /// The other hosts that it is not connected to.
+    #[serde(with = "plain")]
+    pub unreachable: Vec<ReplicaId>,
     /// The number of groups in the cluster, according to the host's copy of the catalog.
     pub total: usize,
     /// The groups that have a replica on this host, in ascending order. Group 0 is not listed.

@@ -126,6 +126,8 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
         is_gone(&operator.json("groups 1 4").await).then_some(())
     })
     .await;
+    hosts.pop().unwrap().shutdown().await.unwrap();
+    operator.prints("groups 1", "! replica 4 is unreachable").await;
     operator.refuses("recover 3", "belongs to a host of many groups").await;
     operator.refuses("export 3 stopped.backup", "only from a running host").await;
 }

@@ -74,6 +74,13 @@ pub struct ShardRow {
     pub usage: Option<Usage>,
 }
 
+impl ShardRow {
+    /// Returns whether it has fewer voters than it should.
+    pub fn is_degraded(&self) -> bool {
+        self.voters.len() < self.replicas
+    }
+}
+
 /// One split in progress.
 #[derive(Clone, Debug, Serialize)]
 pub struct SplitRow {
@@ -93,6 +100,12 @@ pub(crate) fn load(store: &Store<impl Environment>, is_draining: bool) -> Bytes 
     let clock_fault = env.checked_now().err().map(|fault| fault.to_string());
     let load = Load { clock_fault, is_draining, led: led.take(REPORTED_MAX).collect() };
     postcard::to_stdvec(&load).expect("a report can be encoded").into()
+}
+
+/// Returns whether any host has reported that it is draining.
+pub(crate) fn has_draining_host(service: &HostService) -> bool {
+    let is_draining = |load: &[u8]| postcard::from_bytes(load).is_ok_and(|of: Load| of.is_draining);
+    service.gossip().iter().any(|host| is_draining(&host.load))
 }
 
 fn numbers(hosts: &[ReplicaId]) -> Vec<u16> {

@@ -1,6 +1,6 @@
 //! `groups`: shows the hosts, a summary and a table of groups, merged from the hosts' reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, ValueEnum};
 use paxos::admin::{Answer, GroupReport, GroupsReport, Request};
@@ -80,6 +80,7 @@ struct HostRow {
     quiescent: usize,
     stopped: usize,
     draining: bool,
+    unreachable: Vec<u16>,
     node: String,
 }
 
@@ -139,6 +140,7 @@ impl HostRow {
             quiescent: count(&|of| of.quiescent),
             stopped: count(&|of| of.stopped.is_some()),
             draining: report.draining,
+            unreachable: numbers(&report.unreachable),
             node,
         }
     }
@@ -194,6 +196,11 @@ pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
             print_line("no group matches the filters");
         }
         print_groups(&rows, matching);
+        for id in hosts.iter().flat_map(|host| &host.unreachable).collect::<BTreeSet<_>>() {
+            print_line(format_args!(
+                "! replica {id} is unreachable: do not stop or wipe another host"
+            ));
+        }
         for error in &errors {
             print_line(format_args!("! {error}"));
         }

@@ -60,7 +60,8 @@ impl GroupAdmin for Groups {
         };
         let groups = self.replicas().into_iter().filter_map(describe).collect();
         let total = self.catalog().entries().len();
-        GroupsReport { replica: self.host.id(), draining: self.host.is_draining(), total, groups }
+        let (replica, draining) = (self.host.id(), self.host.is_draining());
+        GroupsReport { replica, draining, unreachable: self.unreachable_hosts(), total, groups }
     }
 
     fn metrics(&self) -> String {

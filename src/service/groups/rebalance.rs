@@ -10,9 +10,12 @@ const MOVING_MAX: usize = 4;
 impl Groups {
     /// Starts the next moves, and returns their number.
     pub(in crate::service) async fn rebalance(self: &Arc<Self>) -> Result<usize, GroupError> {
+        self.report_hosts().await?;
         let plan = || {
+            // In this order, so that a host that is removed meanwhile shows in one or the other.
             let is_whole = self.unreachable_hosts().is_empty();
-            if is_whole { self.catalog().plan_moves(MOVING_MAX) } else { Vec::new() }
+            let epoch = self.hosts.published(|published| published.membership.epoch());
+            if is_whole { self.catalog().plan_moves(epoch, MOVING_MAX) } else { Vec::new() }
         };
         // A balanced cluster needs no read barrier, so group 0 stays quiescent.
         if plan().is_empty() {

@@ -33,7 +33,8 @@ fn name_groups(mut groups: impl Iterator<Item = GroupId>) -> Option<String> {
     let first = groups.next()?;
     Some(match groups.count() {
         0 => first.to_string(),
-        others => format!("{first} and {others} more"),
+        1 => format!("{first} and one other group"),
+        others => format!("{first} and {others} other groups"),
     })
 }
 
@@ -66,9 +67,9 @@ impl Groups {
         });
         if let Some(groups) = name_groups(endangered.map(|(group, _)| group)) {
             return Err(GroupError::Refused(format!(
-                "{groups} would lose their quorum; nothing has changed. Start the hosts that are \
-                 down, with their old directories, and wait until `paxosctl groups` shows none \
-                 moving or degraded. If a group is lost for good, see `paxosctl retire --help`"
+                "{groups} would lose their quorum; nothing has changed. Start every host that is \
+                 down or empty from its old directory, and wait until no group is moving. If a \
+                 group is lost for good, see `paxosctl retire --help`"
             )));
         }
         // Removing a host that is down takes no replica away, and lets other groups be repaired.
@@ -85,8 +86,9 @@ impl Groups {
         let Some(groups) = name_groups(degraded.into_iter()) else { return Ok(()) };
         Err(GroupError::Refused(format!(
             "{groups} would have too few replicas, because a group cannot return to a host that it \
-             has left; nothing has changed. First add a host, start any that is down, or replace \
-             these hosts one at a time: {}",
+             has left; nothing has changed. First add a host, start any that is down, or restart \
+             these hosts with an empty directory, one at a time (docs/groups.md, \"Shrinking a \
+             cluster\"): {}",
             numbers(&Vec::from_iter(unusable))
         )))
     }

@@ -264,6 +264,10 @@ impl Environment for Network {
     }
 
     async fn rebalance(&self) -> Result<(), Failure> {
+        // A drained host may be about to leave, and shards cannot return to hosts that they have left.
+        if crate::overview::has_draining_host(&self.service) {
+            return Ok(());
+        }
         self.service.rebalance().await.map(drop).map_err(Failure::rejected)
     }
 }

@@ -41,6 +41,10 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
     };
     let reachable = hosts.iter().filter(|host| host.is_reachable).count();
     let led = shards.iter().filter(|shard| shard.leader.is_some()).count();
+    let degraded = match shards.iter().filter(|shard| shard.is_degraded()).count() {
+        0 => String::new(),
+        count => format!(" <strong>Degraded shards, with too few voters: {count}.</strong>"),
+    };
     let (host_count, shard_count) = (hosts.len(), shards.len());
     let host_columns = ["Host", "Address", "Reachable", "Replicas", "Leaders", "Clock guard"];
     let shard_columns = ["Shard", "From", "Before", "Leader", "Voters", "Keys", "Bytes", "Locks"];
@@ -72,7 +76,7 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
 <body>
 <main>
 <h1>{title}</h1>
-<p>Reachable hosts: {reachable} of {host_count}. Shards with a leader: {led} of {shard_count}.
+<p>Reachable hosts: {reachable} of {host_count}. Shards with a leader: {led} of {shard_count}.{degraded}
 {toggle} &middot; <a href="status.json">JSON</a></p>
 {sections}</main>
 </body>
@@ -104,7 +108,7 @@ fn move_row(shard: &ShardRow) -> Option<[Cell; 3]> {
 fn shard_row(shard: &ShardRow) -> [Cell; 8] {
     let usage = |field: fn(Usage) -> usize| shard.usage.map(field).map_or(text("unknown"), text);
     let (count, voters) = (shard.voters.len(), host_list(&shard.voters));
-    let voters = if count < shard.replicas {
+    let voters = if shard.is_degraded() {
         Cell::Problem(format!("{voters} (only {count} of {})", shard.replicas))
     } else {
         Cell::Text(voters)
@@ -193,7 +197,7 @@ mod tests {
         };
         let page = render(&overview, true);
         for expected in [
-            "Reachable hosts: 1 of 2. Shards with a leader: 0 of 1.",
+            "Reachable hosts: 1 of 2. Shards with a leader: 0 of 1. <strong>Degraded shards",
             "<strong>&lt;i&gt;skewed</strong>",
             "<strong>no</strong>",
             "<td>yes, draining</td>",

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_core::ids::{Epoch, GroupId, ReplicaId};
 
 use super::{Catalog, Entry};
 
@@ -50,7 +50,17 @@ impl Leaders {
 impl Catalog {
     /// Returns moves from the most to the least loaded hosts. Afterwards at most `moving_max` groups
     /// are moving.
-    pub(in crate::service::groups) fn plan_moves(&self, moving_max: usize) -> Vec<Move> {
+    ///
+    /// There are none until the catalog has the hosts of `epoch`. It would count a removed host,
+    /// and move a group away from a host that the group is about to need.
+    pub(in crate::service::groups) fn plan_moves(
+        &self,
+        epoch: Epoch,
+        moving_max: usize,
+    ) -> Vec<Move> {
+        if self.hosts_epoch != Some(epoch) {
+            return Vec::new();
+        }
         let moving = self.groups.values().filter(|entry| entry.is_moving()).count();
         let mut loads: Vec<_> = self.loads.iter().map(|(host, load)| (*load, *host)).collect();
         let (mut leaders, mut moves) = (Leaders::of(self), Vec::<Move>::new());

@@ -151,8 +151,9 @@ fn rebalancing_spreads_the_replicas_and_the_preferred_leaders() {
     for (groups, hosts) in [(17, 4), (17, 5), (200, 4), (200, 6)] {
         let mut catalog = Catalog::of(&[1, 2, 3], groups);
         catalog.hosts(2, &(1..=hosts).collect::<Vec<_>>());
+        assert_eq!(catalog.plan_moves(Epoch::new(3), 4), [], "the hosts have changed since");
         for _ in 0..groups {
-            for (group, old, new) in catalog.plan_moves(4) {
+            for (group, old, new) in catalog.plan_moves(Epoch::new(2), 4) {
                 catalog.run(Command::Move { group, from: Some(old), to: Some(new) }).unwrap();
                 let change = Change::Replace { old, new: Member::new(new) };
                 let joined = catalog.entry(group).unwrap().membership.changed(change).unwrap();

@@ -64,7 +64,7 @@ fn sharding(section: Section, Gateway { hosted, .. }: &Gateway) -> Section {
         .line("hosts_reachable", hosts.iter().filter(|host| host.is_reachable).count())
         .line("shards", shards.len())
         .line("shards_with_leader", usages().count())
-        .line("shards_degraded", shards.iter().filter(|of| of.voters.len() < of.replicas).count())
+        .line("shards_degraded", shards.iter().filter(|shard| shard.is_degraded()).count())
         .line("shards_held", own.map_or(0, |host| host.replicas))
         .line("shards_led", own.map_or(0, |host| host.leaders))
         .line("moves", shards.iter().filter(|shard| shard.moving_to.is_some()).count())

@@ -2,9 +2,10 @@
 //! machine speed does not matter.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use paxos::{Client, ClientError, Config, Node, NodeOptions, Rejection};
+use tokio::runtime::{Builder, Runtime};
 
 use crate::support::{Cluster, Marks, Op, PATIENCE, config, soon, until};
 
@@ -19,17 +20,20 @@ const TIMES: usize = 21;
 
 /// Many tasks that share one client, each sending commands in a loop.
 struct Flood {
+    started: Arc<AtomicUsize>,
     ended: Arc<AtomicBool>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl Flood {
     fn begin(node: &Node<Marks>) -> Self {
-        let ended = Arc::new(AtomicBool::new(false));
+        let (started, ended) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let client = node.client().with_timeout(PATIENCE);
         let task = |_| {
-            let (client, ended) = (client.clone(), Arc::clone(&ended));
+            let (client, started, ended) =
+                (client.clone(), Arc::clone(&started), Arc::clone(&ended));
             tokio::spawn(async move {
+                started.fetch_add(1, Ordering::Relaxed);
                 while !ended.load(Ordering::Relaxed) {
                     let stopped = Err(ClientError::Rejected(Rejection::Stopped));
                     if client.execute(Op::Mark(7)).await == stopped {
@@ -39,7 +43,7 @@ impl Flood {
             })
         };
         let tasks = (0..FLOOD).map(task).collect();
-        Self { ended, tasks }
+        Self { started, ended, tasks }
     }
 
     async fn end(self) {
@@ -79,19 +83,45 @@ async fn one_client_with_ten_thousand_outstanding_does_not_hold_up_another() {
     flood.end().await;
 }
 
+/// A runtime for a flood alone. On the nodes' runtime, a request would wait behind thousands of the
+/// flood's tasks in tokio's run queue, where no limit of a node applies.
+struct OwnRuntime(Option<Runtime>);
+
+impl OwnRuntime {
+    fn new() -> Self {
+        Self(Some(Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap()))
+    }
+
+    /// Begins a flood, and waits until all its tasks have sent a command.
+    async fn flood(&self, node: &Node<Marks>) -> Flood {
+        let flood = {
+            let _entered = self.0.as_ref().unwrap().enter();
+            Flood::begin(node)
+        };
+        until("a flood", || flood.started.load(Ordering::Relaxed) == FLOOD).await;
+        flood
+    }
+}
+
+impl Drop for OwnRuntime {
+    fn drop(&mut self) {
+        // A plain drop blocks, which panics inside the test's runtime.
+        self.0.take().unwrap().shutdown_background();
+    }
+}
+
 /// Under contention each client has at most one round's worth in flight, whichever node it uses.
 /// Only part of the flood is therefore applied between another client's request and its reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_in_flight_is_limited_under_contention() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
+    let runtime = OwnRuntime::new();
     let (next, last) = ((leader + 1) % 3, (leader + 2) % 3);
     for (quiet, greedy) in
         [(leader, leader), (leader, next), (next, leader), (next, next), (next, last)]
     {
-        let flood = Flood::begin(cluster.node(greedy));
-        until("a flood", || cluster.node(greedy).metrics().requests_waiting > FLOOD as u64 / 2)
-            .await;
+        let flood = runtime.flood(cluster.node(greedy)).await;
         let client = cluster.node(quiet).client().with_timeout(PATIENCE);
         let applied = || cluster.node(quiet).metrics().commands_applied;
         let mut passed = Vec::new();

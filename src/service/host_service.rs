@@ -295,8 +295,8 @@ impl HostService {
     ///
     /// # Errors
     ///
-    /// Refused if a group would lose its quorum, or a running replica that only hosts which have
-    /// left it could take over. The error says whether the host may be removed.
+    /// Refused if a group would lose its quorum, or could restore its number of replicas only on a
+    /// host that it has left. The error says whether the host may have been removed.
     pub async fn remove_host(&self, host: ReplicaId) -> Result<(), OperationError> {
         self.service.reconfigure(Change::Remove(host)).await.map(drop)
     }

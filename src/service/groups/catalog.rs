@@ -133,8 +133,8 @@ impl Entry {
         self.target.len() < self.replicas
     }
 
-    /// If only `hosts` remained, returns those of them that the group would need in order to keep
-    /// its number of voters, but has left or is leaving. Empty if it would need none.
+    /// Returns the `hosts` that the group has left or is leaving, if the others are too few for its
+    /// target. Otherwise returns none.
     pub(super) fn unusable_hosts(&self, hosts: &BTreeSet<ReplicaId>) -> Vec<ReplicaId> {
         let is_leaving = |host| self.membership.contains(host) && !self.target.contains(&host);
         let (unusable, usable): (Vec<_>, Vec<_>) =

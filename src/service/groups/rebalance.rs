@@ -12,7 +12,8 @@ impl Groups {
     pub(in crate::service) async fn rebalance(self: &Arc<Self>) -> Result<usize, GroupError> {
         self.report_hosts().await?;
         let plan = || {
-            // In this order, so that a host that is removed meanwhile shows in one or the other.
+            // Read the epoch second: a host that is removed meanwhile then counts as unreachable,
+            // or makes the epoch newer than the catalog's.
             let is_whole = self.unreachable_hosts().is_empty();
             let epoch = self.hosts.published(|published| published.membership.epoch());
             if is_whole { self.catalog().plan_moves(epoch, MOVING_MAX) } else { Vec::new() }

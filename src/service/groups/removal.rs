@@ -40,7 +40,7 @@ fn name_groups(mut groups: impl Iterator<Item = GroupId>) -> Option<String> {
 
 impl Groups {
     /// Refuses to go from `hosts` to `next` if that would cost a group its quorum, now or during a
-    /// move, or would take a running replica that only hosts which have left it could take over.
+    /// move, or if a group could replace a running replica only on a host that it has left.
     ///
     /// A removed host loses its links at once, and its replicas are rebuilt from the other voters.
     /// A group that is created or moved after this check is not protected.

@@ -101,6 +101,31 @@ fn a_restarted_node_learns_how_long_the_log_has_been_idle() {
     assert_eq!(propose(&mut restarted, wall(TODAY, HOUR)), TODAY + DECADE + HOUR - 3600);
 }
 
+/// Node 1 restarts first. Its peers restart before it hears from a leader, and each then sends a
+/// reading that does not include the idle time yet.
+#[test]
+fn learned_idle_time_survives_the_restart_of_the_peers_that_reported_it() {
+    let last = clock(TODAY + DECADE);
+    let survivor = LogTime::new(last, at(0)).reading(wall(TODAY, HOUR), false);
+    let mut time = LogTime::new(last, at(HOUR));
+    let restarted = time.reading(wall(TODAY, HOUR), false);
+    for reading in [survivor, restarted] {
+        for peer in [2, 3] {
+            time.hear(ReplicaId::new(peer), reading, false, at(HOUR));
+        }
+    }
+    assert_eq!(propose(&mut time, wall(TODAY, HOUR)), TODAY + DECADE + HOUR - 3600);
+}
+
+#[test]
+fn a_restarted_leader_does_not_erase_the_idle_time_that_its_followers_know() {
+    let last = clock(TODAY + DECADE);
+    let mut follower = LogTime::new(last, at(0));
+    let reading = LogTime::new(last, at(HOUR)).reading(wall(TODAY, HOUR), true);
+    follower.hear(ReplicaId::new(2), reading, true, at(HOUR));
+    assert_eq!(propose(&mut follower, wall(TODAY, HOUR)), TODAY + DECADE + HOUR - 3600);
+}
+
 #[test]
 fn a_follower_takes_log_time_from_its_leader_and_not_from_a_fast_peer() {
     let (leader, fast) = (ReplicaId::new(2), ReplicaId::new(3));

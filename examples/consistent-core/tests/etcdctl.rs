@@ -260,29 +260,31 @@ fn service_stays_registered_until_it_is_killed() {
     assert_eq!(lines(&mut watch, 2), ["DELETE", "services/web/1"]);
 }
 
-/// The leader is killed shortly before a lease expires. The holder gets extra time, never less, and
-/// all members report the expiry at the same revision.
+/// The leader is killed halfway through a lease. The next leader grants the full TTL again, and all
+/// members report the expiry at the same revision.
 #[test]
 fn killing_the_leader_does_not_shorten_a_lease() {
     if etcdctl().is_none() {
         return;
     }
     let mut cluster = Cluster::start();
-    let grant = cluster.say(&["lease", "grant", "4"]);
+    let ttl = Duration::from_secs(6);
+    let grant = cluster.say(&["lease", "grant", &ttl.as_secs().to_string()]);
     let granted = Instant::now();
     let lease = grant.split(' ').nth(1).unwrap();
     cluster.say(&["put", "k", "v", &format!("--lease={lease}")]);
-    thread::sleep(Duration::from_secs(3).saturating_sub(granted.elapsed()));
+    thread::sleep((ttl / 2).saturating_sub(granted.elapsed()));
     let leader = cluster.await_leader();
+    // Timed from the kill: on a busy machine the test sees the next leader long after it is elected.
+    let killed = Instant::now();
     cluster.kill(leader);
     cluster.await_leader();
-    let led = Instant::now();
     cluster.raise(leader);
     while !cluster.say(&["get", "k"]).is_empty() {
-        assert!(led.elapsed() < PATIENCE, "the lease never expired");
+        assert!(killed.elapsed() < ttl + PATIENCE, "the lease never expired");
         thread::sleep(Duration::from_millis(50));
     }
-    assert!(led.elapsed() > Duration::from_millis(3500), "early: {:?}", led.elapsed());
+    assert!(killed.elapsed() >= ttl, "early: {:?}", killed.elapsed());
     let mut ends = Vec::new();
     for at in 0..MEMBERS {
         let mut watch = etcdctl().unwrap();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::*;
 use crate::service::{HostService, Kinds, open_host};
@@ -20,9 +20,7 @@ async fn call(from: &HostService, to: &HostService, request: &[u8]) -> Result<By
     eventually("an answer", attempt).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn call_returns_its_reply_or_says_whether_the_handler_may_have_run() {
-    let site = Site::new().await;
+async fn two_hosts(site: &Site) -> (HostService, HostService) {
     let open = async |host| {
         let mut settings = site.settings(host);
         settings.peers.truncate(2);
@@ -32,7 +30,13 @@ async fn call_returns_its_reply_or_says_whether_the_handler_may_have_run() {
         timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
         host
     };
-    let (a, b) = futures::join!(open(0), open(1));
+    futures::join!(open(0), open(1))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn call_returns_its_reply_or_says_whether_the_handler_may_have_run() {
+    let site = Site::new().await;
+    let (a, b) = two_hosts(&site).await;
     let (caller, id) = (a.id().unwrap(), b.id().unwrap());
     assert_eq!(call(&a, &b, b"early").await, Err(CallError::NotServed(id)));
     let hanging = Arc::new(Notify::new());
@@ -73,4 +77,47 @@ async fn call_returns_its_reply_or_says_whether_the_handler_may_have_run() {
     assert_eq!(a.call(id, "who".into(), PATIENCE).await, Err(CallError::Unreachable(id)));
     let is_dropped = async || (Arc::strong_count(&hanging) == 1).then_some(());
     eventually("the handler to be dropped", is_dropped).await;
+}
+
+#[tokio::test]
+async fn running_calls_are_limited_by_size_and_by_number() {
+    let site = Site::new().await;
+    let mut settings = site.settings(0);
+    settings.peers.truncate(1);
+    let host = open_host(settings, Kinds::new()).await.unwrap();
+    timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
+    let id = host.id().unwrap();
+    for (bytes, limit) in [(CALL_BYTES_MAX, 64), (1, 32_768)] {
+        let (release, released) = watch::channel(false);
+        host.serve_calls(move |_, _| {
+            let mut released = released.clone();
+            async move { released.wait_for(|is| *is).await.map(|_| Bytes::new()).unwrap() }.boxed()
+        });
+        let request = Bytes::from(vec![0; bytes]);
+        let mut running: Vec<_> =
+            (0..limit).map(|_| host.call(id, request.clone(), PATIENCE).boxed()).collect();
+        assert!(running.iter_mut().all(|call| call.now_or_never().is_none()));
+        let refused = host.call(id, request.clone(), PATIENCE).await.unwrap_err();
+        assert_eq!((refused.is_unknown(), refused), (false, CallError::Overloaded(id)));
+
+        release.send_replace(true);
+        assert!(join_all(running).await.iter().all(Result::is_ok));
+        assert_eq!(host.call(id, request, PATIENCE).await, Ok(Bytes::new()));
+    }
+}
+
+/// The runtime has one thread, so the link sends nothing while the calls are started.
+#[tokio::test]
+async fn calls_queued_for_one_peer_are_limited() {
+    let site = Site::new().await;
+    let (a, b) = two_hosts(&site).await;
+    let id = b.id().unwrap();
+    b.serve_calls(|_, _| async { Bytes::new() }.boxed());
+    call(&a, &b, b"").await.unwrap();
+    let request = Bytes::from(vec![0; CALL_BYTES_MAX]);
+    let start = || a.call(id, request.clone(), PATIENCE).now_or_never();
+    // The queue holds 16 of these, beyond those that the lane has taken.
+    let queued = (0..64).take_while(|_| start().is_none()).count();
+    assert!((16..32).contains(&queued), "{queued} calls were queued");
+    assert_eq!(start(), Some(Err(CallError::Overloaded(id))));
 }

@@ -42,7 +42,7 @@ impl Site {
         kv.args(["run", "--listen", &self.peer(node), "--dir"]).arg(self.dir(node));
         kv.args(["--clients", &format!("127.0.0.1:{}", self.base + node)]);
         kv.args(["--peers", &[1, 2, 3].map(|peer| self.peer(peer)).join(",")]);
-        Process::spawn(kv.env("PAXOS_SECRET", secret).env("KV_LOG", "debug"))
+        Process::spawn(kv.env_clear().env("PAXOS_SECRET", secret).env("KV_LOG", "debug"))
     }
 
     fn start(&self, node: u16) -> Process {

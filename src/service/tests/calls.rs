@@ -30,7 +30,7 @@ async fn two_hosts(site: &Site) -> (HostService, HostService) {
         timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
         host
     };
-    futures::join!(open(0), open(1))
+    futures::join!(Box::pin(open(0)), Box::pin(open(1)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

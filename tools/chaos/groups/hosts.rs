@@ -111,6 +111,7 @@ impl<'run> Hosts<'run> {
             .env("PAXOS_PEERS", peers.join(","))
             .env("PAXOS_ADVERTISE", &peers[at])
             .env("PAXOS_LISTEN", self.listens[at].to_string())
+            .env_remove("PAXOS_SECRET_FILE")
             .env("PAXOS_SECRET", &self.secret)
             .envs(self.settings.iter().copied())
             .stdin(Stdio::null())

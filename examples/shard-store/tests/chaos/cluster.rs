@@ -94,6 +94,7 @@ impl Cluster {
             .args(["--clients", &at.clients.to_string(), "--status", &at.status.to_string()])
             .args(["--peers", &peers.collect::<Vec<_>>().join(",")])
             .args(["--split-bytes", &self.split_bytes.to_string()])
+            .env_remove("PAXOS_SECRET_FILE")
             .env("PAXOS_SECRET", SECRET)
             .envs(DEBUG_TIMERS.into_iter().filter(|_| is_debug))
             .stdin(Stdio::null())

@@ -112,7 +112,7 @@ fn every_node_is_wiped_in_turn_under_load_and_no_acknowledged_write_is_lost() {
 
     // A restart needs only the directory, and any node takes an operator's request.
     let mut restarted =
-        Process::start(&["run".as_ref(), "--dir".as_ref(), site.dir(1).as_os_str()]);
+        Process::spawn(Command::new(binary()).env_clear().args(["run", "--dir"]).arg(site.dir(1)));
     site.wait_for_answer(1, "GET k0", &Answer::bulk("0"));
     for to in [4, 5] {
         let report = done("transfer-leader", &site.dir(3), &["--json", "--to", &to.to_string()]);

@@ -100,8 +100,8 @@ impl LogTime {
     pub(super) fn hear(&mut self, peer: ReplicaId, reading: Reading, from_leader: bool, now: Time) {
         let Reading { wall, log, highest, leads } = reading;
         let (wall, log) = (Sample { clock: wall, at: now }, Sample { clock: log, at: now });
-        // The reading that this one replaces may be the last to know the idle time: a peer forgets
-        // it when it restarts.
+        // Keep the best estimate before replacing this peer's reading. If the peer has restarted,
+        // its new reading lacks the time since the last batch.
         self.anchor = self.best_anchor(now);
         self.peers.insert(peer, PeerClocks { wall, log, highest });
         // A stamp that this node has not seen may never be chosen.
@@ -118,7 +118,8 @@ impl LogTime {
     /// Returns the reading to send to peers.
     pub(super) fn reading(&self, wall: Sample, leads: bool) -> Reading {
         let log = self.best_anchor(wall.at).log_at(wall.at);
-        // Followers adopt a leader's estimate, so a mere lower bound is not sent as one.
+        // Followers replace their estimate with the leader's. A leader that has only a lower bound,
+        // as after a restart, leaves the flag unset so that they keep their own.
         let leads = leads && self.anchor_is_live;
         Reading { wall: wall.clock, log, highest: self.highest, leads }
     }

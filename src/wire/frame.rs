@@ -54,7 +54,7 @@ pub(crate) struct Reading {
     pub(crate) log: LogClock,
     /// The highest stamp that it knows in the log, which the estimate runs on from.
     pub(crate) highest: LogClock,
-    /// Whether it leads and its estimate is more than a lower bound. Followers then adopt it.
+    /// Whether followers should adopt `log`: the sender leads, and `log` is not just a lower bound.
     pub(crate) leads: bool,
 }
 

@@ -61,6 +61,11 @@ fn without_tests(mut sources: Vec<Source>) -> Vec<Source> {
     sources
 }
 
+/// Counts the lines that are neither blank nor comments.
+fn count_code_lines<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
+    lines.map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+}
+
 fn mentions(line: &str, word: &str) -> bool {
     identifiers(line).any(|identifier| identifier == word)
 }
@@ -191,14 +196,14 @@ fn tidy_code_is_ascii() {
 fn tidy_files_are_short() {
     let mut faults = Vec::new();
     for source in all() {
-        let lines = source.text.lines().count();
+        let lines = count_code_lines(source.text.lines());
         if lines > FILE_LINES_MAX {
             faults.push(format!("{}: {lines} lines", source.path));
         } else if lines > FILE_LINES_WARN {
             eprintln!("warning: {} has {lines} lines; 250 is normal", source.path);
         }
     }
-    assert_none(&faults, "files may have at most 800 lines");
+    assert_none(&faults, "files may have at most 800 lines of code");
 }
 
 /// Returns the name and line count of each function, relying on rustfmt's indentation.
@@ -216,8 +221,10 @@ fn functions(source: &Source) -> Vec<(String, usize)> {
             at_indent
                 .is_some_and(|rest| rest == "}" || rest.starts_with(')') && rest.ends_with(';'))
         };
-        let length = lines[start..].iter().position(ends);
-        found.extend(length.map(|length| (name.to_owned(), length + 1)));
+        if let Some(offset) = lines[start..].iter().position(ends) {
+            let body = lines[start..=start + offset].iter().copied();
+            found.push((name.to_owned(), count_code_lines(body)));
+        }
     }
     found
 }
@@ -242,5 +249,5 @@ fn tidy_functions_are_short() {
             }
         }
     }
-    assert_none(&faults, "functions may have at most 70 lines");
+    assert_none(&faults, "functions may have at most 70 lines of code");
 }

@@ -154,6 +154,7 @@ mod mailbox;
 mod node;
 mod options;
 mod pipeline;
+mod problem;
 mod remote;
 mod request;
 #[cfg(all(test, feature = "service"))]
@@ -215,6 +216,7 @@ pub use crate::node::builder::Builder;
 pub use crate::node::client::Client;
 pub use crate::node::command_stream::{AppliedCommand, CommandStream};
 pub use crate::options::NodeOptions;
+pub use crate::problem::{Problem, Problems, Severity};
 pub use crate::remote::client::RemoteClient;
 pub use crate::remote::client::options::{ConnectError, RemoteOptions};
 pub use crate::remote::server::options::ServeOptions;

@@ -25,6 +25,7 @@ use crate::pipeline::run::Callers;
 use crate::pipeline::session::Numbering;
 use crate::pipeline::unapplied::Unapplied;
 use crate::pipeline::waiters::{Waiter, Waiting};
+use crate::problem::Problems;
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
 
 /// The node's shutdown mode.
@@ -67,6 +68,7 @@ pub(crate) struct Shared {
     /// The number of clients created.
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
+    pub(crate) problems: Problems,
     controls: Mutex<Vec<Control>>,
     pub(crate) events: watch::Sender<NodeEventState>,
     pub(crate) leadership: watch::Sender<Leadership>,
@@ -109,6 +111,7 @@ impl Shared {
             opened: AtomicU64::new(0),
             owners: AtomicU64::new(0),
             published: Mutex::new(published),
+            problems: Problems::default(),
             controls: Mutex::new(Vec::new()),
             events: watch::Sender::new(events),
             leadership: watch::Sender::new(Leadership::Unknown),

@@ -36,6 +36,13 @@ use crate::status::{Changed, Leadership};
 /// machine.
 type Raise = Box<dyn Fn(u32) -> BoxFuture<'static, Result<Level, RaiseError>> + Send + Sync>;
 
+/// What an endpoint serves: a node, or a service whose node may not exist yet.
+pub(crate) trait Target: Send + Sync {
+    /// Returns the handler of the node, or the reason why there is none.
+    fn handler(self: Arc<Self>) -> Result<Arc<Handler>, Fault>;
+    fn metrics(&self) -> String;
+}
+
 /// Carries out changes and transfers on whichever node is the leader. Errors are messages.
 pub(crate) trait Forward: Send + Sync {
     fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>>;
@@ -48,7 +55,6 @@ pub(crate) trait Forward: Send + Sync {
 pub(crate) trait GroupAdmin: Send + Sync {
     fn host(&self) -> &Host;
     fn report(&self) -> GroupsReport;
-    fn metrics(&self) -> String;
     fn handler(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<Handler, Fault>>;
     /// Takes the first host out of a group's voters, adds the second, or both.
     fn move_replica(
@@ -72,6 +78,16 @@ pub(crate) struct Handler {
     shared: Arc<Shared>,
     raise: Raise,
     forward: Option<Box<dyn Forward>>,
+}
+
+impl Target for Handler {
+    fn handler(self: Arc<Self>) -> Result<Arc<Handler>, Fault> {
+        Ok(self)
+    }
+
+    fn metrics(&self) -> String {
+        prometheus::text(self.place, &self.shared)
+    }
 }
 
 impl Handler {
@@ -113,7 +129,6 @@ impl Handler {
                 Answer::Error(Fault { code: FaultCode::NoReplica, reason })
             }
             (Request::Groups, Some(groups)) => Answer::Groups(groups.report()),
-            (Request::Metrics, Some(groups)) => Answer::Metrics(groups.metrics()),
             (Request::Drain, Some(groups)) => self.drain(groups.host(), true).await,
             (Request::Undrain, Some(groups)) => self.drain(groups.host(), false).await,
             (Request::Export { .. }, Some(_)) => error_answer(
@@ -134,10 +149,6 @@ impl Handler {
         };
         let took = self.now().since(started);
         Answer::Drained(DrainReport { replica: host.id(), draining, still_leads, took })
-    }
-
-    pub(crate) fn replica(&self) -> ReplicaId {
-        self.place.replica
     }
 
     /// Subscribes to leadership changes.
@@ -173,7 +184,7 @@ impl Handler {
                 let report = MembersReport::of(self.place, &status, &membership, &memberships);
                 Answer::Members(Box::new(report))
             }
-            Request::Metrics => Answer::Metrics(prometheus::text(self.place, &self.shared)),
+            Request::Metrics => Answer::Metrics(self.metrics()),
             Request::Watch => self.report(*self.shared.leadership.borrow()),
             Request::Transfer { to } => self.transfer(to).await,
             Request::Snapshot => self.snapshot().await,
@@ -195,11 +206,6 @@ impl Handler {
                 )
             }
         }
-    }
-
-    /// Renders the metrics of the host, or else of the node.
-    pub(crate) fn metrics(&self) -> String {
-        self.groups().map_or_else(|| prometheus::text(self.place, &self.shared), |of| of.metrics())
     }
 
     fn status(&self) -> StatusReport {

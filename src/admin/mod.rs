@@ -30,7 +30,7 @@ pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
 pub use groups::{DrainReport, GroupReport, GroupsReport, MoveReport, RetireReport};
 #[cfg(feature = "service")]
-pub(crate) use handler::{Forward, GroupAdmin, Handler};
+pub(crate) use handler::{Forward, GroupAdmin, Handler, Target};
 pub use options::{AdminError, AdminOptions};
 pub use report::{
     ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,

@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin::connection::{AdminConn, Input, Page};
-use crate::admin::handler::{Forward, Handler, Routed};
+use crate::admin::handler::{Handler, Routed, Target};
 use crate::admin::options::{AdminError, AdminOptions};
 use crate::admin::socket::Socket;
 use crate::admin::wire::{Answer, Fault, FaultCode, Request};
@@ -46,6 +46,16 @@ pub struct AdminServing {
 }
 
 impl AdminServing {
+    pub(crate) async fn open(
+        options: AdminOptions,
+        target: Arc<dyn Target>,
+    ) -> Result<Self, AdminError> {
+        options.check()?;
+        let (socket, listener) = Socket::bind(&options.socket).await?;
+        let task = tokio::spawn(accept_connections(listener, target, options)).abort_handle();
+        Ok(Self { task, socket })
+    }
+
     /// Returns the socket's path.
     pub fn path(&self) -> &Path {
         self.socket.path()
@@ -74,24 +84,16 @@ impl<M: StateMachine> Node<M> {
     ///
     /// Dropping the future leaves no endpoint and no file.
     pub async fn serve_admin(&self, options: AdminOptions) -> Result<AdminServing, AdminError> {
-        self.serve_admin_with(options, None).await
-    }
-
-    pub(crate) async fn serve_admin_with(
-        &self,
-        options: AdminOptions,
-        forward: Option<Box<dyn Forward>>,
-    ) -> Result<AdminServing, AdminError> {
-        options.check()?;
-        let (socket, listener) = Socket::bind(&options.socket).await?;
-        let handler = Arc::new(Handler::new(self, forward));
-        let task = tokio::spawn(accept_connections(listener, handler, options)).abort_handle();
-        Ok(AdminServing { task, socket })
+        AdminServing::open(options, Arc::new(Handler::new(self, None))).await
     }
 }
 
 /// Accepts connections until aborted. Aborting this task also aborts the connections.
-async fn accept_connections(listener: UnixListener, handler: Arc<Handler>, options: AdminOptions) {
+async fn accept_connections(
+    listener: UnixListener,
+    target: Arc<dyn Target>,
+    options: AdminOptions,
+) {
     let mut connections = JoinSet::new();
     let mut warned: Option<Instant> = None;
     loop {
@@ -100,7 +102,7 @@ async fn accept_connections(listener: UnixListener, handler: Arc<Handler>, optio
             biased;
             Some(ended) = connections.join_next() => {
                 if let Err(error) = ended {
-                    tracing::error!(replica = %handler.replica(), %error, "an admin connection failed");
+                    tracing::error!(socket = ?options.socket, %error, "an admin connection failed");
                 }
                 continue;
             }
@@ -111,7 +113,7 @@ async fn accept_connections(listener: UnixListener, handler: Arc<Handler>, optio
                 let connection = Connection { stream, write_timeout: options.write_timeout };
                 connections.spawn(serve_connection(
                     connection,
-                    Arc::clone(&handler),
+                    Arc::clone(&target),
                     options.idle_timeout,
                 ));
             }
@@ -119,8 +121,8 @@ async fn accept_connections(listener: UnixListener, handler: Arc<Handler>, optio
             Err(error) => {
                 if warned.is_none_or(|at| at.elapsed() >= ACCEPT_WARNING_INTERVAL) {
                     warned = Some(Instant::now());
-                    let replica = handler.replica();
-                    tracing::warn!(%replica, %error, "cannot accept an admin connection; retrying");
+                    let socket = &options.socket;
+                    tracing::warn!(?socket, %error, "cannot accept an admin connection; retrying");
                 }
                 sleep(ACCEPT_PAUSE).await;
             }
@@ -138,12 +140,12 @@ fn refuse(stream: &UnixStream) {
 /// Serves one connection. Clients may disconnect at any time, so errors are logged at debug level.
 async fn serve_connection(
     mut connection: Connection,
-    handler: Arc<Handler>,
+    target: Arc<dyn Target>,
     idle_timeout: Duration,
 ) {
-    let ended = connection.run(&handler, idle_timeout).await;
+    let ended = connection.run(&target, idle_timeout).await;
     if let Err(error) = ended {
-        tracing::debug!(replica = %handler.replica(), %error, "an admin connection broke");
+        tracing::debug!(%error, "an admin connection broke");
     }
 }
 
@@ -154,24 +156,30 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(&mut self, handler: &Handler, idle_timeout: Duration) -> io::Result<()> {
+    async fn run(&mut self, target: &Arc<dyn Target>, idle_timeout: Duration) -> io::Result<()> {
         let mut conn = AdminConn::new();
         loop {
             match self.read_request(&mut conn, idle_timeout).await? {
                 None => return Ok(()),
                 Some(Input::Http(page)) => {
-                    self.write(http(page, handler).as_bytes()).await?;
+                    self.write(http(page, &**target).as_bytes()).await?;
                     return self.end().await;
                 }
-                Some(Input::Request(request)) => match handler.route(request).await {
-                    Routed::Answered(answer) => self.send(&answer).await?,
-                    Routed::Node(request, other) => {
-                        let handler = other.as_ref().unwrap_or(handler);
-                        if request == Request::Watch {
-                            return self.watch(handler).await;
+                Some(Input::Request(Request::Metrics)) => {
+                    self.send(&Answer::Metrics(target.metrics())).await?;
+                }
+                Some(Input::Request(request)) => match Arc::clone(target).handler() {
+                    Err(fault) => self.send(&Answer::Error(fault)).await?,
+                    Ok(handler) => match handler.route(request).await {
+                        Routed::Answered(answer) => self.send(&answer).await?,
+                        Routed::Node(request, other) => {
+                            let handler = other.as_ref().unwrap_or(&handler);
+                            if request == Request::Watch {
+                                return self.watch(handler).await;
+                            }
+                            self.send(&handler.answer(request).await).await?;
                         }
-                        self.send(&handler.answer(request).await).await?;
-                    }
+                    },
                 },
                 Some(Input::Fault(fault)) => {
                     let is_last = conn.is_closed() || fault.code == FaultCode::Idle;
@@ -262,9 +270,9 @@ impl Connection {
 }
 
 /// Builds the HTTP response for `page`.
-fn http(page: Page, handler: &Handler) -> String {
+fn http(page: Page, target: &dyn Target) -> String {
     let (status, kind, body) = match page {
-        Page::Metrics => ("200 OK", CONTENT_TYPE, handler.metrics()),
+        Page::Metrics => ("200 OK", CONTENT_TYPE, target.metrics()),
         Page::None => {
             let body = "only GET /metrics is served over HTTP; see paxosctl --help\n".to_owned();
             ("404 Not Found", "text/plain; charset=utf-8", body)

@@ -333,6 +333,8 @@ pub enum FaultCode {
     Stopped,
     /// The node runs no replica of the group that the request names.
     NoReplica,
+    /// The node has no replica yet. The reason says what it is waiting for.
+    Waiting,
     /// A code that this release does not know.
     #[serde(other)]
     Other,

@@ -33,6 +33,7 @@ use crate::node::builder::Builder;
 use crate::node::client::Client;
 use crate::node::control::{reconfigure, transfer};
 use crate::pipeline::queue::Request;
+use crate::problem::Problems;
 use crate::shared::{Closing, Shared};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus};
@@ -126,6 +127,11 @@ impl<M: StateMachine> Node<M> {
     /// snapshot, and those of the replica and the transport are up to one heartbeat old.
     pub fn metrics(&self) -> Metrics {
         self.shared.metrics()
+    }
+
+    /// Returns the list in which the application reports problems of this replica.
+    pub fn problems(&self) -> &Problems {
+        &self.shared.problems
     }
 
     /// Returns the newest membership that this node knows, up to one heartbeat old.

@@ -10,20 +10,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::admin::GroupAdmin as _;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::problem::Problems;
+use crate::service::catch_up::POLL_PAUSE;
 use crate::service::error::{OperationError, ServiceError};
 use crate::service::forward;
 use crate::service::health::Health;
 use crate::service::leading::{self, LeaderTask, Leading};
 use crate::service::server::ClientQueue;
-use crate::service::state::{Phase, State};
-use crate::status::{Changed, Leadership, NodeStatus};
+use crate::service::state::State;
+use crate::status::{Changed, NodeStatus};
 
 /// The most links of remote clients that wait to be served.
 const CLIENT_BACKLOG: usize = 16;
@@ -70,12 +71,11 @@ impl<M: StateMachine> Service<M> {
     ///
     /// Fails if the node stops first.
     pub async fn ready(&self) -> Result<(), ServiceError> {
-        let mut leadership = self.state.started().await?.node.leadership();
         let mut phase = self.state.phase.subscribe();
         while !self.health().is_ready() {
             tokio::select! {
                 error = self.state.stopped() => return Err(error),
-                Ok(()) = leadership.changed() => {}
+                () = sleep(POLL_PAUSE) => {}
                 _ = phase.changed() => {}
             }
         }
@@ -84,17 +84,12 @@ impl<M: StateMachine> Service<M> {
 
     /// Returns whether the node can serve requests, and if not, why. Cheap, and never waits.
     pub fn health(&self) -> Health {
-        let phase = self.state.phase.borrow().clone();
-        let has_leader =
-            || self.node().is_some_and(|node| *node.leadership().borrow() != Leadership::Unknown);
-        match phase {
-            Phase::Stopped(error) => Health::Stopped(error.to_string()),
-            _ if *self.state.closing.borrow() => Health::Stopping,
-            Phase::Waiting(reason) => Health::Waiting(reason),
-            _ if !has_leader() => Health::NoLeader,
-            Phase::CatchingUp => Health::CatchingUp,
-            Phase::Serving => Health::Ready,
-        }
+        self.state.health()
+    }
+
+    /// Returns the list in which the application reports problems of its own.
+    pub fn problems(&self) -> &Problems {
+        &self.state.problems
     }
 
     /// Returns a client of this node. If the node is not a member yet, waits for that until the
@@ -150,13 +145,7 @@ impl<M: StateMachine> Service<M> {
     /// Renders the node's metrics as Prometheus text, to be served as
     /// [`crate::metrics::CONTENT_TYPE`]. Until the node is a member there is only `paxos_ready`.
     pub fn prometheus(&self) -> String {
-        let of_host = self.state.groups.get().map(|groups| groups.metrics());
-        format!(
-            "# HELP paxos_ready Whether the node serves requests.\n\
-             # TYPE paxos_ready gauge\npaxos_ready {}\n{}",
-            u8::from(self.health().is_ready()),
-            of_host.or_else(|| self.node().map(Node::prometheus)).unwrap_or_default()
-        )
+        self.state.prometheus()
     }
 
     /// Runs `task` whenever this node is the leader, and cancels it when the leadership ends.

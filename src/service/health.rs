@@ -2,6 +2,12 @@
 
 use core::fmt;
 
+use crate::machine::StateMachine;
+use crate::node::Node;
+use crate::problem::Problem;
+use crate::service::state::{Phase, State};
+use crate::status::Leadership;
+
 /// Whether a node can serve requests. [`fmt::Display`] gives a line for the body of a probe.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
@@ -18,6 +24,8 @@ pub enum Health {
     Stopping,
     /// The node has stopped permanently. Holds the reason.
     Stopped(String),
+    /// The node runs, but has a problem that makes it unready. Holds the first such problem.
+    Unready(Problem),
 }
 
 impl Health {
@@ -39,9 +47,40 @@ impl fmt::Display for Health {
             Self::Waiting(reason) => write!(f, "waiting: {reason}"),
             Self::NoLeader => f.write_str("no leader: check that a majority is up and connected"),
             Self::CatchingUp => f.write_str("catching up"),
+            Self::Unready(problem) => write!(f, "not ready: {problem}"),
             Self::Ready => f.write_str("ready"),
             Self::Stopping => f.write_str("stopping"),
             Self::Stopped(reason) => write!(f, "stopped: {reason}"),
         }
+    }
+}
+
+impl<M: StateMachine> State<M> {
+    pub(super) fn health(&self) -> Health {
+        let phase = self.phase.borrow().clone();
+        let mut problems = self.problems.list();
+        problems.extend(self.node().into_iter().flat_map(|node| node.problems().list()));
+        let has_leader =
+            || self.node().is_some_and(|node| *node.leadership().borrow() != Leadership::Unknown);
+
+        match (phase, problems.into_iter().find(Problem::is_unready)) {
+            (Phase::Stopped(error), _) => Health::Stopped(error.to_string()),
+            _ if *self.closing.borrow() => Health::Stopping,
+            (Phase::Waiting(reason), _) => Health::Waiting(reason),
+            (_, Some(problem)) => Health::Unready(problem),
+            _ if !has_leader() => Health::NoLeader,
+            (Phase::CatchingUp, None) => Health::CatchingUp,
+            (Phase::Serving, None) => Health::Ready,
+        }
+    }
+
+    pub(super) fn prometheus(&self) -> String {
+        let of_host = self.groups.get().map(|groups| groups.metrics());
+        format!(
+            "# HELP paxos_ready Whether the node serves requests.\n\
+             # TYPE paxos_ready gauge\npaxos_ready {}\n{}",
+            u8::from(self.health().is_ready()),
+            of_host.or_else(|| self.node().map(Node::prometheus)).unwrap_or_default()
+        )
     }
 }

@@ -15,6 +15,7 @@ use crate::app::{App, Replicated};
 use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::Node;
+use crate::problem::Problems;
 use crate::service::app_group::AppGroup;
 use crate::service::calls;
 use crate::service::error::{OperationError, ServiceError};
@@ -113,6 +114,11 @@ impl HostService {
     /// Returns whether this host is [ready](HostService::ready), and if not, why. Never waits.
     pub fn health(&self) -> Health {
         self.service.health()
+    }
+
+    /// Returns the list in which the application reports problems of its own.
+    pub fn problems(&self) -> &Problems {
+        self.service.problems()
     }
 
     /// Creates a group of a registered kind on the least loaded hosts, with

@@ -15,12 +15,14 @@
 //! [`connect`] uses the same settings in a program that runs no replica. docs/deployment.md covers
 //! running a cluster, and docs/protocol.md §20 has the safety argument.
 
+mod admin;
 mod admit;
 mod app_client;
 mod app_group;
 mod app_node;
 mod bootstrap;
 mod calls;
+mod catch_up;
 mod connector;
 mod contact;
 mod credentials;

@@ -19,28 +19,28 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
-use crate::admin::{AdminOptions, AdminServing};
+use crate::admin::AdminServing;
 use crate::codec::{Cbor, Postcard};
 use crate::error::{StartError, StopReason, panic_message};
 use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::Node;
+use crate::problem::Problems;
+use crate::service::admin::serve_admin;
 use crate::service::calls::{self, HandlerSlot};
+use crate::service::catch_up::catch_up;
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
-use crate::service::forward::AdminForward;
 use crate::service::gossip::{self, Gossip};
 use crate::service::groups::Groups;
 use crate::service::plan::{Planner, canonical};
 use crate::service::state::{Phase, Running, State};
 use crate::service::{bootstrap, contact, credentials, server};
-use crate::settings::{AdminSocket, Codec, Settings, SettingsError};
+use crate::settings::{Codec, Settings, SettingsError};
 use crate::shared::Closing;
 
-/// The name under which `paxosctl` looks for the socket in a node's directory.
-const ADMIN_SOCKET: &str = "admin.sock";
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a starting node checks whether its port is free, and whether it has caught up.
+/// How often a starting node checks whether its port is free.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Time for the admin endpoint to report the change that removed this node.
 const LAST_ANSWER: Duration = Duration::from_millis(200);
@@ -121,6 +121,7 @@ pub(super) async fn start<M: StateMachine>(
         tasks,
         end,
     };
+    runner.admin = serve_admin(&state, &runner.settings, runner.opened.directory.path()).await?;
     let mut machine = Some(machine);
     if let Some(machine) = machine.take_if(|_| runner.opened.format.is_some()) {
         let (directory, record) =
@@ -179,6 +180,7 @@ fn new_state<M: StateMachine>(
         groups: OnceLock::new(),
         handler: HandlerSlot::default(),
         gossip: Gossip::new(),
+        problems: Problems::default(),
         clients: OnceLock::new(),
         contacts: Mutex::default(),
         admitting: tokio::sync::Mutex::default(),
@@ -343,7 +345,6 @@ impl<M: StateMachine> Runner<M> {
             }
             None => self.start_node((storage, transport), machine).await?,
         };
-        self.admin = self.serve_admin(&node).await?;
         let running = Running { client: node.client(), node };
         assert!(self.state.running.set(running).is_ok(), "the replica is started once");
         self.state.phase.send_replace(Phase::CatchingUp);
@@ -394,42 +395,4 @@ impl<M: StateMachine> Runner<M> {
         ));
         Ok(node)
     }
-
-    /// Opens the admin socket. Only one that the settings name is required.
-    async fn serve_admin(&self, node: &Node<M>) -> Result<Option<AdminServing>, ServiceError> {
-        let (path, is_required) = match &self.settings.admin {
-            AdminSocket::Off => return Ok(None),
-            AdminSocket::InDir => (self.opened.directory.path().join(ADMIN_SOCKET), false),
-            AdminSocket::At(path) => (path.clone(), true),
-        };
-        let forward = Box::new(AdminForward(Arc::clone(&self.state)));
-        match node.serve_admin_with(AdminOptions::socket(path), Some(forward)).await {
-            Ok(serving) => Ok(Some(serving)),
-            Err(error) if is_required => Err(ServiceError::Admin(error.to_string())),
-            Err(error) => {
-                tracing::warn!(%error, "no admin socket: choose another path with `admin`");
-                Ok(None)
-            }
-        }
-    }
-}
-
-/// Marks the service as serving once its replica has its final role and has applied everything
-/// that was committed before, and a host has started its other replicas.
-async fn catch_up<M: StateMachine>(state: &State<M>, Running { node, client }: &Running<M>) {
-    let own = node.place.replica;
-    let is_settled = || match &node.memberships()[..] {
-        [(Some(_), only)] => only.joining().iter().all(|joining| joining.id != own),
-        _ => false,
-    };
-    while !(is_settled() && client.barrier().await.is_ok() && is_settled()) {
-        sleep(POLL_PAUSE).await;
-    }
-    while let Some(groups) = state.groups.get()
-        && groups.wait_for_replicas().await.is_err()
-    {
-        sleep(POLL_PAUSE).await;
-    }
-    tracing::info!(replica = %own, "ready");
-    state.phase.send_replace(Phase::Serving);
 }

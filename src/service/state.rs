@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::problem::Problems;
 use crate::remote::server::options::ServeOptions;
 use crate::service::calls::HandlerSlot;
 use crate::service::error::ServiceError;
@@ -71,6 +72,7 @@ pub(super) struct State<M: StateMachine> {
     /// Answers the calls of other hosts.
     pub(super) handler: HandlerSlot,
     pub(super) gossip: Gossip,
+    pub(super) problems: Problems,
     /// Takes the links of remote clients, once they are served.
     pub(super) clients: OnceLock<mpsc::Sender<Box<dyn ClientLink>>>,
     /// The addresses of members that contacted this node while it was empty, and are not among

@@ -64,7 +64,38 @@ impl GroupAdmin for Groups {
         GroupsReport { replica, draining, unreachable: self.unreachable_hosts(), total, groups }
     }
 
-    fn metrics(&self) -> String {
+    fn handler(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<Handler, Fault>> {
+        async move { Ok(self.node(group).await.map_err(|error| fault(&error))?.handler()) }.boxed()
+    }
+
+    fn move_replica(
+        self: Arc<Self>,
+        group: GroupId,
+        (from, to): (Option<ReplicaId>, Option<ReplicaId>),
+    ) -> BoxFuture<'static, Result<MoveReport, Fault>> {
+        let moving = async move {
+            self.execute(Command::Move { group, from, to }).await?;
+            let target = self.catalog().entry(group)?.placement(group).target;
+            Ok(MoveReport { group, target })
+        };
+        moving.map(|moved| moved.map_err(|error| fault(&error))).boxed()
+    }
+
+    fn retire(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<RetireReport, Fault>> {
+        let retiring = async move {
+            self.refresh().await?;
+            // A mistyped id must not be used up.
+            if matches!(self.catalog().entry(group), Err(GroupError::Unknown(_))) {
+                return Err(GroupError::Refused(format!("{group} does not exist")));
+            }
+            self.execute(Command::Retire(group)).await.map(|()| RetireReport { group })
+        };
+        retiring.map(|retired| retired.map_err(|error| fault(&error))).boxed()
+    }
+}
+
+impl Groups {
+    pub(in crate::service) fn metrics(&self) -> String {
         let is_failed = |(_, node): &(_, _)| matches!(node, Some(Err(GroupError::Failed { .. })));
         let failed = self.replicas().into_iter().filter(is_failed).count();
         let count = |holds: fn(&Entry) -> bool| {
@@ -93,34 +124,5 @@ impl GroupAdmin for Groups {
             .expect("writing to a string does not fail");
         }
         text
-    }
-
-    fn handler(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<Handler, Fault>> {
-        async move { Ok(self.node(group).await.map_err(|error| fault(&error))?.handler()) }.boxed()
-    }
-
-    fn move_replica(
-        self: Arc<Self>,
-        group: GroupId,
-        (from, to): (Option<ReplicaId>, Option<ReplicaId>),
-    ) -> BoxFuture<'static, Result<MoveReport, Fault>> {
-        let moving = async move {
-            self.execute(Command::Move { group, from, to }).await?;
-            let target = self.catalog().entry(group)?.placement(group).target;
-            Ok(MoveReport { group, target })
-        };
-        moving.map(|moved| moved.map_err(|error| fault(&error))).boxed()
-    }
-
-    fn retire(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<RetireReport, Fault>> {
-        let retiring = async move {
-            self.refresh().await?;
-            // A mistyped id must not be used up.
-            if matches!(self.catalog().entry(group), Err(GroupError::Unknown(_))) {
-                return Err(GroupError::Refused(format!("{group} does not exist")));
-            }
-            self.execute(Command::Retire(group)).await.map(|()| RetireReport { group })
-        };
-        retiring.map(|retired| retired.map_err(|error| fault(&error))).boxed()
     }
 }

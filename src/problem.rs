@@ -1,0 +1,151 @@
+//! Problems that an operator should know of, each with its cause and its remedy.
+
+use core::fmt;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+/// The most characters of a cause or a remedy.
+const TEXT_CHARS_MAX: usize = 1000;
+
+/// The effect of a [`Problem`] on readiness.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Severity {
+    /// The node is not ready: it should get no requests, and a rollout should wait.
+    Unready,
+    /// The node stays ready.
+    #[serde(other)]
+    Warning,
+}
+
+impl fmt::Display for Severity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unready => "unready",
+            Self::Warning => "warning",
+        })
+    }
+}
+
+/// Something that is wrong with a node. [`fmt::Display`] gives the cause and the remedy on one line.
+///
+/// The constructors cut each text at 1,000 characters and replace control characters with spaces.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Problem {
+    /// A stable name for scripts and alerts, such as `disk_full`.
+    pub name: String,
+    /// Whether it makes the node unready.
+    pub severity: Severity,
+    /// What is wrong.
+    pub cause: String,
+    /// What the operator should do.
+    pub remedy: String,
+}
+
+impl Problem {
+    /// Creates a problem that makes the node unready.
+    pub fn unready(
+        name: &'static str,
+        cause: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self {
+            name: one_line(name),
+            severity: Severity::Unready,
+            cause: one_line(&cause.into()),
+            remedy: one_line(&remedy.into()),
+        }
+    }
+
+    /// Creates a problem that leaves the node ready.
+    pub fn warning(
+        name: &'static str,
+        cause: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self { severity: Severity::Warning, ..Self::unready(name, cause, remedy) }
+    }
+
+    /// Returns whether it makes the node unready.
+    pub fn is_unready(&self) -> bool {
+        self.severity == Severity::Unready
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.cause, self.remedy)
+    }
+}
+
+fn one_line(text: &str) -> String {
+    let printable = |character: char| if character.is_control() { ' ' } else { character };
+    text.chars().take(TEXT_CHARS_MAX).map(printable).collect()
+}
+
+/// The problems that were reported for a node, one per name. Clones share them.
+///
+/// They appear in the node's health, in its metrics and in `paxosctl health`. Reporting one refuses
+/// no request.
+///
+/// ```
+/// # fn check(problems: &paxos::Problems, is_mounted: bool) {
+/// if is_mounted {
+///     problems.clear("archive");
+/// } else {
+///     problems.report(paxos::Problem::unready("archive", "the archive is missing", "mount it"));
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct Problems(Arc<Mutex<BTreeMap<String, Problem>>>);
+
+impl Problems {
+    /// Reports a problem, in place of any with its name. Logs it if it is new or has another
+    /// severity.
+    #[expect(clippy::needless_pass_by_value, reason = "callers build the problem for this call")]
+    pub fn report(&self, problem: Problem) {
+        let previous = self.lock().insert(problem.name.clone(), problem.clone());
+        if previous.is_none_or(|previous| previous.severity != problem.severity) {
+            tracing::warn!(problem = problem.name, severity = %problem.severity, "{problem}");
+        }
+    }
+
+    /// Withdraws the problem with this name, if there is one.
+    pub fn clear(&self, name: &str) {
+        let removed = self.lock().remove(name);
+        if removed.is_some() {
+            tracing::info!(problem = name, "the problem has ended");
+        }
+    }
+
+    /// Returns the reported problems, ordered by name.
+    pub fn list(&self) -> Vec<Problem> {
+        self.lock().values().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Problem>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_replaces_by_name_and_keeps_text_to_one_short_line() {
+        let problems = Problems::default();
+        problems.report(Problem::warning("a", "old", "wait"));
+        problems.report(Problem::unready("a", "two\nlines", "é".repeat(2 * TEXT_CHARS_MAX)));
+        let [problem] = &problems.list()[..] else { panic!("{problems:?}") };
+        assert_eq!(problem.to_string(), format!("two lines; {}", "é".repeat(TEXT_CHARS_MAX)));
+
+        problems.clear("a");
+        assert_eq!(problems.list(), []);
+    }
+}

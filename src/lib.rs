@@ -222,6 +222,8 @@ pub use crate::remote::client::options::{ConnectError, RemoteOptions};
 pub use crate::remote::server::options::ServeOptions;
 pub use crate::remote::server::{Serving, ServingStatus};
 pub use crate::request::{Applied, Consistency, Delivery, SessionRequest};
+#[cfg(all(feature = "service", feature = "sim"))]
+pub use crate::service::TestCluster;
 #[cfg(feature = "service")]
 pub use crate::service::{
     AppClient, AppGroup, AppNode, GroupError, Health, HostInfo, HostService, Kinds, LOAD_BYTES_MAX,

@@ -75,6 +75,9 @@ impl<W> ApplyMsg<W> {
 /// A request from a handle to the driver. It gets no reply if the driver stops first.
 #[derive(Debug)]
 pub(crate) enum Control {
+    /// Starts a campaign without waiting for the election timeout.
+    #[cfg(all(feature = "service", feature = "sim"))]
+    Campaign,
     Transfer(TransferRequest),
     Reconfigure(Box<ReconfigureRequest>),
     Page(PageRequest),

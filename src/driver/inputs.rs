@@ -178,6 +178,8 @@ impl<W: Waiter> Driver<W> {
         }
         for control in core::mem::take(&mut self.intake.controls) {
             match control {
+                #[cfg(all(feature = "service", feature = "sim"))]
+                Control::Campaign => self.replica.campaign_now(now),
                 Control::Transfer(request) => self.start_transfer(request, now),
                 Control::Reconfigure(request) => self.queue_change(*request, now),
                 Control::Page(request) => self.serve_page(request, now),

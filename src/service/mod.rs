@@ -42,6 +42,8 @@ mod restore;
 mod runner;
 mod server;
 mod state;
+#[cfg(feature = "sim")]
+mod test_cluster;
 
 pub use self::app_client::AppClient;
 pub use self::app_group::AppGroup;
@@ -54,6 +56,8 @@ pub use self::health::Health;
 pub use self::host_service::{HostService, open_host};
 pub use self::leading::{LeaderTask, Leading};
 pub use self::restore::restore;
+#[cfg(feature = "sim")]
+pub use self::test_cluster::TestCluster;
 use crate::app::{App, Replicated};
 use crate::machine::StateMachine;
 use crate::remote::client::RemoteClient;

@@ -8,6 +8,7 @@ mod credentials;
 mod gossip;
 mod groups;
 mod handles;
+mod test_cluster;
 
 use core::time::Duration;
 use std::collections::HashMap;

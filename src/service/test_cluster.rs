@@ -1,0 +1,246 @@
+//! [`TestCluster`]: real nodes in one process, for an application's tests.
+
+use core::fmt;
+use core::time::Duration;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures::future::{BoxFuture, try_join_all};
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
+use paxos_core::membership::{Member, Membership};
+use paxos_core::port::Format;
+use paxos_storage::private;
+use tokio::time::{sleep, timeout};
+
+use crate::app::App;
+use crate::mailbox::Control;
+use crate::remote::client::session::random_id;
+use crate::service::directory::{Directory, Record};
+use crate::service::runner::blocking;
+use crate::service::{AppNode, ServiceError, open};
+use crate::settings::{Secret, Settings};
+
+/// Generous, because other tests may be loading the machine.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_PAUSE: Duration = Duration::from_millis(1);
+
+/// A cluster for tests (feature `sim`): nodes of [`open`] with real logs in a temporary directory,
+/// and QUIC on free loopback ports. Dropping it deletes the directory.
+///
+/// Nodes are numbered from 0, and a method panics if it is given a number that no node has. Each
+/// start of a node may use another [`App`] type, as another release would.
+///
+/// ```
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl paxos::App for Counter {
+/// #     type Command = u64;
+/// #     type Reply = ();
+/// #     fn apply(&mut self, _: &paxos::Context, amount: u64) { self.0 += amount }
+/// # }
+/// # type NextCounter = Counter;
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let cluster = paxos::TestCluster::new(3)?;
+/// let nodes = cluster.start(Counter::default).await?;
+/// nodes[0].execute(5).await?;
+///
+/// let upgraded = cluster.restart(2, NextCounter::default()).await?;
+/// assert_eq!(upgraded.read(|counter| counter.0).await?, 5);
+/// # Ok(())
+/// # }
+/// ```
+pub struct TestCluster {
+    root: PathBuf,
+    /// The settings that all nodes share.
+    settings: Settings,
+    nodes: Mutex<Vec<TestNode>>,
+}
+
+#[derive(Default)]
+struct TestNode {
+    /// Keeps other tests from taking the port while the node is stopped.
+    reservation: Option<UdpSocket>,
+    /// Holds a handle of the running node, and shuts it down when awaited.
+    shutdown: Option<BoxFuture<'static, ()>>,
+}
+
+impl TestCluster {
+    /// Reserves ports and a temporary directory for `size` voters. It starts none.
+    pub fn new(size: usize) -> Result<Self, ServiceError> {
+        let root = std::env::temp_dir().join(format!("paxos-test-{:x}", random_id().bits()));
+        let mut peers = Vec::new();
+        let mut nodes = Vec::new();
+        for _ in 0..size {
+            let no_port = |error| ServiceError::directory(&root, format!("no free port: {error}"));
+            let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).map_err(no_port)?;
+            peers.push(socket.local_addr().map_err(no_port)?.to_string());
+            nodes.push(TestNode { reservation: Some(socket), shutdown: None });
+        }
+
+        let mut settings = Settings::new(&root, peers, Secret::generate());
+        settings.config.heartbeat_interval = Duration::from_millis(20);
+        settings.network.initial_rtt = Duration::from_millis(5);
+        settings.network.backoff = (Duration::from_millis(2), Duration::from_millis(200));
+        settings.wal.segment_bytes = 256 << 10;
+        settings.wal.prewrite = false;
+        settings.check()?;
+
+        private::create_dir(&root).map_err(|error| ServiceError::directory(&root, error))?;
+        Ok(Self { root, settings, nodes: Mutex::new(nodes) })
+    }
+
+    /// Returns the settings that all nodes share. A change applies to each node's next start.
+    pub fn settings_mut(&mut self) -> &mut Settings {
+        &mut self.settings
+    }
+
+    /// Returns a node's settings. They also work for [`super::connect`].
+    pub fn settings(&self, index: usize) -> Settings {
+        let mut settings = self.settings.clone().listen(&self.settings.peers[index]);
+        settings.dir = Some(self.dir(index));
+        settings
+    }
+
+    /// Returns a node's directory.
+    pub fn dir(&self, index: usize) -> PathBuf {
+        self.root.join(index.to_string())
+    }
+
+    /// Starts all nodes, after stopping those that run, and waits until they are ready. `make`
+    /// returns the initial state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node cannot start, stops, or is not ready within a minute.
+    pub async fn start<A: App>(
+        &self,
+        make: impl Fn() -> A,
+    ) -> Result<Vec<AppNode<A>>, ServiceError> {
+        let indexes = 0..self.settings.peers.len();
+        for index in indexes.clone().rev() {
+            self.stop(index).await;
+        }
+        if !indexes.clone().any(|index| self.dir(index).exists()) {
+            self.format().await?;
+        }
+
+        let nodes = try_join_all(indexes.map(|index| self.open(index, make()))).await?;
+        // If this times out, the nodes hold an election of their own.
+        let _ = timeout(self.settings.config.election_timeout, campaign(&nodes[0])).await;
+        try_join_all(nodes.iter().map(ready)).await?;
+        Ok(nodes)
+    }
+
+    /// Starts one node, after stopping it if it runs, and waits until it is ready.
+    ///
+    /// # Errors
+    ///
+    /// As [`TestCluster::start`].
+    pub async fn restart<A: App>(
+        &self,
+        index: usize,
+        state: A,
+    ) -> Result<AppNode<A>, ServiceError> {
+        let node = self.open(index, state).await?;
+        ready(&node).await?;
+        Ok(node)
+    }
+
+    /// Like [`TestCluster::restart`], but does not wait until the node is ready.
+    pub async fn open<A: App>(&self, index: usize, state: A) -> Result<AppNode<A>, ServiceError> {
+        self.stop(index).await;
+        self.nodes()[index].reservation = None;
+        let node = open(self.settings(index), state).await?;
+
+        let handle = node.clone();
+        // The test's own handle reports a failure.
+        let shutdown = async move { drop(handle.shutdown().await) };
+        self.nodes()[index].shutdown = Some(Box::pin(shutdown));
+        Ok(node)
+    }
+
+    /// Shuts a node down, if it runs. Its directory stays.
+    pub async fn stop(&self, index: usize) {
+        let Some(shutdown) = self.nodes()[index].shutdown.take() else { return };
+        shutdown.await;
+        self.nodes()[index].reservation = UdpSocket::bind(&self.settings.peers[index]).ok();
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, Vec<TestNode>> {
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Creates every replica. Founding would first wait for an existing cluster to make contact.
+    async fn format(&self) -> Result<(), ServiceError> {
+        let founders = self.settings.peers.iter().cloned().enumerate().map(|(index, address)| {
+            let dir = self.dir(index);
+            blocking(move || founder(&dir, ReplicaId::new(index as u16 + 1), address))
+        });
+        let founders = try_join_all(founders).await?;
+        let members = founders.iter().map(|(_, member)| member.clone()).collect();
+        let membership = Membership::majority(members)
+            .map_err(|error| ServiceError::directory(&self.root, error))?;
+
+        let cluster = ClusterId::new(random_id().bits());
+        let created = founders.into_iter().map(|(directory, member)| {
+            let group = GroupId::default();
+            let membership = membership.clone();
+            let format = Format { cluster, group, replica: member.id, membership };
+            let options = self.settings.wal.clone();
+            blocking(move || {
+                directory.create_replica((&format, &Record::default()), options, |_| Ok(()))
+            })
+        });
+        try_join_all(created).await.map(drop)
+    }
+}
+
+fn founder(
+    dir: &Path,
+    id: ReplicaId,
+    address: String,
+) -> Result<(Directory, Member), ServiceError> {
+    let directory = Directory::lock(dir)?;
+    let key = directory.pending_key()?.pin();
+    Ok((directory, Member { id, addresses: vec![address], keys: vec![key] }))
+}
+
+/// Starts a campaign as soon as `node` reaches a quorum, instead of after the election timeout.
+async fn campaign<A: App>(node: &AppNode<A>) {
+    let Some(replica) = node.node() else { return };
+    let peers_needed = replica.membership().voters().len() / 2;
+    while replica.status().replica.connected_peers.len() < peers_needed {
+        sleep(POLL_PAUSE).await;
+    }
+    if peers_needed > 0 && node.leader().is_none() {
+        replica.shared().request(Control::Campaign);
+    }
+}
+
+async fn ready<A: App>(node: &AppNode<A>) -> Result<(), ServiceError> {
+    timeout(READY_TIMEOUT, node.ready()).await.unwrap_or_else(|_| {
+        let why = format!("a node is not ready after {READY_TIMEOUT:?}: {}", node.health());
+        Err(ServiceError::Unreachable(why))
+    })
+}
+
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        self.nodes().clear();
+        // Nodes stop in the background. After the rename they cannot create further files.
+        let deleted = self.root.with_extension("deleted");
+        let _ = std::fs::rename(&self.root, &deleted);
+        let _ = std::fs::remove_dir_all(deleted);
+    }
+}
+
+impl fmt::Debug for TestCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TestCluster")
+            .field("root", &self.root)
+            .field("peers", &self.settings.peers)
+            .finish_non_exhaustive()
+    }
+}

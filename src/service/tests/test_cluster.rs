@@ -1,0 +1,35 @@
+use super::{Words, count, say};
+use crate::service::{TestCluster, connect};
+
+#[tokio::test]
+async fn cluster_starts_without_an_election_timeout_and_keeps_its_data() {
+    let mut cluster = TestCluster::new(3).unwrap();
+    // Longer than the cluster waits for its nodes.
+    cluster.settings_mut().config.election_timeout *= 200;
+    cluster.settings_mut().node.request_timeout *= 200;
+    let nodes = cluster.start(Words::default).await.unwrap();
+    assert_eq!(say(&nodes[1], "a").await, 1);
+
+    cluster.stop(2).await;
+    assert!(!nodes[2].health().is_live());
+    let client = connect::<Words>(cluster.settings(0)).await.unwrap();
+    assert_eq!(client.execute("a".to_owned()).await, Ok(2));
+    let restarted = cluster.restart(2, Words::default()).await.unwrap();
+    assert_eq!(count(&restarted, "a").await, 2);
+
+    let dir = cluster.dir(0);
+    assert!(dir.exists());
+    drop(cluster);
+    assert!(!dir.exists());
+}
+
+#[tokio::test]
+async fn cluster_of_one_restarts_and_an_empty_one_is_refused() {
+    let cluster = TestCluster::new(1).unwrap();
+    for expected in [1, 2] {
+        let nodes = cluster.start(Words::default).await.unwrap();
+        assert_eq!(say(&nodes[0], "a").await, expected);
+    }
+
+    assert!(TestCluster::new(0).unwrap().start(Words::default).await.is_err());
+}

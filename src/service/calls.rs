@@ -21,6 +21,7 @@ use crate::wire::call_frame::CallKind;
 /// The service numbers in requests.
 pub(super) const APPLICATION: u64 = 0;
 pub(super) const GOSSIP: u64 = 1;
+pub(super) const CENSUS: u64 = 2;
 
 type Handler = Arc<dyn Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
@@ -82,6 +83,10 @@ pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, switch: Switch)
             (GOSSIP, _) => {
                 let reply = gossip::answer_call(&state, &call.request.body);
                 switch.answer(&call, reply.ok_or(CallKind::NotServed));
+            }
+            (CENSUS, _) => {
+                let groups = state.groups.get().expect("only a running host serves calls");
+                handlers.spawn(Arc::clone(groups).answer_census(call));
             }
             _ => switch.answer(&call, Err(CallKind::NotServed)),
         }

@@ -156,6 +156,10 @@ impl Catalog {
         self.groups.iter().map(|(group, entry)| (*group, entry))
     }
 
+    pub(super) fn listed_hosts(&self) -> impl Iterator<Item = ReplicaId> {
+        self.loads.keys().copied()
+    }
+
     /// Returns the ids that have changed after change number `seen`, with their latest numbers.
     pub(super) fn changes_after(&self, seen: u64) -> impl Iterator<Item = (u64, GroupId)> {
         self.changes.range(seen + 1..).map(|(version, group)| (*version, *group))

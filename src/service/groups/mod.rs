@@ -6,11 +6,13 @@
 
 mod admin;
 mod catalog;
+mod census;
 mod error;
 mod kinds;
 mod moves;
 mod rebalance;
 mod removal;
+mod repair;
 mod replicas;
 
 pub use self::catalog::Placement;

@@ -6,6 +6,8 @@
 //! - A membership is reported only once no earlier one is needed (M6), so the replicas that it
 //!   dropped can be deleted.
 //! - A change is made only from the membership that the catalog lists.
+//! - A report of the hosts names every member of group 0. One that it omitted would lose its
+//!   replicas for good.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -38,7 +40,7 @@ fn settled(node: &Shared) -> Option<Arc<Membership>> {
     })
 }
 
-fn leads(node: &Shared) -> bool {
+pub(super) fn leads(node: &Shared) -> bool {
     matches!(*node.leadership.borrow(), Leadership::Leads(_))
 }
 
@@ -55,6 +57,19 @@ pub(super) fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>)
         (None, new) => new.map(Change::AddVoter),
         (Some(old), None) => Some(Change::Remove(old)),
     }
+}
+
+/// Returns the members of group 0, or `None` if the only news is of hosts that await promotion.
+/// Those may never start, and a replacement should be listed at the moment its predecessor goes.
+fn hosts_to_report(
+    membership: &Membership,
+    listed: &BTreeSet<ReplicaId>,
+) -> Option<BTreeSet<ReplicaId>> {
+    let hosts: BTreeSet<_> = membership.members().map(|host| host.id).collect();
+    let is_joining = |id: &ReplicaId| membership.joining().iter().any(|new| new.id == *id);
+
+    let can_wait = hosts != *listed && hosts.symmetric_difference(listed).all(is_joining);
+    (!can_wait).then_some(hosts)
 }
 
 impl Groups {
@@ -74,8 +89,9 @@ impl Groups {
         let Some(membership) = settled(&self.hosts).filter(|new| Some(new.epoch()) > listed) else {
             return Ok(());
         };
-        let is_joining = |id: &ReplicaId| membership.joining().iter().any(|new| new.id == *id);
-        let hosts = membership.members().map(|host| host.id).filter(|id| !is_joining(id)).collect();
+
+        let listed_hosts = self.catalog().listed_hosts().collect();
+        let Some(hosts) = hosts_to_report(&membership, &listed_hosts) else { return Ok(()) };
         self.execute(Command::Hosts { epoch: membership.epoch(), hosts }).await
     }
 
@@ -134,6 +150,18 @@ impl Groups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn report_of_the_hosts_waits_for_a_new_joiner_but_never_omits_a_member() {
+        let ids = |last| (1..=last).map(ReplicaId::new).collect::<BTreeSet<_>>();
+        let voters = Membership::voters_only(ids(2)).expect("two voters");
+        let joined = voters.changed(Change::AddVoter(Member::new(ReplicaId::new(3)))).expect("new");
+
+        assert_eq!(hosts_to_report(&joined, &ids(2)), None);
+        for listed in [0, 1, 3, 4] {
+            assert_eq!(hosts_to_report(&joined, &ids(listed)), Some(ids(3)), "{listed} listed");
+        }
+    }
 
     #[test]
     fn changes_lead_to_any_target_and_drop_an_unwanted_joiner() {

@@ -1,4 +1,4 @@
-//! Checks that the groups can do without a host, before it is removed or replaced.
+//! Checks that a change of the hosts costs no group its quorum or a replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,9 +6,10 @@ use std::sync::Arc;
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 
+use crate::service::groups::census::Census;
 use crate::service::groups::error::numbers;
 use crate::service::groups::moves::next_change;
-use crate::service::groups::{GroupError, Groups};
+use crate::service::groups::{Catalog, GroupError, Groups};
 
 /// Returns `listed`, and the memberships that follow it on the way to `target`. The group may have
 /// reached one of them without the catalog knowing yet.
@@ -38,51 +39,72 @@ fn name_groups(mut groups: impl Iterator<Item = GroupId>) -> Option<String> {
     })
 }
 
-impl Groups {
-    /// Refuses to go from `hosts` to `next` if that would cost a group its quorum, now or during a
-    /// move, or if a group could replace a running replica only on a host that it has left.
-    ///
-    /// A removed host loses its links at once, and its replicas are rebuilt from the other voters.
-    /// A group that is created or moved after this check is not protected.
-    pub(in crate::service) async fn check_removal(
-        self: &Arc<Self>,
-        hosts: &Membership,
-        next: &Membership,
-    ) -> Result<(), GroupError> {
-        let stays =
-            |id| next.contains(id) && next.joining().iter().all(|new| new.replaces != Some(id));
-        if hosts.members().all(|host| stays(host.id)) {
-            return Ok(());
-        }
-        self.refresh().await?;
-        let unreachable = self.unreachable_hosts();
-        let is_up = |id| hosts.contains(id) && !unreachable.contains(&id);
-        let is_endangered = |of: &Membership| {
-            has_quorum(of, |id| hosts.contains(id)) && !has_quorum(of, stays)
-                || has_quorum(of, is_up) && !has_quorum(of, |id| is_up(id) && stays(id))
-        };
-        let catalog = self.catalog();
-        let endangered = catalog.entries().filter(|(_, entry)| {
-            memberships_ahead(&entry.membership, &entry.target).iter().any(is_endangered)
+/// Returns whether a host is still a member once all pending promotions are done.
+fn stays(hosts: &Membership, id: ReplicaId) -> bool {
+    hosts.contains(id) && hosts.joining().iter().all(|new| new.replaces != Some(id))
+}
+
+/// Group 0's membership before and after a change.
+struct HostChange<'a> {
+    hosts: &'a Membership,
+    next: &'a Membership,
+}
+
+impl HostChange<'_> {
+    /// Returns whether this change removes a host, or names a successor for it.
+    fn drops(&self, id: ReplicaId) -> bool {
+        let is_removed = self.hosts.contains(id) && !self.next.contains(id);
+        is_removed || stays(self.hosts, id) && !stays(self.next, id)
+    }
+
+    /// Returns whether this change makes an observer await promotion.
+    fn promotes(&self, id: ReplicaId) -> bool {
+        let is_joining = |hosts: &Membership| hosts.joining().iter().any(|new| new.id == id);
+        self.hosts.contains(id) && !is_joining(self.hosts) && is_joining(self.next)
+    }
+
+    /// Requires a live quorum without the dropped hosts in each of their groups, now and at every
+    /// step of a move. A host that is down does not count, because it may never return.
+    fn check_quorums(&self, catalog: &Catalog, census: &Census) -> Result<(), GroupError> {
+        let endangered = catalog.entries().filter(|(group, entry)| {
+            // A future voter has no replica yet, and is promoted only once that runs.
+            let is_live = |id| match entry.membership.voter_index(id) {
+                Some(_) => census.runs(id, *group),
+                None => census.is_up(id),
+            };
+            memberships_ahead(&entry.membership, &entry.target).iter().any(|membership| {
+                // A group that is lost already must not keep the others from being repaired.
+                has_quorum(membership, |id| self.hosts.contains(id))
+                    && membership.voters().iter().any(|voter| self.drops(voter.id))
+                    && !has_quorum(membership, |id| is_live(id) && stays(self.next, id))
+            })
         });
-        if let Some(groups) = name_groups(endangered.map(|(group, _)| group)) {
-            return Err(GroupError::Refused(format!(
-                "{groups} would lose their quorum; nothing has changed. Start every host that is \
-                 down or empty from its old directory, and wait until no group is moving. If a \
-                 group is lost for good, see `paxosctl retire --help`"
-            )));
-        }
-        // Removing a host that is down takes no replica away, and lets other groups be repaired.
-        let remaining = next.members().map(|host| host.id);
-        let remaining = remaining.filter(|id| stays(*id) && !unreachable.contains(id)).collect();
-        let (mut degraded, mut unusable) = (Vec::new(), BTreeSet::new());
+
+        let Some(groups) = name_groups(endangered.map(|(group, _)| group)) else { return Ok(()) };
+        Err(GroupError::Refused(format!(
+            "{groups} would lose their quorum; nothing has changed. Start every host that is down \
+             or empty from its old directory, and wait until `paxosctl groups` shows no group as \
+             stopped or moving. If a group is lost for good, see `paxosctl retire --help`"
+        )))
+    }
+
+    /// Requires that no group could replace a running replica only on a host that it has left.
+    /// Removing a host that is down takes no replica away, and lets other groups be repaired.
+    fn check_replicas(&self, catalog: &Catalog, census: &Census) -> Result<(), GroupError> {
+        let is_down = |id| self.hosts.contains(id) && !census.is_up(id);
+        let remaining = self.next.members().map(|host| host.id);
+        let remaining = remaining.filter(|id| stays(self.next, *id) && !is_down(*id)).collect();
+
+        let mut degraded = Vec::new();
+        let mut unusable = BTreeSet::new();
         for (group, entry) in catalog.entries() {
-            if entry.target.iter().any(|id| is_up(*id) && !stays(*id)) {
+            if entry.target.iter().any(|id| census.is_up(*id) && self.drops(*id)) {
                 let needed = entry.unusable_hosts(&remaining);
                 degraded.extend((!needed.is_empty()).then_some(group));
                 unusable.extend(needed);
             }
         }
+
         let Some(groups) = name_groups(degraded.into_iter()) else { return Ok(()) };
         Err(GroupError::Refused(format!(
             "{groups} would have too few replicas, because a group cannot return to a host that it \
@@ -91,6 +113,47 @@ impl Groups {
              cluster\"): {}",
             numbers(&Vec::from_iter(unusable))
         )))
+    }
+
+    /// Refuses to promote a host with replicas while an earlier release runs, which would report it
+    /// to the catalog as removed.
+    fn check_promotion(&self, catalog: &Catalog, census: &Census) -> Result<(), GroupError> {
+        let outdated = census.outdated_hosts();
+        let mut targets = catalog.entries().flat_map(|(_, entry)| &entry.target);
+
+        match targets.find(|id| self.promotes(**id)) {
+            Some(host) if !outdated.is_empty() => Err(GroupError::Refused(format!(
+                "an earlier release would delete the replicas of {host} during its promotion; \
+                 nothing has changed. Use `paxosctl set`, or first upgrade these hosts: {}",
+                numbers(&outdated)
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+impl Groups {
+    /// Refuses to go from `hosts` to `next` if that could cost a group its quorum or a replica.
+    ///
+    /// A removed host loses its links at once, and its replicas are rebuilt from the other voters.
+    /// A group that is created or moved after this check is not protected.
+    pub(in crate::service) async fn check_removal(
+        self: &Arc<Self>,
+        hosts: &Membership,
+        next: &Membership,
+    ) -> Result<(), GroupError> {
+        let change = HostChange { hosts, next };
+        if !hosts.members().any(|host| change.drops(host.id) || change.promotes(host.id)) {
+            return Ok(());
+        }
+
+        let census = self.census(hosts).await;
+        self.refresh().await?;
+
+        let catalog = self.catalog();
+        change.check_quorums(&catalog, &census)?;
+        change.check_replicas(&catalog, &census)?;
+        change.check_promotion(&catalog, &census)
     }
 }
 

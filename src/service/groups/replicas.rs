@@ -130,7 +130,7 @@ impl Groups {
                 self.act_on_changes();
             }
         };
-        futures::join!(follow, self.keep_hosts_listed());
+        futures::join!(follow, self.keep_hosts_listed(), self.keep_repairing());
     }
 
     /// Stops following the catalog. The replicas keep running.

@@ -36,7 +36,7 @@ pub(super) fn group(number: u64) -> GroupId {
 }
 
 impl Site {
-    async fn host(&self, host: usize) -> HostService {
+    pub(super) async fn host(&self, host: usize) -> HostService {
         open_host(self.settings(host), kinds()).await.unwrap()
     }
 
@@ -51,7 +51,9 @@ impl Site {
 }
 
 /// Repeats an operation for as long as the catalog is unavailable.
-async fn settled<T>(mut call: impl AsyncFnMut() -> Result<T, GroupError>) -> Result<T, GroupError> {
+pub(super) async fn settled<T>(
+    mut call: impl AsyncFnMut() -> Result<T, GroupError>,
+) -> Result<T, GroupError> {
     let attempt =
         async || Some(call().await).filter(|it| !it.as_ref().is_err_and(GroupError::is_retryable));
     eventually("the catalog", attempt).await
@@ -88,7 +90,7 @@ async fn stores(host: &HostService, numbers: impl IntoIterator<Item = u64>) {
 }
 
 /// Waits until the host's catalog shows all groups at rest, on none but these hosts.
-async fn all_moved_to(host: &HostService, voters: &[u16]) {
+pub(super) async fn all_moved_to(host: &HostService, voters: &[u16]) {
     let is_done = |placement: &crate::service::Placement| {
         let is_listed = |id: &ReplicaId| voters.contains(&id.number());
         !placement.is_moving

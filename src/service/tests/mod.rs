@@ -8,6 +8,7 @@ mod credentials;
 mod gossip;
 mod groups;
 mod handles;
+mod host_changes;
 mod test_cluster;
 
 use core::time::Duration;

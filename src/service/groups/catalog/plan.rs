@@ -1,4 +1,4 @@
-//! Chooses the moves that even out the hosts' numbers of replicas and of leaders.
+//! Chooses the moves that repair groups, and those that even out replicas and leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +48,35 @@ impl Leaders {
 }
 
 impl Catalog {
+    /// Returns a reachable destination for each group that lacks a voter and is moving to a host
+    /// that is `down`, for at most `moves_max` groups.
+    pub(in crate::service::groups) fn plan_redirects(
+        &self,
+        down: &[ReplicaId],
+        unreachable: &[ReplicaId],
+        moves_max: usize,
+    ) -> Vec<Move> {
+        let mut loads = self.loads.clone();
+        loads.retain(|host, _| !unreachable.contains(host));
+
+        let redirect = |(group, entry): (GroupId, &Entry)| {
+            let votes = |host: &ReplicaId| entry.membership.voter_index(*host).is_some();
+            let from = entry.target.iter().find(|host| down.contains(host) && !votes(host))?;
+            if self.listed_hosts().filter(votes).count() >= entry.target.len() {
+                return None;
+            }
+
+            // A voter that was about to leave is the best choice: it has the data.
+            let (to, load) = loads
+                .iter_mut()
+                .filter(|(host, _)| !entry.target.contains(host) && !entry.left.contains(host))
+                .min_by_key(|(host, load)| (!votes(host), **load))?;
+            *load += 1;
+            Some((group, *from, *to))
+        };
+        self.entries().filter_map(redirect).take(moves_max).collect()
+    }
+
     /// Returns moves from the most to the least loaded hosts. Afterwards at most `moving_max` groups
     /// are moving.
     ///

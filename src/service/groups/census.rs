@@ -1,0 +1,91 @@
+//! Asks the hosts which of their replicas can vote.
+//!
+//! A link to a host does not show that: the host may have died a moment ago, or a replica may have
+//! stopped on it.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_core::membership::Membership;
+use tokio::time::{sleep, timeout};
+
+use crate::service::calls;
+use crate::service::groups::Groups;
+use crate::shared::Shared;
+use crate::switch::{CallError, Incoming};
+
+/// How often a host checks whether its replicas have started, before it answers.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+/// The groups that can vote on each host that answered. `None` stands for a host of a release that
+/// does not list them.
+pub(super) struct Census(pub(super) BTreeMap<ReplicaId, Option<BTreeSet<GroupId>>>);
+
+impl Census {
+    pub(super) fn is_up(&self, host: ReplicaId) -> bool {
+        self.0.contains_key(&host)
+    }
+
+    /// Returns whether a host's replica can vote. On an earlier release, it is assumed to.
+    pub(super) fn runs(&self, host: ReplicaId, group: GroupId) -> bool {
+        let Some(groups) = self.0.get(&host) else { return false };
+        groups.as_ref().is_none_or(|groups| groups.contains(&group))
+    }
+
+    /// Returns the hosts that run an earlier release.
+    pub(super) fn outdated_hosts(&self) -> Vec<ReplicaId> {
+        self.0.iter().filter(|(_, groups)| groups.is_none()).map(|(host, _)| *host).collect()
+    }
+}
+
+fn can_vote(node: &Shared) -> bool {
+    let has_stopped = node.stopped.borrow().is_some();
+    !has_stopped && node.published(|published| published.status.repairing.is_none())
+}
+
+fn decode(reply: &[u8]) -> Option<BTreeSet<GroupId>> {
+    let group = |bytes: &[u8]| Some(GroupId::new(u64::from_le_bytes(bytes.try_into().ok()?)));
+    reply.chunks(size_of::<u64>()).map(group).collect()
+}
+
+impl Groups {
+    /// Asks all hosts, including this one. Takes at most the request timeout.
+    pub(super) async fn census(&self, hosts: &Membership) -> Census {
+        let hosts: Vec<_> = hosts.members().map(|host| host.id).collect();
+        let switch = &self.host.resources().switch;
+        let limit = self.settings.node.request_timeout;
+
+        let ask = |host| async move {
+            match calls::call(switch, (host, calls::CENSUS), Bytes::new(), limit).await {
+                Ok(reply) => Some((host, Some(decode(&reply)?))),
+                Err(CallError::NotServed(_)) => Some((host, None)),
+                Err(_) => None,
+            }
+        };
+        Census(join_all(hosts.into_iter().map(ask)).await.into_iter().flatten().collect())
+    }
+
+    /// Replies with the groups that can vote here. Waits briefly for those that were just created.
+    pub(in crate::service) async fn answer_census(self: Arc<Self>, call: Incoming) {
+        let starting = async {
+            // With an old catalog the reply lists too few groups, which is safe.
+            drop(self.refresh().await);
+            while self.replicas().iter().any(|(_, node)| node.is_none()) {
+                sleep(POLL_PAUSE).await;
+            }
+        };
+        let _ = timeout(self.settings.node.request_timeout / 2, starting).await;
+
+        let mut reply = Vec::new();
+        for (group, node) in self.replicas() {
+            if matches!(node, Some(Ok(node)) if can_vote(&node.shared())) {
+                reply.extend(group.number().to_le_bytes());
+            }
+        }
+        self.host.resources().switch.answer(&call, Ok(reply.into()));
+    }
+}

@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Parser;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Parser, ValueEnum as _};
 use paxos::core::sim::Preset;
 
 use crate::fault::{self, Fault};
+use crate::operator::{Action, Target};
 use crate::preset::{self, OnProcesses};
 
 const AFTER_HELP: &str = "\
 A run continues for up to five times its duration, until 1,000 operations have succeeded during
-faults.
+faults (50 with --operator).
 
 Exit codes: 0 passed, 1 violation, 2 invalid arguments, 3 inconclusive (too few operations),
 4 the run failed to execute, 130 interrupted";
@@ -28,7 +29,7 @@ struct Cli {
     /// Run for M minutes (0.1 to 1440)
     #[arg(long, value_name = "M", value_parser = minutes)]
     minutes: Option<Duration>,
-    /// Run for 20 seconds; implies --rootless
+    /// Run for 20 seconds, or 10 with --operator; implies --rootless
     #[arg(long)]
     smoke: bool,
     /// Measure downtime in a partial partition, for 78 s each: all, quorum-loss, constrained,
@@ -45,6 +46,13 @@ struct Cli {
     /// host. Takes about a minute
     #[arg(long, requires = "groups", conflicts_with_all = ["minutes", "smoke", "history"])]
     measure: bool,
+    /// Instead of faults, do an operator's routine work and mistakes, waiting only for readiness.
+    /// Needs no root
+    #[arg(long, value_name = "KIND", conflicts_with_all = ["preset", "groups", "faults", "lease"])]
+    operator: Option<Target>,
+    /// With --operator: comma-separated actions [default: all]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "operator")]
+    actions: Vec<Action>,
     /// Check a history saved by an earlier run
     #[arg(long, value_name = "FILE")]
     check: Option<PathBuf>,
@@ -70,6 +78,9 @@ struct Cli {
     /// The `kv` binary [default: built by cargo, or found next to this program]
     #[arg(long, value_name = "PATH")]
     kv: Option<PathBuf>,
+    /// A directory with the binaries `kv`, `shard-store` and `paxosctl`, such as another release's
+    #[arg(long, value_name = "DIR", conflicts_with = "groups")]
+    programs: Option<PathBuf>,
     /// Save the history to FILE, whatever the verdict
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
@@ -80,12 +91,14 @@ struct Cli {
 
 const MINUTES: (f64, f64) = (0.1, 1440.0);
 const SMOKE: Duration = Duration::from_secs(20);
+/// Shorter, because the last action runs to its end.
+const OPERATOR_SMOKE: Duration = Duration::from_secs(10);
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Invocation {
     Help(String),
-    Run(Options),
+    Run(Box<Options>),
     Check(PathBuf),
 }
 
@@ -103,6 +116,9 @@ pub(crate) struct Options {
     /// The number of groups, if hosts run instead of `kv`.
     pub(crate) groups: Option<usize>,
     pub(crate) measure: bool,
+    pub(crate) operator: Option<Target>,
+    pub(crate) actions: Vec<Action>,
+    pub(crate) programs: Option<PathBuf>,
     pub(crate) rootless: bool,
     pub(crate) kv: Option<PathBuf>,
     pub(crate) history: Option<PathBuf>,
@@ -123,7 +139,17 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
     if let Some(file) = cli.check {
         return Ok(Invocation::Check(file));
     }
-    let duration = cli.minutes.or(cli.smoke.then_some(SMOKE));
+
+    let mut actions = cli.actions;
+    let applies = |action: &Action| cli.operator.is_some_and(|target| action.applies_to(target));
+    if actions.is_empty() {
+        actions.extend(Action::value_variants().iter().copied().filter(applies));
+    } else if !actions.iter().all(applies) {
+        return Err("the action restore needs --operator nodes".into());
+    }
+
+    let smoke = if cli.operator.is_some() { OPERATOR_SMOKE } else { SMOKE };
+    let duration = cli.minutes.or(cli.smoke.then_some(smoke));
     match &cli.preset {
         Some(presets) if !presets.iter().any(|preset| preset.fits(cli.nodes)) => {
             Err("this preset needs --nodes 5".into())
@@ -131,7 +157,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
         None if duration.is_none() && !cli.measure => {
             Err("one of --minutes, --smoke, --preset or --check is required".into())
         }
-        Some(_) | None => Ok(Invocation::Run(Options {
+        Some(_) | None => Ok(Invocation::Run(Box::new(Options {
             duration: duration.unwrap_or_default(),
             nodes: cli.nodes,
             seed: cli.seed,
@@ -140,11 +166,14 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
             presets: cli.preset.unwrap_or_default(),
             groups: cli.groups.map(|groups| groups as usize),
             measure: cli.measure,
+            operator: cli.operator,
+            actions,
+            programs: cli.programs,
             rootless: cli.rootless || cli.smoke,
             kv: cli.kv,
             history: cli.history,
             keep: cli.keep,
-        })),
+        }))),
     }
 }
 

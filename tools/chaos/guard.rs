@@ -152,7 +152,7 @@ fn kill_servers(dir: &Path) {
     }
 }
 
-/// Returns the pids of processes whose arguments include `serve` followed by a path below `dir`.
+/// Returns the pids of processes with the argument `serve` or `--dir` before a path below `dir`.
 pub(crate) fn servers(dir: &Path) -> Vec<String> {
     let Ok(processes) = fs::read_dir("/proc") else {
         return Vec::new();
@@ -165,7 +165,7 @@ pub(crate) fn servers(dir: &Path) -> Vec<String> {
             let arguments: Vec<_> = line.split(|byte| *byte == 0).collect();
             arguments.windows(2).any(|pair| {
                 let path = Path::new(OsStr::from_bytes(pair[1]));
-                pair[0] == b"serve" && path.starts_with(dir)
+                matches!(pair[0], b"serve" | b"--dir") && path.starts_with(dir)
             })
         })
         .collect()

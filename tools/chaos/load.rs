@@ -7,8 +7,8 @@
 //! - Each key has a limited number of operations, few of them unknown, to keep checking cheap.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ const KINDS: [char; 3] = ['r', 'n', 'l'];
 pub(crate) struct Shared {
     pub(crate) begun: Instant,
     stop: AtomicBool,
+    /// Each request holds this for reading, and a pause for writing.
+    requests: RwLock<()>,
     /// Whether faults are active.
     pub(crate) stressed: AtomicBool,
     /// Whether large values are written, so that disks fill up.
@@ -60,6 +62,15 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Waits for the open requests, and holds back further ones until the guard is dropped.
+    pub(crate) fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.requests.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin_request(&self) -> RwLockReadGuard<'_, ()> {
+        self.requests.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Nanoseconds since the run began.
     pub(crate) fn now(&self) -> u64 {
         self.begun.elapsed().as_nanos() as u64
@@ -79,6 +90,7 @@ impl Load {
         let shared = Arc::new(Shared {
             begun: Instant::now(),
             stop: AtomicBool::new(false),
+            requests: RwLock::new(()),
             stressed: AtomicBool::new(false),
             bulky: AtomicBool::new(false),
             succeeded: AtomicU64::new(0),
@@ -159,9 +171,11 @@ impl Worker {
                 continue;
             };
             let (place, key, call) = self.choose();
+            let request = self.shared.begin_request();
             let start = self.shared.now();
             let (outcome, usable) = ask(&mut client, &key, &call);
             let end = self.shared.now();
+            drop(request);
             let rejected = matches!(outcome, Outcome::Rejected(_));
             self.count(&outcome, place);
             let asked = node as u16 + 1;

@@ -4,6 +4,7 @@
 //! cargo run --release --example chaos -- --minutes 10 --nodes 5
 //! cargo run --release --example chaos -- --preset chained
 //! cargo run --release --example chaos -- --minutes 10 --groups 100
+//! cargo run --release --example chaos -- --minutes 20 --operator hosts
 //! cargo run --release --example chaos -- --check FILE
 //! ```
 //!
@@ -26,7 +27,9 @@ mod info;
 mod layout;
 mod load;
 mod namespace;
+mod operator;
 mod preset;
+mod programs;
 mod proxy;
 mod report;
 mod rng;
@@ -38,7 +41,7 @@ use std::fmt;
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
@@ -54,6 +57,7 @@ use crate::fault::Fault;
 use crate::guard::{Guard, Resource};
 use crate::history::Operation;
 use crate::layout::{Plan, lay_out};
+use crate::programs::Program;
 use crate::rng::Rng;
 
 const EXIT_VIOLATION: u8 = 1;
@@ -88,8 +92,16 @@ fn main() -> ExitCode {
         }
         Ok(Invocation::Check(file)) => check(&file).unwrap_or_else(|error| fail(&error)),
         Ok(Invocation::Run(options)) => {
-            let ran =
-                options.groups.map_or_else(|| run(&options), |count| run_groups(&options, count));
+            let seed = seed_of(&options);
+            let ran = match (options.groups, options.operator) {
+                (Some(count), _) => in_directory(&options, |dir, guard, interrupted| {
+                    groups::run(&options, (count, seed), (dir, guard), interrupted)
+                }),
+                (None, Some(target)) => in_directory(&options, |dir, guard, interrupted| {
+                    operator::run(&options, target, seed, dir, guard, interrupted)
+                }),
+                (None, None) => run(&options, seed),
+            };
             ran.unwrap_or_else(|error| fail(&error))
         }
         Err(error) => {
@@ -132,11 +144,15 @@ fn seed_of(options: &Options) -> u64 {
     options.seed.unwrap_or(u64::from(since.subsec_nanos()) << 20 ^ since.as_secs())
 }
 
-fn run_groups(options: &Options, count: usize) -> Result<ExitCode, String> {
+/// Calls `run` with a new directory, which is kept if the run fails.
+fn in_directory(
+    options: &Options,
+    run: impl FnOnce(&Path, &Guard, &AtomicBool) -> Result<ExitCode, String>,
+) -> Result<ExitCode, String> {
     let interrupted = on_interrupt()?;
     let guard = Guard::start()?;
     let dir = directory(&guard)?;
-    let code = groups::run(options, (count, seed_of(options)), (&dir, &guard), &interrupted);
+    let code = run(&dir, &guard, &interrupted);
     let has_failed = code.is_err() || code == Ok(ExitCode::from(EXIT_VIOLATION));
     if options.keep || has_failed && !interrupted.load(Ordering::Relaxed) {
         guard.announce(&Resource::Kept(dir.clone()))?;
@@ -145,13 +161,12 @@ fn run_groups(options: &Options, count: usize) -> Result<ExitCode, String> {
     code
 }
 
-fn run(options: &Options) -> Result<ExitCode, String> {
-    let kv = kv_program(options)?;
+fn run(options: &Options, seed: u64) -> Result<ExitCode, String> {
+    let kv = Program::Kv.find(options)?;
     let interrupted = on_interrupt()?;
     let guard = Guard::start()?;
     let dir = directory(&guard)?;
     let capabilities = Capabilities::find(options.rootless, &dir, &guard)?;
-    let seed = seed_of(options);
     say(format_args!("chaos: {} replicas, {:?}, seed {seed}", options.nodes, options.duration));
     capabilities.lines.iter().for_each(say);
     let menu: Vec<Fault> =
@@ -261,42 +276,6 @@ fn directory(guard: &Guard) -> Result<PathBuf, String> {
     guard.announce(&Resource::Directory(dir.clone()))?;
     fs::create_dir(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     Ok(dir)
-}
-
-/// Finds the `kv` binary: from `--kv`, or next to this program, building it first under cargo.
-fn kv_program(options: &Options) -> Result<PathBuf, String> {
-    if let Some(kv) = &options.kv {
-        return Ok(kv.clone());
-    }
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
-    let dir = own.parent().expect("a program is in a directory");
-    if let Some(cargo) = std::env::var_os("CARGO") {
-        let target = dir.parent().and_then(Path::parent).expect("target/PROFILE/examples");
-        let mut build = Command::new(cargo);
-        build.args(["build", "--quiet", "--example", "kv", "--manifest-path"]);
-        build.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
-        build.arg("--target-dir").arg(target);
-        if dir.parent().is_some_and(|profile| profile.ends_with("release")) {
-            build.arg("--release");
-        }
-        // Build scripts treat these inherited variables as changes, which would force a large
-        // rebuild.
-        let of_package =
-            |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-        for (name, _) in std::env::vars().filter(|(name, _)| of_package(name)) {
-            build.env_remove(name);
-        }
-        let status = build.status().map_err(|error| format!("cannot run cargo: {error}"))?;
-        if !status.success() {
-            return Err("the example kv does not build".into());
-        }
-    }
-    let kv = dir.join("kv");
-    if kv.exists() {
-        Ok(kv)
-    } else {
-        Err(format!("{} is missing: build the example kv, or give --kv PATH", kv.display()))
-    }
 }
 
 /// Makes the clean-up process ignore signals, so that only the closing of its pipe ends it. Tokio

@@ -57,6 +57,8 @@ fn usage_errors_print_one_line_and_exit_with_2() {
         &["--faults", "flood", "--smoke"],
         &["--preset", "netsplit"],
         &["--preset", "howard"],
+        &["--smoke", "--actions", "wipe"],
+        &["--smoke", "--operator", "hosts", "--actions", "restore"],
         &["--frobnicate"],
         &[],
     ] {

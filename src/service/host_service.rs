@@ -336,7 +336,7 @@ impl HostService {
     }
 
     /// Waits until this host is a member, for at most the request timeout.
-    async fn groups(&self) -> Result<&Arc<Groups>, GroupError> {
+    pub(super) async fn groups(&self) -> Result<&Arc<Groups>, GroupError> {
         if self.state.groups.get().is_none() {
             drop(timeout(self.state.request_timeout, self.state.started()).await);
         }

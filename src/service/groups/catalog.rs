@@ -288,7 +288,7 @@ impl Catalog {
 
     /// Returns the hosts, best first. Ties are broken by a hash: leaders are balanced by group id, so
     /// a regular pattern could give one host all the leaders of its groups.
-    fn ranked_hosts(
+    pub(super) fn ranked_hosts(
         &self,
         group: GroupId,
         avoid: &[ReplicaId],

@@ -53,14 +53,16 @@ fn decode(reply: &[u8]) -> Option<BTreeSet<GroupId>> {
 }
 
 impl Groups {
-    /// Asks all hosts, including this one. Takes at most the request timeout.
-    pub(super) async fn census(&self, hosts: &Membership) -> Census {
+    /// Asks all hosts, including this one, and announces the removal of those that are `departing`.
+    /// Takes at most the request timeout.
+    pub(super) async fn census(&self, hosts: &Membership, departing: &[ReplicaId]) -> Census {
         let hosts: Vec<_> = hosts.members().map(|host| host.id).collect();
+        let request: &Bytes = &departing.iter().flat_map(|id| id.number().to_le_bytes()).collect();
         let switch = &self.host.resources().switch;
         let limit = self.settings.node.request_timeout;
 
         let ask = |host| async move {
-            match calls::call(switch, (host, calls::CENSUS), Bytes::new(), limit).await {
+            match calls::call(switch, (host, calls::CENSUS), request.clone(), limit).await {
                 Ok(reply) => Some((host, Some(decode(&reply)?))),
                 Err(CallError::NotServed(_)) => Some((host, None)),
                 Err(_) => None,
@@ -71,6 +73,11 @@ impl Groups {
 
     /// Replies with the groups that can vote here. Waits briefly for those that were just created.
     pub(in crate::service) async fn answer_census(self: Arc<Self>, call: Incoming) {
+        let (ids, _) = call.request.body.as_chunks();
+        let departing: Vec<_> =
+            ids.iter().map(|id| ReplicaId::new(u16::from_le_bytes(*id))).collect();
+        self.note_departures(&departing).await;
+
         let starting = async {
             // With an old catalog the reply lists too few groups, which is safe.
             drop(self.refresh().await);

@@ -7,6 +7,7 @@
 mod admin;
 mod catalog;
 mod census;
+mod departures;
 mod error;
 mod kinds;
 mod moves;

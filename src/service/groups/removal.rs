@@ -40,7 +40,7 @@ fn name_groups(mut groups: impl Iterator<Item = GroupId>) -> Option<String> {
 }
 
 /// Returns whether a host is still a member once all pending promotions are done.
-fn stays(hosts: &Membership, id: ReplicaId) -> bool {
+pub(super) fn stays(hosts: &Membership, id: ReplicaId) -> bool {
     hosts.contains(id) && hosts.joining().iter().all(|new| new.replaces != Some(id))
 }
 
@@ -136,7 +136,6 @@ impl Groups {
     /// Refuses to go from `hosts` to `next` if that could cost a group its quorum or a replica.
     ///
     /// A removed host loses its links at once, and its replicas are rebuilt from the other voters.
-    /// A group that is created or moved after this check is not protected.
     pub(in crate::service) async fn check_removal(
         self: &Arc<Self>,
         hosts: &Membership,
@@ -147,7 +146,19 @@ impl Groups {
             return Ok(());
         }
 
-        let census = self.census(hosts).await;
+        // An announcement restricts every host for a while, so a refused change makes none.
+        self.check_change(&change, &[]).await?;
+        let departing: Vec<_> =
+            hosts.members().map(|host| host.id).filter(|id| change.drops(*id)).collect();
+        self.check_change(&change, &departing).await
+    }
+
+    async fn check_change(
+        self: &Arc<Self>,
+        change: &HostChange<'_>,
+        announced: &[ReplicaId],
+    ) -> Result<(), GroupError> {
+        let census = self.census(change.hosts, announced).await;
         self.refresh().await?;
 
         let catalog = self.catalog();

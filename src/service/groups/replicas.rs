@@ -29,6 +29,7 @@ use crate::host::{Host, HostError};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::service::groups::catalog::Entry;
+use crate::service::groups::departures::Departures;
 use crate::service::groups::kinds::AnyNode;
 use crate::service::groups::{Catalog, Command, GroupError, Kinds};
 use crate::settings::Settings;
@@ -80,6 +81,7 @@ pub(in crate::service) struct Groups {
     /// The node of group 0.
     pub(super) hosts: Arc<Shared>,
     pub(super) moves: Semaphore,
+    pub(super) departures: Departures,
     kinds: Kinds,
     client: Client<Replicated<Catalog>>,
     catalog: Arc<RwLock<Catalog>>,
@@ -104,6 +106,7 @@ impl Groups {
             settings,
             hosts: node.shared(),
             moves: Semaphore::new(MOVES_MAX),
+            departures: Departures::default(),
             kinds,
             client: node.client(),
             catalog,
@@ -143,8 +146,10 @@ impl Groups {
     /// be repeated, so one with an unknown outcome is sent again.
     pub(in crate::service) async fn execute(
         self: &Arc<Self>,
-        command: Command,
+        mut command: Command,
     ) -> Result<(), GroupError> {
+        let _in_flight = self.screen(&mut command).await?;
+
         let mut attempts = 1;
         let reply = loop {
             match self.client.execute(command.clone()).await {

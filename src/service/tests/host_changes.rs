@@ -3,7 +3,7 @@
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Change;
 
-use super::groups::{add, all_moved_to, create, group, settled, total};
+use super::groups::{add, all_moved_to, create, group, kinds, settled, total};
 use super::*;
 use crate::node::control::reconfigure;
 use crate::service::{HostService, Kinds, open_host};
@@ -121,4 +121,29 @@ async fn replica_of_a_removed_host_is_rebuilt_on_a_host_that_is_up() {
 
     all_moved_to(&a, &[ids[0], ids[1], ids[4]].map(ReplicaId::number)).await;
     assert_eq!(total(&e, 1).await, 11);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_replica_is_not_placed_on_a_host_whose_removal_has_been_checked() {
+    let site = Site::new().await;
+    let mut settings = site.settings(0);
+    settings.group_replicas = 1;
+    let a = open_host(settings, kinds()).await.unwrap();
+    let [b, c] = site.ready_hosts([1, 2]).await;
+    timeout(PATIENCE, a.ready()).await.unwrap().unwrap();
+
+    // The removal is checked on another host, and has yet to be proposed.
+    let departing = c.id().unwrap();
+    let hosts = b.hosts().unwrap();
+    let next = hosts.changed(Change::Remove(departing)).unwrap();
+    let is_linked = |host: &HostService| host.gossip().iter().all(|peer| peer.is_reachable);
+    eventually("the links", async || (is_linked(&a) && is_linked(&b)).then_some(())).await;
+    settled(async || b.groups().await?.check_removal(&hosts, &next).await).await.unwrap();
+
+    create(&a, 1..=3, "sum").await;
+    let targets: Vec<_> = a.placements().into_iter().flat_map(|group| group.target).collect();
+    assert!(targets.len() == 3 && !targets.contains(&departing), "{targets:?}");
+
+    let refusal = a.move_replica(group(1), targets[0], departing).await.unwrap_err();
+    assert!(refusal.is_retryable() && refusal.to_string().contains("being removed"), "{refusal}");
 }

@@ -22,7 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[test]
 #[ignore = "the entry point of the processes that the other tests start"]
 fn node_process() -> ExitCode {
-    if env::var_os(IS_NODE).is_some() { crate::main() } else { ExitCode::SUCCESS }
+    assert!(env::var_os(IS_NODE).is_some(), "this is not a test: skip it");
+    crate::main()
 }
 
 fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {

@@ -1,7 +1,7 @@
 //! Tests that run members in this process and talk to them over etcd's gRPC API.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(clippy::print_stderr, reason = "reports skipped checks")]
+#![allow(clippy::print_stderr, reason = "prints logs after a failure")]
 
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use crate::messages::{
 use crate::options::Options;
 use crate::replica::Replica;
 
+#[path = "../../../tests/programs/browser.rs"]
+mod browser;
 mod gateway;
 mod http;
 mod json_clients;
@@ -255,27 +257,21 @@ async fn unsupported_methods_return_unimplemented() {
     core.end().await;
 }
 
-/// Renders the page in Chromium, if it is installed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "external: needs Chromium"]
 async fn status_page_shows_the_members_and_the_leader() {
     let core = Core::start(MEMBERS).await;
     core.client(0).await.put("k", "v").await.unwrap();
     let address = format!("http://127.0.0.1:{}/", core.port);
-    let browser = std::env::var_os("CHROMIUM").unwrap_or_else(|| "chromium".into());
-    let shown = std::process::Command::new(browser)
-        .args(["--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=5000"])
-        .args(["--dump-dom", &address])
-        .output();
-    match shown {
-        Err(_) => eprintln!("there is no chromium: not checked"),
-        Ok(shown) => {
-            let text = String::from_utf8(shown.stdout).unwrap();
-            for at in 0..MEMBERS {
-                let member = format!("<td>{} at 127.0.0.1:{}</td>", at + 1, core.port + at);
-                assert!(text.contains(&member), "{member} in {text}");
-            }
-            assert_eq!(text.matches("<tr class=\"leads\">").count(), 1, "{text}");
-        }
+
+    let profile = tempfile::tempdir().unwrap();
+    let mut chromium = browser::dump_dom(&address, profile.path());
+    let text = http::run(chromium.arg("--virtual-time-budget=5000"));
+
+    for at in 0..MEMBERS {
+        let member = format!("<td>{} at 127.0.0.1:{}</td>", at + 1, core.port + at);
+        assert!(text.contains(&member), "{member} in {text}");
     }
+    assert_eq!(text.matches("<tr class=\"leads\">").count(), 1, "{text}");
     core.end().await;
 }

@@ -1,9 +1,8 @@
 //! End-to-end tests with etcd's `etcdctl`, found through `ETCDCTL` or the path.
 //!
-//! Without it, these tests print a note and pass. The tests in `src/` do not need it.
+//! They are ignored by default, and `tools/external-tests` runs them.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(clippy::print_stderr, reason = "reports skipped checks")]
 
 mod ports;
 
@@ -19,16 +18,11 @@ use ports::free_ports;
 const MEMBERS: u16 = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn etcdctl() -> Option<Command> {
+fn etcdctl() -> Command {
     let program = std::env::var_os("ETCDCTL").unwrap_or_else(|| "etcdctl".into());
-    let found = Command::new(&program).arg("version").env("ETCDCTL_API", "3").output().is_ok();
-    if !found {
-        eprintln!("there is no etcdctl: not checked");
-        return None;
-    }
     let mut command = Command::new(program);
     command.env("ETCDCTL_API", "3");
-    Some(command)
+    command
 }
 
 /// A child process that is killed on drop.
@@ -90,7 +84,7 @@ impl Cluster {
 
     /// Returns an `etcdctl` command with all endpoints.
     fn ctl(&self) -> Command {
-        let mut command = etcdctl().unwrap();
+        let mut command = etcdctl();
         command.args(["--endpoints", &self.endpoints()]);
         command
     }
@@ -111,7 +105,7 @@ impl Cluster {
         let begin = Instant::now();
         loop {
             for at in (0..MEMBERS).filter(|at| self.members[usize::from(*at)].is_some()) {
-                let mut command = etcdctl().unwrap();
+                let mut command = etcdctl();
                 command.args([
                     "--endpoints",
                     &self.endpoint(at),
@@ -145,11 +139,9 @@ fn lines(child: &mut Process, count: usize) -> Vec<String> {
 
 /// A watch continues through two leader changes with no missing or repeated event.
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
     const PUTS: usize = 600;
-    if etcdctl().is_none() {
-        return;
-    }
     let mut cluster = Cluster::start();
     let mut watch = cluster.ctl();
     watch.args(["watch", "--prefix", "k", "--rev=1"]).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -186,10 +178,8 @@ fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
 /// When a lock's holder is killed, the next waiter gets the lock after the lease expires, never
 /// before.
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn lock_passes_to_the_next_waiter_when_its_holder_is_killed() {
-    if etcdctl().is_none() {
-        return;
-    }
     let cluster = Cluster::start();
     let lock = || {
         let mut command = cluster.ctl();
@@ -212,10 +202,8 @@ fn lock_passes_to_the_next_waiter_when_its_holder_is_killed() {
 /// Of two candidates, the second is elected once the first is killed and its lease expires, and an
 /// observer sees both. `etcdctl elect` uses one-minute leases.
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn second_candidate_is_elected_when_the_first_is_killed() {
-    if etcdctl().is_none() {
-        return;
-    }
     let cluster = Cluster::start();
     let elect = |arguments: &[&str]| {
         let mut command = cluster.ctl();
@@ -235,10 +223,8 @@ fn second_candidate_is_elected_when_the_first_is_killed() {
 /// A service that renews its lease stays registered well beyond the TTL, and disappears soon after
 /// it is killed. A client that reads the registry and then watches it sees the deletion.
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn service_stays_registered_until_it_is_killed() {
-    if etcdctl().is_none() {
-        return;
-    }
     let cluster = Cluster::start();
     let grant = cluster.say(&["lease", "grant", "2"]);
     let lease = grant.split(' ').nth(1).unwrap().to_owned();
@@ -263,10 +249,8 @@ fn service_stays_registered_until_it_is_killed() {
 /// The leader is killed halfway through a lease. The next leader grants the full TTL again, and all
 /// members report the expiry at the same revision.
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn killing_the_leader_does_not_shorten_a_lease() {
-    if etcdctl().is_none() {
-        return;
-    }
     let mut cluster = Cluster::start();
     let ttl = Duration::from_secs(6);
     let grant = cluster.say(&["lease", "grant", &ttl.as_secs().to_string()]);
@@ -287,7 +271,7 @@ fn killing_the_leader_does_not_shorten_a_lease() {
     assert!(killed.elapsed() >= ttl, "early: {:?}", killed.elapsed());
     let mut ends = Vec::new();
     for at in 0..MEMBERS {
-        let mut watch = etcdctl().unwrap();
+        let mut watch = etcdctl();
         watch.args(["--endpoints", &cluster.endpoint(at), "watch", "k", "--rev=3", "-w", "json"]);
         let mut watch = Process(watch.stdout(Stdio::piped()).spawn().unwrap());
         let line = lines(&mut watch, 1).remove(0);
@@ -301,10 +285,8 @@ fn killing_the_leader_does_not_shorten_a_lease() {
 /// Without a quorum, a put fails with etcd's message before `etcdctl` times out, and a serializable
 /// read succeeds.
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn minority_fails_writes_and_serves_serializable_reads() {
-    if etcdctl().is_none() {
-        return;
-    }
     let mut cluster = Cluster::start();
     cluster.say(&["put", "k", "v"]);
     let begin = Instant::now();
@@ -328,17 +310,14 @@ fn minority_fails_writes_and_serves_serializable_reads() {
     assert!(cluster.say(&["get", "k"]).starts_with("k\n"));
 }
 
-/// If etcd is installed, checks that both give the same output for every command in `commands.txt`.
+/// Both stores give the same output for every command in `commands.txt`.
 #[test]
+#[ignore = "external: needs etcd and etcdctl"]
 fn etcdctl_output_matches_etcd() {
-    let etcd = std::env::var_os("ETCD").unwrap_or_else(|| "etcd".into());
-    if etcdctl().is_none() || Command::new(etcd).arg("--version").output().is_err() {
-        eprintln!("there is no etcd: not checked");
-        return;
-    }
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut compare = Command::new(here.join("compare"));
     compare.arg(env!("CARGO_BIN_EXE_consistent-core"));
+    compare.env("PORT", free_ports(10 + MEMBERS).to_string());
     let mut child = compare.stdout(Stdio::piped()).spawn().unwrap();
     let mut text = String::new();
     child.stdout.take().unwrap().read_to_string(&mut text).unwrap();
@@ -351,13 +330,10 @@ fn etcdctl_output_matches_etcd() {
 /// Several clients take one lock repeatedly while members are killed and paused. The critical
 /// section fails if two clients are in it at once.
 #[test]
-#[ignore = "takes some minutes"]
+#[ignore = "takes some minutes, and needs etcdctl"]
 fn lock_is_exclusive_under_faults() {
     const CONTENDERS: usize = 4;
     const EACH: usize = 50;
-    if etcdctl().is_none() {
-        return;
-    }
     let mut cluster = Cluster::start();
     let held = cluster.dir.path().join("held");
     let alone = cluster.dir.path().join("alone");

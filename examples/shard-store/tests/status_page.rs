@@ -1,12 +1,11 @@
 //! Loads the status page of a real host in Chromium, with markup and binary data in a shard boundary.
 
 #![cfg(unix)]
-#![allow(clippy::print_stderr, reason = "a skipped test says so")]
 
-use std::env;
+#[path = "../../../tests/programs/browser.rs"]
+mod browser;
+
 use std::net::UdpSocket;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use paxos::{Secret, Settings};
@@ -24,26 +23,10 @@ const KEY: &[u8] = b"<script>document.title=1</script><img src=x>&lt;\xff\0";
 const KEY_AS_TEXT: &str =
     r"&lt;script&gt;document.title=1&lt;/script&gt;&lt;img src=x&gt;&amp;lt;\xff\x00";
 
-fn find_chromium() -> Option<PathBuf> {
-    let path = env::var_os("PATH")?;
-    let candidates = |dir: PathBuf| ["chromium", "chromium-browser"].map(|name| dir.join(name));
-    env::split_paths(&path).flat_map(candidates).find(|program| program.is_file())
-}
-
 /// Returns the DOM that Chromium builds from `url`.
-async fn load(chromium: &Path, url: &str) -> String {
+async fn load(url: &str) -> String {
     let profile = TempDir::new().expect("a temporary directory");
-    let is_root = profile.path().metadata().expect("our directory").uid() == 0;
-    let output = Command::new(chromium)
-        .args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"])
-        .args(["--disable-background-networking", "--disable-component-update"])
-        .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
-        .arg(format!("--user-data-dir={}", profile.path().display()))
-        // Chromium refuses to start as root with its sandbox.
-        .args(is_root.then_some("--no-sandbox"))
-        .args(["--dump-dom", url])
-        .kill_on_drop(true)
-        .output();
+    let output = Command::from(browser::dump_dom(url, profile.path())).kill_on_drop(true).output();
     let output = timeout(LIMIT, output).await.expect("Chromium exits").expect("Chromium starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("UTF-8")
@@ -66,12 +49,8 @@ async fn split_at_key(hosted: &Hosted) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "external: needs Chromium"]
 async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
-    let Some(chromium) = find_chromium() else {
-        assert!(env::var_os("CI").is_none(), "chromium is not on PATH; CI must install it");
-        eprintln!("skipped: chromium is not on PATH");
-        return;
-    };
     let dir = TempDir::new().expect("a temporary directory");
     let address = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
     let address = address.expect("a free port").to_string();
@@ -85,7 +64,7 @@ async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
     let url = format!("http://{}/", listener.local_addr().expect("a bound socket"));
     tokio::spawn(status::serve(listener, hosted.clone()));
 
-    let dom = load(&chromium, &url).await;
+    let dom = load(&url).await;
     for expected in [
         "<title>shard-store: host 1</title>",
         r#"<meta http-equiv="refresh""#,
@@ -96,7 +75,7 @@ async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
         assert!(dom.contains(expected), "{expected} is not in {dom}");
     }
     assert!(!dom.contains("<script") && !dom.contains("<img"), "{dom}");
-    let paused = load(&chromium, &format!("{url}paused")).await;
+    let paused = load(&format!("{url}paused")).await;
     assert!(paused.contains("Resume updates") && !paused.contains("http-equiv"), "{paused}");
     hosted.service().shutdown().await.expect("a clean shutdown");
 }

@@ -1,4 +1,4 @@
-//! Key files as `openssl`, editors and orchestrators produce them. Needs the `openssl` program.
+//! Key files as `openssl`, editors and orchestrators produce them.
 
 use std::fs;
 use std::io::Write as _;
@@ -31,6 +31,7 @@ fn pin_of(key: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "external: needs openssl"]
 async fn every_encoding_has_the_pin_that_openssl_computes_and_links() {
     let rsa = openssl("genrsa 2048", b"");
     for key in [
@@ -52,6 +53,7 @@ async fn every_encoding_has_the_pin_that_openssl_computes_and_links() {
 }
 
 #[test]
+#[ignore = "external: needs openssl"]
 fn key_is_found_among_other_blocks_and_text() {
     let pair = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
     let (key, certificate) = (pair.signing_key.serialize_pem(), pair.cert.pem());
@@ -76,6 +78,7 @@ fn key_is_found_among_other_blocks_and_text() {
 }
 
 #[test]
+#[ignore = "external: needs openssl"]
 fn unusable_key_is_refused_with_the_cause() {
     let key = openssl("ecparam -name prime256v1 -genkey -noout", b"");
     let curve = |name| openssl(&format!("ecparam -name {name} -genkey"), b"");

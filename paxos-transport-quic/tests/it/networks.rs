@@ -1,6 +1,5 @@
 //! Host names, address families and routes. Each test runs itself again in new user, network and
-//! mount namespaces, and is skipped where the system does not allow them.
-#![allow(clippy::print_stderr, reason = "a skipped test says so")]
+//! mount namespaces.
 
 use std::process::Command;
 
@@ -25,21 +24,18 @@ fn in_namespaces(setup: &str) -> bool {
     }
     let hosts = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&hosts, HOSTS).unwrap();
-    let unshare = |then: &str| {
-        let mut command = Command::new("unshare");
-        command.args(["-rnm", "sh", "-c", &format!("{SETUP} && {setup} && {then}")]);
-        command.arg(hosts.path()).env(INSIDE, "1");
-        command
-    };
-    if !unshare("true").output().is_ok_and(|output| output.status.success()) {
-        eprintln!("skipped: cannot set up namespaces");
-        return false;
-    }
-    let mut test = unshare("exec \"$@\"");
+
+    let mut test = Command::new("unshare");
+    test.args(["-rnm", "sh", "-c", &format!("{SETUP} && {setup} && exec \"$@\"")]);
+    test.arg(hosts.path()).env(INSIDE, "1");
     test.arg(std::env::current_exe().unwrap());
-    let output = test.args(["--exact", std::thread::current().name().unwrap()]).output().unwrap();
+    let output = test
+        .args(["--ignored", "--exact", std::thread::current().name().unwrap()])
+        .output()
+        .unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && printed.contains("1 passed"), "{printed}");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && printed.contains("1 passed"), "{printed}{errors}");
     false
 }
 
@@ -76,6 +72,7 @@ async fn assert_reachable(one: impl FnOnce(&Pair) -> QuicOptions, address: &str,
 }
 
 #[tokio::test]
+#[ignore = "external: needs ip, and permission to create namespaces"]
 async fn own_name_that_resolves_to_loopback_is_reachable() {
     if in_namespaces(WITH_IPV6) {
         let one = |pair: &Pair| pair.options(1, ["debian:7101", "ipv4:1"]);
@@ -86,6 +83,7 @@ async fn own_name_that_resolves_to_loopback_is_reachable() {
 }
 
 #[tokio::test]
+#[ignore = "external: needs ip, and permission to create namespaces"]
 async fn explicit_and_single_machine_addresses_are_not_widened() {
     if in_namespaces(WITH_IPV6) {
         for (addresses, bound) in [
@@ -101,6 +99,7 @@ async fn explicit_and_single_machine_addresses_are_not_widened() {
 }
 
 #[tokio::test]
+#[ignore = "external: needs ip, and permission to create namespaces"]
 async fn names_work_where_ipv6_is_off() {
     if in_namespaces(WITHOUT_IPV6) {
         let listen = listen_address("ipv4:7101");
@@ -112,6 +111,7 @@ async fn names_work_where_ipv6_is_off() {
 }
 
 #[tokio::test]
+#[ignore = "external: needs ip, and permission to create namespaces"]
 async fn local_errors_are_reported_as_the_kernel_gives_them() {
     if in_namespaces("true") {
         let pair = Pair::new();

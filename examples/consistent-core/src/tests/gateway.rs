@@ -27,8 +27,9 @@ fn comparable(mut value: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "external: needs etcd"]
 async fn responses_match_those_of_etcd() {
-    let Some(mut etcd) = program("etcd", &["--version"]) else { return };
+    let mut etcd = program("etcd");
     let (dir, theirs) = (tempfile::tempdir().unwrap(), free_ports(2));
     let [clients, peers] = [theirs, theirs + 1].map(|port| format!("http://127.0.0.1:{port}"));
     etcd.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);

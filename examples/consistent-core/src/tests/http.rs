@@ -82,20 +82,13 @@ pub(super) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool)
     }
 }
 
-/// Returns a command for a program that is installed and passes `probe`. The variable with its name
-/// in capitals overrides the path.
-pub(super) fn program(name: &str, probe: &[&str]) -> Option<Command> {
+/// Returns a command for an external program. The variable with its name in capitals overrides the
+/// path.
+pub(super) fn program(name: &str) -> Command {
     let path = std::env::var_os(name.to_uppercase()).unwrap_or_else(|| name.into());
-    let command = || {
-        let mut command = Command::new(&path);
-        command.env("ETCDCTL_API", "3").env("no_proxy", "*").stdin(Stdio::null());
-        command
-    };
-    if !command().args(probe).output().is_ok_and(|output| output.status.success()) {
-        eprintln!("`{name} {}` fails: not checked", probe.join(" "));
-        return None;
-    }
-    Some(command())
+    let mut command = Command::new(path);
+    command.env("ETCDCTL_API", "3").env("no_proxy", "*").stdin(Stdio::null());
+    command
 }
 
 /// Runs a command that must succeed, and returns its output.

@@ -1,4 +1,4 @@
-//! Programs that use only the JSON gateway: Patroni and etcd3gw, if they are installed.
+//! Programs that use only the JSON gateway: Patroni and etcd3gw.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -15,14 +15,11 @@ use super::{Core, MEMBERS, free_ports};
 const NOBODY: u32 = 65_534;
 
 /// Returns the directory of Postgres's programs, as Debian installs them.
-fn postgres_programs() -> Option<PathBuf> {
+fn postgres_programs() -> PathBuf {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let found =
         versions.map(|entry| entry.path().join("bin")).find(|bin| bin.join("initdb").exists());
-    if found.is_none() {
-        eprintln!("there is no PostgreSQL: not checked");
-    }
-    found
+    found.expect("PostgreSQL is installed in /usr/lib/postgresql")
 }
 
 /// Patroni with its Postgres server. Dropping it kills both, so it cannot release its lease.
@@ -35,7 +32,7 @@ struct Patroni {
 }
 
 impl Patroni {
-    fn start(mut command: Command, name: &str, core: &Core, programs: &Path) -> Self {
+    fn start(name: &str, core: &Core, programs: &Path) -> Self {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
         let address = |port| format!("127.0.0.1:{port}");
         let config = json!({
@@ -64,6 +61,8 @@ impl Patroni {
         });
         // JSON is valid YAML.
         fs::write(dir.path().join("patroni.yml"), config.to_string()).unwrap();
+
+        let mut command = program("patroni");
         if fs::metadata(dir.path()).unwrap().uid() == 0 {
             chown(dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
             command.uid(NOBODY).gid(NOBODY);
@@ -102,14 +101,14 @@ impl Drop for Patroni {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "external: needs Patroni and PostgreSQL"]
 async fn patroni_elects_a_primary_and_fails_over() {
-    let patroni = || program("patroni", &["--version"]);
-    let (Some(command), Some(programs)) = (patroni(), postgres_programs()) else { return };
+    let programs = postgres_programs();
     let mut core = Core::start(MEMBERS).await;
     core.client(0).await.put("k", "v").await.unwrap();
-    let first = Patroni::start(command, "first", &core, &programs);
+    let first = Patroni::start("first", &core, &programs);
     wait_until("a primary", async || first.has_role("primary").await).await;
-    let second = Patroni::start(patroni().unwrap(), "second", &core, &programs);
+    let second = Patroni::start("second", &core, &programs);
     first.sql("create table t as select 1 as n").unwrap();
     wait_until("replication", async || second.sql("select n from t").is_some()).await;
     wait_until("a replica", async || second.has_role("replica").await).await;
@@ -130,6 +129,7 @@ async fn patroni_elects_a_primary_and_fails_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "external: needs the Python package etcd3gw"]
 async fn etcd3gw_uses_keys_leases_locks_and_watches() {
     const SCRIPT: &str = "
 import etcd3gw, sys
@@ -144,7 +144,7 @@ lease.revoke()
 print(next(events)['kv']['value'], next(events)['type'])
 cancel()
 ";
-    let Some(mut python) = program("python3", &["-c", "import etcd3gw"]) else { return };
+    let mut python = program("python3");
     let core = Core::start(MEMBERS).await;
     core.client(0).await.put("k", "v").await.unwrap();
     let output = run(python.args(["-c", SCRIPT, &core.port.to_string()]));

@@ -76,8 +76,9 @@ async fn observer_sees_each_leader_and_each_proclaimed_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "external: needs etcdctl"]
 async fn lock_service_and_client_side_recipe_exclude_each_other() {
-    let Some(mut etcdctl) = program("etcdctl", &["version"]) else { return };
+    let mut etcdctl = program("etcdctl");
     let core = Core::start(MEMBERS).await;
     let port = core.port;
     let (_, held) = contend(port, "lock/lock", 1).await.await.unwrap();
@@ -109,7 +110,7 @@ async fn etcdctl_reaches_all_members_and_ignores_a_password() {
         (["defrag", "--cluster", "--command-timeout=30s"], 3),
         (["get", "k", "--user=root:secret"], 2),
     ] {
-        let Some(mut etcdctl) = program("etcdctl", &["version"]) else { break };
+        let mut etcdctl = program("etcdctl");
         let output =
             run(etcdctl.arg(format!("--endpoints=127.0.0.1:{}", core.port)).args(arguments));
         assert_eq!(output.lines().count(), lines, "{output}");

@@ -33,8 +33,9 @@ fn assert_revoking_deletes_its_key(cluster: &Cluster, lease: &str) {
 }
 
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn saved_snapshot_and_export_are_restored_as_new_clusters() {
-    let Some(mut cluster) = Cluster::new() else { return };
+    let mut cluster = Cluster::new();
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(1);
     let lease = fill(&cluster);
@@ -69,8 +70,10 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
 }
 
 #[test]
+#[ignore = "external: needs etcd and etcdctl"]
 fn import_over_tls_keeps_revisions_versions_and_leases() {
-    let (Some(mut cluster), Some(etcd)) = (Cluster::new(), find("ETCD", "etcd")) else { return };
+    let etcd = find("ETCD", "etcd");
+    let mut cluster = Cluster::new();
     let etcd = cluster.start_etcd(&etcd);
     let lease = fill(&cluster);
     // More keys than `import` reads at once.
@@ -102,8 +105,9 @@ fn import_over_tls_keeps_revisions_versions_and_leases() {
 }
 
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn member_restarted_before_it_has_any_state_serves_no_clients() {
-    let Some(mut cluster) = Cluster::new() else { return };
+    let mut cluster = Cluster::new();
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(1);
     cluster.ctl(0, &format!("put large {}", "x".repeat(100_000))).unwrap();

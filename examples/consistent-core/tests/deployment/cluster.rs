@@ -33,13 +33,14 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Returns a cluster with no running members, or `None` if there is no `etcdctl`.
-    pub(crate) fn new() -> Option<Self> {
-        let (etcdctl, dir) = (find("ETCDCTL", "etcdctl")?, tempfile::tempdir().unwrap());
+    /// Returns a cluster with no running members.
+    pub(crate) fn new() -> Self {
+        let etcdctl = find("ETCDCTL", "etcdctl");
+        let dir = tempfile::tempdir().unwrap();
         pki::generate(&dir.path().join("pki/etcd"));
         let flags = SERVER_TLS.split_whitespace().map(ToOwned::to_owned).collect();
         let (variables, port) = (Vec::new(), free_ports(8));
-        Some(Self { members: [None, None, None], flags, variables, port, etcdctl, dir })
+        Self { members: [None, None, None], flags, variables, port, etcdctl, dir }
     }
 
     pub(crate) fn dir(&self) -> &Path {

@@ -167,9 +167,11 @@ fn replace_members_under_load(cluster: &mut Cluster, kubernetes: &Kubernetes) {
 }
 
 #[test]
+#[ignore = "needs etcd and the programs of a Kubernetes control plane"]
 fn control_plane_moves_from_etcd_and_survives_wiped_members_and_a_restore() {
-    let Some(apiserver) = find("KUBE_APISERVER", "kube-apiserver") else { return };
-    let (Some(mut cluster), Some(etcd)) = (Cluster::new(), find("ETCD", "etcd")) else { return };
+    let apiserver = find("KUBE_APISERVER", "kube-apiserver");
+    let etcd = find("ETCD", "etcd");
+    let mut cluster = Cluster::new();
     let kubernetes = Kubernetes {
         bin: apiserver.parent().unwrap().to_owned(),
         dir: cluster.dir().to_owned(),

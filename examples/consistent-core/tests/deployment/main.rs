@@ -1,8 +1,8 @@
 //! End-to-end tests of `consistent-core run`, `restore` and `import`, with real processes and
-//! mutual TLS. A test skips with a message if a program that it needs is missing.
+//! mutual TLS. They need `etcdctl`, so `tools/external-tests` runs them.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(clippy::print_stderr, reason = "reports skipped checks, and logs after a failure")]
+#![allow(clippy::print_stderr, reason = "prints logs after a failure")]
 
 mod backup;
 mod cluster;

@@ -7,8 +7,9 @@ use crate::pki;
 use crate::process::{ensure, output, until};
 
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn cluster_grows_as_under_kubeadm_and_replaces_its_wiped_first_member() {
-    let Some(mut cluster) = Cluster::new() else { return };
+    let mut cluster = Cluster::new();
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(1);
     cluster.member(0).wait_for_log("founded a new, empty cluster");
@@ -46,8 +47,9 @@ fn cluster_grows_as_under_kubeadm_and_replaces_its_wiped_first_member() {
 }
 
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn removed_member_stops_and_rejoins_only_after_member_add() {
-    let Some(mut cluster) = Cluster::new() else { return };
+    let mut cluster = Cluster::new();
     cluster.start_all();
     assert!(cluster.ctl(0, "member remove 1234").unwrap_err().contains("member not found"));
     cluster.ctl(2, &format!("member remove {}", cluster.id(0, 2))).unwrap();
@@ -73,8 +75,9 @@ fn records_a_removal(cluster: &Cluster) -> bool {
 }
 
 #[test]
+#[ignore = "external: needs etcdctl"]
 fn clients_need_a_certificate_and_new_certificates_need_no_restart() {
-    let Some(mut cluster) = Cluster::new() else { return };
+    let mut cluster = Cluster::new();
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(1);
     pki::generate(&cluster.dir().join("other"));

@@ -8,15 +8,12 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Returns the program that `variable` names, or else `name` on the path, or reports a skip.
-pub(crate) fn find(variable: &str, name: &str) -> Option<PathBuf> {
+/// Returns the program that `variable` names, or else `name` on the path.
+pub(crate) fn find(variable: &str, name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|at| at.is_file());
     let found = std::env::var_os(variable).map(PathBuf::from).or(on_path);
-    if found.is_none() {
-        eprintln!("skipped: {name} is not on the path, and {variable} is not set");
-    }
-    found
+    found.unwrap_or_else(|| panic!("{name} is not on the path, and {variable} is not set"))
 }
 
 /// Returns a command that inherits no configuration, such as a proxy or a kubeconfig.

@@ -64,16 +64,6 @@ pub(crate) async fn catch_up(node: &Node<Machine>) {
 }
 
 impl Replica {
-    /// Starts the member with the default tuning flags.
-    #[cfg(test)]
-    pub(crate) async fn start(
-        layout: Layout,
-        carriers: &[Carrier],
-        allowance: Allowance,
-    ) -> Result<Self, String> {
-        Self::start_with(layout, carriers, allowance, Options::default()).await
-    }
-
     /// Starts the member with the given tuning flags.
     pub(crate) async fn start_with(
         layout: Layout,

@@ -31,7 +31,6 @@ mod monitoring;
 #[path = "../tests/ports/mod.rs"]
 mod ports;
 mod recipes;
-mod released_data;
 mod semantics;
 mod snapshots;
 

@@ -12,7 +12,7 @@ use crate::pki;
 use crate::ports::free_ports;
 use crate::process::{Process, command, ensure, find, output, until};
 
-const CORE: &str = env!("CARGO_BIN_EXE_consistent-core");
+pub(crate) const CORE: &str = env!("CARGO_BIN_EXE_consistent-core");
 /// The flags with which `etcdctl` and `consistent-core import` authenticate.
 pub(crate) const CLIENT_TLS: &str = "--cacert=pki/etcd/ca.crt \
     --cert=pki/etcd/healthcheck-client.crt --key=pki/etcd/healthcheck-client.key";

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::process::{Process, check, connect, free_base_port, program, shown, turn, wait_for};
 
 /// Repeats an idempotent request while leaders change, and returns its reply.
-fn retry(client: &mut Client, request: &str) -> String {
+pub(crate) fn retry(client: &mut Client, request: &str) -> String {
     let reply = wait_for(request, || client.say(request).ok().filter(|it| !it.is_of_the_moment()));
     shown(&reply)
 }

@@ -6,5 +6,6 @@ mod commands;
 mod process;
 #[path = "../../../../tests/kv/recordings.rs"]
 mod recordings;
+mod released_data;
 mod scans;
 mod transactions;

@@ -1,22 +1,22 @@
-//! Tests that a directory written by the released consistent-core opens with all of its data.
+//! Tests that directories and backups written by the releases open with all of their data.
 //!
-//! `tests/compat/fixtures/make`, under the repository root, has the commands that wrote it.
+//! `tests/compat/fixtures`, under the repository root, has the commands that wrote them.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use paxos::quic::Carrier;
+use tempfile::TempDir;
 use tonic::{Code, Request, Status};
 
-use super::{MEMBERS, free_ports};
 use crate::client::{Client, revision};
-use crate::layout::Layout;
+use crate::cluster::CORE;
 use crate::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
 };
-use crate::replica::Replica;
+use crate::ports::free_ports;
+use crate::process::{Process, command, output};
 
 /// The first port in the fixture's `core.toml`. The test never uses it.
 const FIXTURE_PORT: u16 = 28_950;
@@ -64,28 +64,22 @@ async fn leases(client: &Client) -> Vec<(i64, Vec<bytes::Bytes>)> {
     leases
 }
 
-/// Unpacks the fixture, and moves its members to ports from `port` on.
-fn unpack(into: &Path, port: u16) {
+fn unpack(archive: &str) -> TempDir {
+    let dir = TempDir::new().unwrap();
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/fixtures");
     let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xzmf"]).arg(fixtures.join("consistent-core.tar.gz"));
-    assert!(tar.arg("-C").arg(into).status().unwrap().success(), "{tar:?}");
-    let file = into.join("core/1/core.toml");
-    let mut text = fs::read_to_string(&file).unwrap();
-    for offset in [0, 1, 2, 100, 101, 102] {
-        text = text.replace(&format!(":{}", FIXTURE_PORT + offset), &format!(":{}", port + offset));
-    }
-    fs::write(file, text).unwrap();
+    tar.args(["--no-same-owner", "-xzmf"]).arg(fixtures.join(archive));
+    output(tar.arg("-C").arg(dir.path())).unwrap();
+    dir
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn released_directory_keeps_keys_history_leases_and_membership_and_accepts_writes() {
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(MEMBERS));
-    unpack(dir.path(), port);
-    let layout = Layout::load(&dir.path().join("core/1")).unwrap();
-    let allowance = crate::descriptors::Allowance::of(1024, crate::server::CONNECTIONS_MAX);
-    let replica = Replica::start(layout, &[Carrier::default()], allowance).await.unwrap();
-    let client = Client::connect(&format!("127.0.0.1:{port}")).await.unwrap();
+/// Starts a member with these arguments, checks its keys, history and leases, and
+/// writes to it. Returns the ids of the members.
+async fn assert_serves_fixture(dir: &Path, arguments: &str, port: u16) -> Vec<u64> {
+    let address = format!("127.0.0.1:{port}");
+    let member = Process::spawn(command(CORE, dir).args(arguments.split(' ')), dir.join("log"));
+    member.wait_for_log("clients on");
+    let client = Client::connect(&address).await.unwrap();
 
     let (in_snapshot, in_log) = (round("snapshot", 2), round("log", 16));
     assert_eq!(entries(&client, 0).await.unwrap(), [in_log, in_snapshot.clone()].concat());
@@ -97,13 +91,53 @@ async fn released_directory_keeps_keys_history_leases_and_membership_and_accepts
     let held = ["log/leased", "snapshot/leased"].map(|key| (86_400, vec![key.into()]));
     assert_eq!(leases(&client).await, held);
 
-    // Member 3 was removed before the snapshot, member 2 after it.
     let request = Request::new(MemberListRequest {});
     let listed: MemberListResponse =
         client.call("/etcdserverpb.Cluster/MemberList", request).await.unwrap();
-    assert_eq!(listed.members.iter().map(|member| member.id).collect::<Vec<_>>(), [1]);
 
     assert_eq!(client.put("new", "write").await.unwrap(), LAST_REVISION + 1);
     assert_eq!(client.get("new").await.unwrap().kvs[0].value, "write");
-    replica.shutdown().await;
+    listed.members.iter().map(|member| member.id).collect()
+}
+
+/// Runs the member in `data_dir` with the fixture's flags, except for the ports.
+async fn assert_runs_fixture(dir: &Path, data_dir: &str) {
+    let port = free_ports(1);
+    let clients = format!("http://127.0.0.1:{port}");
+    let peers = format!("http://127.0.0.1:{}", port + 100);
+    let arguments = format!(
+        "run --name=only --data-dir={data_dir} --initial-cluster-token=fixture \
+         --listen-client-urls={clients} --advertise-client-urls={clients} \
+         --listen-peer-urls={peers} --initial-advertise-peer-urls={peers} \
+         --initial-cluster=only={peers}"
+    );
+    assert_eq!(assert_serves_fixture(dir, &arguments, port).await.len(), 1);
+}
+
+#[tokio::test]
+async fn released_directory_of_serve_keeps_its_data() {
+    let dir = unpack("consistent-core.tar.gz");
+    let port = free_ports(3);
+    let file = dir.path().join("core/1/core.toml");
+    let mut text = fs::read_to_string(&file).unwrap();
+    for offset in [0, 1, 2, 100, 101, 102] {
+        text = text.replace(&format!(":{}", FIXTURE_PORT + offset), &format!(":{}", port + offset));
+    }
+    fs::write(file, text).unwrap();
+
+    // Member 3 was removed before the snapshot, member 2 after it.
+    assert_eq!(assert_serves_fixture(dir.path(), "serve core/1", port).await, [1]);
+}
+
+#[tokio::test]
+async fn released_directory_of_run_keeps_its_data() {
+    let dir = unpack("3a366149/consistent-core.tar.gz");
+    assert_runs_fixture(dir.path(), "core").await;
+}
+
+#[tokio::test]
+async fn released_backup_is_restored_with_its_data() {
+    let dir = unpack("3a366149/consistent-core.tar.gz");
+    output(command(CORE, dir.path()).args(["restore", "core.backup", "--data-dir=new"])).unwrap();
+    assert_runs_fixture(dir.path(), "new").await;
 }

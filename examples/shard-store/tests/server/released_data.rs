@@ -1,0 +1,46 @@
+//! Tests that a directory written by the released shard-store opens with all of its data.
+//!
+//! `tests/compat/fixtures/3a366149/make`, under the repository root, has the commands that wrote it.
+
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::cluster::retry;
+use crate::process::{Process, check, connect, free_base_port, turn, wait_for};
+
+const ARCHIVE: &str = "../../tests/compat/fixtures/3a366149/shard-store.tar.gz";
+
+#[test]
+fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xzmf"]).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE));
+    assert!(tar.arg("-C").arg(dir.path()).status().unwrap().success(), "{tar:?}");
+
+    let base = free_base_port();
+    let mut host = Process::run(dir.path(), base, 1, 1);
+    host.wait_until_ready();
+    let mut client = connect(base + 1);
+
+    assert_eq!(retry(&mut client, "DBSIZE"), ":8");
+    assert_eq!(retry(&mut client, "MGET alice bob"), "['-20' '20']");
+    for round in ["snapshot", "log"] {
+        let strings = format!("MGET {round}:left {round}:right {round}:deleted");
+        assert_eq!(retry(&mut client, &strings), "['left' 'r' nil]");
+        assert_eq!(retry(&mut client, &format!("LRANGE {round}:list 0 -1")), "['b' 'c']");
+    }
+
+    // One split is in the snapshots, and one in the logs.
+    wait_for("18 shards", || retry(&mut client, "INFO").contains("shards:18").then_some(()));
+    check(&mut client, "SELECT 1 => OK");
+    let entries = |round| (0..6).map(move |number| format!("'{round}:{number}' '{number:01000}'"));
+    let expected: Vec<_> = entries("log").chain(entries("snapshot")).collect();
+    assert_eq!(retry(&mut client, "RANGE a z"), format!("[{}]", expected.join(" ")));
+
+    assert_eq!(retry(&mut client, "MSET log:0 first snapshot:5 last"), "OK");
+    assert_eq!(retry(&mut client, "MGET log:0 snapshot:5"), "['first' 'last']");
+    assert!(host.terminate().success(), "{}", host.output());
+}

@@ -7,6 +7,7 @@
 #[cfg(feature = "service")]
 pub(crate) mod cbor;
 pub(crate) mod checked;
+pub(crate) mod inspector;
 mod limits;
 mod reader;
 mod shape;
@@ -19,6 +20,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 #[cfg(feature = "service")]
 pub use self::cbor::Cbor;
+#[doc(hidden)]
+pub use self::inspector::Inspector;
 pub use self::limits::DEFAULT_NESTING_MAX;
 pub(crate) use self::limits::Limits;
 
@@ -53,6 +56,12 @@ pub trait CommandCodec<C>: Send + Sync + 'static {
     /// answers of remote clients. It does not apply to commands that are already in the log.
     fn nesting_max(&self) -> usize {
         DEFAULT_NESTING_MAX
+    }
+
+    /// Returns what a node needs to check commands against the members' releases.
+    #[doc(hidden)]
+    fn inspector(&self) -> Option<Inspector<C>> {
+        None
     }
 }
 

@@ -123,6 +123,33 @@ pub enum Rejection {
          upgrade the node"
     )]
     CloseUnsupported,
+    /// Some members run a release that would not apply the command with the same meaning. It can
+    /// succeed once they are upgraded.
+    #[error("{0}")]
+    Unsupported(Box<Incompatibility>),
+}
+
+/// What some members lack to apply a command. See [`Rejection::Unsupported`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Incompatibility {
+    /// Names the fields or the variant, or says why the command does not decode.
+    pub what: String,
+    /// The members that lack them.
+    pub members: Vec<ReplicaId>,
+}
+
+impl fmt::Display for Incompatibility {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let members: Vec<_> = self.members.iter().map(ReplicaId::to_string).collect();
+        write!(
+            f,
+            "the release on {} does not support the command: {}; retry when every member runs a \
+             release that does",
+            members.join(", "),
+            self.what
+        )
+    }
 }
 
 /// The reason why a command's outcome is unknown.

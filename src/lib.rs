@@ -148,6 +148,7 @@ pub mod sim;
 pub mod time;
 
 mod clock;
+mod compat;
 mod driver;
 mod history;
 mod mailbox;

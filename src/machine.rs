@@ -103,7 +103,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Commands of a level are accepted once [`crate::Node::raise_level`] has raised the log to it,
     /// which requires every member to support it. A node whose log or snapshot has a higher level
     /// stops with [`crate::StopReason::Level`] or fails to start. docs/state-machines.md shows how
-    /// to add a command.
+    /// to add a command. A new cluster of the high-level API starts at its founders' common level.
     fn level(&self) -> u32 {
         0
     }

@@ -4,7 +4,7 @@
 //! waiting list and all queues before it.
 
 use core::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures::task::AtomicWaker;
 use paxos_core::ballot::Ballot;
@@ -16,11 +16,13 @@ use paxos_core::value::Level;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::clock::Clock;
+use crate::compat::Checker;
 use crate::error::{ClientError, ReconfigureError, StopReason, TransferError};
 use crate::mailbox::{Control, ReconfigureRequest, Source, TransferRequest};
 use crate::metrics::{Meters, Metrics};
 use crate::options::NodeOptions;
 use crate::pipeline::admission::{Admission, ClientBucket};
+use crate::pipeline::hold::Hold;
 use crate::pipeline::run::Callers;
 use crate::pipeline::session::Numbering;
 use crate::pipeline::unapplied::Unapplied;
@@ -65,6 +67,12 @@ pub(crate) struct Shared {
     pub(crate) unapplied: Unapplied,
     /// The newest own session that the log opened and the driver has not yet seen, or zero.
     opened: AtomicU64,
+    /// Set before the node starts, if its codec can inspect commands.
+    pub(crate) checker: OnceLock<Arc<Checker>>,
+    /// The number of commands applied without a value that other replicas may have used.
+    pub(crate) fields_ignored: AtomicU64,
+    /// Holds the commands of a new cluster until it has its first level.
+    pub(crate) level_hold: Hold,
     /// The number of clients created.
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
@@ -109,6 +117,9 @@ impl Shared {
             numbering: Numbering::new(),
             unapplied: Unapplied::new(applied),
             opened: AtomicU64::new(0),
+            checker: OnceLock::new(),
+            fields_ignored: AtomicU64::new(0),
+            level_hold: Hold::default(),
             owners: AtomicU64::new(0),
             published: Mutex::new(published),
             problems: Problems::default(),

@@ -75,10 +75,12 @@ use crate::machine::StateDigest;
 /// [`crate::Cbor`] lists the changes that are compatible, such as new variants and new fields with
 /// `#[serde(default)]`. An old command must also keep its effect.
 ///
-/// During a rolling upgrade, old replicas read what new ones write. They stop at an unknown
-/// variant, and they *ignore an unknown field*, which makes their state diverge. Either send the
-/// new commands only once every replica is upgraded, or let the cluster enforce that with
-/// [`App::level`] and [`App::level_of`].
+/// During a rolling upgrade, a command that a reachable member would misread is rejected with the
+/// retryable [`crate::Rejection::Unsupported`]. A new field passes while it holds its default. An
+/// old replica that finds such a command in the log, because it was down or is rolled back, stops.
+///
+/// To change what a command does, or to add state that is derived from commands, increase
+/// [`App::level`] and branch on [`Context::level`]. docs/releases.md covers each kind of change.
 ///
 /// # Snapshots
 ///
@@ -106,10 +108,10 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn apply(&mut self, cx: &Context, command: Self::Command) -> Self::Reply;
 
     /// Returns the highest command level that this release supports. Increase it by one when a
-    /// release adds a command or a field, or changes what a command does.
+    /// release changes what a command does. New variants and fields need no level.
     ///
-    /// The cluster's level, [`Context::level`], can be raised once every member supports the new
-    /// one. See [`crate::Node::raise_level`].
+    /// A new cluster starts at the level that all of its founders support. After an upgrade, raise
+    /// the cluster's level, [`Context::level`], with [`crate::Node::raise_level`].
     fn level(&self) -> u32 {
         0
     }

@@ -6,6 +6,9 @@
 //! - Bytes that [`encode`] returns have been decoded once, to a value that encodes alike.
 
 pub(crate) mod digest;
+mod fingerprint;
+mod inspect;
+mod outline;
 mod reader;
 mod writer;
 
@@ -17,7 +20,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::limits::{Fault, Guard};
-use super::{CodecError, CommandCodec, DEFAULT_NESTING_MAX, Encoded};
+use super::{CodecError, CommandCodec, DEFAULT_NESTING_MAX, Encoded, Inspector};
 
 /// The nesting limit for stored values. It fits the stack of [`crate::wire::replay::Stack::Large`].
 pub(crate) const STORED_NESTING_MAX: usize = 160_000;
@@ -63,6 +66,10 @@ impl<C: Serialize + DeserializeOwned> CommandCodec<C> for Cbor {
 
     fn encode_includes_check(&self) -> bool {
         true
+    }
+
+    fn inspector(&self) -> Option<Inspector<C>> {
+        Some(inspect::inspector())
     }
 }
 

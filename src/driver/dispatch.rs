@@ -265,6 +265,9 @@ impl<W: Waiter> Driver<W> {
             Some(HostFrame::Announce { origin, features, known, asks }) => {
                 self.on_announced(from, origin, (features, known), asks);
             }
+            Some(HostFrame::Compat { origin, release, frame }) => {
+                self.on_compat_frame(from, origin, release, frame);
+            }
             Some(HostFrame::Tunables { origin, tunables }) => {
                 self.on_peer_config(from, origin, &tunables);
             }
@@ -429,6 +432,7 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn expire(&mut self, now: Time) {
         self.forwarder.expire(now);
         let reason = if self.leader.is_some() { Rejection::Busy } else { Rejection::NoLeader };
+        self.expire_held(&reason, now);
         let (late, batches) = self.queue.expire(now);
         for waiting in late {
             self.shared.reject(waiting, ClientError::Rejected(reason.clone()));

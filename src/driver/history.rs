@@ -151,6 +151,13 @@ impl<W: Waiter> Driver<W> {
         self.history.offer(to, meta);
     }
 
+    /// Stores the lineage of releases beside the digests, and returns whether it has changed.
+    pub(super) fn save_lineage(&mut self, lineage: &[u8]) -> bool {
+        let has_changed = self.history.attach(lineage);
+        self.save_checkpoints();
+        has_changed
+    }
+
     fn save_checkpoints(&mut self) {
         if let Some(note) = self.history.take_note(self.snapshots.known()) {
             self.submit_snapshot_job(SnapshotJob::SaveNote(note));

@@ -8,6 +8,7 @@
 //! - After a storage failure or a halt, nothing more is sent or acknowledged.
 //! - The task waits only for its inputs, never for the disk or the state machine.
 
+mod approval;
 mod clock_watch;
 mod commit_delay;
 mod dispatch;
@@ -55,6 +56,7 @@ use paxos_core::replica::Replica;
 use paxos_core::trace::{Event, Packet};
 
 use crate::clock::{Alarm, Clock};
+use crate::driver::approval::Approvals;
 use crate::driver::clock_watch::ClockWatch;
 use crate::driver::commit_delay::CommitDelay;
 use crate::driver::dispatch::ForwardedBatch;
@@ -104,6 +106,7 @@ pub(crate) struct Driver<W> {
     requests: Inbox<Request<W>>,
     done: Inbox<WorkerEvent>,
     apply: ApplySender<W>,
+    approvals: Approvals<W>,
     queue: Queue<W>,
     reads: Reads<W>,
     quorum_reads: QuorumReads<W>,
@@ -282,6 +285,7 @@ impl<W: Waiter> Driver<W> {
         self.queue.measure(now);
         let count = self.intake.requests.len() as u64;
         self.shared.meters.requests.add(count);
+        self.screen_requests(now);
         self.take_requests(now);
         if self.timer.wake_at.is_some_and(|at| at <= now) {
             self.replica.handle_timeout(now);

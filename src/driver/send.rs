@@ -149,7 +149,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Returns whether this node and the selected peers are an accept quorum.
-    fn is_quorum_with(&self, is_selected: impl Fn(ReplicaId) -> bool) -> bool {
+    pub(super) fn is_quorum_with(&self, is_selected: impl Fn(ReplicaId) -> bool) -> bool {
         let membership = self.replica.membership();
         let voters = membership.voters_where(|id| id == self.id || is_selected(id));
         membership.quorums().is_accept_quorum(voters)

@@ -10,6 +10,7 @@ use paxos_core::replica::Replica;
 use tokio::sync::mpsc;
 
 use crate::clock::Clock;
+use crate::driver::approval::Approvals;
 use crate::driver::clock_watch::ClockWatch;
 use crate::driver::commit_delay::CommitDelay;
 use crate::driver::divergence::Comparison;
@@ -78,6 +79,7 @@ impl<W: Waiter> Driver<W> {
                 session,
                 Arc::clone(&shared.admission),
             ),
+            approvals: Approvals::new(life, now),
             reads: Reads::new(patience),
             quorum_reads: QuorumReads::new(),
             forwarder: Forwarder::new(options.forwards_max),

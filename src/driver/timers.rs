@@ -65,7 +65,7 @@ impl<W: Waiter> Driver<W> {
         let reads = !self.reads.is_empty() || !self.quorum_reads.is_empty();
         let mut at_latest = |at: Time| due = Some(due.map_or(at, |due| due.min(at)));
         let waits = !self.queue.is_empty() || self.forwarder.unanswered() > 0 || reads;
-        if waits || self.room == DiskSpace::Full {
+        if waits || !self.approvals.is_empty() || self.room == DiskSpace::Full {
             at_latest(self.timer.tended.after(SWEEP_INTERVAL));
         }
         if let Some(at) = self.queue.retry_at()
@@ -119,6 +119,7 @@ impl<W: Waiter> Driver<W> {
         while let Ok(request) = self.requests.receiver.try_recv() {
             self.intake.requests.push(request);
         }
+        self.intake.requests.extend(self.approvals.drain());
         let rejected = ClientError::Rejected(Rejection::Stopped);
         let arrived = self.intake.requests.drain(..).map(|request| request.into_waiting().1);
         let (readers, askers) = self.reads.drain();

@@ -29,6 +29,8 @@ pub(crate) const HISTORY: u64 = 4;
 pub(crate) const CLOCKS: u64 = 8;
 /// All optional features of this release.
 const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS;
+/// Commands are checked before they are proposed. It depends on the codec.
+pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The backoff between announcements grows to this many election timeouts.
 const PAUSE_MAX: u32 = 64;
 
@@ -65,6 +67,11 @@ impl Releases {
     /// any.
     pub(super) fn lacks(&self, peer: ReplicaId, feature: u64) -> bool {
         (self.said.contains_key(&peer) || self.silent.contains(&peer)) && !self.knows(peer, feature)
+    }
+
+    /// Returns whether the peer has announced features without this one.
+    pub(super) fn omits(&self, peer: ReplicaId, feature: u64) -> bool {
+        self.said.contains_key(&peer) && !self.knows(peer, feature)
     }
 
     /// Returns the log level that each peer announced, if any.
@@ -115,6 +122,7 @@ impl<W: Waiter> Driver<W> {
         self.releases.begins(peer, Question { at: now.after(pause), pause });
         self.peer_configs.begins(peer);
         self.history.forget(peer);
+        self.approvals.forget(peer, now);
         self.announce(peer, true);
     }
 
@@ -135,6 +143,7 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn announce(&mut self, to: ReplicaId, asks: bool) {
         let known = self.shared.known;
         let features = FEATURES | if self.hosted.is_some() { MULTI_GROUP } else { 0 };
+        let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
         let frame = HostFrame::Announce { origin: self.life, features, known, asks };
         // A lost request is retried.
         let _ = self.send_frame(to, Lane::Control, &frame);
@@ -159,6 +168,7 @@ impl<W: Waiter> Driver<W> {
         if asks {
             self.announce(from, false);
         }
+        self.send_lineage(from);
         self.send_config(from, features);
         self.begin_readings(from);
     }

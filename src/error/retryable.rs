@@ -34,6 +34,7 @@ impl Rejection {
             | Self::TimedOut
             | Self::NoQuorum
             | Self::Unsettled { .. }
+            | Self::Unsupported(_)
             | Self::Unreachable => true,
             Self::TooLarge { .. }
             | Self::Stopped

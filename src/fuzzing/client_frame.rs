@@ -94,7 +94,7 @@ pub fn seeds() -> Seeds {
     };
     let (cluster, group) = (ClusterId::new(0xc1), GroupId::new(0));
     let payload = Bytes::from_static(b"payload");
-    let both = Payload { bytes: Bytes::from_static(b"\x01\0\0\0a\0\0\0\0"), is_group: true };
+    let both = Payload::new(Bytes::from_static(b"\x01\0\0\0a\0\0\0\0"), true);
     let (slot, lag_max) = (Slot::new(12), Duration::from_millis(250));
     let read = |number, how| request(number, Operation::Read(how, payload.clone()));
     let answer = |number, outcome| Frame::Answer(Answer { number, outcome });
@@ -110,7 +110,15 @@ pub fn seeds() -> Seeds {
     let words = Rejection::Answer("no such key".into());
     let level = Rejection::Level { needed: 7, raised: 6 };
     let frames = [
-        ("hello", Frame::Hello(wire::Hello { cluster, group, frame_max: 1 << 20 })),
+        (
+            "hello",
+            Frame::Hello(wire::Hello {
+                cluster,
+                group,
+                frame_max: 1 << 20,
+                removes_defaults: false,
+            }),
+        ),
         ("welcome", Frame::Welcome(welcome)),
         ("command", request(1, Operation::Command(None, Payload::one(payload.clone())))),
         ("named", request(2, Operation::Command(Some(name), Payload::one(payload.clone())))),

@@ -152,6 +152,18 @@ impl HistoryCheck {
         }
     }
 
+    /// Returns the other bytes in the note, padded with zeros.
+    pub(crate) fn attachment(&self) -> &[u8] {
+        &self.checkpoints.attachment
+    }
+
+    /// Replaces the other bytes in the note, and returns whether they have changed.
+    pub(crate) fn attach(&mut self, bytes: &[u8]) -> bool {
+        let has_changed = self.checkpoints.attach(bytes);
+        self.unsaved |= has_changed;
+        has_changed
+    }
+
     /// Returns the note for the snapshot store, if it has changed. `stored` lists the store's
     /// snapshots.
     pub(crate) fn take_note(&mut self, stored: &[SnapshotMeta]) -> Option<Bytes> {

@@ -13,6 +13,9 @@ use crate::history::chain::HistoryDigest;
 const VERSION: u8 = 1;
 /// A store keeps two or three snapshots; the rest covers attempts that failed.
 const CHECKPOINTS_MAX: usize = 16;
+/// Each chunk of the attachment is stored as a digest of this slot, which older releases ignore.
+const ATTACHMENT_SLOT: u64 = u64::MAX;
+const CHUNK_BYTES: usize = 24;
 
 pub(super) fn put_digest(digest: HistoryDigest, out: &mut impl BufMut) {
     out.put_u64_le(digest.since.number());
@@ -30,20 +33,24 @@ pub(super) fn take_digest(rest: &mut impl Buf) -> Option<HistoryDigest> {
 
 /// The digests of recent snapshots. Slot and clock identify a snapshot before its image exists.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Checkpoints(Vec<HistoryDigest>);
+pub(crate) struct Checkpoints {
+    digests: Vec<HistoryDigest>,
+    /// Other bytes that the node keeps in the note, padded to whole chunks.
+    pub(super) attachment: Vec<u8>,
+}
 
 impl Checkpoints {
     pub(super) fn of(&self, meta: &SnapshotMeta) -> Option<HistoryDigest> {
         let matches = |known: &&HistoryDigest| (known.slot, known.clock) == (meta.slot, meta.clock);
-        self.0.iter().find(matches).copied()
+        self.digests.iter().find(matches).copied()
     }
 
     pub(super) fn insert(&mut self, new: HistoryDigest) {
-        self.0.retain(|known| (known.slot, known.clock) != (new.slot, new.clock));
-        if self.0.len() == CHECKPOINTS_MAX {
-            self.0.remove(0);
+        self.digests.retain(|known| (known.slot, known.clock) != (new.slot, new.clock));
+        if self.digests.len() == CHECKPOINTS_MAX {
+            self.digests.remove(0);
         }
-        self.0.push(new);
+        self.digests.push(new);
     }
 
     /// Keeps the checkpoints of the given snapshots from being the next to be evicted.
@@ -55,16 +62,28 @@ impl Checkpoints {
 
     /// Extends the digests that begin at `from` down to `since`.
     pub(super) fn rebase(&mut self, from: Slot, since: Slot, offset: u64) {
-        for digest in &mut self.0 {
+        for digest in &mut self.digests {
             if digest.since == from {
                 (digest.since, digest.sum) = (since, digest.sum.wrapping_add(offset));
             }
         }
     }
 
+    /// Replaces the attachment, and returns whether it has changed.
+    pub(super) fn attach(&mut self, bytes: &[u8]) -> bool {
+        let mut padded = bytes.to_vec();
+        padded.resize(bytes.len().next_multiple_of(CHUNK_BYTES), 0);
+        core::mem::replace(&mut self.attachment, padded) != self.attachment
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
-        self.0.iter().for_each(|digest| put_digest(*digest, &mut out));
+        for chunk in self.attachment.chunks(CHUNK_BYTES) {
+            out.put_slice(&chunk[..8]);
+            out.put_u64_le(ATTACHMENT_SLOT);
+            out.put_slice(&chunk[8..]);
+        }
+        self.digests.iter().for_each(|digest| put_digest(*digest, &mut out));
         out.put_u32_le(crc32c::crc32c(&out));
         out.into()
     }
@@ -90,7 +109,13 @@ impl Checkpoints {
         }
         let mut checkpoints = Self::default();
         while !rest.is_empty() {
-            checkpoints.insert(take_digest(&mut rest)?);
+            let entry = rest;
+            let digest = take_digest(&mut rest)?;
+            if digest.slot.number() == ATTACHMENT_SLOT {
+                checkpoints.attachment.extend(entry[..8].iter().chain(&entry[16..32]));
+            } else {
+                checkpoints.insert(digest);
+            }
         }
         Some(checkpoints)
     }
@@ -112,8 +137,9 @@ mod tests {
             };
             checkpoints.insert(digest);
         }
+        assert!(checkpoints.attach(&(1..30).collect::<Vec<_>>()));
         let note = checkpoints.encode();
-        assert_eq!(note.len(), 1 + CHECKPOINTS_MAX * 32 + 4);
+        assert_eq!(note.len(), 1 + (CHECKPOINTS_MAX + 2) * 32 + 4);
         assert_eq!(Checkpoints::decode(&note), Some(checkpoints));
         for index in 0..note.len() {
             let mut damaged = note.to_vec();

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::{Clock, SystemClock};
 use crate::codec::{CommandCodec, Postcard};
+use crate::compat::Checker;
 use crate::driver::{Driver, DriverParts, SnapshotInit, Supervisor, client_id};
 use crate::error::StartError;
 use crate::history::{Checkpoints, HistoryCheck};
@@ -37,7 +38,7 @@ use crate::status::Published;
 use crate::worker::apply::{Applier, ReplyTo, recall};
 use crate::worker::dedup::SessionState;
 use crate::worker::journal::{Journal, Recovery};
-use crate::worker::snapshot;
+use crate::worker::{log_codec, snapshot};
 
 /// Collects the parts of a [`Node`]. Created by [`Node::builder`].
 #[must_use = "nothing runs before `start`"]
@@ -371,17 +372,24 @@ pub(crate) fn assemble<M: StateMachine>(
     let (format, life, now) = (recovered.format.clone(), recovered.incarnation, clock.now());
     // The session table is rebuilt from the newest snapshot and the log after it.
     let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
-    let (replica, history) = recover(&config, recovered, &mut shelf, reached, clock.seed(), now)?;
+    let (replica, mut history) =
+        recover(&config, recovered, &mut shelf, reached, clock.seed(), now)?;
     announce(&format, life, machine.applied());
     trace_start(&options, &replica, reached, now);
     let published = Published::first(&replica, transport.counters());
     let (known, time) = (Level::known(machine.level()), Arc::clone(&clock));
     let shared = Shared::new(&options, &config, time, meters, published, known);
+    if let Some(inspector) = codec.inspector() {
+        let checker = Checker::new(inspector.schema, known.machine, history.attachment());
+        history.attach(&checker.lineage());
+        shared.checker.get_or_init(|| Arc::new(checker));
+    }
     let client = client_id(format.replica, life);
     let (requests_sender, requests) = mpsc::unbounded_channel();
     let (apply, items) = apply_queue();
-    let (words, told) = (Arc::clone(&codec), Arc::clone(&shared));
-    let applier = Applier::new(machine, kept, words, client, items, done_sender, told);
+    let log_codec = log_codec::checked(&codec, &shared);
+    let applier =
+        Applier::new(machine, kept, log_codec, client, items, done_sender, Arc::clone(&shared));
     let timeout = options.request_timeout;
     let node = Node::new(Home::of(&format), Arc::clone(&shared), timeout, codec, requests_sender);
     let parts = DriverParts {

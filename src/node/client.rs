@@ -7,6 +7,7 @@
 //! - A command is reported as rejected only if no attempt can have applied it.
 
 use core::fmt;
+use core::num::NonZeroU32;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -114,7 +115,9 @@ impl<M: StateMachine> Client<M> {
     /// [`ClientError::Unknown`] if it may have been applied. [`ClientError::ReplyNotKept`] if it
     /// was applied but its reply was lost.
     pub async fn execute(&self, command: M::Command) -> Result<M::Reply, ClientError> {
-        let (payload, deadline) = (self.encode(&command)?, self.deadline());
+        self.wait_for_level().await?;
+        let payload = self.encode(&command)?;
+        let deadline = self.deadline();
         drop(command);
         let applied = self.execute_once(payload, deadline, ReplyTo::Command).await?;
         Ok(applied.reply)
@@ -150,6 +153,7 @@ impl<M: StateMachine> Client<M> {
         if commands.is_empty() {
             return Ok(Applied { slot: Slot::ZERO, reply: Vec::new() });
         }
+        self.wait_for_level().await?;
         let payload = self.encode_all(&commands)?;
         drop(commands);
         self.execute_once(payload, self.deadline(), ReplyTo::Group).await
@@ -178,6 +182,7 @@ impl<M: StateMachine> Client<M> {
         delivery: Delivery,
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
+        self.wait_for_level().await?;
         let payload = self.encode(&command)?;
         drop(command);
         let deadline = self.deadline();
@@ -228,6 +233,7 @@ impl<M: StateMachine> Client<M> {
         name: SessionRequest,
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
+        self.wait_for_level().await?;
         let payload = self.encode(&command)?;
         drop(command);
         self.attempt_encoded(Some(name), payload, ReplyTo::Command).await
@@ -244,6 +250,7 @@ impl<M: StateMachine> Client<M> {
         name: SessionRequest,
         commands: Vec<M::Command>,
     ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
+        self.wait_for_level().await?;
         let payload = self.encode_all(&commands)?;
         drop(commands);
         self.attempt_encoded(Some(name), payload, ReplyTo::Group).await
@@ -279,13 +286,34 @@ impl<M: StateMachine> Client<M> {
     fn encode(&self, command: &M::Command) -> Result<Payload, ClientError> {
         self.admit(command)?;
         let payload = Payload::encode(&*self.codec, command);
-        payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))
+        let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
+        Ok(Payload { approval: self.approval(core::slice::from_ref(command)), ..payload })
     }
 
     fn encode_all(&self, commands: &[M::Command]) -> Result<Payload, ClientError> {
         commands.iter().try_for_each(|command| self.admit(command))?;
         let payload = Payload::group(&*self.codec, commands);
-        payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))
+        let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
+        Ok(Payload { approval: self.approval(commands), ..payload })
+    }
+
+    /// Returns the generation of the members' approvals, if they cover these commands. The commands
+    /// must be within the nesting limit.
+    pub(crate) fn approval(&self, commands: &[M::Command]) -> Option<NonZeroU32> {
+        let checker = self.shared.checker.get()?;
+        let has_shapes_in = self.codec.inspector()?.has_shapes_in;
+        checker.approval(|shapes| commands.iter().all(|command| has_shapes_in(command, shapes)))
+    }
+
+    /// Waits while a new cluster is being raised to its first level.
+    pub(crate) async fn wait_for_level(&self) -> Result<(), ClientError> {
+        if !self.shared.level_hold.is_set() {
+            return Ok(());
+        }
+        let deadline = self.deadline();
+        let is_late = move || self.shared.clock.now() >= deadline;
+        let is_raised = Box::pin(self.shared.level_hold.wait(is_late)).await;
+        if is_raised { Ok(()) } else { Err(ClientError::Rejected(Rejection::NoLeader)) }
     }
 
     /// Checks that the log's level allows this command. Rule U3.
@@ -556,7 +584,7 @@ mod tests {
         for len in [0, 1, SPARE_LEN - 1, SPARE_LEN, SPARE_LEN + 1, 300, 1000] {
             for is_group in [false, true] {
                 let bytes = (0..len).map(|byte| byte as u8).collect();
-                let payload = Payload { bytes, is_group };
+                let payload = Payload::new(bytes, is_group);
                 let spare = RetryPayload::of(&payload);
                 assert_eq!((spare.payload(), spare.payload()), (payload.clone(), payload));
                 assert_eq!(

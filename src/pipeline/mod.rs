@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod failover;
 pub(crate) mod fair_queue;
 pub(crate) mod forward;
+pub(crate) mod hold;
 pub(crate) mod queue;
 pub(crate) mod quorum_reads;
 pub(crate) mod reads;

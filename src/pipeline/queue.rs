@@ -582,7 +582,7 @@ impl<W> Queue<W> {
         payload: Payload,
     ) -> Command {
         let request = RequestNumber::new(self.next_number);
-        let Payload { bytes: payload, is_group } = payload;
+        let Payload { bytes: payload, is_group, .. } = payload;
         Command { kind, client: self.client, request, acknowledged_below, is_group, payload }
     }
 

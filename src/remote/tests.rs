@@ -25,7 +25,8 @@ use crate::wire::payload::Payload;
 
 const CLUSTER: ClusterId = ClusterId::new(0xc1);
 const GROUP: GroupId = GroupId::new(3);
-const HELLO: Hello = Hello { cluster: CLUSTER, group: GROUP, frame_max: 1 << 20 };
+const HELLO: Hello =
+    Hello { cluster: CLUSTER, group: GROUP, frame_max: 1 << 20, removes_defaults: false };
 const WELCOME: Welcome = Welcome {
     cluster: CLUSTER,
     group: GROUP,
@@ -103,10 +104,7 @@ fn frames() -> Vec<Frame> {
     };
     for operation in [
         Operation::Command(Some(name), Payload::one(Bytes::from_static(b"set"))),
-        Operation::Command(
-            Some(name),
-            Payload { bytes: Bytes::from_static(b"set"), is_group: true },
-        ),
+        Operation::Command(Some(name), Payload::new(Bytes::from_static(b"set"), true)),
         Operation::Open(session, SessionTtl::from_millis(1000)),
     ] {
         let timeout = Duration::from_millis(1500);

@@ -12,7 +12,7 @@ use core::time::Duration;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, RequestNumber, SessionId, SessionTtl, Slot};
 
-use crate::error::{ClientError, Rejection, Uncertainty};
+use crate::error::{ClientError, Incompatibility, Rejection, Uncertainty};
 use crate::request::{Consistency, SessionRequest};
 use crate::wire::payload::Payload;
 
@@ -26,6 +26,8 @@ pub(crate) const HEAD_BYTES: usize = 48;
 pub(crate) const GREETING_BYTES_MAX: usize = 1024;
 /// The bit of a [`Welcome`]'s features that announces [`Operation::Close`].
 const FEATURE_CLOSE: u32 = 1;
+/// The bit of a [`Hello`]'s features that announces [`Hello::removes_defaults`].
+const FEATURE_REMOVES_DEFAULTS: u32 = 2;
 /// The bits that a remote client's session id may use. The others are zero (rule C1).
 pub(crate) const SESSION_ID_MASK: u128 = u128::MAX >> 16;
 /// The length at which error messages are truncated.
@@ -41,6 +43,9 @@ pub(crate) struct Hello {
     pub(crate) group: GroupId,
     /// The largest frame that the client accepts.
     pub(crate) frame_max: u32,
+    /// Whether the client reads [`Rejection::Unsupported`], and then sends the command again without
+    /// the named fields if they hold their defaults.
+    pub(crate) removes_defaults: bool,
 }
 
 /// The node's answer to [`Hello`].
@@ -134,8 +139,9 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
     out.put_u32_le(0);
     match frame {
         Frame::Hello(hello) => {
-            let Hello { cluster, group, frame_max } = *hello;
-            put_greeting(out, 1, 0, frame_max, 0, cluster, group);
+            let Hello { cluster, group, frame_max, removes_defaults } = *hello;
+            let features = if removes_defaults { FEATURE_REMOVES_DEFAULTS } else { 0 };
+            put_greeting(out, 1, 0, frame_max, features, cluster, group);
         }
         Frame::Welcome(welcome) => {
             let Welcome { cluster, group, frame_max, requests_max, replica, leader, can_close } =
@@ -247,6 +253,7 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Rejected(Rejection::NoQuorum) => 13,
         ClientError::Rejected(Rejection::Unsettled { .. }) => 14,
         ClientError::Rejected(Rejection::Level { .. }) => 15,
+        ClientError::Rejected(Rejection::Unsupported(_)) => 16,
         ClientError::ReplyNotKept { .. } => 0x40,
         ClientError::Unknown(Uncertainty::Timeout) => 0x81,
         ClientError::Unknown(Uncertainty::Stopped) => 0x82,
@@ -266,14 +273,24 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
             out.put_u32_le(*raised);
         }
         ClientError::Rejected(Rejection::Codec(message) | Rejection::Answer(message)) => {
-            let cut = |end: &usize| message.is_char_boundary(*end);
-            let end = (0..=message.len().min(MESSAGE_BYTES_MAX)).rev().find(cut).unwrap_or(0);
-            out.put_slice(&message.as_bytes()[..end]);
+            put_message(out, message);
+        }
+        ClientError::Rejected(Rejection::Unsupported(incompatibility)) => {
+            let members = incompatibility.members.iter().take(u8::MAX.into());
+            out.put_u8(members.len() as u8);
+            members.for_each(|member| out.put_u16_le(member.number()));
+            put_message(out, &incompatibility.what);
         }
         ClientError::Rejected(Rejection::Unsettled { slot })
         | ClientError::ReplyNotKept { slot } => out.put_u64_le(slot.number()),
         ClientError::Rejected(_) | ClientError::Unknown(_) => {}
     }
+}
+
+fn put_message(out: &mut BytesMut, message: &str) {
+    let cut = |end: &usize| message.is_char_boundary(*end);
+    let end = (0..=message.len().min(MESSAGE_BYTES_MAX)).rev().find(cut).unwrap_or(0);
+    out.put_slice(&message.as_bytes()[..end]);
 }
 
 /// Decodes a frame's body, which excludes the length prefix.
@@ -330,11 +347,13 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     }
     let replica = ReplicaId::new(u16::from_le_bytes(take(rest)?));
     let frame_max = u32::from_le_bytes(take(rest)?);
-    let can_close = u32::from_le_bytes(take(rest)?) & FEATURE_CLOSE != 0;
+    let features = u32::from_le_bytes(take(rest)?);
+    let can_close = features & FEATURE_CLOSE != 0;
     let cluster = ClusterId::new(u128::from_le_bytes(take(rest)?));
     let group = GroupId::new(u64::from_le_bytes(take(rest)?));
     if kind == 1 {
-        return Ok(Frame::Hello(Hello { cluster, group, frame_max }));
+        let removes_defaults = features & FEATURE_REMOVES_DEFAULTS != 0;
+        return Ok(Frame::Hello(Hello { cluster, group, frame_max, removes_defaults }));
     }
     let requests_max = u32::from_le_bytes(take(rest)?);
     let known = u16::from_le_bytes(take(rest)?);
@@ -346,7 +365,7 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
 
 fn command(detail: u8, is_group: bool, rest: &mut Bytes) -> Result<Operation, ProtocolError> {
     if detail == 0 {
-        return Ok(Operation::Command(None, Payload { bytes: core::mem::take(rest), is_group }));
+        return Ok(Operation::Command(None, Payload::new(core::mem::take(rest), is_group)));
     }
     let session = SessionId::new(u128::from_le_bytes(take(rest)?));
     if detail == 3 {
@@ -358,7 +377,7 @@ fn command(detail: u8, is_group: bool, rest: &mut Bytes) -> Result<Operation, Pr
             let request = RequestNumber::new(number);
             let acknowledged_below = RequestNumber::new(u64::from_le_bytes(take(rest)?));
             let name = SessionRequest { session, request, acknowledged_below };
-            let payload = Payload { bytes: core::mem::take(rest), is_group };
+            let payload = Payload::new(core::mem::take(rest), is_group);
             Ok(Operation::Command(Some(name), payload))
         }
         2 => whole(rest, Operation::Open(session, SessionTtl::from_millis(number))),
@@ -378,14 +397,8 @@ fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, ProtocolError> {
         5 => Rejection::Superseded,
         6 => Rejection::TimedOut,
         7 => Rejection::Stopped,
-        8 | 9 => {
-            let message = core::mem::take(rest).to_vec();
-            let message = String::from_utf8(message).map_err(|_| ProtocolError::Malformed)?;
-            if message.len() > MESSAGE_BYTES_MAX {
-                return Err(ProtocolError::Malformed);
-            }
-            if detail == 8 { Rejection::Codec(message) } else { Rejection::Answer(message) }
-        }
+        8 => Rejection::Codec(message(rest)?),
+        9 => Rejection::Answer(message(rest)?),
         10 => Rejection::Unreachable,
         11 => Rejection::SessionUnknown,
         12 => Rejection::StaleRequest,
@@ -395,6 +408,12 @@ fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, ProtocolError> {
             raised: u32::from_le_bytes(take(rest)?),
         },
         14 => Rejection::Unsettled { slot: Slot::new(u64::from_le_bytes(take(rest)?)) },
+        16 => {
+            let [count] = take(rest)?;
+            let ids = (0..count).map(|_| take(rest).map(u16::from_le_bytes).map(ReplicaId::new));
+            let members = ids.collect::<Result<_, _>>()?;
+            Rejection::Unsupported(Box::new(Incompatibility { what: message(rest)?, members }))
+        }
         0x40 => {
             let slot = Slot::new(u64::from_le_bytes(take(rest)?));
             return whole(rest, ClientError::ReplyNotKept { slot });
@@ -413,6 +432,13 @@ fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, ProtocolError> {
         }
     };
     whole(rest, ClientError::Rejected(rejected))
+}
+
+fn message(rest: &mut Bytes) -> Result<String, ProtocolError> {
+    if rest.len() > MESSAGE_BYTES_MAX {
+        return Err(ProtocolError::Malformed);
+    }
+    String::from_utf8(core::mem::take(rest).into()).map_err(|_| ProtocolError::Malformed)
 }
 
 fn whole<T>(rest: &Bytes, read: T) -> Result<T, ProtocolError> {

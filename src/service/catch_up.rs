@@ -29,6 +29,7 @@ pub(super) async fn catch_up<M: StateMachine>(
     {
         sleep(POLL_PAUSE).await;
     }
+    node.shared().level_hold.wait(|| false).await;
     tracing::info!(replica = %own, "ready");
     state.phase.send_replace(Phase::Serving);
 }

@@ -28,6 +28,7 @@ mod contact;
 mod credentials;
 mod directory;
 mod error;
+mod first_level;
 mod forward;
 mod gossip;
 mod groups;

@@ -345,6 +345,9 @@ impl<M: StateMachine> Runner<M> {
             }
             None => self.start_node((storage, transport), machine).await?,
         };
+        if node.status().replica.incarnation.boot() == 1 {
+            super::first_level::raise(&node);
+        }
         let running = Running { client: node.client(), node };
         assert!(self.state.running.set(running).is_ok(), "the replica is started once");
         self.state.phase.send_replace(Phase::CatchingUp);

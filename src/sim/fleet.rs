@@ -209,6 +209,7 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::StaleRequest => "stale",
             Rejection::Level { .. } => "of a level too high",
             Rejection::ReservedSessionId => "reserved session id",
+            Rejection::Unsupported(_) => "unsupported",
             Rejection::CloseUnsupported => "close unsupported",
         },
         Err(ClientError::ReplyNotKept { .. }) => "reply not kept",

@@ -14,6 +14,7 @@ use paxos_core::value::{Batch, Level, Value};
 
 use crate::history::HistoryFrame;
 use crate::machine::StateDigest;
+use crate::wire::compat_frame::CompatFrame;
 
 pub(super) const VERSION: u8 = 2;
 /// A batch of at least this size is sent as a separate chunk instead of being copied.
@@ -100,6 +101,8 @@ pub(crate) enum HostFrame {
         /// The sender wants the receiver's announcement.
         asks: bool,
     },
+    /// A step in checking commands. `origin` and `release` are always the sender's.
+    Compat { origin: Incarnation, release: u32, frame: CompatFrame },
     /// The sender's settings.
     Tunables { origin: Incarnation, tunables: PeerConfig },
     /// The sender's clocks.
@@ -125,6 +128,7 @@ pub(crate) enum HostFrame {
 /// kind 10 History: see docs/formats/snapshot.md; the sequence is zero
 /// kind 11 Clock:  log time u64 · highest stamp u64 · leads u8 (0 or 1); the sequence is the wall clock;
 ///                  all three are milliseconds since 1970
+/// kind 12 Compat: see docs/formats/app.md; the sequence is the release
 /// ```
 pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
     let mut head = BytesMut::with_capacity(64);
@@ -136,6 +140,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         }
         HostFrame::History { origin, .. } => (10, *origin, 0),
         HostFrame::Clock { origin, reading } => (11, *origin, reading.wall.millis()),
+        HostFrame::Compat { origin, release, .. } => (12, *origin, u64::from(*release)),
         HostFrame::Forward { origin, sequence, .. } => (1, *origin, *sequence),
         HostFrame::Taken { origin, sequence, .. } => (2, *origin, *sequence),
         HostFrame::Refused { origin, sequence, .. } => (3, *origin, *sequence),
@@ -163,6 +168,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         }
         HostFrame::History { frame, .. } => frame.put(&mut head),
         HostFrame::AskPoint { .. } | HostFrame::NoPoint { .. } => {}
+        HostFrame::Compat { frame, .. } => frame.put(&mut head),
         HostFrame::Point { slot, .. } => head.put_u64_le(slot.number()),
         HostFrame::Announce { known, asks, .. } => {
             head.put_u16_le(known.library);
@@ -257,9 +263,15 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
         }
         10 if sequence == 0 => HostFrame::History { origin, frame: HistoryFrame::take(rest)? },
         11 => HostFrame::Clock { origin, reading: reading(sequence, rest)? },
+        12 => compat(origin, sequence, rest)?,
         _ => return None,
     };
     rest.is_empty().then_some(frame)
+}
+
+fn compat(origin: Incarnation, release: u64, rest: &mut Bytes) -> Option<HostFrame> {
+    let release = u32::try_from(release).ok()?;
+    Some(HostFrame::Compat { origin, release, frame: CompatFrame::take(rest)? })
 }
 
 fn reading(wall: u64, rest: &mut Bytes) -> Option<Reading> {
@@ -343,6 +355,13 @@ mod tests {
         };
         frames.push(HostFrame::Tunables { origin, tunables });
         frames.extend(HistoryFrame::samples().map(|frame| HostFrame::History { origin, frame }));
+        let payload = crate::wire::payload::Payload::join(&["a".into()]);
+        let steps = [
+            CompatFrame::Question { number: 1, payload },
+            CompatFrame::Answer { number: 2, objection: "fee".to_owned() },
+            CompatFrame::Lineage("releases".into()),
+        ];
+        frames.extend(steps.map(|frame| HostFrame::Compat { origin, release: 7, frame }));
         for reason in [Refusal::NotLeader, Refusal::Busy, Refusal::TooLarge, Refusal::StorageFull] {
             frames.push(HostFrame::Refused { origin, sequence: 1, reason });
         }

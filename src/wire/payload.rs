@@ -1,5 +1,7 @@
 //! The payload of a log command: one state machine command, or a group of them (protocol.md, S9).
 
+use core::num::NonZeroU32;
+
 use bytes::{BufMut, Bytes};
 use paxos_core::codec::COMMAND_HEADER_LEN;
 
@@ -14,11 +16,22 @@ pub(crate) struct Payload {
     pub(crate) bytes: Bytes,
     /// Whether `bytes` holds several length-prefixed commands.
     pub(crate) is_group: bool,
+    /// The generation of the approvals that cover the commands (rule U6). It is never sent.
+    pub(crate) approval: Option<NonZeroU32>,
 }
 
 impl Payload {
+    pub(crate) fn new(bytes: Bytes, is_group: bool) -> Self {
+        Self { bytes, is_group, approval: None }
+    }
+
     pub(crate) fn one(bytes: Bytes) -> Self {
-        Self { bytes, is_group: false }
+        Self::new(bytes, false)
+    }
+
+    /// Returns a payload of the same kind, with each command replaced.
+    pub(crate) fn with_commands(&self, mut commands: Vec<Bytes>) -> Self {
+        if self.is_group { Self::join(&commands) } else { Self::one(commands.remove(0)) }
     }
 
     /// Encodes a command and checks that it decodes.
@@ -45,7 +58,7 @@ impl Payload {
                 length.map_err(|_| CodecError("a command exceeds 4 GiB; split it".to_owned()))?;
             bytes[start..start + LENGTH].copy_from_slice(&length.to_le_bytes());
         }
-        Self { bytes: bytes.into(), is_group: true }.checked(codec)
+        Self::new(bytes.into(), true).checked(codec)
     }
 
     /// Makes a group of encoded commands, each far below 4 GiB.
@@ -55,7 +68,7 @@ impl Payload {
             bytes.extend_from_slice(&(command.len() as u32).to_le_bytes());
             bytes.extend_from_slice(command);
         }
-        Self { bytes: bytes.into(), is_group: true }
+        Self::new(bytes.into(), true)
     }
 
     fn checked<C: 'static>(self, codec: &dyn CommandCodec<C>) -> Result<Self, CodecError> {
@@ -119,7 +132,7 @@ mod tests {
         assert_eq!(read(&group), Ok(commands.to_vec()));
         let ends = [0, LENGTH + 6, 2 * LENGTH + 7, group.bytes.len()];
         for length in 0..group.bytes.len() {
-            let cut = Payload { bytes: group.bytes.slice(..length), is_group: true };
+            let cut = Payload::new(group.bytes.slice(..length), true);
             assert_eq!(read(&cut).is_ok(), ends.contains(&length), "{length}");
         }
         assert_eq!(weight(&group), group.bytes.len() + 3 * COMMAND_HEADER_LEN);

@@ -3,4 +3,5 @@
 pub(crate) mod apply;
 pub(crate) mod dedup;
 pub(crate) mod journal;
+pub(crate) mod log_codec;
 pub(crate) mod snapshot;

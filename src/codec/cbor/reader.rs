@@ -14,6 +14,7 @@ use ciborium_ll::{Decoder, Header, simple, tag};
 use serde::de::value::{BorrowedStrDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{self, Deserialize, DeserializeSeed, IgnoredAny, Unexpected, Visitor};
 
+use super::outline::{fits_f32, text_weight};
 use super::{SOME_TAG, check_nesting};
 use crate::codec::limits::{Fault, Guard, Limits};
 
@@ -26,14 +27,40 @@ pub(super) fn read<'de, T>(bytes: &'de [u8], nesting_max: usize) -> Result<T, Fa
 where
     T: Deserialize<'de>,
 {
-    let mut reader = Reader { rest: bytes, guard: Guard::new(Limits::request(nesting_max)) };
+    read_with_fidelity(bytes, nesting_max).map(|(value, _)| value)
+}
+
+/// Signs that a decoded value lacks something that its bytes had.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Fidelity {
+    /// Whether a field was skipped, a variant was unknown or a float was rounded.
+    pub(super) has_loss: bool,
+    /// Whether serde may have buffered a map, and skipped its fields unnoticed.
+    pub(super) is_buffered: bool,
+    /// The sum of [`text_weight`] over all text strings.
+    pub(super) text_sum: u64,
+}
+
+/// Like [`read`], and also returns the signs of loss.
+pub(super) fn read_with_fidelity<'de, T: Deserialize<'de>>(
+    bytes: &'de [u8],
+    nesting_max: usize,
+) -> Result<(T, Fidelity), Fault> {
+    let mut reader = Reader::new(bytes, nesting_max);
     let value = T::deserialize(&mut reader);
     check_nesting(reader.guard, nesting_max)?;
     let value = value?;
     match reader.rest.len() {
-        0 => Ok(value),
+        0 => Ok((value, reader.fidelity)),
         extra => Err(Fault::new(format_args!("{extra} bytes follow the end of the value"))),
     }
+}
+
+/// Returns how many bytes are read before decoding ends or fails.
+pub(super) fn bytes_read<'de, T: Deserialize<'de>>(bytes: &'de [u8], nesting_max: usize) -> usize {
+    let mut reader = Reader::new(bytes, nesting_max);
+    drop(T::deserialize(&mut reader));
+    bytes.len() - reader.rest.len()
 }
 
 fn truncated() -> Fault {
@@ -43,11 +70,33 @@ fn truncated() -> Fault {
 struct Reader<'de> {
     rest: &'de [u8],
     guard: Guard,
+    fidelity: Fidelity,
 }
 
 impl<'de> Reader<'de> {
     #[inline]
+    fn new(bytes: &'de [u8], nesting_max: usize) -> Self {
+        let guard = Guard::new(Limits::request(nesting_max));
+        Self { rest: bytes, guard, fidelity: Fidelity::default() }
+    }
+
+    /// Reads a header. The common ones of one byte take a shortcut.
+    #[inline]
     fn header(&mut self) -> Result<Header, Fault> {
+        let (&first, rest) = self.rest.split_first().ok_or_else(truncated)?;
+        let argument = first & 0x1f;
+        let header = match first {
+            0x00..0x18 => Header::Positive(argument.into()),
+            0x60..0x78 => Header::Text(Some(argument.into())),
+            0x80..0x98 => Header::Array(Some(argument.into())),
+            0xa0..0xb8 => Header::Map(Some(argument.into())),
+            _ => return self.any_header(),
+        };
+        self.rest = rest;
+        Ok(header)
+    }
+
+    fn any_header(&mut self) -> Result<Header, Fault> {
         Decoder::from(&mut self.rest).pull().map_err(|error| match error {
             ciborium_ll::Error::Io(_) => truncated(),
             ciborium_ll::Error::Syntax(_) => Fault::new("the bytes are not valid CBOR"),
@@ -70,7 +119,9 @@ impl<'de> Reader<'de> {
     }
 
     fn text(&mut self, len: usize) -> Result<&'de str, Fault> {
-        str::from_utf8(self.bytes(len)?).map_err(Fault::new)
+        let text = str::from_utf8(self.bytes(len)?).map_err(Fault::new)?;
+        self.fidelity.text_sum += text_weight(text);
+        Ok(text)
     }
 
     /// Reads the content of a bignum tag.
@@ -102,6 +153,8 @@ impl<'de> Reader<'de> {
         if left.is_some_and(|len| len > self.rest.len()) {
             return Err(truncated());
         }
+        // `flatten` writes a map of indefinite length.
+        self.fidelity.is_buffered |= levels == UNTYPED_LEVELS || left.is_none();
         self.nested(levels, |reader| {
             let mut elements = Elements { reader, left };
             let value = if matches!(header, Header::Array(_)) {
@@ -158,7 +211,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     type Error = Fault;
 
     typed! {
-        deserialize_bool(), deserialize_char(), deserialize_f32(), deserialize_f64(),
+        deserialize_bool(), deserialize_char(), deserialize_f64(),
         deserialize_i8(), deserialize_i16(), deserialize_i32(), deserialize_i64(),
         deserialize_u8(), deserialize_u16(), deserialize_u32(), deserialize_u64(),
         deserialize_i128(), deserialize_u128(), deserialize_str(), deserialize_string(),
@@ -177,7 +230,14 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         self.item(UNTYPED_LEVELS, visitor)
     }
 
+    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        let header = self.header()?;
+        self.fidelity.has_loss |= matches!(header, Header::Float(number) if !fits_f32(number));
+        self.scalar(header, 1, visitor)
+    }
+
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        self.fidelity.has_loss = true;
         self.item(1, visitor)
     }
 
@@ -209,7 +269,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
-        _: &'static [&'static str],
+        variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Fault> {
         let has_data = self.accept(Header::Map(Some(1)))?;
@@ -217,6 +277,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
             return Err(de::Error::invalid_type(Unexpected::Other("no variant name"), &visitor));
         };
         let name = self.text(len)?;
+        self.fidelity.has_loss |= !variants.contains(&name);
         visitor.visit_enum(Variant { reader: self, name, has_data })
     }
 }

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout_at;
 
 use crate::codec::{CodecError, CommandCodec, Limits, Postcard, checked};
+use crate::compat::without_defaults;
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::machine::StateMachine;
 use crate::remote::after;
@@ -244,12 +245,31 @@ impl<M: StateMachine> RemoteClient<M> {
         kind: Result<CallKind, CodecError>,
     ) -> Result<Applied<T>, ClientError> {
         let kind = kind.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
-        let Done { slot, payload } = self.call(kind).await?;
+        let Done { slot, payload } = self.call_with_commands(kind).await?;
         match self.decode_response(&payload) {
             Ok(reply) => Ok(Applied { slot, reply }),
             Err(error) => {
                 tracing::warn!(%slot, %error, "a command was applied, but its reply is unreadable");
                 Err(ClientError::ReplyNotKept { slot })
+            }
+        }
+    }
+
+    /// Sends commands. If the node lacks fields that hold their defaults, sends the commands again
+    /// without them, so each attempt is shorter than the last. Rule U7.
+    async fn call_with_commands(&self, mut kind: CallKind) -> Result<Done, ClientError> {
+        let Some(inspector) = self.codec.inspector() else { return self.call(kind).await };
+        loop {
+            let outcome = self.call(kind.clone()).await;
+            if let Err(ClientError::Rejected(Rejection::Unsupported(why))) = &outcome
+                && let CallKind::ExactlyOnce(payload)
+                | CallKind::AtMostOnce(payload)
+                | CallKind::InSession(_, payload) = &mut kind
+                && let Some(stripped) = without_defaults(inspector.schema, payload, &why.what)
+            {
+                *payload = stripped;
+            } else {
+                return outcome;
             }
         }
     }

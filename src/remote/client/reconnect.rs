@@ -125,6 +125,7 @@ impl Reconnector {
             cluster: self.options.cluster,
             group: self.options.group,
             frame_max: u32::try_from(self.options.frame_bytes_max).unwrap_or(u32::MAX),
+            removes_defaults: true,
         });
         let end = self.run_link(&mut *link, replica, others).await;
         link.close(match &end {

@@ -44,6 +44,8 @@ pub(crate) struct ServerConn {
     limits: LinkLimits,
     /// The largest frame that the client accepts. `None` until its greeting arrives.
     frame_max: Option<usize>,
+    /// See [`Hello::removes_defaults`].
+    pub(crate) removes_defaults: bool,
     assembler: Assembler,
     /// Received bytes that are not parsed yet.
     unread: Bytes,
@@ -60,6 +62,7 @@ impl ServerConn {
             welcome,
             limits,
             frame_max: None,
+            removes_defaults: false,
             assembler: Assembler::new(GREETING_BYTES_MAX),
             unread: Bytes::new(),
             open: BTreeMap::new(),
@@ -123,6 +126,7 @@ impl ServerConn {
         // A smaller limit could not hold an error message.
         let frame_max = hello.frame_max as usize;
         self.frame_max = Some(frame_max.max(2 * GREETING_BYTES_MAX));
+        self.removes_defaults = hello.removes_defaults;
         self.assembler.set_frame_max(self.welcome.frame_max as usize);
         wire::encode(&mut self.out, &Frame::Welcome(self.welcome));
         Ok(())

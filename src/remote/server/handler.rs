@@ -35,7 +35,7 @@ use crate::remote::wire::{Done, HEAD_BYTES, Operation, Request, SESSION_ID_MASK,
 use crate::remote::{LinkIo, READ_BYTES, after, poll_link};
 use crate::request::{Consistency, SessionRequest};
 use crate::shared::Shared;
-use crate::wire::payload::{self, Payload};
+use crate::wire::payload::Payload;
 use crate::worker::apply::ReplyTo;
 
 /// The state shared by all links of one server.
@@ -111,7 +111,12 @@ where
             match next {
                 Ok(request) => {
                     server.counts.requests.fetch_add(1, Ordering::Relaxed);
-                    running.push(server.answer(client.clone(), request, key));
+                    running.push(server.answer(
+                        client.clone(),
+                        request,
+                        key,
+                        conn.removes_defaults,
+                    ));
                 }
                 Err(error) => return End::Cut(error.to_string()),
             }
@@ -188,10 +193,20 @@ where
         client: Client<M>,
         request: Request,
         key: Option<KeyPin>,
+        removes_defaults: bool,
     ) -> (u64, Outcome) {
         let client = client.with_timeout(request.timeout.min(self.options.timeout_max));
         let outcome = match request.operation {
-            Operation::Command(name, payload) => self.execute(&client, name, payload).await,
+            Operation::Command(name, payload) => match self
+                .execute(&client, name, payload, removes_defaults)
+                .await
+            {
+                // An older client would close the link at an error that it does not know.
+                Err(ClientError::Rejected(Rejection::Unsupported(why))) if !removes_defaults => {
+                    Err(codec_rejection(CodecError(why.to_string())))
+                }
+                outcome => outcome,
+            },
             Operation::Open(session, ttl) => {
                 let ttl = Duration::from_millis(ttl.millis());
                 self.open(&client, key, session, ttl).await
@@ -212,14 +227,11 @@ where
         client: &Client<M>,
         name: Option<SessionRequest>,
         payload: Payload,
+        removes_defaults: bool,
     ) -> Outcome {
-        let nesting_max = self.codec.nesting_max();
-        for part in payload::parts(&payload.bytes, payload.is_group) {
-            let command =
-                part.and_then(|part| self.codec.decode(part.with_nesting_max(nesting_max)));
-            client.admit(&command.map_err(codec_rejection)?)?;
-        }
-        let limits = Limits::response(nesting_max);
+        client.wait_for_level().await?;
+        let payload = self.validate(payload, removes_defaults)?;
+        let limits = Limits::response(self.codec.nesting_max());
         let name =
             name.map(|name| SessionRequest { session: remote_session_id(name.session), ..name });
         let (slot, reply) = if payload.is_group {
@@ -264,7 +276,7 @@ where
     }
 }
 
-fn codec_rejection(error: CodecError) -> ClientError {
+pub(super) fn codec_rejection(error: CodecError) -> ClientError {
     ClientError::Rejected(Rejection::Codec(error.0))
 }
 

@@ -7,6 +7,7 @@ pub(super) mod connection;
 mod handler;
 pub(crate) mod options;
 mod quota;
+mod validate;
 
 use core::future::poll_fn;
 use core::time::Duration;

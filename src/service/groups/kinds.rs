@@ -16,6 +16,7 @@ use crate::codec::{Cbor, Postcard};
 use crate::host::{GroupBuilder, Host};
 use crate::machine::StateMachine;
 use crate::node::Node;
+use crate::service::first_level;
 use crate::settings::{Codec, Settings};
 use crate::shared::Shared;
 
@@ -23,11 +24,16 @@ use crate::shared::Shared;
 pub(in crate::service) trait AnyNode: Any + Send + Sync {
     fn shared(&self) -> Arc<Shared>;
     fn handler(&self) -> Handler;
+    fn raise_to_first_level(&self);
 }
 
 impl<M: StateMachine> AnyNode for Node<M> {
     fn shared(&self) -> Arc<Shared> {
         Self::shared(self)
+    }
+
+    fn raise_to_first_level(&self) {
+        first_level::raise(self);
     }
 
     fn handler(&self) -> Handler {

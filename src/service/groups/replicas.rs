@@ -255,6 +255,9 @@ impl Groups {
         if let Err(error @ GroupError::Failed { .. }) = &node {
             tracing::error!("{error}");
         }
+        if !is_stored && let Ok(node) = &node {
+            node.raise_to_first_level();
+        }
         let shared = node.as_ref().ok().map(|node| node.shared());
         replica.node.send_replace(Some(node));
         while !self.catalog().is_obsolete(group, self.host.id()) {

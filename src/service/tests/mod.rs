@@ -3,6 +3,7 @@
 
 mod bootstrap;
 mod calls;
+mod commands;
 mod crashes;
 mod credentials;
 mod gossip;

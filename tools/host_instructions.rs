@@ -6,19 +6,23 @@
 //!
 //! Valgrind counts while clients of the leader send empty commands to three in-memory nodes, all on
 //! one thread. Exits with 1 if a limit is exceeded. Without valgrind, prints a notice and succeeds.
-//! With the arguments `CLIENTS COMMANDS`, runs that load once, for a profiler.
+//! With the arguments `CLIENTS COMMANDS`, runs that load once, for a profiler. A third argument sends
+//! deposits to an `App` instead: `app` on in-memory nodes, `open` on nodes with logs and QUIC.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 use std::env;
+use std::net::UdpSocket;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use paxos::app::Replicated;
 use paxos::storage::MemoryStorage;
 use paxos::{
-    Batch, ClusterId, Config, Format, GroupId, Membership, MemoryNetwork, Node, ReplicaId,
-    StateMachine, async_trait,
+    App, Batch, Cbor, ClusterId, CommandCodec, Config, Context, Format, GroupId, Membership,
+    MemoryNetwork, Node, Postcard, ReplicaId, Secret, Settings, StateMachine, async_trait,
 };
+use serde::{Deserialize, Serialize};
 
 /// Clients, commands per client, and the instruction limit per command over all three nodes. Each
 /// limit is 5 % above the count on x86-64 in the gate's build. That build does not optimise
@@ -45,11 +49,39 @@ impl StateMachine for Counter {
     }
 }
 
+#[derive(Default, Deserialize, Serialize)]
+struct Ledger(u64);
+
+#[derive(Deserialize, Serialize)]
+enum Entry {
+    Deposit { account: String, amount: u64 },
+}
+
+impl App for Ledger {
+    type Command = Entry;
+    type Reply = u64;
+
+    fn apply(&mut self, _: &Context, Entry::Deposit { amount, .. }: Entry) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+}
+
+fn deposit() -> Entry {
+    Entry::Deposit { account: "savings".to_owned(), amount: 100 }
+}
+
 fn main() -> ExitCode {
     let mut numbers = env::args().skip(1).map(|word| word.parse().expect("expected a number"));
     if let (Some(clients), Some(commands)) = (numbers.next(), numbers.next()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("the runtime starts").block_on(run(clients, commands));
+        let runtime = runtime.expect("the runtime starts");
+        match env::args().nth(3).as_deref() {
+            None => runtime.block_on(run_counter(clients, commands)),
+            Some("app") => runtime.block_on(run_app(clients, commands)),
+            Some("open") => runtime.block_on(run_open(clients, commands)),
+            Some(other) => panic!("expected `app` or `open`, not {other:?}"),
+        }
         return ExitCode::SUCCESS;
     }
     let mut is_within = true;
@@ -73,9 +105,45 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
+async fn run_counter(clients: u64, commands: u64) {
+    let nodes = start(|| Counter(0), Postcard).await;
+    run(nodes.iter().collect(), clients, commands, || ()).await;
+    assert_eq!(nodes[0].client().query(()).await, Ok(clients * commands));
+}
+
+async fn run_app(clients: u64, commands: u64) {
+    let nodes = start(|| Replicated::new(Ledger::default()), Cbor).await;
+    run(nodes.iter().collect(), clients, commands, deposit).await;
+}
+
+async fn run_open(clients: u64, commands: u64) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").expect("a free port"));
+    let peers = sockets.map(|socket| socket.local_addr().expect("it is bound").to_string());
+    let secret = Secret::generate();
+
+    let mut services = Vec::new();
+    for peer in &peers {
+        let mut settings =
+            Settings::new(dir.path().join(peer), &peers, secret.clone()).listen(peer);
+        settings.config = config();
+        services.push(paxos::open(settings, Ledger::default()).await.expect("a new node starts"));
+    }
+    for service in &services {
+        service.ready().await.expect("there are no faults");
+    }
+
+    let nodes = services.iter().filter_map(|service| service.node()).collect();
+    run(nodes, clients, commands, deposit).await;
+}
+
 /// Has each of `clients` clients execute `commands` commands, one at a time.
-async fn run(clients: u64, commands: u64) {
-    let nodes = start().await;
+async fn run<M: StateMachine>(
+    nodes: Vec<&Node<M>>,
+    clients: u64,
+    commands: u64,
+    command: fn() -> M::Command,
+) {
     let leader = loop {
         if let Some(leader) = nodes.iter().find(|node| node.watch().borrow().is_leader) {
             break leader;
@@ -86,27 +154,32 @@ async fn run(clients: u64, commands: u64) {
         let client = leader.client().with_timeout(Duration::from_secs(60));
         tokio::spawn(async move {
             for _ in 0..commands {
-                client.execute(()).await.expect("there are no faults");
+                client.execute(command()).await.expect("there are no faults");
             }
         })
     };
     for task in (0..clients).map(spawn).collect::<Vec<_>>() {
         task.await.expect("no client panics");
     }
-    assert_eq!(leader.client().query(()).await, Ok(clients * commands));
 }
 
-async fn start() -> Vec<Node<Counter>> {
-    let ids = [1, 2, 3].map(ReplicaId::new);
-    let membership = Membership::voters_only(ids).expect("three voters");
-    let network = MemoryNetwork::new();
-    // Valgrind is slow. Long intervals keep the timers' share of the count small.
-    let config = Config {
+/// Valgrind is slow. Long intervals keep the timers' share of the count small.
+fn config() -> Config {
+    Config {
         heartbeat_interval: Duration::from_secs(1),
         retransmit_interval: Duration::from_secs(1),
         election_timeout: Duration::from_secs(3),
         ..Config::default()
-    };
+    }
+}
+
+async fn start<M: StateMachine>(
+    machine: fn() -> M,
+    codec: impl CommandCodec<M::Command> + Copy,
+) -> Vec<Node<M>> {
+    let ids = [1, 2, 3].map(ReplicaId::new);
+    let membership = Membership::voters_only(ids).expect("three voters");
+    let network = MemoryNetwork::new();
     let mut nodes = Vec::new();
     for replica in ids {
         let (cluster, group) = (ClusterId::new(1), GroupId::default());
@@ -114,8 +187,9 @@ async fn start() -> Vec<Node<Counter>> {
         let builder = Node::builder()
             .storage(MemoryStorage::formatted(format))
             .transport(network.transport(replica))
-            .config(config.clone());
-        nodes.push(builder.start(Counter(0)).await.expect("a new node starts"));
+            .codec(codec)
+            .config(config());
+        nodes.push(builder.start(machine()).await.expect("a new node starts"));
     }
     nodes
 }

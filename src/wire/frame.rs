@@ -175,14 +175,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
             head.put_u32_le(known.machine);
             head.put_u8(u8::from(*asks));
         }
-        HostFrame::Tunables { tunables, .. } => {
-            head.put_u64_le(nanos(tunables.election_timeout));
-            let PeerConfig { frame_bytes, message_bytes, batch_bytes, .. } = tunables;
-            let PeerConfig { window_bytes, digest_slots, .. } = tunables;
-            for number in [frame_bytes, message_bytes, batch_bytes, window_bytes, digest_slots] {
-                head.put_u64_le(*number);
-            }
-        }
+        HostFrame::Tunables { tunables, .. } => put_tunables(tunables, &mut head),
         HostFrame::Mark { digest, asks, .. } => {
             head.put_u128_le(digest.0);
             head.put_u8(u8::from(*asks));
@@ -200,6 +193,15 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         }),
     }
     vec![head.freeze()]
+}
+
+fn put_tunables(tunables: &PeerConfig, head: &mut BytesMut) {
+    head.put_u64_le(nanos(tunables.election_timeout));
+    let PeerConfig { frame_bytes, message_bytes, batch_bytes, .. } = tunables;
+    let PeerConfig { window_bytes, digest_slots, .. } = tunables;
+    for number in [frame_bytes, message_bytes, batch_bytes, window_bytes, digest_slots] {
+        head.put_u64_le(*number);
+    }
 }
 
 /// Decodes a frame; `None` if it is malformed or of another version or group.

@@ -20,8 +20,8 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::bind::{Addresses, host_of};
 use crate::certificate::{Chain, Rejection};
 use crate::error::IdentityError;
-use crate::pem_text;
 use crate::provider::provider;
+use crate::{names, pem_text};
 
 /// The domain of [`Authority::name_of`].
 const REPLICA_DOMAIN: &str = ".paxos.internal";
@@ -94,9 +94,9 @@ impl Authority {
         now: UnixTime,
         members: &Addresses,
     ) -> Result<ReplicaId, Rejection> {
-        let certificate = verify(&self.roots, chain, now, (KeyUsage::server_auth(), "serverAuth"))?;
+        verify(&self.roots, chain, now, (KeyUsage::server_auth(), "serverAuth"))?;
         let Some(replica) = self.identify(chain.0, members) else {
-            return Err(Rejection::WrongName { names: dns_names(&certificate) });
+            return Err(Rejection::WrongName { names: names::as_written(chain.0) });
         };
         let mut verified = self.verified.write().expect("no holder of this lock panics");
         verified.insert(*pin, chain.0.clone().into_owned());
@@ -182,7 +182,7 @@ pub(crate) fn verify<'a>(
     Ok(parsed)
 }
 
-pub(crate) fn dns_names(certificate: &EndEntityCert<'_>) -> Vec<String> {
+fn dns_names(certificate: &EndEntityCert<'_>) -> Vec<String> {
     certificate.valid_dns_names().map(str::to_ascii_lowercase).collect()
 }
 

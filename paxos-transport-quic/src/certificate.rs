@@ -13,6 +13,8 @@ use yasna::{ASN1Result, BERReader, Tag};
 /// authentication.
 pub(crate) const SERVER_NAME: &str = "replica.paxos.internal";
 
+pub(crate) const WILDCARD_HINT: &str = "; a wildcard identifies no member";
+
 /// Returns whether a certificate has the name of those that an identity generates for itself.
 pub(crate) fn is_generated(certificate: &CertificateDer<'_>) -> bool {
     let parsed = webpki::EndEntityCert::try_from(certificate);
@@ -37,10 +39,6 @@ impl Validity {
         reason = "a method path would fix the lifetimes of the reader"
     )]
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let fields = |der: &[u8]| {
-            yasna::parse_der(der, |reader| reader.collect_sequence_of(|field| field.read_der()))
-                .ok()
-        };
         let signed = fields(fields(certificate)?.first()?)?;
         let first_tag = yasna::parse_der(signed.first()?, |field| field.read_tagged_der()).ok()?;
         // The optional version, the serial number, the algorithm and the issuer come first.
@@ -49,6 +47,15 @@ impl Validity {
         let [not_before, not_after] = times.ok()?.try_into().ok()?;
         Some(Self { not_before, not_after })
     }
+}
+
+/// Returns the encoded fields of a DER sequence.
+#[expect(
+    clippy::redundant_closure_for_method_calls,
+    reason = "a method path would fix the lifetimes of the reader"
+)]
+pub(crate) fn fields(der: &[u8]) -> Option<Vec<Vec<u8>>> {
+    yasna::parse_der(der, |reader| reader.collect_sequence_of(|field| field.read_der())).ok()
 }
 
 fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<u64> {
@@ -119,7 +126,11 @@ impl fmt::Display for Rejection {
                 f.write_str("its certificate has the wrong name: it has no DNS subjectAltName")
             }
             Self::WrongName { names } => {
-                write!(f, "its certificate has the wrong name: it is for {}", names.join(", "))
+                write!(f, "its certificate has the wrong name: it is for {}", names.join(", "))?;
+                if names.iter().any(|name| name.contains('*')) {
+                    f.write_str(WILDCARD_HINT)?;
+                }
+                Ok(())
             }
             Self::Other(reason) => f.write_str(reason),
         }

@@ -11,6 +11,7 @@ use quinn::{ConnectionError, TransportErrorCode};
 #[cfg(feature = "tcp")]
 use rustls::{AlertDescription, Error as TlsError, PeerIncompatible};
 
+use crate::certificate::WILDCARD_HINT;
 use crate::wire::Code;
 
 /// TLS alert codes (RFC 8446 §6).
@@ -65,6 +66,17 @@ impl Close {
     /// Returns whether a certificate was refused, as opposed to a key that is not pinned.
     pub(crate) fn is_about_certificate(&self) -> bool {
         self.code == Some(Code::Key) && self.text.contains("its certificate")
+    }
+
+    /// Returns whether a key was refused because the membership does not have it.
+    pub(crate) fn is_about_unknown_key(&self) -> bool {
+        let phrases = ["is not pinned", "is not a member", "its key was removed"];
+        self.code == Some(Code::Key) && phrases.iter().any(|phrase| self.text.contains(phrase))
+    }
+
+    /// Returns whether another member answered than the one that was dialled.
+    pub(crate) fn is_about_other_member(&self) -> bool {
+        self.code == Some(Code::Key) && self.text.contains("its key belongs to")
     }
 
     /// Converts a TCP or TLS error.
@@ -177,9 +189,10 @@ fn certificate_problem(alert: u64, text: &str) -> Option<String> {
         }
         ALERT_BAD_CERTIFICATE if !text.contains("BadEncoding") => {
             let names = after("only valid for ").map(|names| format!(" ({names})"));
+            let hint = if text.contains('*') { WILDCARD_HINT } else { "" };
             format!(
                 "wrong name{}; it must name exactly one member, by its replica name or by a host \
-                 that no other member has",
+                 that no other member has{hint}",
                 names.unwrap_or_default()
             )
         }

@@ -54,6 +54,12 @@ fn state(Validity { not_before, not_after }: Validity, now: u64) -> (State, u64)
     }
 }
 
+/// Returns whether the warnings about an identity have started.
+pub(crate) fn needs_renewal(identity: &Identity) -> bool {
+    let now = UnixTime::now().as_secs();
+    identity.validity().is_some_and(|validity| state(validity, now).0 != State::Valid)
+}
+
 async fn watch(identity: Identity, owner: String) {
     let (mut logged, mut logged_at) = (None, 0);
     loop {

@@ -56,6 +56,7 @@ mod inbox;
 mod lanes;
 mod listen;
 mod listener;
+mod names;
 mod options;
 mod peer;
 mod pem_text;
@@ -81,6 +82,7 @@ pub use carrier::{Carrier, UnknownCarrier};
 pub use client::QuicConnector;
 pub use control::{
     Caller, ClusterCredentials, ControlEndpoint, ControlListener, ControlStream, DialError,
+    NotANode, SecretInUse,
 };
 pub use error::{CryptoError, IdentityError, QuicError, RosterError};
 pub use identity::Identity;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use paxos_core::ids::{ClusterId, Incarnation, ReplicaId};
 use paxos_core::membership::KeyPin;
@@ -57,12 +57,17 @@ pub(crate) struct Shared {
     pub(crate) runtime: Handle,
     numbers: AtomicU64,
     reported: Mutex<BTreeMap<Reported, Instant>>,
+    /// The first and the latest of each peer's recent refusals of an unknown key.
+    unknown_keys: Mutex<BTreeMap<Option<ReplicaId>, (Instant, Instant)>>,
     /// Limits concurrent removal notices.
     pub(crate) dismissals: Semaphore,
 }
 
 /// The most concurrent removal notices, which also limits what a stolen former key can occupy.
 const DISMISSALS_MAX: usize = 4;
+
+/// How long a node may have a member's address without being a member before that is reported.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A peer and the task that dials it.
 #[derive(Debug)]
@@ -144,6 +149,7 @@ impl Shared {
             runtime: Handle::current(),
             numbers: AtomicU64::new(0),
             reported: Mutex::default(),
+            unknown_keys: Mutex::default(),
             dismissals: Semaphore::new(DISMISSALS_MAX),
         }
     }
@@ -230,6 +236,24 @@ impl Shared {
         tracing::debug!(%remote, why, "dropped an incoming handshake");
     }
 
+    /// Returns whether a refusal is expected while a new replica takes over a member's address: its
+    /// key is first unknown, and then known while the old member is still dialled.
+    fn is_part_of_replacement(&self, peer: Option<ReplicaId>, close: &Close, now: Instant) -> bool {
+        if !self.inherits_addresses {
+            return false;
+        }
+        if !close.is_about_unknown_key() {
+            return close.is_about_other_member();
+        }
+
+        let mut refusals = self.unknown_keys.lock().expect("no holder of this lock panics");
+        let pause_max = self.limits.backoff.1 + self.limits.handshake_timeout;
+        refusals.retain(|_, (_, latest)| now.duration_since(*latest) <= pause_max);
+        let (first, latest) = refusals.entry(peer).or_insert((now, now));
+        *latest = now;
+        now.duration_since(*first) < REPLACEMENT_TIMEOUT
+    }
+
     /// Counts a refusal, and reports it unless the same kind was reported recently.
     pub(crate) fn refused(&self, peer: Option<ReplicaId>, close: &Close) {
         let Some(code) = close.code.filter(|code| code.is_refusal()) else {
@@ -238,6 +262,9 @@ impl Shared {
         self.counts.handshakes_refused.fetch_add(1, Ordering::Relaxed);
         let kind = Reported { peer, code, by_peer: close.by_peer };
         let now = Instant::now();
+        if self.is_part_of_replacement(peer, close, now) {
+            return tracing::debug!(reason = %close.text, "a member is being replaced");
+        }
         {
             let mut reported = self.reported.lock().expect("no holder of this lock panics");
             let due = reported
@@ -254,6 +281,7 @@ impl Shared {
             Code::Version => "wrong version",
             Code::Incarnation => "wrong incarnation",
             Code::Key if close.is_about_certificate() => "bad certificate",
+            Code::Key if self.inherits_addresses && close.is_about_unknown_key() => "not a member",
             Code::Key => "wrong key",
             Code::Timeout => "too slow",
             Code::Removed => "no longer a member",

@@ -1,31 +1,35 @@
 //! The credentials of control connections: a shared secret, or certificates from an authority.
 
 use core::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
-use rustls::RootCertStore;
-use rustls::pki_types::{ServerName, UnixTime};
-use webpki::KeyUsage;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::sync::watch;
 
-use crate::authority::{self, dns_names};
 use crate::certificate::{Chain, Rejection};
+use crate::control::policy::Policy;
 use crate::control::secret;
 use crate::error::IdentityError;
 use crate::identity::{self, Identity};
-use crate::pem_text;
-
-/// Both sides log this, so it must be true from either point of view.
-const WRONG_SECRET: &str =
-    "wrong secret: the two processes have different secrets; give all of them the same one";
+use crate::{authority, pem_text};
 
 /// Proof that a process belongs to a cluster, and the means to check the proofs of others. Cheap to
 /// clone.
 #[derive(Clone)]
 pub struct ClusterCredentials {
     identity: Identity,
-    roots: Arc<RwLock<Arc<RootCertStore>>>,
+    accepted: watch::Sender<Accepted>,
     /// The certificates that were derived from a secret, in PEM. `None` for an authority's.
     derived: Option<Arc<str>>,
+    /// The same key's credentials under the previous secret.
+    previous: Option<Arc<Self>>,
+}
+
+/// The part of the credentials that can change while connections are open.
+#[derive(Clone)]
+pub(super) struct Accepted {
+    policy: Arc<Policy>,
+    includes_previous: bool,
 }
 
 impl fmt::Debug for ClusterCredentials {
@@ -45,6 +49,12 @@ impl ClusterCredentials {
         Self::from_derived(&certificates.concat(), key)
     }
 
+    /// Derives a secret with which [`ClusterCredentials::from_secret`] gives the credentials of a
+    /// client. Its holder can neither act as a node nor compute `secret`.
+    pub fn client_secret(secret: &[u8]) -> Result<String, IdentityError> {
+        secret::client_secret(secret).map_err(identity::generate)
+    }
+
     /// Returns the certificates that [`ClusterCredentials::from_secret`] derived, which hold
     /// neither the secret nor a private key.
     pub fn derived(&self) -> Option<&str> {
@@ -54,11 +64,15 @@ impl ClusterCredentials {
     /// Restores credentials from [`ClusterCredentials::derived`] and the key that they certify.
     pub fn from_derived(pem: &str, key: &Identity) -> Result<Self, IdentityError> {
         let refused = |what| IdentityError::Certificate { what };
-        let mut certificates = pem_text::certificates(pem).map_err(refused)?;
-        certificates.truncate(1);
-        let roots = authority::roots_of(certificates)?;
+        let certificates = pem_text::certificates(pem).map_err(refused)?;
+        let root = |index: usize| {
+            authority::roots_of(certificates.get(index).cloned().into_iter().collect())
+        };
+        // An older release derived no authority for clients.
+        let policy = Policy::Secret { nodes: root(0)?, clients: root(2)? };
+
         let identity = key.clone().with_certificates(pem)?;
-        Self::checked(identity, roots, Some(pem.into()))
+        Self::checked(identity, policy, Some(pem.into()))
     }
 
     /// Uses the certificates in `authority` (PEM) to check others, and presents `identity`, which
@@ -69,65 +83,125 @@ impl ClusterCredentials {
     pub fn from_certificates(authority: &str, identity: Identity) -> Result<Self, IdentityError> {
         let refused = |what| IdentityError::Certificate { what };
         let roots = authority::roots_of(pem_text::certificates(authority).map_err(refused)?)?;
-        Self::checked(identity, roots, None)
+        let policy =
+            Policy::Authority { roots, member_names: Vec::new(), client_names: Vec::new() };
+        Self::checked(identity, policy, None)
     }
 
     fn checked(
         identity: Identity,
-        roots: RootCertStore,
+        policy: Policy,
         derived: Option<Arc<str>>,
     ) -> Result<Self, IdentityError> {
-        let credentials = Self { identity, roots: Arc::new(RwLock::new(Arc::new(roots))), derived };
-        match credentials.verify_own() {
-            Ok(_) => Ok(credentials),
-            Err(why) => Err(IdentityError::Certificate { what: why.to_string() }),
-        }
+        let verified = policy.verify_caller(own_chain(&identity.certificates()), UnixTime::now());
+        verified.map_err(|why| IdentityError::Certificate { what: why.to_string() })?;
+
+        let accepted = Accepted { policy: Arc::new(policy), includes_previous: false };
+        Ok(Self { identity, accepted: watch::Sender::new(accepted), derived, previous: None })
+    }
+
+    /// Accepts an authority's certificate as a node's only if it has one of the names in `members`,
+    /// and otherwise as a client's only if it has one of `clients`. An empty list allows any name.
+    ///
+    /// A name is a DNS name, an IP address, or `*.DOMAIN` for one more label. Credentials from a
+    /// secret have no names, and are returned unchanged.
+    #[must_use]
+    pub fn with_allowed_names(self, members: &[String], clients: &[String]) -> Self {
+        let Policy::Authority { roots, .. } = &*self.policy() else { return self };
+        let canonical = |name: &String| name.trim_end_matches('.').to_ascii_lowercase();
+        let policy = Policy::Authority {
+            roots: roots.clone(),
+            member_names: members.iter().map(canonical).collect(),
+            client_names: clients.iter().map(canonical).collect(),
+        };
+
+        let accepted = Accepted { policy: Arc::new(policy), includes_previous: false };
+        Self { accepted: watch::Sender::new(accepted), ..self }
+    }
+
+    /// Also proves a previous secret, and accepts its holders until
+    /// [`ClusterCredentials::accept_previous_secret`] ends that. Credentials from an authority are
+    /// returned unchanged.
+    pub fn with_previous_secret(self, secret: &[u8]) -> Result<Self, IdentityError> {
+        let previous = Self::from_secret(secret, &self.identity)?;
+        let Some((new, old)) = self.derived().zip(previous.derived()) else { return Ok(self) };
+
+        let identity = self.identity.clone().with_certificates(&format!("{new}{old}"))?;
+        Ok(Self { identity, previous: Some(Arc::new(previous)), ..self.accepting_both_secrets() })
+    }
+
+    /// Sets whether these credentials and their clones accept holders of the previous secret.
+    /// Connections that depend on it close when it is no longer accepted.
+    pub fn accept_previous_secret(&self, is_accepted: bool) {
+        self.accepted.send_if_modified(|accepted| {
+            core::mem::replace(&mut accepted.includes_previous, is_accepted) != is_accepted
+        });
+    }
+
+    /// Returns whether a previous secret was given, be it accepted or not.
+    pub fn has_previous_secret(&self) -> bool {
+        self.previous.is_some()
     }
 
     /// Returns whether these credentials allow a process to act as a node.
     pub fn is_node(&self) -> bool {
-        self.verify_own().unwrap_or(false)
+        self.check_node().is_ok()
+    }
+
+    /// Like [`ClusterCredentials::is_node`], with the reason why not.
+    pub fn check_node(&self) -> Result<(), NotANode> {
+        let certificates = self.identity.certificates();
+        match self.policy().verify_node(own_chain(&certificates), UnixTime::now(), None) {
+            Err(Rejection::Usage(_)) => Err(NotANode(
+                "the certificate is a client's: a node's must allow serverAuth".into(),
+            )),
+            verified => {
+                verified.map_err(|why| NotANode(format!("this process cannot be a node: {why}")))
+            }
+        }
     }
 
     /// Returns whether both trust the same authority, as they do if derived from the same secret.
     pub fn has_same_authority(&self, other: &Self) -> bool {
-        self.roots().roots == other.roots().roots
+        self.policy().roots().roots == other.policy().roots().roots
     }
 
-    /// Switches these credentials and their clones to the key, certificates and authority of
-    /// `renewed`. Open connections are unaffected.
+    /// Switches these credentials and their clones to the key, certificates, authority and allowed
+    /// names of `renewed`. Open connections close if they would now be refused.
     pub fn renew(&self, renewed: &Self) {
-        let roots = renewed.roots();
-        *self.roots.write().unwrap_or_else(PoisonError::into_inner) = roots;
+        let policy = renewed.policy();
         self.identity.replace(&renewed.identity);
+        self.accepted.send_modify(|accepted| accepted.policy = policy);
     }
 
-    pub(crate) fn identity(&self) -> &Identity {
+    /// Returns the key and the certificates that this process presents.
+    pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    fn roots(&self) -> Arc<RootCertStore> {
-        Arc::clone(&self.roots.read().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn policy(&self) -> Arc<Policy> {
+        Arc::clone(&self.accepted.borrow().policy)
     }
 
-    fn verify_own(&self) -> Result<bool, Rejection> {
-        let certificates = self.identity.certificates();
-        let chain = certificates.split_first().expect("an identity has a certificate");
-        self.verify_caller(chain, UnixTime::now())
+    pub(super) fn changes(&self) -> watch::Receiver<Accepted> {
+        self.accepted.subscribe()
+    }
+
+    /// Returns the credentials under the previous secret, while that is accepted.
+    pub(super) fn accepted_previous(&self) -> Option<&Self> {
+        self.previous.as_deref().filter(|_| self.accepted.borrow().includes_previous)
+    }
+
+    /// Returns a copy that accepts the previous secret, whatever these credentials do.
+    pub(super) fn accepting_both_secrets(&self) -> Self {
+        let accepted = Accepted { policy: self.policy(), includes_previous: true };
+        Self { accepted: watch::Sender::new(accepted), ..self.clone() }
     }
 
     /// Checks the certificate of a process that dialled this one, and returns whether it is a
     /// node's.
     pub(crate) fn verify_caller(&self, chain: Chain<'_>, now: UnixTime) -> Result<bool, Rejection> {
-        let roots = self.roots();
-        match authority::verify(&roots, chain, now, (KeyUsage::server_auth(), "serverAuth")) {
-            Ok(_) => Ok(true),
-            Err(Rejection::Usage(_)) => {
-                let usage = (KeyUsage::client_auth(), "clientAuth");
-                authority::verify(&roots, chain, now, usage).map(|_| false)
-            }
-            Err(why) => Err(self.explain(why)),
-        }
+        self.verify(|policy| policy.verify_caller(chain, now))
     }
 
     /// Checks the certificate of the node that was dialled at `host`.
@@ -137,24 +211,21 @@ impl ClusterCredentials {
         now: UnixTime,
         host: &str,
     ) -> Result<(), Rejection> {
-        let usage = (KeyUsage::server_auth(), "serverAuth");
-        let verified = authority::verify(&self.roots(), chain, now, usage);
-        let certificate = verified.map_err(|why| self.explain(why))?;
-        let is_for_host = ServerName::try_from(host)
-            .is_ok_and(|name| certificate.verify_is_valid_for_subject_name(&name).is_ok());
-        if is_for_host || self.derived.is_some() {
-            return Ok(());
-        }
-        Err(Rejection::Other(format!(
-            "its certificate is not valid for {host}, where it was dialled; its DNS names are [{}]",
-            dns_names(&certificate).join(", ")
-        )))
+        self.verify(|policy| policy.verify_node(chain, now, Some(host)))
     }
 
-    fn explain(&self, why: Rejection) -> Rejection {
-        if self.derived.is_some() && matches!(why, Rejection::UnknownIssuer) {
-            return Rejection::Other(WRONG_SECRET.to_owned());
-        }
-        why
+    fn verify<T>(&self, check: impl Fn(&Policy) -> Result<T, Rejection>) -> Result<T, Rejection> {
+        check(&self.policy()).or_else(|why| {
+            self.accepted_previous().and_then(|previous| check(&previous.policy()).ok()).ok_or(why)
+        })
     }
+}
+
+/// The reason why credentials do not allow a process to act as a node.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("{0}")]
+pub struct NotANode(pub(super) String);
+
+fn own_chain<'a>(certificates: &'a [CertificateDer<'static>]) -> Chain<'a> {
+    certificates.split_first().expect("an identity has a certificate")
 }

@@ -7,10 +7,13 @@
 //! # Invariants
 //!
 //! - A stream is delivered only after the other side's certificate was checked against the
-//!   credentials.
+//!   credentials. The connection closes when that check would fail.
 //! - Credentials never grant a replica link, and a pinned key never grants a control connection.
 
+mod caller;
 mod credentials;
+mod policy;
+mod recheck;
 mod secret;
 
 use core::fmt;
@@ -19,15 +22,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use paxos_core::ids::ReplicaId;
+use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig};
 use quinn::{ClientConfig, Connection, Endpoint, VarInt};
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::UnixTime;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-pub use self::credentials::ClusterCredentials;
+pub use self::caller::Caller;
+pub use self::credentials::{ClusterCredentials, NotANode};
+use self::recheck::Recheck;
 use crate::client::Stream;
 use crate::closable::Sockets;
 use crate::close::Close;
@@ -46,6 +52,8 @@ use crate::{bind, connection, dial, resolve};
 const CONNECTIONS_MAX: usize = 1024;
 /// The most streams that wait to be accepted.
 const BACKLOG: usize = 16;
+
+type Dialled = Result<(Connection, Stream), Close>;
 
 /// Dials control connections and, if created by [`ControlEndpoint::bind`], accepts them. Cheap to
 /// clone.
@@ -91,21 +99,14 @@ pub struct ControlStream {
     pub caller: Caller,
 }
 
-/// The authenticated process at the other end of a [`ControlStream`].
-#[derive(Debug)]
-pub struct Caller {
-    credentials: ClusterCredentials,
-    certificates: Vec<CertificateDer<'static>>,
-}
-
-impl Caller {
-    /// Returns whether its credentials allow it to be the node at `address` (`host:port`). A secret
-    /// allows that for any address, and a client's certificate for none.
-    pub fn may_be_node_at(&self, address: &str) -> bool {
-        let host = bind::host_of(address);
-        let verify = |chain| self.credentials.verify_node(chain, UnixTime::now(), &host);
-        self.certificates.split_first().is_some_and(|chain| verify(chain).is_ok())
-    }
+/// The secret that another node was started with, from [`ControlEndpoint::secret_in_use`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct SecretInUse {
+    /// The key that the node proved.
+    pub key: KeyPin,
+    /// Whether its secret is not this process's current one.
+    pub is_previous: bool,
 }
 
 /// A control connection could not be opened.
@@ -215,24 +216,61 @@ impl ControlEndpoint {
     /// Opens a stream to the process at `address` (`host:port`), trying all of the host's IP
     /// addresses at once. The other side sees the stream once something is written to it.
     pub async fn connect(&self, address: &str) -> Result<Box<dyn ClientLink>, DialError> {
+        let credentials = self.credentials();
+        let recheck = Recheck::new(credentials, Some(bind::host_of(address)));
+        let (connection, stream) =
+            self.dial(credentials, address).await.map_err(|close| DialError(close.text))?;
+
+        tokio::spawn(recheck.run(connection));
+        Ok(Box::new(stream))
+    }
+
+    /// Finds out whether the node at `address` still has the previous secret, even if that is not
+    /// accepted at present. It sends no request.
+    pub async fn secret_in_use(&self, address: &str) -> Result<SecretInUse, DialError> {
+        let credentials = self.credentials().accepting_both_secrets();
+        let (connection, stream) =
+            self.dial(&credentials, address).await.map_err(|close| DialError(close.text))?;
+
+        let certificates = connection::certificates_of(&connection).unwrap_or_default();
+        let no_key = || DialError("it presented no key".to_owned());
+        let (first, key) = certificates.first().zip(stream.key()).ok_or_else(no_key)?;
+        let verified = credentials.policy().verify_node((first, &[]), UnixTime::now(), None);
+        Ok(SecretInUse { key, is_previous: verified.is_err() })
+    }
+
+    async fn dial(&self, credentials: &ClusterCredentials, address: &str) -> Dialled {
+        match (self.dial_as(credentials, address).await, credentials.accepted_previous()) {
+            // An older release looks only at the first certificate.
+            (Err(close), Some(previous)) if close.by_peer && close.is_refusal() => {
+                self.dial_as(previous, address).await.map_err(|_| close)
+            }
+            (dialled, _) => dialled,
+        }
+    }
+
+    async fn dial_as(&self, credentials: &ClusterCredentials, address: &str) -> Dialled {
         let remotes = resolve::lookup(address).await;
-        let remotes =
-            remotes.map_err(|error| DialError(format!("its name cannot be resolved: {error}")))?;
-        let config = self.client_config(address).map_err(|error| DialError(error.to_string()))?;
+        let remotes = remotes
+            .map_err(|error| Close::lost(format!("its name cannot be resolved: {error}")))?;
+        let config = self.client_config(credentials.clone(), address);
+        let config = config.map_err(|error| Close::lost(error.to_string()))?;
+
         let mut attempts = JoinSet::new();
         for remote in remotes {
-            let (shared, config) = (Arc::clone(&self.0), config.clone());
+            let shared = Arc::clone(&self.0);
+            let config = config.clone();
             attempts.spawn(async move { shared.dial(config, remote).await });
         }
+
         let mut failure = Close::lost("its name resolves to nothing");
         while let Some(Ok(attempt)) = attempts.join_next().await {
             match attempt {
-                Ok(stream) => return Ok(Box::new(stream)),
-                Err(close) if close.is_refusal() => return Err(DialError(close.text)),
-                Err(close) => failure = close,
+                Err(close) if !close.is_refusal() => failure = close,
+                decided => return decided,
             }
         }
-        Err(DialError(failure.text))
+        Err(failure)
     }
 
     /// Closes the sockets now, unless a transport has taken them.
@@ -241,8 +279,11 @@ impl ControlEndpoint {
         drop(lock(&self.0.sockets).take());
     }
 
-    fn client_config(&self, address: &str) -> Result<ClientConfig, rustls::Error> {
-        let credentials = self.credentials().clone();
+    fn client_config(
+        &self,
+        credentials: ClusterCredentials,
+        address: &str,
+    ) -> Result<ClientConfig, rustls::Error> {
         let identity = credentials.identity().clone();
         let trust = Trust::Node { credentials, host: bind::host_of(address) };
         let crypto =
@@ -267,7 +308,7 @@ impl ControlEndpoint {
 }
 
 impl Shared {
-    async fn dial(&self, config: ClientConfig, remote: SocketAddr) -> Result<Stream, Close> {
+    async fn dial(&self, config: ClientConfig, remote: SocketAddr) -> Dialled {
         let limits = &self.admission.limits;
         let connection =
             dial::connect_to(&self.endpoints, &self.send_errors, limits, config, remote).await?;
@@ -281,7 +322,7 @@ impl Shared {
             close
         })?;
         let key = connection::key_of(&connection);
-        Ok(Stream::new(connection, streams, key, None))
+        Ok((connection.clone(), Stream::new(connection, streams, key, None)))
     }
 }
 
@@ -319,10 +360,12 @@ impl Admission {
         let certificates = connection::certificates_of(connection).unwrap_or_default();
         let chain = certificates.split_first();
         let chain = chain.ok_or_else(|| Close::ours(Code::Key, "it presented no key"))?;
+        let recheck = Recheck::new(&self.credentials, None);
         let is_node = self.credentials.verify_caller(chain, UnixTime::now());
         let is_node = is_node.map_err(|why| Close::ours(Code::Key, why.to_string()))?;
         let permit = Arc::clone(&self.connections[usize::from(is_node)]).try_acquire_owned();
         let permit = permit.map_err(|_| Close::ours(Code::Shutdown, "too many connections"))?;
+        tokio::spawn(recheck.run(connection.clone()));
         tokio::spawn(refuse_lanes(connection.clone()));
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
         let opened = timeout(self.limits.handshake_timeout, connection.accept_bi()).await;
@@ -380,7 +423,7 @@ async fn accept_without_transport(admission: Arc<Admission>, endpoint: Endpoint)
                 // A replica that expects the previous holder of this address refuses its key.
                 Ok(Err(error)) => {
                     let close = Close::from(error);
-                    if !close.text.contains("is not pinned") {
+                    if !close.is_about_unknown_key() && !close.is_about_other_member() {
                         admission.log_failure(remote, &close);
                     }
                 }

@@ -123,6 +123,14 @@ pub enum Rejection {
          upgrade the node"
     )]
     CloseUnsupported,
+    /// No member of the remote client's cluster answers, and another cluster does at its addresses,
+    /// as after a restore or a recovery. That one may lack acknowledged writes, so the client does not
+    /// move to it: discard what was derived from earlier replies, and connect again.
+    #[error(
+        "another cluster has replaced this client's, as after a restore or a recovery; connect \
+         again to use the new cluster"
+    )]
+    ClusterReplaced,
     /// Some members run a release that would not apply the command with the same meaning. It can
     /// succeed once they are upgraded.
     #[error("{0}")]

@@ -44,6 +44,7 @@ impl Rejection {
             | Self::StaleRequest
             | Self::Level { .. }
             | Self::ReservedSessionId
+            | Self::ClusterReplaced
             | Self::CloseUnsupported => false,
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! Not part of the public API.
 
+#[cfg(feature = "service")]
+pub mod cbor;
 pub mod client_frame;
 pub mod host_frame;
 pub mod snapshot_frame;

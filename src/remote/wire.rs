@@ -246,7 +246,10 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Rejected(Rejection::Answer(_)) => 9,
         // These arise in the client, so no node sends them.
         ClientError::Rejected(
-            Rejection::Unreachable | Rejection::ReservedSessionId | Rejection::CloseUnsupported,
+            Rejection::Unreachable
+            | Rejection::ReservedSessionId
+            | Rejection::CloseUnsupported
+            | Rejection::ClusterReplaced,
         ) => 10,
         ClientError::Rejected(Rejection::SessionUnknown) => 11,
         ClientError::Rejected(Rejection::StaleRequest) => 12,

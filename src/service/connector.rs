@@ -1,8 +1,12 @@
 //! Connects a remote client to a cluster's current members.
+//!
+//! A client stays with the cluster that it first reached. A restored cluster lacks later writes and
+//! numbers its slots anew, so only the program can decide to go on with it.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::StreamExt as _;
@@ -15,9 +19,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::codec::{Cbor, Postcard};
+use crate::error::Rejection;
 use crate::machine::StateMachine;
+use crate::problem::Problems;
 use crate::remote::client::RemoteClient;
 use crate::remote::client::options::RemoteOptions;
+use crate::service::certificates::{self, Role};
 use crate::service::credentials;
 use crate::service::error::ServiceError;
 use crate::service::message::{self, Description, Request, Response, View, WATCH_TIMEOUT};
@@ -26,6 +33,8 @@ use crate::settings::{Codec, Settings, SettingsError};
 
 /// The pause after asking all members.
 const REFRESH_PAUSE: Duration = Duration::from_millis(500);
+/// How long a dropped client's socket stays open, so that the nodes learn that it has left.
+const LINGER: Duration = Duration::from_millis(1500);
 
 pub(super) async fn connect<M: StateMachine>(
     settings: Settings,
@@ -35,8 +44,14 @@ pub(super) async fn connect<M: StateMachine>(
         return Err(SettingsError::missing("peers").into());
     }
     let key = Identity::generate().map_err(credentials::unusable)?;
-    let (given, own) = (settings.clone(), key.clone());
-    let (credentials, saved) = blocking(move || credentials::resolve(&given, None, &own)).await?;
+    let given = settings.clone();
+    let (credentials, saved) = blocking(move || {
+        if let Some(cause) = given.misread_values() {
+            tracing::warn!("{cause}");
+        }
+        credentials::resolve(&given, None, &key)
+    })
+    .await?;
     let endpoint = ControlEndpoint::dialer(credentials.clone(), settings.network.clone())?;
     let (view, found) = discover(&endpoint, &settings).await?;
     let configured = settings.codec.name();
@@ -47,9 +62,15 @@ pub(super) async fn connect<M: StateMachine>(
     options.request_timeout = settings.node.request_timeout;
     options.attempt_timeout = options.attempt_timeout.max(settings.config.election_timeout * 4);
     let (peers, view) = (settings.peers, Mutex::new(view));
-    let members = Arc::new(Members { endpoint, peers, view, outdated: Notify::new() });
+    let members = Arc::new(Members {
+        endpoint,
+        peers,
+        view,
+        outdated: Notify::new(),
+        is_replaced: AtomicBool::new(false),
+    });
     let mut tasks = JoinSet::new();
-    tasks.spawn(credentials::keep_current(credentials, saved, key));
+    tasks.spawn(certificates::keep_current(credentials, saved, Role::Client, Problems::default()));
     tasks.spawn(Arc::clone(&members).keep_current());
     let connector = Connector { members, _tasks: tasks };
     let connected = match settings.codec {
@@ -104,6 +125,8 @@ struct Members {
     view: Mutex<View>,
     /// Notified when a member could not be reached.
     outdated: Notify,
+    /// Whether another cluster serves at the known addresses, and no member of this one answers.
+    is_replaced: AtomicBool,
 }
 
 impl Members {
@@ -120,7 +143,9 @@ impl Members {
                 () = self.outdated.notified() => None,
             };
             if watched.is_none() {
-                self.ask_all().await;
+                while !self.ask_all().await {
+                    sleep(REFRESH_PAUSE).await;
+                }
                 sleep(REFRESH_PAUSE).await;
             }
         }
@@ -137,15 +162,35 @@ impl Members {
         self.update(&node).then_some(())
     }
 
-    async fn ask_all(&self) {
+    /// Returns whether it found a member that is worth watching.
+    async fn ask_all(&self) -> bool {
         let mut addresses: BTreeSet<_> = self.peers.iter().cloned().collect();
         addresses.extend(self.view().membership.members().flat_map(|at| at.addresses.clone()));
         let mut probes = probe(&self.endpoint, addresses.into_iter());
-        while let Some((_, probe)) = probes.next().await {
-            if probe.is_ok_and(|node| self.update(&node)) {
-                return;
+
+        let cluster = self.view().cluster;
+        let mut has_member = false;
+        let mut other = None;
+        while let Some((address, probe)) = probes.next().await {
+            let Ok(node) = probe else { continue };
+            let Some(view) = node.view() else { continue };
+            if view.cluster != cluster {
+                other = Some((address, view.cluster));
+                continue;
+            }
+            has_member = true;
+            self.is_replaced.store(false, Ordering::Relaxed);
+            if self.update(&node) {
+                return true;
             }
         }
+
+        let other = other.filter(|_| !has_member);
+        let was_replaced = self.is_replaced.swap(other.is_some(), Ordering::Relaxed);
+        if let Some((address, found)) = other.filter(|_| !was_replaced) {
+            tracing::error!(%cluster, address, %found, "{}", Rejection::ClusterReplaced);
+        }
+        false
     }
 
     /// Takes a node's view unless it is outdated. Returns whether that node is worth watching: a
@@ -182,6 +227,17 @@ struct Connector {
     _tasks: JoinSet<()>,
 }
 
+impl Drop for Connector {
+    fn drop(&mut self) {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let endpoint = self.members.endpoint.clone();
+        runtime.spawn(async move {
+            sleep(LINGER).await;
+            drop(endpoint);
+        });
+    }
+}
+
 impl ClientConnector for Connector {
     /// Starts with the member that last answered, which is probably up.
     fn replicas(&self) -> Vec<ReplicaId> {
@@ -194,6 +250,9 @@ impl ClientConnector for Connector {
     fn connect(&self, to: ReplicaId) -> Connecting {
         let members = Arc::clone(&self.members);
         Box::pin(async move {
+            if members.is_replaced.load(Ordering::Relaxed) {
+                return Err(io::Error::other(Rejection::ClusterReplaced));
+            }
             let refused = |why| io::Error::new(io::ErrorKind::ConnectionRefused, why);
             members.link(to).await.map_err(refused)
         })

@@ -1,20 +1,16 @@
 //! Turns the configured or remembered credentials into those of a control endpoint.
 
-use core::time::Duration;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{self, Path};
 
 use paxos_transport_quic::{ClusterCredentials, Identity, IdentityError};
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
-use crate::service::directory::SavedCredentials;
+use crate::problem::Problem;
+use crate::service::directory::{Directory, SavedCredentials};
 use crate::service::error::ServiceError;
 use crate::settings::{Credentials, Secret, Settings, SettingsError};
 
-/// How often certificate files are read again.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the credentials of the process that has `key`, and what to remember of them. Blocks on
@@ -24,6 +20,8 @@ pub(super) fn resolve(
     saved: Option<&SavedCredentials>,
     key: &Identity,
 ) -> Result<(ClusterCredentials, SavedCredentials), ServiceError> {
+    // A member that has switched accepts the previous secret only once `rotation` sees a need.
+    let mut accepts_previous = saved.is_none();
     let chosen = match (&settings.credentials, saved) {
         (None, None) => return Err(SettingsError::missing("secret").into()),
         (None, Some(saved)) => saved.clone(),
@@ -32,9 +30,10 @@ pub(super) fn resolve(
             let matches =
                 |secret| Ok::<_, ServiceError>(derive(secret, key)?.has_same_authority(&known));
             if matches(secret)? {
-                SavedCredentials::Derived(pem.clone())
+                saved_secret(secret, key)?
             } else if settings.previous_secret.as_ref().map_or(Ok(false), matches)? {
                 tracing::info!("switching this directory to the new secret");
+                accepts_previous = true;
                 saved_secret(secret, key)?
             } else {
                 return Err(ServiceError::Credentials(
@@ -50,10 +49,39 @@ pub(super) fn resolve(
             let absolute = |file: &Path| path::absolute(file).unwrap_or_else(|_| file.to_owned());
             let [authority, certificate, key] =
                 [authority, certificate, key].map(|at| absolute(at));
-            SavedCredentials::Files { authority, certificate, key }
+            let member_names = settings.member_names.clone();
+            let client_names = settings.client_names.clone();
+            SavedCredentials::Files { authority, certificate, key, member_names, client_names }
         }
     };
-    Ok((load(&chosen, key)?, chosen))
+
+    let mut credentials = load(&chosen, key)?;
+    if let Some(previous) = &settings.previous_secret {
+        // Not an error, because this is how a cluster moves away from such a secret.
+        if let Some(why) = previous.misreading() {
+            tracing::warn!("the previous secret {why}");
+        }
+        credentials = credentials.with_previous_secret(previous.expose()).map_err(unusable)?;
+        credentials.accept_previous_secret(accepts_previous);
+    }
+    Ok((credentials, chosen))
+}
+
+/// Refuses to create a replica with a secret or a path that is probably not meant literally. For an
+/// existing replica, returns the problem. Blocks on the disk.
+pub(super) fn check_literals(settings: &Settings) -> Result<Option<Problem>, ServiceError> {
+    let Some(cause) = settings.misread_values() else { return Ok(None) };
+    if settings.dir.as_deref().is_some_and(Directory::holds_replica) {
+        let remedy = "correct the setting; give the old secret as `previous_secret`, or move the \
+                      directory while the node is stopped";
+        return Ok(Some(Problem::warning("misread_setting", cause, remedy)));
+    }
+
+    Err(SettingsError::new(format!(
+        "{cause}. Values are taken literally: correct the setting. If the cluster already runs \
+         with such a secret, give that one as `previous_secret` beside a new `secret`"
+    ))
+    .into())
 }
 
 fn derive(secret: &Secret, key: &Identity) -> Result<ClusterCredentials, ServiceError> {
@@ -65,12 +93,15 @@ fn saved_secret(secret: &Secret, key: &Identity) -> Result<SavedCredentials, Ser
     Ok(SavedCredentials::Derived(derived.expect("a secret's certificates are derived")))
 }
 
-fn load(saved: &SavedCredentials, own: &Identity) -> Result<ClusterCredentials, ServiceError> {
+pub(super) fn load(
+    saved: &SavedCredentials,
+    own: &Identity,
+) -> Result<ClusterCredentials, ServiceError> {
     match saved {
         SavedCredentials::Derived(pem) => {
             ClusterCredentials::from_derived(pem, own).map_err(unusable)
         }
-        SavedCredentials::Files { authority, certificate, key } => {
+        SavedCredentials::Files { authority, certificate, key, member_names, client_names } => {
             let failed = |error| {
                 let (certificate, authority) = (certificate.display(), authority.display());
                 let text =
@@ -79,12 +110,13 @@ fn load(saved: &SavedCredentials, own: &Identity) -> Result<ClusterCredentials, 
             };
             let identity = Identity::load(key).map_err(unusable)?;
             let identity = identity.with_certificates(&read(certificate)?).map_err(failed)?;
-            ClusterCredentials::from_certificates(&read(authority)?, identity).map_err(failed)
+            let credentials = ClusterCredentials::from_certificates(&read(authority)?, identity);
+            Ok(credentials.map_err(failed)?.with_allowed_names(member_names, client_names))
         }
     }
 }
 
-fn read(path: &Path) -> Result<String, ServiceError> {
+pub(super) fn read(path: &Path) -> Result<String, ServiceError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|why| {
@@ -96,27 +128,4 @@ fn read(path: &Path) -> Result<String, ServiceError> {
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 pub(super) fn unusable(error: IdentityError) -> ServiceError {
     ServiceError::Credentials(error.to_string())
-}
-
-/// Picks up renewed certificate files until it is cancelled. Returns at once for a secret.
-pub(super) async fn keep_current(
-    current: ClusterCredentials,
-    saved: SavedCredentials,
-    own: Identity,
-) {
-    if matches!(saved, SavedCredentials::Derived(_)) {
-        return;
-    }
-    loop {
-        sleep(RELOAD_INTERVAL).await;
-        let (saved, own) = (saved.clone(), own.clone());
-        match spawn_blocking(move || load(&saved, &own)).await {
-            Ok(Ok(renewed)) => current.renew(&renewed),
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "keeping the certificates that were read before");
-            }
-            // The runtime is shutting down.
-            Err(_) => return,
-        }
-    }
 }

@@ -59,6 +59,10 @@ pub(super) enum SavedCredentials {
         authority: PathBuf,
         certificate: PathBuf,
         key: PathBuf,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        member_names: Vec<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        client_names: Vec<String>,
     },
 }
 
@@ -93,6 +97,10 @@ impl Directory {
             sleep(LOCK_PAUSE);
         }
         Err(failed(&"another node is running in it; give each node its own directory"))
+    }
+
+    pub(super) fn holds_replica(path: &Path) -> bool {
+        path.join(REPLICA).exists()
     }
 
     pub(super) fn path(&self) -> &Path {

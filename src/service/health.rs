@@ -5,6 +5,7 @@ use core::fmt;
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::problem::Problem;
+use crate::service::certificates;
 use crate::service::state::{Phase, State};
 use crate::status::Leadership;
 
@@ -78,8 +79,9 @@ impl<M: StateMachine> State<M> {
         let of_host = self.groups.get().map(|groups| groups.metrics());
         format!(
             "# HELP paxos_ready Whether the node serves requests.\n\
-             # TYPE paxos_ready gauge\npaxos_ready {}\n{}",
+             # TYPE paxos_ready gauge\npaxos_ready {}\n{}{}",
             u8::from(self.health().is_ready()),
+            certificates::metrics(self.endpoint.credentials()),
             of_host.or_else(|| self.node().map(Node::prometheus)).unwrap_or_default()
         )
     }

@@ -174,10 +174,12 @@ pub(super) async fn read<T: DeserializeOwned>(link: &mut dyn ClientLink) -> io::
     if length > MESSAGE_BYTES_MAX {
         return Err(invalid(format!("a message of {length} bytes exceeds {MESSAGE_BYTES_MAX}")));
     }
-    let bytes = read_exact(link, length).await?;
-    ciborium::de::from_reader_with_recursion_limit(&bytes[..], NESTING_MAX).map_err(|error| {
-        invalid(format!("a message is malformed, or from a newer release: {error:?}"))
-    })
+    decode(&read_exact(link, length).await?).map_err(invalid)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    ciborium::de::from_reader_with_recursion_limit(bytes, NESTING_MAX)
+        .map_err(|error| format!("a message is malformed, or from a newer release: {error:?}"))
 }
 
 async fn read_exact(link: &mut dyn ClientLink, length: usize) -> io::Result<Vec<u8>> {

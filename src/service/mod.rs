@@ -23,6 +23,8 @@ mod app_node;
 mod bootstrap;
 mod calls;
 mod catch_up;
+mod certificates;
+mod client_link;
 mod connector;
 mod contact;
 mod credentials;
@@ -30,6 +32,9 @@ mod directory;
 mod error;
 mod first_level;
 mod forward;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod gossip;
 mod groups;
 mod handle;
@@ -40,6 +45,7 @@ mod message;
 mod plan;
 mod reporter;
 mod restore;
+mod rotation;
 mod runner;
 mod server;
 mod state;
@@ -130,7 +136,8 @@ pub async fn open_machine<M: StateMachine>(
 /// Connects to a cluster of `A` from a program that runs no replica.
 ///
 /// Only the peers, the credentials and the codec of `settings` are needed. One reachable peer is
-/// enough: the client learns the other members from it, and follows membership changes.
+/// enough: the client learns the other members from it, and follows membership changes. It
+/// never moves to another cluster, not even a restored one: see [`crate::Rejection::ClusterReplaced`].
 ///
 /// # Errors
 ///

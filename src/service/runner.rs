@@ -29,11 +29,13 @@ use crate::problem::Problems;
 use crate::service::admin::serve_admin;
 use crate::service::calls::{self, HandlerSlot};
 use crate::service::catch_up::catch_up;
+use crate::service::certificates::{self, Role};
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
 use crate::service::gossip::{self, Gossip};
 use crate::service::groups::Groups;
 use crate::service::plan::{Planner, canonical};
+use crate::service::rotation::{self, Rotation};
 use crate::service::state::{Phase, Running, State};
 use crate::service::{bootstrap, contact, credentials, server};
 use crate::settings::{Codec, Settings, SettingsError};
@@ -99,6 +101,8 @@ pub(super) async fn start<M: StateMachine>(
     start_groups: Option<StartGroups<M>>,
 ) -> Result<(Arc<State<M>>, AbortHandle), ServiceError> {
     settings.check()?;
+    let given = settings.clone();
+    let misread = blocking(move || credentials::check_literals(&given)).await?;
     let (given, is_host) = (settings.clone(), start_groups.is_some());
     let (opened, credentials) = blocking(move || open_directory(&given, is_host)).await?;
     let (endpoint, listener) = bind(&settings, &opened, &credentials).await?;
@@ -108,7 +112,16 @@ pub(super) async fn start<M: StateMachine>(
     let dir = opened.directory.path().to_owned();
     tasks.spawn(contact::contact_missing_members(Arc::clone(&state), dir));
     if let Some(saved) = opened.record.credentials.clone() {
-        tasks.spawn(credentials::keep_current(credentials, saved, opened.key.clone()));
+        tasks.spawn(certificates::keep_current(
+            credentials,
+            saved,
+            Role::Node,
+            state.problems.clone(),
+        ));
+    }
+    tasks.spawn(rotation::follow(Arc::clone(&state)));
+    if let Some(problem) = misread {
+        state.problems.report(problem);
     }
     let error = ServiceError::Stopped(StopReason::RuntimeDropped);
     let end = End { state: Arc::clone(&state), error };
@@ -180,6 +193,7 @@ fn new_state<M: StateMachine>(
         groups: OnceLock::new(),
         handler: HandlerSlot::default(),
         gossip: Gossip::new(),
+        rotation: Rotation::default(),
         problems: Problems::default(),
         clients: OnceLock::new(),
         contacts: Mutex::default(),
@@ -221,10 +235,7 @@ fn open_directory(
         return Err(ServiceError::Codec { holder, found, configured });
     }
     let (credentials, saved) = credentials::resolve(settings, stored.credentials.as_ref(), &key)?;
-    if !credentials.is_node() {
-        let reason = "the certificate is a client's: a node's must allow serverAuth";
-        return Err(ServiceError::Credentials(reason.to_owned()));
-    }
+    credentials.check_node().map_err(|why| ServiceError::Credentials(why.to_string()))?;
     let listen = match settings.listen.clone().or(stored.listen) {
         Some(listen) => listen,
         None => default_listen(settings, format.as_ref())?,

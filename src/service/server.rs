@@ -1,12 +1,12 @@
 //! Answers the control connections of other nodes and of remote clients.
 
+use core::future::poll_fn;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io;
 use std::sync::Arc;
 
 use paxos_core::ids::{Epoch, ReplicaId};
-use paxos_core::membership::Member;
 use paxos_core::port::{ClientLink, ClientListener};
 use paxos_transport_quic::{Caller, ControlListener, ControlStream};
 use tokio::sync::mpsc;
@@ -15,11 +15,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::machine::StateMachine;
 use crate::node::Node;
+use crate::service::client_link::PerClient;
 use crate::service::error::OperationError;
 use crate::service::message::{self, Request, Response, WATCH_TIMEOUT};
 use crate::service::plan::canonical;
 use crate::service::state::State;
-use crate::service::{admit, forward, gossip};
+use crate::service::{admit, forward, gossip, rotation};
 
 /// How often a watch looks at the membership: as often as the driver publishes it by default.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -50,7 +51,7 @@ async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io:
             Ok(queue) => {
                 message::write(&mut *link, &Response::Accepted).await?;
                 // Fails only if the node has stopped.
-                drop(queue.send(link).await);
+                drop(queue.send(Box::new(PerClient::new(link))).await);
                 return Ok(());
             }
             Err(error) => Err(error),
@@ -62,7 +63,11 @@ async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io:
             Ok(Response::Description(Box::new(state.describe())))
         }
         Ok(Request::Watch(known)) => {
-            let _ = timeout(WATCH_TIMEOUT, later_membership(state, known)).await;
+            tokio::select! {
+                _ = timeout(WATCH_TIMEOUT, later_membership(state, known)) => {}
+                // A caller sends nothing after its request, so this ends when it leaves.
+                read = poll_fn(|cx| link.poll_read(cx, &mut [0])) => return read.map(drop),
+            }
             Ok(Response::Description(Box::new(state.describe())))
         }
         Ok(Request::Gossip { cluster, address, update }) if caller.may_be_node_at(&address) => {
@@ -96,18 +101,29 @@ async fn on_replica<M: StateMachine>(
 ) -> Result<Response, OperationError> {
     let node = state.node().ok_or_else(not_started)?;
     if let Request::Join { address, key } = request {
-        if !caller.may_be_node_at(&address) {
-            return Err(not_a_node_at(&address.escape_debug().to_string()));
-        }
+        check_joiner(state, caller, &address).await?;
         admit::admit(state, node, &canonical(&address), key).await?;
         return Ok(Response::Accepted);
     }
     let membership = node.membership();
-    let is_member = |member: &Member| member.addresses.iter().any(|at| caller.may_be_node_at(at));
-    if !membership.members().any(is_member) {
+    if !membership.members().any(|member| caller.may_be(member)) {
         return Err(not_a_node_at("a member's address"));
     }
     forward::execute(state, node, request).await
+}
+
+/// Checks that the caller's credentials allow it to join at `address`.
+async fn check_joiner<M: StateMachine>(
+    state: &State<M>,
+    caller: &Caller,
+    address: &str,
+) -> Result<(), OperationError> {
+    // The last member may have switched to the new secret a moment ago.
+    if caller.has_only_previous_secret() {
+        rotation::refresh(state).await;
+    }
+    let refused = |why| not_a_node_at(&format!("{}: {why}", address.escape_debug()));
+    caller.check_node_at(address).map_err(refused)
 }
 
 /// Returns the queue for a client that asked for `replica`.

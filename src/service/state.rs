@@ -22,6 +22,7 @@ use crate::service::error::ServiceError;
 use crate::service::gossip::Gossip;
 use crate::service::groups::Groups;
 use crate::service::message::{Description, Standing, View};
+use crate::service::rotation::Rotation;
 
 /// How long an empty node allows members to contact it before it agrees to found a cluster
 /// (rule J6).
@@ -72,6 +73,7 @@ pub(super) struct State<M: StateMachine> {
     /// Answers the calls of other hosts.
     pub(super) handler: HandlerSlot,
     pub(super) gossip: Gossip,
+    pub(super) rotation: Rotation,
     pub(super) problems: Problems,
     /// Takes the links of remote clients, once they are served.
     pub(super) clients: OnceLock<mpsc::Sender<Box<dyn ClientLink>>>,

@@ -26,6 +26,18 @@ pub(super) fn check_peers(peers: &[String]) -> Result<(), String> {
     Ok(())
 }
 
+/// Checks a list of the names that certificates may have.
+pub(super) fn check_names(names: &[String]) -> Result<(), String> {
+    let is_valid = |name: &str| {
+        let host = name.strip_prefix("*.").unwrap_or(name);
+        name.parse::<IpAddr>().is_ok()
+            || (!host.contains(':') && parse(&format!("{host}:1")).is_ok())
+    };
+    names.iter().find(|name| !is_valid(name)).map_or(Ok(()), |name| {
+        Err(format!("{} is not a DNS name, an IP address or *.DOMAIN", quoted(name)))
+    })
+}
+
 /// Parses an address that others can dial.
 pub(super) fn reachable(address: &str) -> Result<(String, u16), String> {
     let (host, port) = parse(address)?;

@@ -103,6 +103,8 @@ impl Settings {
             Kind::Authority => self.set_tls_path(0, value.path(base)?),
             Kind::Certificate => self.set_tls_path(1, value.path(base)?),
             Kind::PrivateKey => self.set_tls_path(2, value.path(base)?),
+            Kind::MemberNames => self.member_names = names(value)?,
+            Kind::ClientNames => self.client_names = names(value)?,
             Kind::Listen => {
                 address::parse(self.listen.insert(value.address()?))?;
             }
@@ -178,6 +180,13 @@ fn check_alternatives(entries: &[Entry]) -> Result<(), SettingsError> {
         }
     }
     Ok(())
+}
+
+/// Converts an allow-list. An empty one is refused, because it would allow every name.
+fn names(value: &Value) -> Result<Vec<String>, String> {
+    let names = value.addresses().ok().filter(|names| !names.is_empty());
+    let names = names.ok_or("expected a list of at least one DNS name or IP address")?;
+    address::check_names(&names).map(|()| names)
 }
 
 fn secret(value: &Value) -> Result<Secret, String> {

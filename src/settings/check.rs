@@ -41,6 +41,18 @@ impl Settings {
                 return Err(SettingsError::missing(name));
             }
         }
+        for (key, names) in
+            [("tls.member_names", &self.member_names), ("tls.client_names", &self.client_names)]
+        {
+            address::check_names(names).map_err(|why| invalid(key, why))?;
+            if !names.is_empty()
+                && !matches!(self.credentials, Some(Credentials::Certificates { .. }))
+            {
+                let why =
+                    "names need certificates: set `tls.authority`, `tls.certificate` and `tls.key`";
+                return Err(invalid(key, why.to_owned()));
+            }
+        }
         self.check_tunables()
     }
 

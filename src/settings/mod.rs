@@ -32,6 +32,7 @@ mod env;
 mod error;
 mod file;
 mod keys;
+mod literal;
 mod secret;
 #[cfg(test)]
 mod tests;
@@ -68,8 +69,13 @@ pub struct Settings {
     pub peers: Vec<String>,
     /// The proof of belonging to the cluster.
     pub credentials: Option<Credentials>,
-    /// The secret under which the directory was created, while moving to a new secret.
+    /// The old secret, while the cluster moves to a new one.
     pub previous_secret: Option<Secret>,
+    /// The names of which a node's certificate must have one, if the authority also certifies other
+    /// programs: DNS names, IP addresses or `*.DOMAIN`. Default empty, which allows any.
+    pub member_names: Vec<String>,
+    /// Likewise for the certificates of remote clients.
+    pub client_names: Vec<String>,
     /// The address to listen on. Default: all interfaces, at the peers' port.
     pub listen: Option<String>,
     /// The address that other nodes dial to reach this one, if it is not in `peers`.
@@ -101,7 +107,7 @@ pub struct Settings {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Credentials {
-    /// One secret that all of them share.
+    /// One secret that all of them share. A remote client may have [`Secret::for_clients`] instead.
     Secret(Secret),
     /// Certificates from one authority, as PEM files.
     Certificates {
@@ -168,6 +174,8 @@ impl Default for Settings {
             peers: Vec::new(),
             credentials: None,
             previous_secret: None,
+            member_names: Vec::new(),
+            client_names: Vec::new(),
             listen: None,
             advertise: None,
             codec: Codec::default(),

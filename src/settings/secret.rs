@@ -4,9 +4,10 @@ use core::fmt;
 use core::str::FromStr;
 use std::collections::BTreeSet;
 
+use paxos_transport_quic::ClusterCredentials;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::SettingsError;
+use super::{SettingsError, literal};
 
 /// The shortest secret: 128 bits in hexadecimal.
 pub(super) const CHARACTERS_MIN: usize = 32;
@@ -42,6 +43,23 @@ impl Secret {
         bytes.map(|byte| format!("{byte:02x}")).concat()
     }
 
+    /// Derives the secret for remote clients. Its holder can send commands and queries, but cannot
+    /// join the cluster, change its membership or pass for a node. Nodes need no setting for it.
+    #[must_use]
+    pub fn for_clients(&self) -> Self {
+        Self(self.text_for_clients())
+    }
+
+    /// Returns the text of [`Secret::for_clients`], to hand out.
+    pub fn text_for_clients(&self) -> String {
+        ClusterCredentials::client_secret(self.expose()).expect("any 32 bytes are an Ed25519 key")
+    }
+
+    /// Returns why the text is probably not the intended secret. Blocks on the disk.
+    pub(crate) fn misreading(&self) -> Option<&'static str> {
+        literal::of_secret(&self.0)
+    }
+
     /// Returns the text, without surrounding whitespace or a byte order mark.
     pub(crate) fn expose(&self) -> &[u8] {
         self.0.as_bytes()
@@ -55,7 +73,11 @@ impl FromStr for Secret {
         let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
         match weakness(text) {
             Some(why) => {
-                Err(SettingsError::new(format!("the secret is too weak: {why}; {HOW_TO_GENERATE}")))
+                let cause = literal::of_secret(text).map(|cause| format!(", and {cause}"));
+                let cause = cause.unwrap_or_default();
+                Err(SettingsError::new(format!(
+                    "the secret is too weak: {why}{cause}; {HOW_TO_GENERATE}"
+                )))
             }
             None => Ok(Self(text.to_owned())),
         }

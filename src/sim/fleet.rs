@@ -210,6 +210,7 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::Level { .. } => "of a level too high",
             Rejection::ReservedSessionId => "reserved session id",
             Rejection::Unsupported(_) => "unsupported",
+            Rejection::ClusterReplaced => "cluster replaced",
             Rejection::CloseUnsupported => "close unsupported",
         },
         Err(ClientError::ReplyNotKept { .. }) => "reply not kept",

@@ -102,6 +102,10 @@ fn every_node_is_wiped_in_turn_under_load_and_no_acknowledged_write_is_lost() {
             fs::remove_dir_all(site.dir(node)).unwrap();
             nodes[usize::from(node) - 1] = site.start(node);
             site.wait_for_voters(node, &voters);
+            for output in nodes.iter().map(Process::output) {
+                let is_alarm = |line: &&str| line.contains("WARN") && line.contains("its key");
+                assert_eq!(output.lines().find(is_alarm), None);
+            }
         }
         is_over.store(true, Ordering::Relaxed);
     });
@@ -153,6 +157,26 @@ fn two_wiped_nodes_serve_nothing_until_the_logged_recovery_is_done() {
     nodes[0] = site.start(1);
     site.wait_for_answer(1, "GET kept", &Answer::bulk("1"));
     assert!(!nodes[0].output().contains("delete this node's directory"));
+}
+
+#[test]
+fn export_writes_only_the_backup_to_standard_output() {
+    let site = Site::new();
+    let mut nodes = [1, 2, 3].map(|node| site.start(node));
+    site.wait_for_answer(1, "SET kept the-exported-value", &Answer::ok());
+    let of_running = done("export", &site.dir(1), &["-"]);
+    nodes[0].kill();
+    let of_stopped = done("export", &site.dir(1), &["-"]);
+
+    for output in [of_running, of_stopped] {
+        let file = site.scratch.path().join("backup");
+        fs::write(&file, &output.stdout).unwrap();
+        paxos::backup::Backup::open(&file).unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("the-exported-value"));
+    }
+    let mut names = fs::read_dir(site.dir(1)).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(names.find(|name| name.to_string_lossy().contains("export")), None);
+    assert_eq!(ask("export", &site.dir(1), &["-", "--json"]).status.code(), Some(2));
 }
 
 #[test]

@@ -214,8 +214,11 @@ impl Deployment {
         let settings = &mut self.settings;
         let public = PUBLIC_SECRET.parse::<Secret>().expect("the text is long and varied enough");
         if settings.credentials.is_some() {
-            // Lets a cluster that started without a secret get one by a restart.
-            settings.previous_secret.get_or_insert(public);
+            // Lets a cluster that started without a secret get one by a restart. A member accepts
+            // it only while another one uses it, but an empty node would accept it from anyone.
+            if settings.dir.as_deref().is_some_and(holds_member) {
+                settings.previous_secret.get_or_insert(public);
+            }
             return Ok(());
         }
         settings.credentials = Some(public.into());

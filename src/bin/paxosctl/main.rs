@@ -20,6 +20,8 @@ mod recover;
 #[cfg(feature = "service")]
 mod restore;
 mod retire;
+#[cfg(feature = "service")]
+mod secret;
 mod snapshot;
 mod status;
 mod transfer;
@@ -84,7 +86,6 @@ fn run() -> Result<(), Failure> {
         Verb::Restore { file, dir, address } => restore::run(&file, &dir, &address),
         Verb::Recover { yes, target } => recover::run(&target, yes),
         #[cfg(feature = "service")]
-        Verb::Secret => outcome::try_print_line(paxos::Secret::generate_text())
-            .map_err(|error| Failure::Failed(format!("cannot print the secret: {error}"))),
+        Verb::Secret { client } => secret::run(client),
     }
 }

@@ -293,7 +293,7 @@ pub(crate) enum Verb {
     Export {
         #[command(flatten)]
         target: OneNode,
-        /// The backup file, which must not exist
+        /// The backup file, which must not exist, or - for standard output
         file: String,
     },
 
@@ -322,12 +322,16 @@ pub(crate) enum Verb {
 
     /// Print a new random secret for a cluster
     ///
-    /// Give the same secret to every node and remote client, in PAXOS_SECRET or in the file that
+    /// Give the same secret to every node, in PAXOS_SECRET or in the file that
     /// PAXOS_SECRET_FILE names. Anyone who has it can join the cluster.
     #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     #[allow(clippy::doc_markdown, reason = "this is help text")]
-    Secret,
+    Secret {
+        /// Print the secret for remote clients, derived from the cluster's in the environment
+        #[arg(long)]
+        client: bool,
+    },
     /// Create the first node of a new cluster from a backup
     ///
     /// This is for nodes of `paxos::open` or `kv run`. Stop the old cluster first. The other nodes

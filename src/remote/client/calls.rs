@@ -380,7 +380,20 @@ impl Calls {
             Err(ClientError::Rejected(why)) => why,
         };
         // Another attempt would be rejected too, so fail the commands that need the session.
-        for call in core::mem::take(&mut self.session_queue) {
+        let calls = core::mem::take(&mut self.session_queue);
+        self.reject(calls, &why);
+    }
+
+    /// Fails every queued call.
+    pub(crate) fn reject_waiting(&mut self, why: &Rejection) {
+        let mut calls = core::mem::take(&mut self.session_queue);
+        calls.append(&mut self.waiting);
+        self.reject(calls, why);
+    }
+
+    /// Fails calls, as unknown if an earlier attempt may have been proposed.
+    fn reject(&mut self, calls: VecDeque<Call>, why: &Rejection) {
+        for call in calls {
             let error = match call.uncertainty {
                 Some(uncertainty) => ClientError::Unknown(uncertainty),
                 None => ClientError::Rejected(why.clone()),

@@ -157,6 +157,7 @@ impl<M: StateMachine> RemoteClient<M> {
             inbox,
             first: Some(first),
             greeted_at: None,
+            rejection: None,
             swept_at: Instant::now(),
         };
         tokio::spawn(reconnector.run());

@@ -19,6 +19,7 @@ use paxos_core::port::{ClientConnector, ClientLink};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, sleep_until};
 
+use crate::error::Rejection;
 use crate::remote::client::call::Call;
 use crate::remote::client::calls::Calls;
 use crate::remote::client::options::{ConnectError, RemoteOptions};
@@ -31,6 +32,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 /// The link lifetime that resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// The least time between two warnings that no node can be reached.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) struct Reconnector {
     pub(crate) connector: Arc<dyn ClientConnector>,
@@ -41,6 +44,8 @@ pub(crate) struct Reconnector {
     pub(crate) calls: Calls,
     /// When the current or last link received its greeting.
     pub(crate) greeted_at: Option<Instant>,
+    /// The rejection that the connector's last error held. Calls then fail instead of waiting.
+    pub(crate) rejection: Option<Rejection>,
     /// When the queues were last swept.
     pub(crate) swept_at: Instant,
 }
@@ -64,6 +69,7 @@ impl Reconnector {
         // The node that just failed. Redirects to it are ignored.
         let mut avoided = None;
         let mut pause = BACKOFF.0;
+        let mut warned_at: Option<Instant> = None;
         loop {
             // A connector may follow membership changes.
             let current = self.connector.replicas();
@@ -105,6 +111,11 @@ impl Reconnector {
                 let _ = first.send(Err(ConnectError::Unreachable(failures)));
                 return;
             }
+            if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                warned_at = Some(Instant::now());
+                let error = ConnectError::Unreachable(failures);
+                tracing::warn!(%error, "the client has lost its cluster, and keeps trying");
+            }
             if self.while_queuing(sleep(with_jitter(pause))).await.is_none() {
                 return;
             }
@@ -116,9 +127,13 @@ impl Reconnector {
     /// leader in `others`.
     async fn connect_and_serve(&mut self, replica: ReplicaId, others: &[ReplicaId]) -> End {
         let connector = Arc::clone(&self.connector);
+        self.rejection = None;
         let mut link = match self.while_queuing(connector.connect(replica)).await {
             None => return End::NoClients,
-            Some(Err(error)) => return End::Failed(error.to_string()),
+            Some(Err(error)) => {
+                self.rejection = error.get_ref().and_then(|cause| cause.downcast_ref()).cloned();
+                return End::Failed(error.to_string());
+            }
             Some(Ok(link)) => link,
         };
         self.calls.begin(Hello {
@@ -218,6 +233,9 @@ impl Reconnector {
     async fn while_queuing<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = core::pin::pin!(work);
         loop {
+            if let Some(rejection) = &self.rejection {
+                self.calls.reject_waiting(rejection);
+            }
             let sweep_at = self.swept_at + SWEEP_INTERVAL;
             tokio::select! {
                 done = &mut work => return Some(done),

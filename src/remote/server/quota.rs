@@ -50,7 +50,16 @@ impl Counts {
             (usage.opened, usage.since) = (0, now);
         }
         usage.opened += 1;
-        usage.opened <= opened_max
+        let opened = usage.opened;
+        drop(by_key);
+
+        if opened - 1 == opened_max {
+            tracing::warn!(
+                sessions_per_minute_max = opened_max,
+                "rejecting a client's new sessions as busy; reuse sessions, or raise the limit"
+            );
+        }
+        opened <= opened_max
     }
 }
 

@@ -18,7 +18,7 @@ use crate::service::message::{Request, call, failure};
 use crate::service::{HostService, connect, open, open_host};
 use crate::settings::{Credentials, Secret, Settings};
 
-fn with_secret(settings: Settings, secret: &Secret) -> Settings {
+pub(super) fn with_secret(settings: Settings, secret: &Secret) -> Settings {
     Settings { credentials: Some(secret.clone().into()), ..settings }
 }
 
@@ -64,10 +64,10 @@ async fn secret_is_changed_by_a_rolling_restart() {
     assert_eq!(count(&joined, "first").await, 4);
 }
 
-struct Pki(Issuer<'static, KeyPair>, String);
+pub(super) struct Pki(Issuer<'static, KeyPair>, pub(super) String);
 
 impl Pki {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let root = params.self_signed(&key).unwrap().pem();
@@ -75,16 +75,25 @@ impl Pki {
     }
 
     /// Returns the settings of `node` with a new key and a certificate for `host`.
-    fn issue(
+    pub(super) fn issue(
         &self,
         site: &Site,
         node: usize,
         host: &str,
         usage: ExtendedKeyUsagePurpose,
     ) -> Settings {
-        let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         params.extended_key_usages = vec![usage];
+        self.issue_with(site, node, &params)
+    }
+
+    pub(super) fn issue_with(
+        &self,
+        site: &Site,
+        node: usize,
+        params: &CertificateParams,
+    ) -> Settings {
+        let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.0).unwrap().pem();
         let write = |name: &str, text: &str| {
             let path = site.scratch.path().join(format!("{node}.{name}"));

@@ -1,8 +1,10 @@
 //! Tests of nodes in one process, with real directories and QUIC on loopback.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod access;
 mod bootstrap;
 mod calls;
+mod clients;
 mod commands;
 mod crashes;
 mod credentials;

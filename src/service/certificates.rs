@@ -1,0 +1,114 @@
+//! Picks up changed certificate files, and reports certificates that need an operator.
+
+use core::time::Duration;
+use std::time::SystemTime;
+
+use paxos_transport_quic::{ClusterCredentials, Identity};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::problem::{Problem, Problems};
+use crate::service::credentials;
+use crate::service::directory::SavedCredentials;
+use crate::service::error::ServiceError;
+
+/// How often the files are read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+const EXPIRY: &str = "certificate_expiry";
+const FILES: &str = "certificate_files";
+
+/// The role that a renewed certificate must allow.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Role {
+    Node,
+    Client,
+}
+
+/// Runs until it is cancelled. Returns at once for a secret.
+pub(super) async fn keep_current(
+    current: ClusterCredentials,
+    saved: SavedCredentials,
+    role: Role,
+    problems: Problems,
+) {
+    if matches!(saved, SavedCredentials::Derived(_)) {
+        return;
+    }
+
+    let mut files = Files { current, saved, role, in_use: None };
+    loop {
+        match expiry_problem(files.current.identity()) {
+            Some(problem) => problems.report(problem),
+            None => problems.clear(EXPIRY),
+        }
+        sleep(RELOAD_INTERVAL).await;
+
+        // Fails only if the runtime is shutting down.
+        let Ok((outcome, returned)) = spawn_blocking(move || (files.reload(), files)).await else {
+            return;
+        };
+        files = returned;
+        match outcome {
+            Ok(()) => problems.clear(FILES),
+            Err(error) => {
+                let remedy = "correct the files: the earlier ones stay in use, but a restart fails";
+                problems.report(Problem::warning(FILES, error.to_string(), remedy));
+            }
+        }
+    }
+}
+
+struct Files {
+    current: ClusterCredentials,
+    saved: SavedCredentials,
+    role: Role,
+    /// The authority and the certificate at the last renewal. The certificate determines the key.
+    in_use: Option<[String; 2]>,
+}
+
+impl Files {
+    /// Blocks on the disk.
+    fn reload(&mut self) -> Result<(), ServiceError> {
+        let SavedCredentials::Files { authority, certificate, .. } = &self.saved else {
+            return Ok(());
+        };
+        let contents = Some([credentials::read(authority)?, credentials::read(certificate)?]);
+        if contents == self.in_use {
+            return Ok(());
+        }
+
+        let renewed = credentials::load(&self.saved, self.current.identity())?;
+        if self.role == Role::Node {
+            renewed.check_node().map_err(|why| ServiceError::Credentials(why.to_string()))?;
+        }
+        self.current.renew(&renewed);
+        self.in_use = contents;
+        Ok(())
+    }
+}
+
+/// An expired certificate leaves a node ready: replication does not use it, and the certificates of
+/// all nodes tend to expire together.
+fn expiry_problem(identity: &Identity) -> Option<Problem> {
+    let expiry = identity.expires_at().filter(|_| identity.needs_renewal())?;
+    let time = humantime::format_rfc3339_seconds(expiry);
+    let cause = if expiry < SystemTime::now() {
+        format!("the certificate expired at {time}, so remote clients, joins and a restart fail")
+    } else {
+        format!("the certificate expires at {time}")
+    };
+    Some(Problem::warning(EXPIRY, cause, "renew `tls.certificate`, which needs no restart"))
+}
+
+/// Renders the certificate's expiry as Prometheus text. It is empty for a secret.
+pub(super) fn metrics(credentials: &ClusterCredentials) -> String {
+    const NAME: &str = "paxos_certificate_expiry_timestamp_seconds";
+
+    let expiry = credentials.identity().expires_at().filter(|_| credentials.derived().is_none());
+    let Some(expiry) = expiry else { return String::new() };
+    let seconds = expiry.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    format!(
+        "# HELP {NAME} When the first certificate of the node's chain expires.\n\
+         # TYPE {NAME} gauge\n{NAME} {seconds}\n"
+    )
+}

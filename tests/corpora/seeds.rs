@@ -8,8 +8,9 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use paxos::fuzzing::{client_frame, host_frame, snapshot_frame};
+use paxos::fuzzing::{cbor, client_frame, host_frame, snapshot_frame};
 use paxos::quic::fuzzing as quic_wire;
+use paxos::service::fuzzing as control_message;
 use paxos_core::codec;
 use paxos_core::fuzzing::Seeds;
 use paxos_core::sim::Kind;
@@ -88,7 +89,9 @@ fn schedule() -> Seeds {
 
 fn of(target: &str) -> Seeds {
     match target {
+        "cbor" => cbor::seeds(),
         "client_frame" => client_frame::seeds(),
+        "control_message" => control_message::seeds(),
         "core_codec" => core_codec(),
         "host_frame" => host_frame::seeds(),
         "log_recovery" => log_recovery(),

@@ -8,15 +8,18 @@ mod log_recovery;
 mod resp;
 mod schedule;
 
-use paxos::fuzzing::{client_frame, host_frame, snapshot_frame};
+use paxos::fuzzing::{cbor, client_frame, host_frame, snapshot_frame};
 use paxos::quic::fuzzing as quic_wire;
+use paxos::service::fuzzing as control_message;
 
 /// A target, which takes arbitrary bytes.
 pub(crate) type Target = fn(&[u8]);
 
 /// Every target with its name, which is also that of its corpus.
-pub(crate) const ALL: [(&str, Target); 9] = [
+pub(crate) const ALL: [(&str, Target); 11] = [
+    ("cbor", cbor::run),
     ("client_frame", client_frame::run),
+    ("control_message", control_message::run),
     ("core_codec", core_codec::run),
     ("host_frame", host_frame::run),
     ("log_recovery", log_recovery::run),

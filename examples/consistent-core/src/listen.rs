@@ -25,7 +25,7 @@ use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
 use crate::machine::Machine;
 use crate::member::Member;
 use crate::server::{self, Scope};
-use crate::tls::Tls;
+use crate::tls::{self, Tls};
 use crate::url::Url;
 
 const BACKLOG: u32 = 1024;
@@ -130,16 +130,25 @@ impl Listener {
 
 impl Handshakes {
     async fn accept(&self, stream: TcpStream, backend: Option<Backend>) {
-        let (acceptor, remote) = (self.tls.borrow().clone(), stream.peer_addr().ok());
+        let mut tls = self.tls.clone();
+        let acceptor = tls.borrow_and_update().acceptor.clone();
+        let remote = stream.peer_addr().ok().map(|at| at.to_string());
         let limit = if backend.is_some() { HANDSHAKE_TIMEOUT } else { REFUSAL_TIMEOUT };
         match timeout(limit, acceptor.accept(stream)).await {
-            Ok(Ok(stream)) => answer(stream, backend).await,
+            Ok(Ok(stream)) => {
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+                tokio::select! {
+                    () = answer(stream, backend) => {}
+                    error = tls::revoked(tls, &chain) => {
+                        tracing::info!(remote, %error, "disconnecting a client");
+                    }
+                }
+            }
             // Other errors come from port scans and from load balancers' TCP checks.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                 let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
                 if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                     *warned = Some(Instant::now());
-                    let remote = remote.map(|at| at.to_string());
                     let error = match error.to_string() {
                         text if text.contains("UnsupportedCertVersion") => {
                             "its certificate must be X.509 version 3".to_owned()

@@ -23,6 +23,8 @@ pub(crate) struct Metrics {
     proposals_failed: AtomicU64,
     health_successes: AtomicU64,
     health_failures: AtomicU64,
+    /// When the client port's certificate expires, in seconds since the Unix epoch. Zero without one.
+    pub(crate) certificate_expiry: AtomicU64,
 }
 
 impl Metrics {

@@ -24,7 +24,7 @@ use crate::replica;
 use crate::roster::{self, Roster};
 use crate::server::{CONNECTIONS_MAX, Scope};
 use crate::signals::interrupted;
-use crate::tls::TlsFiles;
+use crate::tls::{TlsFiles, report_expiry};
 use crate::url::Url;
 
 /// Connections to the metrics ports. They have their own limit, so that clients cannot make a
@@ -83,6 +83,10 @@ pub(crate) async fn run(flags: Flags) -> Result<(), String> {
         }
         let member = opened.member(&flags, &deployment).await?;
         replica::spawn_duties(&member, &mut tasks);
+        if let Some(tls) = tls.clone() {
+            let problems = opened.service.problems().clone();
+            tasks.spawn(report_expiry(tls, Arc::clone(&member.metrics), problems));
+        }
         let publish = || roster::publish(member.clone());
         if !opened.was_empty || timeout(PUBLISH_TIMEOUT, publish()).await.is_err() {
             tasks.spawn(publish());

@@ -4,16 +4,22 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, UNIX_EPOCH};
 
+use paxos::quic::Identity;
+use paxos::{Problem, Problems};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
+
+use crate::metrics::Metrics;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -34,8 +40,51 @@ struct Contents {
     authority: Option<Vec<u8>>,
 }
 
-/// The acceptor for the current certificates.
-pub(crate) type Tls = watch::Receiver<TlsAcceptor>;
+/// The current certificates.
+pub(crate) type Tls = watch::Receiver<Loaded>;
+
+/// One version of the files, ready for use.
+pub(crate) struct Loaded {
+    pub(crate) acceptor: TlsAcceptor,
+    verifier: Arc<dyn ClientCertVerifier>,
+    /// The same key and certificates, for their expiry.
+    identity: Option<Identity>,
+}
+
+/// Waits until changed files would refuse a connected client's certificates, and returns why.
+pub(crate) async fn revoked(mut tls: Tls, chain: &[CertificateDer<'_>]) -> rustls::Error {
+    while let Some((certificate, intermediates)) = chain.split_first()
+        && tls.changed().await.is_ok()
+    {
+        let verifier = Arc::clone(&tls.borrow().verifier);
+        if let Err(error) = verifier.verify_client_cert(certificate, intermediates, UnixTime::now())
+        {
+            return error;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Keeps the certificate's expiry in the metrics and, when it is near, among the problems.
+pub(crate) async fn report_expiry(tls: Tls, metrics: Arc<Metrics>, problems: Problems) {
+    const PROBLEM: &str = "client_port_certificate_expiry";
+
+    loop {
+        let identity = tls.borrow().identity.clone();
+        let expiry = identity.as_ref().and_then(Identity::expires_at).unwrap_or(UNIX_EPOCH);
+        let seconds = expiry.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        metrics.certificate_expiry.store(seconds, Ordering::Relaxed);
+
+        if identity.is_some_and(|identity| identity.needs_renewal()) {
+            let time = humantime::format_rfc3339_seconds(expiry);
+            let cause = format!("the client port's certificate is valid only until {time}");
+            problems.report(Problem::warning(PROBLEM, cause, "renew --cert-file"));
+        } else {
+            problems.clear(PROBLEM);
+        }
+        sleep(RELOAD_INTERVAL).await;
+    }
+}
 
 /// Reads the PEM file that `flag` names.
 pub(crate) fn read(flag: &str, path: &Path) -> Result<Vec<u8>, String> {
@@ -57,12 +106,12 @@ impl TlsFiles {
     /// Loads the files, and keeps checking them for changes until the result is dropped.
     pub(crate) fn watch(self) -> Result<Tls, String> {
         let contents = self.read()?;
-        let (sender, current) = watch::channel(self.acceptor(&contents)?);
+        let (sender, current) = watch::channel(self.load(&contents)?);
         tokio::spawn(self.reload(contents, sender));
         Ok(current)
     }
 
-    async fn reload(self, contents: Contents, current: watch::Sender<TlsAcceptor>) {
+    async fn reload(self, contents: Contents, current: watch::Sender<Loaded>) {
         let mut last = Ok(contents);
         while !current.is_closed() {
             sleep(RELOAD_INTERVAL).await;
@@ -71,9 +120,9 @@ impl TlsFiles {
             if read == last {
                 continue;
             }
-            match read.clone().and_then(|contents| self.acceptor(&contents)) {
-                Ok(acceptor) => {
-                    current.send_replace(acceptor);
+            match read.clone().and_then(|contents| self.load(&contents)) {
+                Ok(loaded) => {
+                    current.send_replace(loaded);
                     tracing::info!("loaded the changed certificates of the client port");
                 }
                 Err(error) => tracing::warn!("keeping the previous certificates: {error}"),
@@ -91,13 +140,13 @@ impl TlsFiles {
         })
     }
 
-    fn acceptor(&self, contents: &Contents) -> Result<TlsAcceptor, String> {
+    fn load(&self, contents: &Contents) -> Result<Loaded, String> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .expect("ring supports TLS 1.2 and 1.3");
-        let builder = match &contents.authority {
-            None => builder.with_no_client_auth(),
+        let verifier = match &contents.authority {
+            None => WebPkiClientVerifier::no_client_auth(),
             Some(pem) => {
                 let unusable = |why: String| format!("cannot use --trusted-ca-file: {why}");
                 let mut roots = RootCertStore::empty();
@@ -105,17 +154,20 @@ impl TlsFiles {
                     roots.add(certificate).map_err(|error| unusable(error.to_string()))?;
                 }
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
-                let verifier = verifier.build().map_err(|error| unusable(error.to_string()))?;
-                builder.with_client_cert_verifier(verifier)
+                verifier.build().map_err(|error| unusable(error.to_string()))?
             }
         };
         let (chain, key) = (self.certificate.display(), self.key.display());
         let private = PrivateKeyDer::from_pem_slice(&contents.key)
             .map_err(|_| format!("--key-file {key} holds no unencrypted PEM private key"))?;
         let mut config = builder
+            .with_client_cert_verifier(Arc::clone(&verifier))
             .with_single_cert(certificates("--cert-file", &contents.certificate)?, private)
             .map_err(|error| format!("cannot use the certificate {chain} with {key}: {error}"))?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Arc::new(config).into())
+
+        let pem = [&contents.key[..], b"\n", &contents.certificate].concat();
+        let identity = Identity::from_pem(&String::from_utf8_lossy(&pem)).ok();
+        Ok(Loaded { acceptor: Arc::new(config).into(), verifier, identity })
     }
 }

@@ -61,6 +61,11 @@ fn state(member: &Member, text: &mut Text) {
     if let Some(quota) = member.options.quota() {
         gauge(&["etcd_server_quota_backend_bytes"], "The limit on the size of the store.", quota);
     }
+    let expiry = member.metrics.certificate_expiry.load(Relaxed);
+    if expiry > 0 {
+        let names = ["core_certificate_expiry_timestamp_seconds"];
+        gauge(&names, "When the client port's certificate expires.", expiry);
+    }
     let pending = member.metrics.proposals_pending.load(Relaxed);
     gauge(&["etcd_server_proposals_pending"], "Client writes in progress.", pending);
 }

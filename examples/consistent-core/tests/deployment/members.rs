@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::cluster::{CLIENT_TLS, Cluster};
 use crate::pki;
-use crate::process::{ensure, output, until};
+use crate::process::{Process, ensure, output, until};
 
 #[test]
 #[ignore = "external: needs etcdctl"]
@@ -95,6 +95,19 @@ fn clients_need_a_certificate_and_new_certificates_need_no_restart() {
     fs::write(cluster.dir().join("pki/etcd/server.key"), "").unwrap();
     cluster.member(0).wait_for_log("keeping the previous certificates");
     cluster.ctl(0, "put old certificates").unwrap();
+
+    // A connected client loses its watch when its authority is replaced.
+    let wait_for_sample = |sample: &str| {
+        until(sample, || ensure(cluster.probe(0, "GET /metrics")?.contains(sample), "no sample"));
+    };
+    let mut watch = cluster.etcdctl(0);
+    watch.args(CLIENT_TLS.split_whitespace()).args(["--dial-timeout=20s", "watch", "new"]);
+    let _watch = Process::spawn(&mut watch, cluster.dir().join("watch.log"));
+    wait_for_sample("\ncore_watches 1\n");
     pki::generate(&cluster.dir().join("pki/etcd"));
+    wait_for_sample("\ncore_watches 0\n");
+    // The year 4096, which is the default of `rcgen`.
+    wait_for_sample("\ncore_certificate_expiry_timestamp_seconds 67090118400\n");
+    wait_for_sample("\npaxos_certificate_expiry_timestamp_seconds 67090118400\n");
     until("the new certificates work", || cluster.ctl(0, "put new certificates"));
 }

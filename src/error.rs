@@ -135,6 +135,9 @@ pub enum Rejection {
     /// succeed once they are upgraded.
     #[error("{0}")]
     Unsupported(Box<Incompatibility>),
+    /// This node's state differs from the cluster's, and has not been rebuilt yet.
+    #[error("this node's state differs from the cluster's; use another node, or retry later")]
+    Diverged,
 }
 
 /// What some members lack to apply a command. See [`Rejection::Unsupported`].

@@ -147,6 +147,8 @@ pub mod settings;
 pub mod sim;
 pub mod time;
 
+#[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
+mod audit;
 mod clock;
 mod compat;
 mod driver;

@@ -155,6 +155,12 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
+    /// Gives audits access to the state of an `App`.
+    #[doc(hidden)]
+    fn state_access(&self) -> Option<crate::audit::StateAccess> {
+        None
+    }
+
     /// Returns a serialized copy of the state, which lets the node trim its log and bring lagging
     /// replicas up to date. Called between two batches, and once at startup to detect support.
     ///

@@ -10,6 +10,7 @@ pub(crate) use self::apply_queue::{ApplyReceiver, ApplySender, apply_queue};
 pub(crate) use self::source::Source;
 
 use core::fmt;
+use core::time::Duration;
 use std::sync::mpsc as std_mpsc;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 use tokio::sync::oneshot;
 
+use crate::audit::{Depth, Report};
 use crate::error::{
     ClientError, MakeSnapshotError, ReconfigureError, StopReason, StreamEnd, TransferError,
     TrimLogError,
@@ -101,12 +103,27 @@ pub(crate) enum WorkerEvent {
     Restored(SnapshotMeta),
     /// The state machine's digest after a slot.
     Digest(SlotDigest),
+    Audit(Box<AuditEvent>),
     /// The host's log is over its budget, and this group keeps the oldest part from being freed.
     TrimWanted,
     /// The group is first in line for a permit to make or receive a snapshot, and should ask again.
     PermitDue,
     Failed(StopReason),
 }
+
+/// What the apply task did at a marker of an audit.
+#[derive(Debug)]
+pub(crate) enum AuditEvent {
+    /// It hashed the state, which took `cost` of CPU time.
+    Report { slot: Slot, report: Report, depth: Depth, cost: Duration },
+    /// It made an image for the repair of other replicas.
+    Image(ImageResult),
+    /// It waits for a snapshot of `source` that includes `slot`.
+    Repair { slot: Slot, source: ReplicaId, snapshot_tx: RepairSender },
+}
+
+/// Takes the snapshot that repairs the state. Dropping it abandons the repair.
+pub(crate) type RepairSender = oneshot::Sender<(SnapshotMeta, Image)>;
 
 /// The sending end of a worker's queue. Dropping it closes the queue.
 pub(crate) trait JobQueue<J>: fmt::Debug + Send + Sync {

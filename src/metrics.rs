@@ -199,6 +199,14 @@ meters! {
         digests_compared,
         /// State or history digests of peers that differed from this node's.
         digests_differing,
+        /// Automatic checks for which this replica hashed its app's state.
+        state_checks,
+        /// Microseconds of CPU time spent on hashing the state for automatic checks.
+        state_check_microseconds,
+        /// Times that this replica stopped serving because its state differed from the cluster's.
+        states_diverged,
+        /// Times that this replica rebuilt its diverged state from a peer's.
+        states_repaired,
         /// Batches not stamped with this leader's wall clock, because it was ahead of the voters'.
         clock_readings_refused,
         /// Reads of the log.

@@ -3,7 +3,7 @@
 //! `admission` counts every request from its acceptance to its reply, so one limit bounds the
 //! waiting list and all queues before it.
 
-use core::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures::task::AtomicWaker;
@@ -15,6 +15,7 @@ use paxos_core::membership::{Change, Membership};
 use paxos_core::value::Level;
 use tokio::sync::{Notify, oneshot, watch};
 
+use crate::audit::Standing;
 use crate::clock::Clock;
 use crate::compat::Checker;
 use crate::error::{ClientError, ReconfigureError, StopReason, TransferError};
@@ -73,6 +74,10 @@ pub(crate) struct Shared {
     pub(crate) fields_ignored: AtomicU64,
     /// Holds the commands of a new cluster until it has its first level.
     pub(crate) level_hold: Hold,
+    /// The results of audits, if the node takes part in them.
+    pub(crate) standing: OnceLock<Arc<Standing>>,
+    /// Whether the apply task is waiting for the snapshot that repairs its state.
+    pub(crate) is_repairing: AtomicBool,
     /// The number of clients created.
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
@@ -120,6 +125,8 @@ impl Shared {
             checker: OnceLock::new(),
             fields_ignored: AtomicU64::new(0),
             level_hold: Hold::default(),
+            standing: OnceLock::new(),
+            is_repairing: AtomicBool::new(false),
             owners: AtomicU64::new(0),
             published: Mutex::new(published),
             problems: Problems::default(),
@@ -165,6 +172,17 @@ impl Shared {
             self.admission.release(load.lane, 1);
         }
         callers.fail(error, &self.numbering);
+    }
+
+    /// Returns whether the state has lost an audit and is not repaired yet.
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.standing.get().is_some_and(|standing| standing.is_diverged())
+    }
+
+    /// Returns whether the state has diverged, and no repair is under way that is worth waiting for.
+    pub(crate) fn refuses_requests(&self) -> bool {
+        // The state may have been repaired between the first two loads.
+        self.is_diverged() && !self.is_repairing.load(Ordering::Acquire) && self.is_diverged()
     }
 
     pub(crate) fn waiting(&self) -> usize {

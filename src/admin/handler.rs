@@ -12,6 +12,7 @@ use paxos_core::membership::Change;
 use paxos_core::value::Level;
 use tokio::sync::watch;
 
+use crate::admin::alarm;
 use crate::admin::change::ChangeRequest;
 use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
 use crate::admin::prometheus;
@@ -131,6 +132,10 @@ impl Handler {
             (Request::Groups, Some(groups)) => Answer::Groups(groups.report()),
             (Request::Drain, Some(groups)) => self.drain(groups.host(), true).await,
             (Request::Undrain, Some(groups)) => self.drain(groups.host(), false).await,
+            (Request::ClearAlarm, Some(groups)) => {
+                let started = groups.host().started().into_iter();
+                alarm::clear(self.place.replica, started.map(|(_, shared)| shared).collect()).await
+            }
             (Request::Export { .. }, Some(_)) => error_answer(
                 false,
                 &"a backup holds one group, and this is a host of many: name one with --group",
@@ -189,6 +194,9 @@ impl Handler {
             Request::Transfer { to } => self.transfer(to).await,
             Request::Snapshot => self.snapshot().await,
             Request::Trim { through } => self.trim(through).await,
+            Request::ClearAlarm => {
+                alarm::clear(self.place.replica, vec![Arc::clone(&self.shared)]).await
+            }
             Request::Export { file } => self.export(&file).await,
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,

@@ -13,6 +13,7 @@
 //! - No request can stop the node or stall its driver task.
 //! - A request with any unknown part is refused.
 
+mod alarm;
 mod change;
 mod connection;
 mod groups;
@@ -26,6 +27,7 @@ mod serve;
 mod socket;
 mod wire;
 
+pub use alarm::AlarmReport;
 pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
 pub use groups::{DrainReport, GroupReport, GroupsReport, MoveReport, RetireReport};

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::admin::alarm::AlarmReport;
 use crate::admin::change::ChangeRequest;
 use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
 use crate::admin::plain;
@@ -46,6 +47,8 @@ pub enum Request {
         /// The last slot to trim, or `None` for the slot of the newest snapshot.
         through: Option<Slot>,
     },
+    /// Clears the divergence alarm of a node, or those of all groups of a host.
+    ClearAlarm,
     /// Writes a backup.
     Export {
         /// The absolute path of a new file, as seen by the node's process.
@@ -79,7 +82,7 @@ pub enum Request {
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 14] = [
+const VERBS: [(&str, ParseArguments); 15] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("metrics", |rest| no_arguments(rest, Request::Metrics)),
@@ -93,6 +96,7 @@ const VERBS: [(&str, ParseArguments); 14] = [
         let TrimArguments { through } = arguments(rest)?;
         Ok(Request::Trim { through })
     }),
+    ("clear-alarm", |rest| no_arguments(rest, Request::ClearAlarm)),
     ("export", |rest| {
         let ExportArguments { file } = arguments(rest)?;
         Ok(Request::Export { file })
@@ -187,6 +191,7 @@ impl Request {
             | Self::Metrics
             | Self::Watch
             | Self::Snapshot
+            | Self::ClearAlarm
             | Self::Groups
             | Self::Drain
             | Self::Undrain
@@ -204,6 +209,7 @@ impl Request {
             Self::Transfer { .. } => "transfer",
             Self::Snapshot => "snapshot",
             Self::Trim { .. } => "trim",
+            Self::ClearAlarm => "clear-alarm",
             Self::Export { .. } => "export",
             Self::Change(_) => "change",
             Self::Raise { .. } => "raise",
@@ -280,6 +286,8 @@ pub enum Answer {
     Snapshot(SnapshotReport),
     /// The answer to [`Request::Trim`], sent once the log is trimmed.
     Trimmed(TrimReport),
+    /// The answer to [`Request::ClearAlarm`].
+    AlarmCleared(AlarmReport),
     /// The answer to [`Request::Export`], sent once the backup is durable.
     Exported(ExportReport),
     /// The answer to [`Request::Change`], sent once the new membership is in effect.
@@ -418,6 +426,7 @@ mod tests {
             Request::Transfer { to: None },
             Request::Transfer { to: Some(ReplicaId::new(7)) },
             Request::Snapshot,
+            Request::ClearAlarm,
             Request::Trim { through: None },
             Request::Trim { through: Some(Slot::new(1 << 40)) },
             Request::Export { file: "/a \"b\"\n/c".to_owned() },

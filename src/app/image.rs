@@ -17,7 +17,7 @@ const HEADER_LEN: usize = 18;
 
 /// The nesting limit for making an image. Restoring allows twenty times as much, so that a build
 /// with larger stack frames can read it.
-const NESTING_MAX: usize = cbor::STORED_NESTING_MAX / 20;
+pub(super) const NESTING_MAX: usize = cbor::STORED_NESTING_MAX / 20;
 
 fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)

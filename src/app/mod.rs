@@ -5,6 +5,7 @@
 
 mod context;
 mod image;
+mod inspect;
 mod read;
 mod replicated;
 mod reply;
@@ -121,14 +122,17 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
         0
     }
 
-    /// Returns a digest of the state, or `None` (the default) to disable state comparison. A node
-    /// whose digest differs from the majority's stops with [`crate::StopReason::Diverged`].
+    /// Returns a digest that replaces the automatic comparison of states. Most apps need none.
     ///
-    /// It is called every [`crate::NodeOptions::digest_slots`] slots, while commands wait. For a
-    /// small state, return [`digest(self)`](digest()).
+    /// With `None`, the default, nodes of [`crate::open`] and [`crate::open_host`] compare their
+    /// states field by field, also during an upgrade, and rebuild a replica that differs. See
+    /// docs/releases.md.
     ///
-    /// Releases that run together must compute the same digest. Adding a field to the state changes
-    /// `digest(self)`, so return `None` in that release, or the first upgraded node stops.
+    /// Implement it if hashing the whole state pauses commands for too long, and keep the hash up
+    /// to date in `apply`. All releases that run together must compute the same digest, or return
+    /// `None`. A node whose digest differs from the majority's is not rebuilt: it stops answering,
+    /// and stops with [`crate::StopReason::Diverged`] at the next multiple of
+    /// [`crate::NodeOptions::digest_slots`]. Without a majority, one state is chosen for all.
     fn digest(&self) -> Option<StateDigest> {
         None
     }

@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::{Answer, App, Context, QueryHandler, Read, Reply, image};
+use crate::audit::StateAccess;
 use crate::error::panic_message;
 use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 use crate::wire::replay::LARGE_STACK_BYTES;
@@ -114,6 +115,10 @@ impl<A: App> StateMachine for Replicated<A> {
         self.state().digest()
     }
 
+    fn state_access(&self) -> Option<StateAccess> {
+        Some(StateAccess(Box::new(self.shared_state())))
+    }
+
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         let (state, clock) = (Arc::clone(&self.state), self.clock);
         let encode =
@@ -149,7 +154,7 @@ fn chunks(image: Bytes) -> SnapshotStream {
 /// Runs `work` on a new thread with a large stack, so that a large state does not hold up the
 /// runtime and a deep one does not overflow its stack. Without a runtime it blocks, because the
 /// simulator cannot wait for another thread.
-async fn on_thread<T: Send + 'static>(
+pub(super) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (sender, mut result) = oneshot::channel();

@@ -9,6 +9,7 @@ pub(crate) mod digest;
 mod fingerprint;
 mod inspect;
 mod outline;
+pub(crate) mod fields;
 mod reader;
 mod writer;
 

@@ -280,6 +280,9 @@ impl<W: Waiter> Driver<W> {
                 }
             }
             Some(HostFrame::Clock { origin, reading }) => self.on_reading(from, origin, reading),
+            Some(HostFrame::Audit { origin, slot, frame }) => {
+                self.on_audit_frame(from, origin, slot, frame);
+            }
             Some(HostFrame::AskPoint { origin, sequence }) => {
                 self.on_ask_point(Asker { peer: from, origin, sequence }, now);
             }

@@ -13,12 +13,13 @@ use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::port::Lane;
 
 use crate::driver::Driver;
-use crate::driver::upgrade::DIGESTS;
+use crate::driver::upgrade::{AUDITS, DIGESTS};
 use crate::error::StopReason;
 use crate::history::HistoryConflict;
 use crate::machine::StateDigest;
 use crate::mailbox::SlotDigest;
 use crate::pipeline::waiters::Waiter;
+use crate::problem::Problem;
 use crate::status::{ComparisonStatus, Difference};
 use crate::wire::frame::HostFrame;
 
@@ -27,6 +28,7 @@ use crate::wire::frame::HostFrame;
 const OWN_MAX: usize = 1024;
 /// Number of digests kept per peer, for slots that this node has not reached or has just reached.
 const HEARD_MAX: usize = 64;
+const DISPUTED: &str = "state_disputed";
 
 /// The result of comparing one slot.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -48,6 +50,8 @@ pub(crate) struct Comparison {
     heard: BTreeMap<ReplicaId, VecDeque<SlotDigest>>,
     confirmed: Option<Slot>,
     differing: Option<Difference>,
+    /// The latest slot at which this node yielded to a peer, until a majority confirms its state.
+    disputed: Option<Slot>,
 }
 
 impl Comparison {
@@ -104,6 +108,14 @@ impl Comparison {
         other.map_or(Verdict::Open, |(digest, holders)| Verdict::Diverged(digest, holders))
     }
 
+    /// Returns the peer that stays ready instead of this node while no digest at `slot` has a
+    /// majority: the one with the lowest id, if its digest differs.
+    fn preferred_peer(&self, id: ReplicaId, slot: Slot, peers: &[ReplicaId]) -> Option<ReplicaId> {
+        let own = self.own(slot)?;
+        let heard = peers.iter().filter_map(|peer| Some((*peer, self.heard(*peer, slot)?)));
+        heard.min().filter(|(peer, theirs)| *peer < id && *theirs != own).map(|(peer, _)| peer)
+    }
+
     pub(super) fn status(&self, history: Option<HistoryConflict>) -> ComparisonStatus {
         ComparisonStatus {
             newest: self.own.back().map(|mark| (mark.slot, mark.digest)),
@@ -150,6 +162,36 @@ impl<W: Waiter> Driver<W> {
         let _ = self.send_frame(to, Lane::Control, &frame);
     }
 
+    /// Records that a majority had this node's state at `slot`.
+    pub(super) fn confirm_state(&mut self, slot: Slot) {
+        self.comparison.confirmed = self.comparison.confirmed.max(Some(slot));
+        if self.comparison.disputed.take_if(|disputed| *disputed <= slot).is_some() {
+            self.shared.problems.clear(DISPUTED);
+        }
+    }
+
+    /// Makes this node unready if it yields to a peer with another state, and no audit decides.
+    fn dispute_state(&mut self, slot: Slot) {
+        let Some(peer) = self.comparison.preferred_peer(self.id, slot, self.replica.peers()) else {
+            return;
+        };
+        let audits = |id| id == self.id || self.releases.knows(id, AUDITS);
+        let is_audited = self.auditor.is_some()
+            && audits(peer)
+            && self.leader.is_none_or(|ballot| audits(ballot.leader()));
+        if is_audited || self.comparison.confirmed >= Some(slot) {
+            return;
+        }
+
+        self.comparison.disputed = self.comparison.disputed.max(Some(slot));
+        let cause = format!(
+            "the state differs from that of {peer} after {slot}, and neither has a majority"
+        );
+        let remedy = "start all members; if no majority forms, keep one state and replace the \
+                      members that differ from it";
+        self.shared.problems.report(Problem::unready(DISPUTED, cause, remedy));
+    }
+
     /// Compares the digests of a slot, and logs or stops on a difference.
     fn compare(&mut self, slot: Slot, news: Option<ReplicaId>) {
         let known = self.comparison.differing;
@@ -165,8 +207,9 @@ impl<W: Waiter> Driver<W> {
             );
         }
         match verdict {
-            Verdict::Open => {}
+            Verdict::Open => self.dispute_state(slot),
             Verdict::Equal => {
+                self.confirm_state(slot);
                 let differs = |peer: &ReplicaId| {
                     let theirs = self.comparison.heard(*peer, slot);
                     theirs.is_some() && theirs != self.comparison.own(slot)

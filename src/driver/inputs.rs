@@ -159,6 +159,7 @@ impl<W: Waiter> Driver<W> {
                 WorkerEvent::Snapshot(event) => self.on_snapshot_event(event, now),
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
                 WorkerEvent::Digest(mark) => self.on_own_digest(mark),
+                WorkerEvent::Audit(event) => self.on_audit_event(*event, now),
                 WorkerEvent::TrimWanted => self.on_trim_wanted(now),
                 // Every step asks for the permits that it needs.
                 WorkerEvent::PermitDue => {}

@@ -9,6 +9,7 @@
 //! - The task waits only for its inputs, never for the disk or the state machine.
 
 mod approval;
+mod audit;
 mod clock_watch;
 mod commit_delay;
 mod dispatch;
@@ -27,6 +28,7 @@ mod publish;
 mod quiescence;
 mod reads;
 mod reconfigure;
+mod repair;
 mod send;
 #[cfg(feature = "sim")]
 mod sim_access;
@@ -57,6 +59,7 @@ use paxos_core::trace::{Event, Packet};
 
 use crate::clock::{Alarm, Clock};
 use crate::driver::approval::Approvals;
+use crate::driver::audit::Auditor;
 use crate::driver::clock_watch::ClockWatch;
 use crate::driver::commit_delay::CommitDelay;
 use crate::driver::dispatch::ForwardedBatch;
@@ -67,6 +70,7 @@ use crate::driver::log_pages::Pages;
 use crate::driver::peer_config::PeerConfigs;
 use crate::driver::quiescence::Hosted;
 use crate::driver::reconfigure::Changes;
+use crate::driver::repair::Repair;
 use crate::driver::snapshot_state::Snapshots;
 use crate::driver::transfer::Transfers;
 use crate::driver::upgrade::Releases;
@@ -123,6 +127,9 @@ pub(crate) struct Driver<W> {
     pages: Pages,
     snapshots: Snapshots,
     comparison: Comparison,
+    /// Present if the node takes part in audits.
+    auditor: Option<Box<Auditor>>,
+    repair: Repair,
     history: HistoryCheck,
     releases: Releases,
     peer_configs: PeerConfigs,
@@ -293,6 +300,7 @@ impl<W: Waiter> Driver<W> {
         self.on_controls(now);
         self.start_transfers(now);
         self.begin_changes(now);
+        self.tend_audit(now);
         self.tend_snapshots(now);
         self.retry_announcements(now);
         // A commit or a leader change may unblock queued requests.

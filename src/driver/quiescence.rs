@@ -121,7 +121,8 @@ impl<W: Waiter> Driver<W> {
         }
         hosted.memory_bytes = host.memory_bytes;
         self.replica.limit_cache(host.memory_bytes / 2);
-        self.replica.set_priority(match (host.is_draining, hosted.balances_leaders) {
+        let avoids_leading = host.is_draining || self.shared.refuses_requests();
+        self.replica.set_priority(match (avoids_leading, hosted.balances_leaders) {
             (true, _) => Priority::new(0),
             (false, true) => {
                 balanced(self.config.priority, self.group, self.id, self.replica.membership())
@@ -204,7 +205,8 @@ impl<W: Waiter> Driver<W> {
         if !hosted.ran_timers || !self.are_heartbeats_settled(hosted) || !self.has_no_work() {
             return;
         }
-        if !self.settle_snapshots(now) {
+        let is_auditing = self.auditor.as_ref().is_some_and(|auditor| auditor.is_busy(now));
+        if is_auditing || self.repair.is_busy() || !self.settle_snapshots(now) {
             return;
         }
         let Some(hosted) = self.hosted.as_deref_mut() else { return };

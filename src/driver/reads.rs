@@ -33,9 +33,13 @@ impl<W: Waiter> Driver<W> {
             return;
         }
         let mut requests = core::mem::take(&mut self.intake.requests);
+        let is_refusing = self.shared.refuses_requests();
         for request in requests.drain(..) {
             let (asked, waiting) = request.into_waiting();
             match asked {
+                RequestKind::Command(..) if is_refusing => {
+                    self.shared.reject(waiting, ClientError::Rejected(Rejection::Diverged));
+                }
                 RequestKind::Command(stamp, payload) => {
                     self.queue.push(stamp, payload, waiting, now);
                 }

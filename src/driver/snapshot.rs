@@ -14,7 +14,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::trace::Event;
 
 use crate::driver::Driver;
-use crate::error::{MakeSnapshotError, TrimLogError};
+use crate::error::{MakeSnapshotError, Rejection, TrimLogError};
 use crate::mailbox::permits::Permit;
 use crate::mailbox::{
     ApplyMsg, Image, ImageResult, OpenRequest, SnapshotEvent, SnapshotJob, SnapshotRequest,
@@ -58,7 +58,7 @@ impl<W: Waiter> Driver<W> {
             return;
         }
         let snapshots = &mut self.snapshots;
-        let known = &snapshots.known;
+        let known = if self.shared.is_diverged() { &[] } else { &snapshots.known[..] };
         let answer = match frame {
             SnapshotFrame::Ask { above, wanted } => {
                 Some(snapshots.senders.ask(from, above, wanted, known, now))
@@ -69,8 +69,14 @@ impl<W: Waiter> Driver<W> {
             SnapshotFrame::Offer(meta) => {
                 let replica = &self.replica;
                 let is_fit = snapshots.is_fit(&meta);
+                let repair_above = self.repair.wanted_above();
                 let is_welcome = |meta: &SnapshotMeta| match replica.accepts_snapshot(meta) {
                     Ok(()) => is_fit,
+                    Err(InstallError::Old { .. })
+                        if repair_above.is_some_and(|above| meta.slot > above) =>
+                    {
+                        is_fit
+                    }
                     Err(why) => {
                         tracing::debug!(%from, slot = %meta.slot, %why, "ignored a snapshot offer");
                         false
@@ -117,6 +123,10 @@ impl<W: Waiter> Driver<W> {
 
     /// Starts fetching a snapshot, because no peer's log has the missing slots.
     pub(super) fn on_snapshot_wanted(&mut self, from: ReplicaId, above: Slot, now: Time) {
+        if self.repair.is_fetching() {
+            // The replica asks again.
+            return;
+        }
         if self.snapshots.jobs_tx.is_some() {
             self.snapshots.fetch(from, above, now);
         } else {
@@ -224,6 +234,9 @@ impl<W: Waiter> Driver<W> {
         opened: Result<Option<Image>, paxos_core::port::StorageError>,
         now: Time,
     ) {
+        if self.repair.is_fetching() {
+            return self.finish_repair(meta, opened.ok().flatten());
+        }
         // The missing slots may have arrived from a peer's log in the meantime.
         let wanted = self.replica.accepts_snapshot(&meta).is_ok();
         match opened.map(|image| install_plan(image, wanted)) {
@@ -264,7 +277,8 @@ impl<W: Waiter> Driver<W> {
         if self.snapshots.jobs_tx.is_none() {
             return;
         }
-        let (committed, applied) = (self.replica.committed(), self.shared.applied());
+        let committed = self.repair.wanted_above().unwrap_or(self.replica.committed());
+        let applied = self.shared.applied();
         if let Some((from, above)) = self.snapshots.deferred.take()
             && committed <= above
         {
@@ -334,6 +348,9 @@ impl<W: Waiter> Driver<W> {
     /// Opens the newest snapshot for a backup.
     pub(super) fn lend_snapshot(&mut self, request: OpenRequest) {
         match self.snapshots.newest().cloned() {
+            Some(_) if self.shared.is_diverged() => {
+                drop(request.send(Err(Rejection::Diverged.to_string())));
+            }
             Some(newest) => self.submit_snapshot_job(SnapshotJob::Lend(newest, request)),
             // The caller may have stopped waiting.
             None => drop(request.send(Err("there is no snapshot".to_owned()))),

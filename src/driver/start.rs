@@ -19,6 +19,7 @@ use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
 use crate::driver::peer_config::PeerConfigs;
 use crate::driver::reconfigure::Changes;
+use crate::driver::repair::Repair;
 use crate::driver::snapshot_state::{SnapshotInit, Snapshots};
 use crate::driver::transfer::Transfers;
 use crate::driver::upgrade::Releases;
@@ -108,6 +109,8 @@ impl<W: Waiter> Driver<W> {
             transfers: Transfers::default(),
             pages: Pages::default(),
             comparison: Comparison::default(),
+            auditor: None,
+            repair: Repair::default(),
             history,
             releases: Releases::default(),
             disk: WriteTracker::default(),

@@ -92,6 +92,11 @@ impl<W: Waiter> Driver<W> {
         {
             at_latest(at);
         }
+        if let Some(auditor) = &self.auditor
+            && let Some(at) = self.repair.wake_at().or(auditor.wake_at(now))
+        {
+            at_latest(at);
+        }
         if let Some(at) = self.changes.due() {
             at_latest(at);
         }

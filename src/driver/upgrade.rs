@@ -31,6 +31,8 @@ pub(crate) const CLOCKS: u64 = 8;
 const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS;
 /// Commands are checked before they are proposed. It depends on the codec.
 pub(crate) const COMMAND_CHECKS: u64 = 16;
+/// The node answers the checks of audits. Only one that runs an app announces it.
+pub(crate) const AUDITS: u64 = 1 << 6;
 /// The backoff between announcements grows to this many election timeouts.
 const PAUSE_MAX: u32 = 64;
 
@@ -144,6 +146,7 @@ impl<W: Waiter> Driver<W> {
         let known = self.shared.known;
         let features = FEATURES | if self.hosted.is_some() { MULTI_GROUP } else { 0 };
         let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
+        let features = features | if self.auditor.is_some() { AUDITS } else { 0 };
         let frame = HostFrame::Announce { origin: self.life, features, known, asks };
         // A lost request is retried.
         let _ = self.send_frame(to, Lane::Control, &frame);

@@ -33,6 +33,7 @@ impl Rejection {
             | Self::Superseded
             | Self::TimedOut
             | Self::NoQuorum
+            | Self::Diverged
             | Self::Unsettled { .. }
             | Self::Unsupported(_)
             | Self::Unreachable => true,

@@ -7,6 +7,7 @@ use paxos_core::config::Config;
 use paxos_core::output::RecoverError;
 use paxos_core::port::{Storage, Transport};
 
+use crate::audit::Budget;
 use crate::clock::{Clock, CoarseClock};
 use crate::error::StartError;
 use crate::host::handle::Resources;
@@ -95,6 +96,15 @@ impl HostBuilder {
         tracing::info!(%replica, life = %incarnation, groups = store.groups().len(), "opened a host");
         let time = Arc::clone(&clock);
         let switch = Switch::start(transport, incarnation, time, options.for_switch(&config));
-        Ok(Host::run(Resources { store, switch, clock, meters, config, node_options, options }))
+        Ok(Host::run(Resources {
+            store,
+            switch,
+            clock,
+            meters,
+            config,
+            node_options,
+            options,
+            audit_budget: Budget::default(),
+        }))
     }
 }

@@ -2,6 +2,7 @@
 
 use core::fmt;
 use core::time::Duration;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use paxos_core::ids::{GroupId, Priority};
@@ -26,6 +27,7 @@ pub struct GroupBuilder<M: StateMachine> {
     priority: Priority,
     options: NodeOptions,
     commit_delay: Duration,
+    audit_dir: Option<PathBuf>,
     codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -45,6 +47,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             priority,
             options,
             commit_delay: Duration::ZERO,
+            audit_dir: None,
             codec: Arc::new(Postcard),
         }
     }
@@ -65,6 +68,13 @@ impl<M: StateMachine> GroupBuilder<M> {
     /// See [`crate::Builder::commit_delay`]. The default is zero.
     pub fn commit_delay(mut self, limit: Duration) -> Self {
         self.commit_delay = limit;
+        self
+    }
+
+    /// Audits the state of an app, and keeps the results in this data directory.
+    #[cfg(feature = "service")]
+    pub(crate) fn audit_in(mut self, dir: Option<PathBuf>) -> Self {
+        self.audit_dir = dir;
         self
     }
 
@@ -95,7 +105,7 @@ impl<M: StateMachine> GroupBuilder<M> {
     }
 
     async fn start_in_span(self, mut machine: M) -> Result<Node<M>, HostError> {
-        let Self { host, group, priority, options, commit_delay, codec } = self;
+        let Self { host, group, priority, options, commit_delay, audit_dir, codec } = self;
         let Resources { store, switch, clock, meters, config, .. } = host.resources();
         options.check(config)?;
         switch.admit(group).await.map_err(|_| HostError::Stopped)?;
@@ -125,6 +135,9 @@ impl<M: StateMachine> GroupBuilder<M> {
         driver.set_commit_delay(commit_delay);
         driver.attach(link, host.resources().options.balance_leaders);
         applier.sweep_only_while_needed();
+        if audit_dir.is_some_and(|dir| applier.enable_audits(&dir, group)) {
+            driver.enable_audits(host.resources().audit_budget.clone());
+        }
         host.register(node.place, Arc::clone(&shared));
         let applying = isolated(applier.run().in_current_span(), host.slow_threads());
         let mut supervisor = Supervisor::new(host.id(), shared, ends);

@@ -13,6 +13,7 @@ use paxos_core::port::{Format, TransportCounters};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
+use crate::audit::Budget;
 use crate::clock::Clock;
 use crate::error::StopReason;
 use crate::host::isolate::SLOW_THREADS_MAX;
@@ -41,6 +42,8 @@ pub(crate) struct Resources {
     pub(crate) config: Config,
     pub(crate) node_options: NodeOptions,
     pub(crate) options: HostOptions,
+    /// The CPU time for the audits of all groups.
+    pub(super) audit_budget: Budget,
 }
 
 struct Inner {

@@ -4,6 +4,7 @@
 
 use core::fmt;
 use core::time::Duration;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use paxos_core::config::Config;
@@ -18,6 +19,7 @@ use paxos_core::trace::Event;
 use paxos_core::value::Level;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::audit::Budget;
 use crate::clock::{Clock, SystemClock};
 use crate::codec::{CommandCodec, Postcard};
 use crate::compat::Checker;
@@ -48,6 +50,7 @@ pub struct Builder<M: StateMachine> {
     config: Config,
     options: NodeOptions,
     commit_delay: Duration,
+    audit_dir: Option<PathBuf>,
     codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -68,6 +71,7 @@ impl<M: StateMachine> Builder<M> {
             config: Config::default(),
             options: NodeOptions::default(),
             commit_delay: Duration::ZERO,
+            audit_dir: None,
             codec: Arc::new(Postcard),
         }
     }
@@ -104,6 +108,13 @@ impl<M: StateMachine> Builder<M> {
     /// their `AtLeast` and `Stale` reads. Forwarded commands and linearizable reads do not wait.
     pub fn commit_delay(mut self, limit: Duration) -> Self {
         self.commit_delay = limit;
+        self
+    }
+
+    /// Audits the state of an app, and keeps the results in this data directory.
+    #[cfg(feature = "service")]
+    pub(crate) fn audit_in(mut self, dir: Option<PathBuf>) -> Self {
+        self.audit_dir = dir;
         self
     }
 
@@ -163,9 +174,12 @@ impl<M: StateMachine> Builder<M> {
             done,
             recovered,
         };
-        let Parts { node, mut driver, applier, shared } =
+        let Parts { node, mut driver, mut applier, shared } =
             assemble(environment, machine, self.codec, self.config, self.options)?;
         driver.set_commit_delay(self.commit_delay);
+        if self.audit_dir.is_some_and(|dir| applier.enable_audits(&dir, node.place.group)) {
+            driver.enable_audits(Budget::default());
+        }
         let applier = tokio::spawn(applier.run());
         tokio::spawn(Supervisor::new(replica, shared, ends).run(driver, applier));
         Ok(node)

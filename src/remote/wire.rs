@@ -235,7 +235,8 @@ fn put_request(out: &mut BytesMut, request: &Request) {
 
 fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
     let detail = match error {
-        ClientError::Rejected(Rejection::NoLeader) => 1,
+        // Clients of every release try another node after this code.
+        ClientError::Rejected(Rejection::NoLeader | Rejection::Diverged) => 1,
         ClientError::Rejected(Rejection::Busy) => 2,
         ClientError::Rejected(Rejection::TooLarge { .. }) => 3,
         ClientError::Rejected(Rejection::StorageFull) => 4,

@@ -375,6 +375,7 @@ impl<M: StateMachine> Runner<M> {
             .transport(transport)
             .config(self.settings.config.clone())
             .options(self.settings.node.clone())
+            .audit_in(self.settings.dir.clone())
             .commit_delay(self.settings.commit_delay);
         let builder = match self.settings.codec {
             Codec::Cbor => builder.codec(Cbor),

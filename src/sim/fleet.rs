@@ -201,6 +201,7 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::TimedOut => "read timed out",
             Rejection::NoQuorum => "read without a quorum",
             Rejection::Unsettled { .. } => "read of a slot not settled",
+            Rejection::Diverged => "diverged",
             Rejection::Stopped => "node stopped before",
             Rejection::Codec(_) => "codec",
             Rejection::Unreachable => "unreachable",

@@ -384,6 +384,18 @@ impl Receiver {
         }
     }
 
+    /// Gives up the download, if there is one. Returns false if it is complete, and so will be
+    /// installed.
+    pub(crate) fn cancel(&mut self) -> bool {
+        match self.state {
+            State::Finishing { .. } | State::Restoring { .. } => return false,
+            State::Holding { .. } | State::Pulling(_) => self.acts.push(Act::LetGo),
+            State::Idle | State::Asking { .. } => {}
+        }
+        self.state = State::Idle;
+        true
+    }
+
     /// Records that the snapshot was installed or was no longer needed.
     pub(crate) fn restored(&mut self) {
         if matches!(self.state, State::Restoring { .. }) {

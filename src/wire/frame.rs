@@ -12,6 +12,7 @@ use paxos_core::codec;
 use paxos_core::ids::{GroupId, Incarnation, LogClock, ReplicaId, Slot};
 use paxos_core::value::{Batch, Level, Value};
 
+use crate::audit::AuditFrame;
 use crate::history::HistoryFrame;
 use crate::machine::StateDigest;
 use crate::wire::compat_frame::CompatFrame;
@@ -103,6 +104,8 @@ pub(crate) enum HostFrame {
     },
     /// A step in checking commands. `origin` and `release` are always the sender's.
     Compat { origin: Incarnation, release: u32, frame: CompatFrame },
+    /// A step of the audit whose check is in `slot`.
+    Audit { origin: Incarnation, slot: Slot, frame: AuditFrame },
     /// The sender's settings.
     Tunables { origin: Incarnation, tunables: PeerConfig },
     /// The sender's clocks.
@@ -129,6 +132,7 @@ pub(crate) enum HostFrame {
 /// kind 11 Clock:  log time u64 · highest stamp u64 · leads u8 (0 or 1); the sequence is the wall clock;
 ///                  all three are milliseconds since 1970
 /// kind 12 Compat: see docs/formats/app.md; the sequence is the release
+/// kind 16 Audit:  see docs/formats/app.md; the sequence is the slot
 /// ```
 pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
     let mut head = BytesMut::with_capacity(64);
@@ -141,6 +145,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::History { origin, .. } => (10, *origin, 0),
         HostFrame::Clock { origin, reading } => (11, *origin, reading.wall.millis()),
         HostFrame::Compat { origin, release, .. } => (12, *origin, u64::from(*release)),
+        HostFrame::Audit { origin, slot, .. } => (16, *origin, slot.number()),
         HostFrame::Forward { origin, sequence, .. } => (1, *origin, *sequence),
         HostFrame::Taken { origin, sequence, .. } => (2, *origin, *sequence),
         HostFrame::Refused { origin, sequence, .. } => (3, *origin, *sequence),
@@ -167,6 +172,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
             head.put_u16_le(ballot.leader().number());
         }
         HostFrame::History { frame, .. } => frame.put(&mut head),
+        HostFrame::Audit { frame, .. } => head.put_slice(&frame.encode()),
         HostFrame::AskPoint { .. } | HostFrame::NoPoint { .. } => {}
         HostFrame::Compat { frame, .. } => frame.put(&mut head),
         HostFrame::Point { slot, .. } => head.put_u64_le(slot.number()),
@@ -266,6 +272,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
         10 if sequence == 0 => HostFrame::History { origin, frame: HistoryFrame::take(rest)? },
         11 => HostFrame::Clock { origin, reading: reading(sequence, rest)? },
         12 => compat(origin, sequence, rest)?,
+        16 => audit(origin, Slot::new(sequence), rest)?,
         _ => return None,
     };
     rest.is_empty().then_some(frame)
@@ -274,6 +281,11 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
 fn compat(origin: Incarnation, release: u64, rest: &mut Bytes) -> Option<HostFrame> {
     let release = u32::try_from(release).ok()?;
     Some(HostFrame::Compat { origin, release, frame: CompatFrame::take(rest)? })
+}
+
+fn audit(origin: Incarnation, slot: Slot, rest: &mut Bytes) -> Option<HostFrame> {
+    let frame = AuditFrame::decode(&core::mem::take(rest))?;
+    Some(HostFrame::Audit { origin, slot, frame })
 }
 
 fn reading(wall: u64, rest: &mut Bytes) -> Option<Reading> {

@@ -11,6 +11,8 @@
 //! - A client gets its reply only after the state machine has returned.
 //! - Requests time out even while the state machine is working, as long as it yields.
 
+mod audit;
+
 use core::future::poll_fn;
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -29,6 +31,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
+use self::audit::Auditee;
+use crate::audit::Marker;
 use crate::clock::{Alarm, Clock};
 use crate::codec::CommandCodec;
 use crate::error::{ClientError, Rejection, StopReason, Uncertainty, panic_message};
@@ -140,6 +144,8 @@ pub(crate) struct Applier<M: StateMachine> {
     done: mpsc::UnboundedSender<WorkerEvent>,
     /// The session requests answered in the current batch.
     finished: Vec<Place>,
+    /// Present if the node takes part in audits.
+    auditee: Option<Box<Auditee>>,
 }
 
 /// The messages, waiters and timeouts that are handled while the state machine works.
@@ -236,6 +242,7 @@ impl<M: StateMachine> Applier<M> {
             },
             done,
             finished: Vec::new(),
+            auditee: None,
         }
     }
 
@@ -315,6 +322,11 @@ impl<M: StateMachine> Applier<M> {
         if slot.number().is_multiple_of(self.inbox.shared.digest_slots) {
             self.mark()?;
         }
+        if let Value::Batch(batch) = value
+            && Marker::fills(batch)
+        {
+            Box::pin(self.obey_markers(batch)).await?;
+        }
         Ok(())
     }
 
@@ -340,12 +352,22 @@ impl<M: StateMachine> Applier<M> {
 
     /// Sends an image of the current state to the driver.
     async fn send_image(&mut self, above: Slot) -> Result<(), StopReason> {
+        let given = self.image(above).await?;
+        // The driver may have stopped already.
+        let _ = self.done.send(WorkerEvent::Given(given));
+        Ok(())
+    }
+
+    /// Makes an image of the current state, if the applied slot is above this one.
+    async fn image(&mut self, above: Slot) -> Result<ImageResult, StopReason> {
         self.report_skipped();
         let slot = self.applied;
         let given = if slot <= above {
             ImageResult::Unchanged
         } else if slot < self.included {
             ImageResult::Nothing(format!("the state machine is ahead, at {}", self.included))
+        } else if let Err(error) = self.store_standing().await {
+            ImageResult::Nothing(error)
         } else {
             let image = self.inbox.drive(self.machine.snapshot()).await;
             let what = |what| StopReason::Apply { slot, what: format!("in a snapshot: {what}") };
@@ -357,9 +379,7 @@ impl<M: StateMachine> Applier<M> {
                 Err(error) => ImageResult::Nothing(error.to_string()),
             }
         };
-        // The driver may have stopped already.
-        let _ = self.done.send(WorkerEvent::Given(given));
-        Ok(())
+        Ok(given)
     }
 
     /// Restores a snapshot, unless its slots are already applied.
@@ -377,6 +397,7 @@ impl<M: StateMachine> Applier<M> {
             self.skipped = None;
             self.inbox.waiters.skip(slot);
             self.inbox.shared.unapplied.forget_through(slot);
+            self.note_restored().await;
             if let Some(observer) = &mut self.observer {
                 observer(slot, self.dedup.table());
             }
@@ -469,10 +490,13 @@ impl<M: StateMachine> Applier<M> {
     ) {
         let mut replies = replies.into_iter();
         let mut groups = groups.into_iter();
+        let is_diverged = self.inbox.shared.is_diverged();
         for (place, command) in batch.commands().iter().enumerate() {
             let disposition = self.dedup.dispositions()[place];
             let (mut reply, mut group) = (None, None);
-            if disposition == Disposition::Apply && command.is_group {
+            if is_diverged {
+                // The reply may be wrong, so the client gets `ReplyNotKept`. Rule H12.
+            } else if disposition == Disposition::Apply && command.is_group {
                 let count = groups.next().unwrap_or_default();
                 let replies = replies.by_ref().take(count).collect::<Vec<_>>();
                 self.dedup.keep(command, &replies);
@@ -577,6 +601,11 @@ impl<M: StateMachine> Applier<M> {
                 ReplyTo::Command(_) | ReplyTo::Group(_) => unreachable!("a command is not a read"),
             };
             if answer.is_closed() {
+                continue;
+            }
+            if self.inbox.shared.is_diverged() {
+                // The caller may have stopped waiting.
+                let _ = answer.send(Err(ClientError::Rejected(Rejection::Diverged)));
                 continue;
             }
             let answered = self.inbox.drive(self.machine.query(query)).await;

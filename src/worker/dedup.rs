@@ -115,6 +115,12 @@ impl Dedup {
         self.meters.sessions.set(self.table.len());
     }
 
+    /// Drops the cached replies, which a diverged state may have produced.
+    pub(crate) fn forget_replies(&mut self) {
+        let empty = SessionTable::new(self.table.bounds());
+        self.table = core::mem::replace(&mut self.table, empty).without_replies();
+    }
+
     /// Returns the dispositions of the last decided batch, in command order.
     pub(crate) fn dispositions(&self) -> &[Disposition] {
         &self.dispositions

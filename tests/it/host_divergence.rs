@@ -105,6 +105,11 @@ async fn two_diverged_nodes_report_and_continue() {
     let (one, other) = (differing(0).unwrap(), differing(1).unwrap());
     assert_eq!((one.peer, other.peer), (id(1), id(0)));
     assert!(one.own != one.theirs && other.own != other.theirs);
+    let is_disputed = |place| {
+        let problems = cluster.node(place).problems().list();
+        problems.iter().any(|problem| problem.name == "state_disputed" && problem.is_unready())
+    };
+    assert_eq!([0, 1].map(is_disputed), [false, true]);
     assert!((0..2).all(|place| !is_stopped(&cluster, place)));
     assert!(mark(&cluster.node(leader).client(), 1_000_000).await.is_ok());
 }

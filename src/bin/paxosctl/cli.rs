@@ -41,6 +41,7 @@ paxosctl drain c/1
 paxosctl undrain c/1
 paxosctl retire --group 7 --yes c/1
 paxosctl snapshot c/1
+paxosctl clear-alarm c/1
 paxosctl trim c/1
 paxosctl trim --slot 120000 c/1
 paxosctl export c/1 monday.backup

@@ -3,6 +3,7 @@
 //! To add a verb, declare it in `verbs`, give it an example in `cli`, and implement it in its own
 //! module. Every error is reported as one line on standard error.
 
+mod alarm;
 mod args;
 mod ask;
 mod change;
@@ -79,6 +80,7 @@ fn run() -> Result<(), Failure> {
         Verb::Undrain(target) => drain::run(&target, Request::Undrain),
         Verb::Retire { group, yes, target } => retire::run(&target, group, yes),
         Verb::Snapshot(target) => snapshot::run(&target),
+        Verb::ClearAlarm(target) => alarm::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Export { target, file } => export::run(&target, &file),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),

@@ -270,6 +270,13 @@ pub(crate) enum Verb {
     #[command(verbatim_doc_comment, mut_arg("timeout", default("600")))]
     Snapshot(OneNode),
 
+    /// Clear the alarm that a repaired divergence has left on a node
+    ///
+    /// On a host, this clears the alarms of all groups unless --group names one. The next
+    /// divergence overwrites the state that was saved for diagnosis.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("15")))]
+    ClearAlarm(OneNode),
+
     /// Delete the part of a node's log that its snapshot covers
     ///
     /// Nodes also trim automatically, but keep a tail of the log for peers that lag slightly.

@@ -99,6 +99,7 @@ impl Kinds {
     {
         let erased = move |host: &Host, group, settings: &Settings| {
             let builder = host.group(group).commit_delay(settings.commit_delay);
+            let builder = builder.audit_in(settings.dir.clone());
             let builder = match settings.codec {
                 Codec::Cbor => builder.codec(Cbor),
                 Codec::Postcard => builder.codec(Postcard),

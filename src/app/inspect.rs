@@ -1,0 +1,139 @@
+//! Hashes the state of an [`App`] for an audit.
+
+use core::any::{TypeId, type_name};
+use core::hash::{Hash as _, Hasher as _};
+use core::time::Duration;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use paxos_core::trace::Digest;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::App;
+use super::image::NESTING_MAX;
+use super::replicated::on_thread;
+use crate::audit::{Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection};
+use crate::codec::CodecError;
+use crate::codec::cbor::{self, fields};
+
+/// A thorough check restores the state twice, and a small state until it has read this many bytes
+/// or made [`COPIES_MAX`] copies. A few elements often come out in the same random order.
+const COPY_BYTES: usize = 64 << 10;
+const COPIES_MAX: usize = 32;
+/// The start of an executable holds its build id and the sizes of its sections.
+const EXECUTABLE_HEAD_BYTES: u64 = 256 << 10;
+
+impl<A: App> Inspect for Arc<RwLock<A>> {
+    fn inspect(&self, depth: Depth) -> BoxFuture<'static, io::Result<Inspection>> {
+        let state = Arc::clone(self);
+        let inspect = move || {
+            let began = cpu_time();
+            let state = state.read().unwrap_or_else(PoisonError::into_inner);
+            let explicit = state.digest().map(|digest| digest.0);
+            let (fingerprint, paths) =
+                fingerprint(&*state, explicit, depth).map_err(io::Error::other)?;
+            Ok(Inspection { fingerprint, paths, cost: cpu_time().saturating_sub(began) })
+        };
+        on_thread(inspect).boxed()
+    }
+
+    fn dump(&self) -> BoxFuture<'static, io::Result<Vec<u8>>> {
+        let state = Arc::clone(self);
+        let dump = move || {
+            encode(&*state.read().unwrap_or_else(PoisonError::into_inner)).map_err(io::Error::other)
+        };
+        on_thread(dump).boxed()
+    }
+}
+
+fn encode<T: Serialize>(state: &T) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = Vec::new();
+    cbor::append(state, NESTING_MAX, &mut bytes).map(|()| bytes)
+}
+
+/// Returns the fingerprint of `state` and the paths of its fields.
+fn fingerprint<T: Serialize + DeserializeOwned + 'static>(
+    state: &T,
+    explicit: Option<u128>,
+    depth: Depth,
+) -> Result<(Fingerprint, Vec<String>), CodecError> {
+    let (fingerprint, paths) = match (explicit, depth) {
+        (None, Depth::Quick) => summarize(fields::of(state, NESTING_MAX)?),
+        (None, Depth::Thorough) => summarize_restored::<T>(&encode(state)?)?,
+        (Some(_), Depth::Quick) => Default::default(),
+        (Some(_), Depth::Thorough) => {
+            let schema = summarize(fields::of(state, NESTING_MAX)?).0.schema;
+            (Fingerprint { schema, ..Fingerprint::default() }, Vec::new())
+        }
+    };
+    Ok((Fingerprint { program: program::<T>(), explicit, ..fingerprint }, paths))
+}
+
+fn summarize(fields: Vec<fields::Field>) -> (Fingerprint, Vec<String>) {
+    let schema = fields.iter().map(|field| field.schema).reduce(u64::wrapping_add);
+    let digest = |field: fields::Field| {
+        let portable = Some(field.hashes.portable);
+        let exact = Some(field.hashes.exact);
+        (FieldDigest { path: field.id, form: field.form, portable, exact }, field.path)
+    };
+    let (fields, paths) = fields.into_iter().take(FIELDS_MAX).map(digest).unzip();
+    (Fingerprint { schema, fields, ..Fingerprint::default() }, paths)
+}
+
+/// Hashes the state that `bytes` restore, without the digests that vary from one copy to the next.
+fn summarize_restored<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+) -> Result<(Fingerprint, Vec<String>), CodecError> {
+    let mut copy: Box<T> = cbor::decode::<T>(bytes, cbor::STORED_NESTING_MAX)?.into();
+    let (mut stable, paths) = summarize(fields::of(&*copy, NESTING_MAX)?);
+    for _ in 1..(COPY_BYTES / bytes.len().max(1)).clamp(2, COPIES_MAX) {
+        let bytes = encode(&*copy)?;
+        drop(copy);
+        copy = cbor::decode::<T>(&bytes, cbor::STORED_NESTING_MAX)?.into();
+
+        let (next, _) = summarize(fields::of(&*copy, NESTING_MAX)?);
+        for field in &mut stable.fields {
+            let again = next.fields.iter().find(|again| again.path == field.path);
+            field.portable.take_if(|hash| again.and_then(|again| again.portable) != Some(*hash));
+            field.exact.take_if(|hash| again.and_then(|again| again.exact) != Some(*hash));
+        }
+    }
+    Ok((stable, paths))
+}
+
+/// Identifies the type `T` in this executable, if that can be read.
+fn program<T: 'static>() -> Option<u64> {
+    static EXECUTABLE: LazyLock<Option<u64>> = LazyLock::new(|| hash_executable().ok());
+    let mut digest = Digest::new();
+    ((*EXECUTABLE)?, TypeId::of::<T>(), type_name::<T>()).hash(&mut digest);
+    Some(digest.finish())
+}
+
+fn hash_executable() -> io::Result<u64> {
+    // On Linux this is the running program even if an upgrade has replaced its file.
+    let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
+    let mut bytes = file.metadata()?.len().to_le_bytes().to_vec();
+    file.take(EXECUTABLE_HEAD_BYTES).read_to_end(&mut bytes)?;
+    Ok(fields::hash_bytes(&bytes))
+}
+
+/// Returns the CPU time of this thread.
+#[cfg(target_os = "linux")]
+fn cpu_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::try_from(time).unwrap_or_default()
+}
+
+/// Returns elapsed time, which is an upper bound on CPU time.
+#[cfg(not(target_os = "linux"))]
+fn cpu_time() -> Duration {
+    static START: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
+    START.elapsed()
+}
+
+#[cfg(test)]
+mod tests;

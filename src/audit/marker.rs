@@ -1,0 +1,118 @@
+//! The entries that an audit puts in the log. See docs/formats/app.md for the layout.
+//!
+//! A marker closes a session that never existed, so a release without audits skips it. It is
+//! addressed to one incarnation, so a replica that replays its log skips it too.
+
+use bytes::Bytes;
+use paxos_core::ids::{ClientId, ReplicaId, RequestNumber, SessionId, Slot};
+use paxos_core::value::{Batch, Command, CommandKind};
+
+use super::Depth;
+
+const CLIENT: ClientId = ClientId::new(u64::MAX);
+/// The upper bits of the session id, which no remote client may use.
+const PREFIX: u16 = u16::MAX;
+const NO_FIELD: u16 = u16::MAX;
+
+/// What a replica does at a marker's slot. A `field` is an index into the replica's report.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Action {
+    /// Report the state.
+    Check(Depth),
+    /// Serve from the state.
+    Keep,
+    /// Serve from the state, which has proved to be complete.
+    KeepAsComplete,
+    /// Make a snapshot for the replicas that are repaired.
+    Snapshot,
+    /// Stop serving.
+    Withdraw { field: Option<u16> },
+    /// Stop serving, and replace the state with a snapshot of `source`.
+    Repair { field: Option<u16>, source: ReplicaId },
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Marker {
+    /// The client id of the incarnation that it addresses.
+    pub(crate) to: ClientId,
+    /// The slot of the check that a verdict is about.
+    pub(crate) check: Slot,
+    pub(crate) action: Action,
+}
+
+impl Marker {
+    pub(crate) fn encode(self) -> Command {
+        let (code, field, source) = match self.action {
+            Action::Check(Depth::Quick) => (1, None, 0),
+            Action::Check(Depth::Thorough) => (2, None, 0),
+            Action::Keep => (3, None, 0),
+            Action::KeepAsComplete => (4, None, 0),
+            Action::Snapshot => (5, None, 0),
+            Action::Withdraw { field } => (6, field, 0),
+            Action::Repair { field, source } => (7, field, source.number()),
+        };
+        let words = [PREFIX, code, field.unwrap_or(NO_FIELD), source];
+        let high = words.into_iter().fold(0, |high, word| high << 16 | u128::from(word));
+        let session = SessionId::new(high << 64 | u128::from(self.to.number()));
+
+        let request = RequestNumber::new(self.check.number());
+        Command {
+            kind: CommandKind::CloseSession { session },
+            ..Command::apply(CLIENT, request, Bytes::new())
+        }
+    }
+
+    /// Returns whether `batch` consists of markers.
+    pub(crate) fn fills(batch: &Batch) -> bool {
+        batch.commands().first().is_some_and(|command| command.client == CLIENT)
+    }
+
+    pub(crate) fn decode(command: &Command) -> Option<Self> {
+        let CommandKind::CloseSession { session } = command.kind else { return None };
+        let [prefix, code, field, source] =
+            [112, 96, 80, 64].map(|shift| (session.bits() >> shift) as u16);
+        if command.client != CLIENT || prefix != PREFIX {
+            return None;
+        }
+
+        let field = (field != NO_FIELD).then_some(field);
+        let action = match code {
+            1 => Action::Check(Depth::Quick),
+            2 => Action::Check(Depth::Thorough),
+            3 => Action::Keep,
+            4 => Action::KeepAsComplete,
+            5 => Action::Snapshot,
+            6 => Action::Withdraw { field },
+            7 => Action::Repair { field, source: ReplicaId::new(source) },
+            _ => return None,
+        };
+        let to = ClientId::new(session.bits() as u64);
+        Some(Self { to, check: Slot::new(command.request.number()), action })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layout_is_pinned_and_a_client_cannot_send_a_marker() {
+        let layouts = [
+            (Action::Check(Depth::Quick), 0xffff_0001_ffff_0000),
+            (Action::Check(Depth::Thorough), 0xffff_0002_ffff_0000),
+            (Action::Keep, 0xffff_0003_ffff_0000),
+            (Action::KeepAsComplete, 0xffff_0004_ffff_0000),
+            (Action::Snapshot, 0xffff_0005_ffff_0000),
+            (Action::Withdraw { field: None }, 0xffff_0006_ffff_0000),
+            (Action::Repair { field: Some(2), source: ReplicaId::new(3) }, 0xffff_0007_0002_0003),
+        ];
+        for (action, high) in layouts {
+            let marker = Marker { to: ClientId::new(9), check: Slot::new(5), action };
+            let command = marker.encode();
+            let session = SessionId::new(high << 64 | 9);
+            assert_eq!(command.kind, CommandKind::CloseSession { session });
+            assert_eq!(Marker::decode(&command), Some(marker));
+            assert_eq!(Marker::decode(&Command { client: ClientId::new(9), ..command }), None);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! What a replica tells the leader about its state. See docs/formats/app.md for the layout.
+
+use serde::{Deserialize, Serialize};
+
+/// The most fields in a fingerprint.
+pub(crate) const FIELDS_MAX: usize = 256;
+/// The largest encoded frame that is read.
+const FRAME_BYTES_MAX: usize = 16 << 10;
+
+/// The digests of all values at one path of field names. A digest is `None` if it changes when the
+/// state is restored.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct FieldDigest {
+    /// A hash of the path.
+    pub(crate) path: u64,
+    /// A hash of the number of values, and of the kinds and variants at and above the path.
+    pub(crate) form: u64,
+    /// Leaves out nested structs and the order of all sequences, so two releases can compare it.
+    pub(crate) portable: Option<u64>,
+    /// Includes them, as far as the order is known to be part of the state.
+    pub(crate) exact: Option<u64>,
+}
+
+/// The digests of a state.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Fingerprint {
+    /// Identifies the executable and the state's type.
+    pub(crate) program: Option<u64>,
+    /// A hash of all names of fields and variants in the state.
+    pub(crate) schema: Option<u64>,
+    /// The app's own digest, which replaces `fields`.
+    pub(crate) explicit: Option<u128>,
+    /// Outer fields first.
+    pub(crate) fields: Vec<FieldDigest>,
+}
+
+fn both_differ<T: Eq>(own: Option<T>, theirs: Option<T>) -> bool {
+    own.zip(theirs).is_some_and(|(own, theirs)| own != theirs)
+}
+
+impl Fingerprint {
+    pub(crate) fn has_program_of(&self, other: &Self) -> bool {
+        self.program.is_some() && self.program == other.program
+    }
+
+    /// Returns whether either state can replace the other without losing a field.
+    pub(crate) fn has_fields_of(&self, other: &Self) -> bool {
+        self.has_program_of(other) || self.schema.is_some() && self.schema == other.schema
+    }
+
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+        both_differ(self.explicit, other.explicit) || self.differing_field(other).is_some()
+    }
+
+    /// Returns the index of the innermost field that differs.
+    pub(crate) fn differing_field(&self, other: &Self) -> Option<usize> {
+        if self.fields == other.fields {
+            return None;
+        }
+        let is_one_program = self.has_program_of(other);
+        self.fields.iter().rposition(|own| {
+            other.fields.iter().find(|theirs| theirs.path == own.path).is_some_and(|theirs| {
+                let is_comparable = is_one_program || own.form == theirs.form;
+                is_comparable && both_differ(own.portable, theirs.portable)
+                    || is_one_program && both_differ(own.exact, theirs.exact)
+            })
+        })
+    }
+}
+
+/// Whether a state is known to include everything that its commands said.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Provenance {
+    #[default]
+    Complete,
+    /// It comes from a peer's snapshot, and is as complete as that was.
+    Received,
+    /// A command was applied without one of its fields.
+    Lossy,
+}
+
+/// A replica's answer to a check.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Report {
+    /// `None` if the state cannot be hashed.
+    pub(crate) fingerprint: Option<Fingerprint>,
+    pub(crate) provenance: Provenance,
+    /// Whether the replica has lost an earlier verdict and does not serve.
+    pub(crate) is_diverged: bool,
+    /// Whether a majority has agreed with this incarnation.
+    pub(crate) was_confirmed: bool,
+    /// The slot of the snapshot that the state was last restored from.
+    pub(crate) restored: u64,
+}
+
+/// A host frame about the check in one slot.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum AuditFrame {
+    Report(Box<Report>),
+    /// More than half of all members had the receiver's state.
+    Confirmed,
+}
+
+impl AuditFrame {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("the frame holds only numbers and lists")
+    }
+
+    /// Accepts only what [`AuditFrame::encode`] writes, within the limits.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.len() > FRAME_BYTES_MAX {
+            return None;
+        }
+        let frame: Self = postcard::from_bytes(bytes).ok()?;
+        let fields = match &frame {
+            Self::Report(report) => report.fingerprint.as_ref().map(|print| print.fields.len()),
+            Self::Confirmed => None,
+        };
+        (fields <= Some(FIELDS_MAX) && frame.encode() == bytes).then_some(frame)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frame(number: u64, count: usize) -> AuditFrame {
+        let digest = Some(number);
+        let field = FieldDigest { path: number, form: number, portable: digest, exact: digest };
+        let fields = vec![field; count];
+        let fingerprint = Fingerprint { program: Some(5), schema: Some(6), explicit: None, fields };
+        AuditFrame::Report(Box::new(Report {
+            fingerprint: Some(fingerprint),
+            provenance: Provenance::Lossy,
+            is_diverged: true,
+            was_confirmed: false,
+            restored: 9,
+        }))
+    }
+
+    #[test]
+    fn layout_is_pinned_and_limited() {
+        let bytes = frame(7, 1).encode();
+        assert_eq!(bytes, [0, 1, 1, 5, 1, 6, 0, 1, 7, 7, 1, 7, 1, 7, 2, 1, 0, 9]);
+        assert!((0..bytes.len()).all(|len| AuditFrame::decode(&bytes[..len]).is_none()));
+
+        let largest = frame(u64::MAX, FIELDS_MAX);
+        assert_eq!(AuditFrame::decode(&largest.encode()), Some(largest));
+        assert_eq!(AuditFrame::decode(&frame(7, FIELDS_MAX + 1).encode()), None);
+    }
+}

@@ -1,0 +1,389 @@
+//! Schedules audits on the leader, collects the reports and proposes the verdicts.
+//!
+//! # Invariants
+//!
+//! - A leader runs one check at a time.
+//! - A group whose reachable replicas were compared after its last command has no audit timer.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::port::DiskSpace;
+use paxos_core::trace::Event;
+
+use crate::audit::{Action, AuditFrame, Budget, Depth, Loser, Marker, Report, Verdict};
+use crate::driver::upgrade::AUDITS;
+use crate::driver::{Driver, client_id};
+use crate::mailbox::AuditEvent;
+use crate::pipeline::waiters::Waiter;
+use crate::shared::Closing;
+use crate::wire::frame::HostFrame;
+
+/// The time from a command to the check that covers it, if the budget allows.
+const CHECK_DELAY: Duration = Duration::from_millis(750);
+/// Checks take one part in this many of one core's time.
+const CPU_SHARE: u32 = 50;
+/// The time over which unused CPU budget accumulates.
+const CPU_BURST: Duration = Duration::from_secs(10);
+/// The CPU time that is budgeted for a check's slot, frames and thread.
+const CHECK_OVERHEAD: Duration = Duration::from_micros(250);
+/// A leader orders this many repairs without delay, and then one per [`REPAIR_INTERVAL`].
+const REPAIR_BURST: u32 = 30;
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+/// How long absent members get to return before a state without a majority is chosen.
+const ABSENCE_GRACE: Duration = Duration::from_secs(1);
+
+/// The driver's part of an audit.
+#[derive(Debug, Default)]
+pub(super) struct Auditor {
+    cpu: Budget,
+    repairs: Budget,
+    /// The CPU time of this replica's last quick and thorough checks.
+    quick_cost: Duration,
+    thorough_cost: Duration,
+    /// The CPU time that was taken from the budget for the next check when it was scheduled.
+    reserved: Duration,
+    was_confirmed: bool,
+    step: Step,
+    /// Slots up to this one need no further check.
+    covered: Slot,
+    /// The replicas that the last check asked.
+    asked: BTreeMap<ReplicaId, Incarnation>,
+    /// The incarnation of each peer that any check asked last.
+    seen: BTreeMap<ReplicaId, Incarnation>,
+    /// Since when checks have lacked the report of a member.
+    incomplete_since: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+enum Step {
+    #[default]
+    Idle,
+    Scheduled(Depth, Time),
+    Collecting(Check),
+    /// The verdict on the check in this slot is waiting to be proposed.
+    Deciding(Slot, Vec<(ReplicaId, Action)>),
+}
+
+#[derive(Debug)]
+struct Check {
+    slot: Slot,
+    depth: Depth,
+    began: Time,
+    reports: BTreeMap<ReplicaId, Report>,
+}
+
+impl Auditor {
+    /// Returns how long to wait for a peer that does about as much work as a check.
+    pub(super) fn patience(&self, election_timeout: Duration) -> Duration {
+        (election_timeout + self.quick_cost.max(self.thorough_cost)) * 10
+    }
+
+    /// Returns the time of the next check. Heartbeats drive the other steps.
+    pub(super) fn wake_at(&self, now: Time) -> Option<Time> {
+        if let Step::Scheduled(_, at) = self.step { (at > now).then_some(at) } else { None }
+    }
+
+    /// Returns whether the group should stay awake.
+    pub(super) fn is_busy(&self, now: Time) -> bool {
+        !matches!(self.step, Step::Idle) && self.wake_at(now.after(CHECK_DELAY)).is_none()
+    }
+
+    /// Reserves the budget for a check, so that the groups of a host take turns.
+    fn schedule(&mut self, now: Time) -> Step {
+        let at = self.cpu.available_at(CPU_BURST, now).max(now.after(CHECK_DELAY));
+        self.reserved = self.quick_cost + CHECK_OVERHEAD;
+        self.cpu.spend(self.reserved * CPU_SHARE, now);
+        Step::Scheduled(Depth::Quick, at)
+    }
+
+    /// Returns the actions that carry out a verdict, within the limit on repairs.
+    fn actions(&mut self, verdict: &Verdict, now: Time) -> Vec<(ReplicaId, Action)> {
+        let wants_repair = verdict.losers.iter().any(|loser| loser.source.is_some());
+        let burst = REPAIR_INTERVAL * (REPAIR_BURST - 1);
+        let may_repair = self.repairs.available_at(burst, now) <= now;
+        if wants_repair {
+            // The next check confirms the repair, or orders it again.
+            self.covered = Slot::ZERO;
+        }
+        if wants_repair && may_repair {
+            self.repairs.spend(REPAIR_INTERVAL, now);
+        }
+
+        let mut actions: Vec<_> =
+            verdict.kept.iter().filter_map(|(id, change)| Some((*id, (*change)?))).collect();
+        for &Loser { id, field, source } in &verdict.losers {
+            let Some(source) = source.filter(|_| may_repair) else {
+                actions.push((id, Action::Withdraw { field }));
+                continue;
+            };
+            actions.push((id, Action::Repair { field, source }));
+            if !actions.contains(&(source, Action::Snapshot)) {
+                actions.push((source, Action::Snapshot));
+            }
+        }
+        actions
+    }
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Makes the node take part in audits. Call it before the first poll.
+    pub(crate) fn enable_audits(&mut self, cpu: Budget) {
+        self.auditor = Some(Box::new(Auditor { cpu, ..Auditor::default() }));
+    }
+
+    pub(super) fn on_audit_event(&mut self, event: AuditEvent, now: Time) {
+        let Some(auditor) = &mut self.auditor else { return };
+        match event {
+            AuditEvent::Report { slot, mut report, depth, cost } => {
+                self.shared.meters.state_checks.add(1);
+                self.shared.meters.state_check_microseconds.add(cost.as_micros() as u64);
+                if depth == Depth::Quick {
+                    auditor.quick_cost = cost;
+                    let reserved = core::mem::take(&mut auditor.reserved);
+                    let unpaid = (cost + CHECK_OVERHEAD).saturating_sub(reserved);
+                    auditor.cpu.spend(unpaid * CPU_SHARE, now);
+                } else {
+                    auditor.thorough_cost = cost;
+                }
+
+                report.was_confirmed = auditor.was_confirmed;
+                if let Some(ballot) = self.leader {
+                    self.send_audit(ballot.leader(), slot, AuditFrame::Report(Box::new(report)));
+                }
+            }
+            AuditEvent::Image(image) => self.repair.offer(image),
+            AuditEvent::Repair { slot, source, snapshot_tx } => {
+                let patience = auditor.patience(self.config.election_timeout);
+                self.begin_repair(slot, source, snapshot_tx, patience, now);
+            }
+        }
+    }
+
+    fn send_audit(&mut self, to: ReplicaId, slot: Slot, frame: AuditFrame) {
+        if to == self.id {
+            self.on_audit_frame(to, self.life, slot, frame);
+        } else if !self.releases.lacks(to, AUDITS) {
+            self.reply(to, &HostFrame::Audit { origin: self.life, slot, frame });
+        }
+    }
+
+    pub(super) fn on_audit_frame(
+        &mut self,
+        from: ReplicaId,
+        origin: Incarnation,
+        slot: Slot,
+        frame: AuditFrame,
+    ) {
+        let Some(auditor) = &mut self.auditor else { return };
+        match frame {
+            AuditFrame::Report(report) => {
+                if let Step::Collecting(check) = &mut auditor.step
+                    && check.slot == slot
+                    && auditor.asked.get(&from) == Some(&origin)
+                {
+                    check.reports.insert(from, *report);
+                }
+            }
+            AuditFrame::Confirmed => {
+                auditor.was_confirmed = true;
+                self.confirm_state(slot);
+                self.timer.published = None;
+            }
+        }
+    }
+
+    /// Returns the peers that can answer a check.
+    fn audited_peers(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {
+        let peers = self.replica.peers().iter().copied();
+        peers
+            .filter(|peer| self.releases.knows(*peer, AUDITS) && self.replica.hears(*peer))
+            .filter_map(|peer| Some((peer, *self.incarnations.get(&peer)?)))
+    }
+
+    /// Advances the leader's audit as far as it can.
+    pub(super) fn tend_audit(&mut self, now: Time) {
+        let Some(mut auditor) = self.auditor.take() else { return };
+        let mut confirmed = Vec::new();
+        if self.leads {
+            self.schedule_check(&mut auditor, now);
+            self.judge_check(&mut auditor, &mut confirmed, now);
+            self.propose_step(&mut auditor, now);
+        } else {
+            auditor.step = Step::Idle;
+            auditor.covered = Slot::ZERO;
+            auditor.incomplete_since = None;
+        }
+        self.auditor = Some(auditor);
+
+        for (id, slot) in confirmed {
+            self.send_audit(id, slot, AuditFrame::Confirmed);
+        }
+        self.tend_repair(now);
+    }
+
+    fn schedule_check(&self, auditor: &mut Auditor, now: Time) {
+        let has_peer_outside = |known: &BTreeMap<ReplicaId, Incarnation>| {
+            self.audited_peers().any(|(peer, incarnation)| known.get(&peer) != Some(&incarnation))
+        };
+        let committed = self.replica.committed();
+        if matches!(auditor.step, Step::Idle)
+            && (committed > Slot::ZERO && self.audited_peers().next().is_some()
+                || self.shared.is_diverged())
+            && (committed > auditor.covered || has_peer_outside(&auditor.asked))
+        {
+            auditor.step = auditor.schedule(now);
+        }
+
+        // A restarted node is checked at once. A host restarts too many groups for that.
+        if let Step::Scheduled(_, at) = &mut auditor.step
+            && self.hosted.is_none()
+            && auditor.seen != self.incarnations
+            && has_peer_outside(&auditor.seen)
+        {
+            *at = now;
+        }
+    }
+
+    /// Ends the check once no further report is expected, and lists those that a majority confirms.
+    fn judge_check(
+        &self,
+        auditor: &mut Auditor,
+        confirmed: &mut Vec<(ReplicaId, Slot)>,
+        now: Time,
+    ) {
+        let Step::Collecting(Check { slot, depth, began, ref reports }) = auditor.step else {
+            return;
+        };
+        let is_awaited = |(peer, incarnation)| {
+            auditor.asked.get(&peer) == Some(&incarnation) && !reports.contains_key(&peer)
+        };
+        if !reports.contains_key(&self.id) || self.audited_peers().any(is_awaited) {
+            if now.since(began) < auditor.patience(self.config.election_timeout) {
+                return;
+            }
+            auditor.covered = Slot::ZERO;
+        }
+
+        let members = self.replica.peers().len() + 1;
+        let verdict = Verdict::of(reports, members, self.id);
+        auditor.asked.retain(|id, _| reports.contains_key(id));
+        auditor.incomplete_since =
+            (reports.len() < members).then(|| auditor.incomplete_since.unwrap_or(now));
+
+        // Rule H10.
+        if !verdict.losers.is_empty() && depth == Depth::Quick {
+            auditor.step = Step::Scheduled(Depth::Thorough, now);
+            return;
+        }
+        let grace_end = auditor.incomplete_since.map_or(now, |since| since.after(ABSENCE_GRACE));
+        if !verdict.losers.is_empty() && !verdict.has_majority && now < grace_end {
+            auditor.step = Step::Scheduled(Depth::Thorough, grace_end);
+            return;
+        }
+
+        if verdict.has_majority {
+            confirmed.extend(verdict.kept.iter().map(|(id, _)| (*id, slot)));
+        }
+        let actions = auditor.actions(&verdict, now);
+        // A check that leads to a repair falls under the limit on repairs instead.
+        if depth == Depth::Thorough && actions.iter().all(|(_, action)| *action != Action::Snapshot)
+        {
+            // A host also takes part in the checks that the other members lead.
+            let leaders = if self.hosted.is_some() { members as u32 } else { 1 };
+            auditor.cpu.spend(auditor.thorough_cost * CPU_SHARE * leaders, now);
+        }
+        auditor.step = Step::Deciding(slot, actions);
+    }
+
+    /// Proposes the check or the verdict that is due.
+    fn propose_step(&mut self, auditor: &mut Auditor, now: Time) {
+        match auditor.step {
+            Step::Scheduled(depth, at) if at <= now && !self.repair.is_fetching() => {
+                let asked: BTreeMap<_, _> =
+                    self.audited_peers().chain([(self.id, self.life)]).collect();
+                let actions: Vec<_> = asked.keys().map(|id| (*id, Action::Check(depth))).collect();
+                let Some(slot) = self.propose_markers(&asked, Slot::ZERO, &actions, now) else {
+                    return;
+                };
+                auditor.seen.extend(&asked);
+                auditor.seen.retain(|id, _| self.replica.peers().contains(id));
+                auditor.asked = asked;
+                auditor.covered = slot;
+                auditor.step =
+                    Step::Collecting(Check { slot, depth, began: now, reports: BTreeMap::new() });
+            }
+            Step::Deciding(check, ref actions) => {
+                if !actions.is_empty() {
+                    let proposed = self.propose_markers(&auditor.asked, check, actions, now);
+                    let Some(slot) = proposed else { return };
+                    if slot == auditor.covered.next() {
+                        auditor.covered = slot;
+                    }
+                    self.repair.note_verdict(&auditor.asked, actions);
+                }
+                auditor.step = Step::Idle;
+                self.schedule_check(auditor, now);
+            }
+            Step::Idle | Step::Scheduled(..) | Step::Collecting(_) => {}
+        }
+    }
+
+    /// Returns the markers' slot, or `None` if nothing can be proposed now.
+    fn propose_markers(
+        &mut self,
+        incarnations: &BTreeMap<ReplicaId, Incarnation>,
+        check: Slot,
+        actions: &[(ReplicaId, Action)],
+        now: Time,
+    ) -> Option<Slot> {
+        if self.holds_commands()
+            || !self.history.is_verified()
+            || self.room == DiskSpace::Full
+            || self.shared.closing() != Closing::No
+        {
+            return None;
+        }
+        let markers = actions.iter().map(|&(id, action)| {
+            Marker { to: client_id(id, incarnations[&id]), check, action }.encode()
+        });
+
+        let stamp = self.stamp();
+        let proposed = self.replica.propose(markers.collect(), stamp.clock, now).ok()?;
+        self.stamped(stamp);
+        self.trace(now, || Event::Proposed { slot: proposed.slot, ballot: proposed.ballot });
+        Some(proposed.slot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repairs_beyond_the_burst_wait_while_their_replicas_stay_withdrawn() {
+        let [source, id] = [1, 2].map(ReplicaId::new);
+        let losers = vec![Loser { id, field: None, source: Some(source) }];
+        let verdict = Verdict { kept: vec![(source, None)], losers, has_majority: false };
+        let repair = [(id, Action::Repair { field: None, source }), (source, Action::Snapshot)];
+
+        let mut auditor = Auditor::default();
+        for _ in 0..REPAIR_BURST {
+            assert_eq!(auditor.actions(&verdict, Time::ZERO), repair);
+        }
+        assert_eq!(auditor.actions(&verdict, Time::ZERO), [(id, Action::Withdraw { field: None })]);
+        assert_eq!(auditor.actions(&verdict, Time::ZERO.after(REPAIR_INTERVAL)), repair);
+    }
+
+    #[test]
+    fn checks_of_a_large_state_take_two_percent_of_the_time() {
+        let mut auditor = Auditor { quick_cost: Duration::from_secs(1), ..Auditor::default() };
+        let mut now = Time::ZERO;
+        for _ in 0..100 {
+            auditor.step = auditor.schedule(now);
+            now = auditor.wake_at(now).expect("a check is scheduled");
+        }
+        assert!((4900..=5000).contains(&now.since(Time::ZERO).as_secs()), "{now:?}");
+    }
+}

@@ -1,0 +1,188 @@
+//! Moves the snapshot that repairs a diverged state, by the ordinary snapshot transfer.
+//!
+//! # Invariants
+//!
+//! - During a repair, snapshots are fetched only from its source.
+//! - A repair is abandoned only before its snapshot is durable, or if that cannot be read.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::snapshot::SnapshotMeta;
+
+use crate::audit::Action;
+use crate::driver::Driver;
+use crate::mailbox::{Image, ImageResult, RepairSender};
+use crate::pipeline::waiters::Waiter;
+
+/// The interval between requests while the source makes its snapshot.
+const ASK_INTERVAL: Duration = Duration::from_millis(20);
+/// The patience with a source doubles after each abandoned repair, this many times at most.
+const DOUBLINGS_MAX: u32 = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Repair {
+    /// On a source: the image of a verdict's slot, until it can be written.
+    image: Option<Box<ImageResult>>,
+    fetch: Option<Box<Fetch>>,
+    abandoned: u32,
+    /// On a leader: the replicas that its last verdict kept.
+    successors: Vec<ReplicaId>,
+}
+
+/// The download that the apply task is waiting for.
+#[derive(Debug)]
+struct Fetch {
+    /// The slot before the verdict's.
+    above: Slot,
+    source: ReplicaId,
+    incarnation: Option<Incarnation>,
+    snapshot_tx: RepairSender,
+    began: Time,
+    ask_at: Time,
+    patience: Duration,
+    held_bytes: u64,
+    progressed_at: Time,
+}
+
+impl Repair {
+    pub(super) fn offer(&mut self, image: ImageResult) {
+        self.image = Some(Box::new(image));
+    }
+
+    pub(super) fn note_verdict(
+        &mut self,
+        judged: &BTreeMap<ReplicaId, Incarnation>,
+        actions: &[(ReplicaId, Action)],
+    ) {
+        self.successors = judged.keys().copied().collect();
+        for (id, action) in actions {
+            if matches!(action, Action::Withdraw { .. } | Action::Repair { .. }) {
+                self.successors.retain(|successor| successor != id);
+            }
+        }
+    }
+
+    pub(super) fn is_fetching(&self) -> bool {
+        self.fetch.is_some()
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.is_fetching() || self.image.is_some()
+    }
+
+    /// Returns the slot above which a snapshot is needed, even if the replica has committed it.
+    pub(super) fn wanted_above(&self) -> Option<Slot> {
+        self.fetch.as_ref().map(|fetch| fetch.above)
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Time> {
+        self.fetch.as_ref().map(|fetch| fetch.ask_at)
+    }
+}
+
+impl<W: Waiter> Driver<W> {
+    /// Starts fetching a snapshot of `slot` or later, unless another one is being installed.
+    pub(super) fn begin_repair(
+        &mut self,
+        slot: Slot,
+        source: ReplicaId,
+        snapshot_tx: RepairSender,
+        patience: Duration,
+        now: Time,
+    ) {
+        if !self.snapshots.receiver.cancel() {
+            return;
+        }
+        self.snapshots.deferred = None;
+        self.repair.fetch = Some(Box::new(Fetch {
+            above: Slot::new(slot.number() - 1),
+            source,
+            incarnation: self.incarnations.get(&source).copied(),
+            snapshot_tx,
+            began: now,
+            ask_at: now,
+            patience: patience * (1 << self.repair.abandoned),
+            held_bytes: 0,
+            progressed_at: now,
+        }));
+    }
+
+    /// Passes the downloaded snapshot to the apply task. `None` if it cannot be read.
+    pub(super) fn finish_repair(&mut self, meta: SnapshotMeta, image: Option<Image>) {
+        if let Some((fetch, image)) = self.repair.fetch.take().zip(image) {
+            self.repair.abandoned = 0;
+            // The apply task may have stopped.
+            let _ = fetch.snapshot_tx.send((meta, image));
+        } else {
+            self.snapshots.receiver.restored();
+        }
+    }
+
+    pub(super) fn tend_repair(&mut self, now: Time) {
+        self.write_repair_image(now);
+        self.fetch_repair_image(now);
+        self.resign_if_diverged(now);
+    }
+
+    fn write_repair_image(&mut self, now: Time) {
+        let snapshots = &mut self.snapshots;
+        let Some(image) = self
+            .repair
+            .image
+            .take_if(|_| snapshots.maker.since.is_none() && snapshots.may_make(now))
+        else {
+            return;
+        };
+
+        let newest = snapshots.newest().map(|meta| meta.slot);
+        if !matches!(&*image, ImageResult::Image(head, _) if Some(head.slot) <= newest) {
+            snapshots.maker.since = Some(now);
+            self.on_image(*image, now);
+        }
+    }
+
+    fn fetch_repair_image(&mut self, now: Time) {
+        let Some(fetch) = &mut self.repair.fetch else { return };
+        let source = fetch.source;
+        let held_bytes = self.snapshots.receiver.status().map_or(0, |status| status.held_bytes);
+        if held_bytes > fetch.held_bytes {
+            fetch.held_bytes = held_bytes;
+            fetch.progressed_at = now;
+        }
+
+        // A source that has restarted may run another release.
+        let is_gone = self.incarnations.get(&source).copied() != fetch.incarnation
+            || !self.replica.hears(source);
+        let is_stalled = now.since(fetch.progressed_at) >= fetch.patience;
+        if (is_gone || is_stalled) && self.snapshots.receiver.cancel() {
+            tracing::warn!(replica = %self.id, %source, "cannot fetch the snapshot for a repair");
+            self.snapshots.deferred = None;
+            self.repair.fetch = None;
+            self.repair.abandoned = (self.repair.abandoned + 1).min(DOUBLINGS_MAX);
+        } else if fetch.ask_at <= now {
+            fetch.ask_at = now.after(ASK_INTERVAL);
+            self.snapshots.fetch(source, fetch.above, now);
+        }
+    }
+
+    /// Hands leadership to a replica that serves, unless this one is repaired quickly.
+    fn resign_if_diverged(&mut self, now: Time) {
+        if !self.leads || !self.shared.is_diverged() {
+            return;
+        }
+        let is_slow = |fetch: &Fetch| now.since(fetch.began) >= self.config.election_timeout;
+        if self.shared.refuses_requests() || self.repair.fetch.as_deref().is_some_and(is_slow) {
+            let successors = core::mem::take(&mut self.repair.successors);
+            if successors.is_empty() || successors.contains(&self.id) {
+                return;
+            }
+            let mut candidates = self.replica.transfer_candidates().into_iter();
+            if let Some(successor) = candidates.find(|id| successors.contains(id)) {
+                // A failed transfer is repeated after the next verdict.
+                drop(self.shared.request_transfer(Some(successor)));
+            }
+        }
+    }
+}

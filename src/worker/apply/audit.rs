@@ -1,0 +1,247 @@
+//! Carries out the markers of an audit, in log order.
+//!
+//! # Invariants
+//!
+//! - A verdict applies only to the state that was reported for its check.
+//! - Nothing is applied between a verdict and the repair that it orders, unless that is abandoned.
+
+use core::sync::atomic::Ordering;
+use std::path::Path;
+use std::sync::Arc;
+
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use paxos_core::value::Batch;
+use tokio::sync::oneshot;
+
+use super::{Applier, recall};
+use crate::audit::{Action, Depth, Marker, Provenance, Report, Standing, StateAccess};
+use crate::error::StopReason;
+use crate::machine::StateMachine;
+use crate::mailbox::{AuditEvent, WorkerEvent};
+use crate::problem::Problem;
+use crate::shared::Shared;
+
+const NOT_COMPARED: &str = "state_not_compared";
+
+/// The apply task's part of an audit.
+pub(super) struct Auditee {
+    access: StateAccess,
+    standing: Arc<Standing>,
+    /// The slot of the snapshot that the state was last restored from.
+    restored: Slot,
+    /// The last check, unless a snapshot was restored since.
+    check: Option<Check>,
+    /// The count of ignored fields that the standing accounts for.
+    fields_ignored: u64,
+}
+
+struct Check {
+    slot: Slot,
+    paths: Vec<String>,
+    fields_ignored: u64,
+}
+
+impl Auditee {
+    /// Marks the state as lossy if a field of a command was ignored since the last call.
+    fn note_ignored_fields(&mut self, shared: &Shared) {
+        let count = shared.fields_ignored.load(Ordering::Relaxed);
+        if core::mem::replace(&mut self.fields_ignored, count) != count {
+            self.standing.change(|record| record.provenance = Provenance::Lossy);
+        }
+    }
+}
+
+impl<M: StateMachine> Applier<M> {
+    /// Takes part in audits if the state machine supports them, and returns whether it does.
+    pub(crate) fn enable_audits(&mut self, dir: &Path, group: GroupId) -> bool {
+        let Some(access) = self.machine.state_access() else { return false };
+        let load = || Standing::load(dir, group, self.inbox.shared.problems.clone());
+        self.auditee = Some(Box::new(Auditee {
+            access,
+            standing: Arc::clone(self.inbox.shared.standing.get_or_init(load)),
+            restored: self.applied,
+            check: None,
+            fields_ignored: 0,
+        }));
+        true
+    }
+
+    /// Carries out the markers for this incarnation in the batch that was just applied.
+    pub(super) async fn obey_markers(&mut self, batch: &Batch) -> Result<(), StopReason> {
+        for marker in batch.commands().iter().filter_map(Marker::decode) {
+            let Some(auditee) = self.auditee.as_mut().filter(|_| marker.to == self.client) else {
+                continue;
+            };
+            auditee.note_ignored_fields(&self.inbox.shared);
+
+            let check = auditee.check.as_ref().filter(|check| check.slot == marker.check);
+            match (marker.action, check) {
+                (Action::Check(depth), _) => self.report_state(depth).await,
+                (_, None) => {}
+                (Action::Keep | Action::KeepAsComplete, Some(check)) => {
+                    let is_complete = marker.action == Action::KeepAsComplete
+                        && check.fields_ignored == auditee.fields_ignored;
+                    if is_complete {
+                        auditee.standing.change(|record| record.provenance = Provenance::Complete);
+                    }
+                    self.resume_serving().await;
+                }
+                (Action::Snapshot, Some(_)) => {
+                    let image = self.image(Slot::ZERO).await?;
+                    self.notify_driver(AuditEvent::Image(image));
+                }
+                (Action::Withdraw { field }, Some(_)) => self.withdraw(field).await,
+                (Action::Repair { field, source }, Some(_)) => {
+                    self.inbox.shared.is_repairing.store(true, Ordering::Release);
+                    self.withdraw(field).await;
+                    self.repair(source).await?;
+                    self.inbox.shared.is_repairing.store(false, Ordering::Release);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn notify_driver(&self, event: AuditEvent) {
+        // The driver may have stopped already.
+        let _ = self.done.send(WorkerEvent::Audit(Box::new(event)));
+    }
+
+    async fn report_state(&mut self, depth: Depth) {
+        let Some(auditee) = &mut self.auditee else { return };
+        let slot = self.applied;
+        let mut report = Report {
+            provenance: auditee.standing.record().provenance,
+            is_diverged: auditee.standing.is_diverged(),
+            restored: auditee.restored.number(),
+            ..Report::default()
+        };
+
+        let began = self.inbox.clock.now();
+        let inspection = flatten(self.inbox.drive(auditee.access.0.inspect(depth)).await);
+        let problems = &self.inbox.shared.problems;
+        let cost = match inspection {
+            Ok(inspection) => {
+                problems.clear(NOT_COMPARED);
+                let fields_ignored = auditee.fields_ignored;
+                auditee.check = Some(Check { slot, paths: inspection.paths, fields_ignored });
+                report.fingerprint = Some(inspection.fingerprint);
+                inspection.cost
+            }
+            Err(error) => {
+                let cause = format!("the state cannot be compared with its peers': {error}");
+                let remedy = "correct the state's serde implementations";
+                problems.report(Problem::warning(NOT_COMPARED, cause, remedy));
+                self.inbox.clock.now().since(began)
+            }
+        };
+        self.notify_driver(AuditEvent::Report { slot, report, depth, cost });
+    }
+
+    /// Stops serving, raises the alarm and saves the state. Rule H12.
+    async fn withdraw(&mut self, field: Option<u16>) {
+        let Some(Auditee { access, standing, check: Some(check), .. }) = self.auditee.as_deref()
+        else {
+            return;
+        };
+        if standing.is_diverged() {
+            return;
+        }
+
+        let path = field.and_then(|index| check.paths.get(usize::from(index)));
+        let place = path.filter(|path| !path.is_empty()).map(|path| format!(" in `{path}`"));
+        let cause = format!(
+            "this replica's state differed from the cluster's{} after {}",
+            place.unwrap_or_default(),
+            check.slot
+        );
+        tracing::error!("{cause}");
+        let name = if standing.record().alarm.is_none() { "first.cbor" } else { "latest.cbor" };
+        standing.change(|record| {
+            record.alarm.get_or_insert_with(|| cause.clone());
+            record.diverged = Some(cause);
+        });
+        self.inbox.shared.meters.states_diverged.add(1);
+        self.dedup.forget_replies();
+
+        let save = async {
+            Arc::clone(standing).store().await?;
+            Arc::clone(standing).save(name, access.0.dump().await?).await
+        };
+        if let Err(error) = flatten(self.inbox.drive(save).await) {
+            tracing::error!(%error, "cannot save the diverged state");
+        }
+    }
+
+    /// Waits for the driver to fetch a snapshot of `source`, and restores it. Rule H14.
+    async fn repair(&mut self, source: ReplicaId) -> Result<(), StopReason> {
+        let (snapshot_tx, mut snapshot_rx) = oneshot::channel();
+        self.notify_driver(AuditEvent::Repair { slot: self.applied, source, snapshot_tx });
+        let snapshot = loop {
+            if self.inbox.ended {
+                break None;
+            }
+            tokio::select! {
+                biased;
+                snapshot = &mut snapshot_rx => break snapshot.ok(),
+                () = self.inbox.listen() => {}
+            }
+        };
+        let Some((meta, image)) = snapshot else { return Ok(()) };
+
+        let slot = meta.slot;
+        assert!(slot >= self.applied, "a repair never moves the state back");
+        if slot == self.applied {
+            // No slot is skipped, so the sessions and the waiting clients stay as they are.
+            let failed = |what: String| StopReason::Restore { slot, what };
+            let bounds = self.dedup.table().bounds();
+            let restored = recall(&mut self.machine, Slot::ZERO, &meta, image, bounds);
+            flatten(self.inbox.drive(restored).await).map_err(failed)?;
+            self.note_restored().await;
+            // The driver may have stopped already.
+            let _ = self.done.send(WorkerEvent::Restored(meta));
+        } else {
+            self.restore(meta, image).await?;
+        }
+
+        tracing::info!(%slot, %source, "rebuilt the state from a snapshot of {source}");
+        self.inbox.shared.meters.states_repaired.add(1);
+        self.resume_serving().await;
+        Ok(())
+    }
+
+    async fn resume_serving(&mut self) {
+        let Some(auditee) = &self.auditee else { return };
+        auditee.standing.change(|record| record.diverged = None);
+        self.store_standing_or_warn().await;
+    }
+
+    /// Records that the state now comes from a peer's snapshot.
+    pub(super) async fn note_restored(&mut self) {
+        let Some(auditee) = &mut self.auditee else { return };
+        auditee.note_ignored_fields(&self.inbox.shared);
+        auditee.restored = self.applied;
+        auditee.check = None;
+        auditee.standing.change(|record| record.provenance = Provenance::Received);
+        self.store_standing_or_warn().await;
+    }
+
+    async fn store_standing_or_warn(&mut self) {
+        if let Err(error) = self.store_standing().await {
+            tracing::warn!(%error, "cannot store the result of an audit");
+        }
+    }
+
+    /// Makes the standing durable. A snapshot needs that first, because it does not show whether
+    /// its state is lossy.
+    pub(super) async fn store_standing(&mut self) -> Result<(), String> {
+        let Some(auditee) = &mut self.auditee else { return Ok(()) };
+        auditee.note_ignored_fields(&self.inbox.shared);
+        flatten(self.inbox.drive(Arc::clone(&auditee.standing).store()).await)
+    }
+}
+
+/// Merges a call's error with the message of its panic.
+fn flatten<T>(result: Result<Result<T, impl ToString>, String>) -> Result<T, String> {
+    result?.map_err(|error| error.to_string())
+}

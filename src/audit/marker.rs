@@ -23,6 +23,8 @@ pub(crate) enum Action {
     Keep,
     /// Serve from the state, which has proved to be complete.
     KeepAsComplete,
+    /// Serve from the state, which all members share.
+    KeepAsUnanimous,
     /// Make a snapshot for the replicas that are repaired.
     Snapshot,
     /// Stop serving.
@@ -50,6 +52,7 @@ impl Marker {
             Action::Snapshot => (5, None, 0),
             Action::Withdraw { field } => (6, field, 0),
             Action::Repair { field, source } => (7, field, source.number()),
+            Action::KeepAsUnanimous => (8, None, 0),
         };
         let words = [PREFIX, code, field.unwrap_or(NO_FIELD), source];
         let high = words.into_iter().fold(0, |high, word| high << 16 | u128::from(word));
@@ -84,6 +87,7 @@ impl Marker {
             5 => Action::Snapshot,
             6 => Action::Withdraw { field },
             7 => Action::Repair { field, source: ReplicaId::new(source) },
+            8 => Action::KeepAsUnanimous,
             _ => return None,
         };
         let to = ClientId::new(session.bits() as u64);
@@ -105,6 +109,7 @@ mod tests {
             (Action::Snapshot, 0xffff_0005_ffff_0000),
             (Action::Withdraw { field: None }, 0xffff_0006_ffff_0000),
             (Action::Repair { field: Some(2), source: ReplicaId::new(3) }, 0xffff_0007_0002_0003),
+            (Action::KeepAsUnanimous, 0xffff_0008_ffff_0000),
         ];
         for (action, high) in layouts {
             let marker = Marker { to: ClientId::new(9), check: Slot::new(5), action };

@@ -91,6 +91,8 @@ pub(crate) struct Report {
     pub(crate) was_confirmed: bool,
     /// The slot of the snapshot that the state was last restored from.
     pub(crate) restored: u64,
+    /// The slot from which the replica has run beside a release without audits.
+    pub(crate) mixed_since: Option<u64>,
 }
 
 /// A host frame about the check in one slot.
@@ -135,13 +137,14 @@ mod tests {
             is_diverged: true,
             was_confirmed: false,
             restored: 9,
+            mixed_since: Some(4),
         }))
     }
 
     #[test]
     fn layout_is_pinned_and_limited() {
         let bytes = frame(7, 1).encode();
-        assert_eq!(bytes, [0, 1, 1, 5, 1, 6, 0, 1, 7, 7, 1, 7, 1, 7, 2, 1, 0, 9]);
+        assert_eq!(bytes, [0, 1, 1, 5, 1, 6, 0, 1, 7, 7, 1, 7, 1, 7, 2, 1, 0, 9, 1, 4]);
         assert!((0..bytes.len()).all(|len| AuditFrame::decode(&bytes[..len]).is_none()));
 
         let largest = frame(u64::MAX, FIELDS_MAX);

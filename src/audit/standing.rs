@@ -26,6 +26,9 @@ pub(crate) struct Record {
     pub(crate) diverged: Option<String>,
     /// The first difference since an operator cleared the alarm.
     pub(crate) alarm: Option<String>,
+    /// The slot from which the replica has run beside a release without audits, until all members
+    /// have agreed with it.
+    pub(crate) mixed_since: Option<u64>,
 }
 
 impl Record {
@@ -71,6 +74,7 @@ impl Standing {
                 provenance: Provenance::Lossy,
                 diverged: Some(cause.clone()),
                 alarm: Some(cause),
+                mixed_since: None,
             }
         });
 
@@ -175,8 +179,12 @@ mod tests {
     async fn record_survives_a_restart_and_damage_counts_as_divergence() -> io::Result<()> {
         let dir = tempfile::tempdir()?;
         let load = || Standing::load(dir.path(), GroupId::new(7), Problems::default());
-        let record =
-            Record { provenance: Provenance::Lossy, diverged: None, alarm: Some("x".to_owned()) };
+        let record = Record {
+            provenance: Provenance::Lossy,
+            diverged: None,
+            alarm: Some("x".to_owned()),
+            mixed_since: Some(4),
+        };
         let standing = load();
         standing.change(|stored| stored.clone_from(&record));
         standing.store().await?;
@@ -184,7 +192,7 @@ mod tests {
 
         let path = dir.path().join("audit/7/standing");
         let mut bytes = fs::read(&path)?;
-        assert_eq!(bytes[..6], [1, 2, 0, 1, 1, b'x']);
+        assert_eq!(bytes[..8], [1, 2, 0, 1, 1, b'x', 1, 4]);
         bytes[1] = 0;
         fs::write(&path, bytes)?;
         assert!(load().is_diverged());

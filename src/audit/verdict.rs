@@ -41,6 +41,16 @@ struct Candidate<'a> {
     is_lossy: bool,
 }
 
+/// Returns whether a state may come from a snapshot that a release without audits made after `other`
+/// was upgraded. That release drops the new fields of the other's commands, and records nothing.
+fn may_have_unmarked_loss(report: &Report, other: &Report) -> bool {
+    other.mixed_since.is_some_and(|upgraded| {
+        !other.is_diverged
+            && report.restored > upgraded
+            && report.mixed_since.is_none_or(|own| own > upgraded)
+    })
+}
+
 /// Returns the replicas that reported a state, the most trustworthy first. Rule H11.
 fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candidate<'_>> {
     let states = || {
@@ -51,6 +61,10 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candida
         let agreeing = || states().filter(|(_, _, other)| !state.differs_from(other));
         let is_lossy = report.provenance != Provenance::Complete
             && agreeing().any(|(_, other, _)| other.provenance == Provenance::Lossy);
+        let is_lossy = is_lossy
+            || states().any(|(_, other, theirs)| {
+                may_have_unmarked_loss(report, other) && state.differs_from(theirs)
+            });
         candidates.push(Candidate { id, report, state, support: agreeing().count(), is_lossy });
     }
 
@@ -107,6 +121,11 @@ impl Candidate<'_> {
             || equals().any(|other| other.report.provenance == Provenance::Complete);
         if is_complete && self.report.provenance != Provenance::Complete {
             return Some(Action::KeepAsComplete);
+        }
+
+        let alike = kept.iter().filter(|other| other.state.has_fields_of(self.state));
+        if self.report.mixed_since.is_some() && alike.count() >= members {
+            return Some(Action::KeepAsUnanimous);
         }
         self.report.is_diverged.then_some(Action::Keep)
     }
@@ -196,6 +215,18 @@ mod tests {
         let kept = |report: Report, count| judge(&vec![diverged(report); count]).kept.len();
         assert_eq!([1, 2, 3].map(|count| kept(state(&[1]), count)), [0, 2, 3]);
         assert_eq!([1, 2, 3].map(|count| kept(lossy(&[1]), count)), [0, 0, 3]);
+    }
+
+    #[test]
+    fn first_upgraded_replica_beats_snapshots_that_the_old_library_made_afterwards() {
+        let first = |value| Report { mixed_since: Some(5), restored: 9, ..state(&[value]) };
+        let later = |restored| Report { restored, ..state(&[100]) };
+        assert_eq!(losers(&[later(9), later(9), first(97)]), [(1, Some(3)), (2, Some(3))]);
+        assert_eq!(losers(&[later(5), later(5), first(97)]), [(3, Some(1))]);
+
+        assert_eq!(judge(&[first(100), later(9)]).kept[0].1, None);
+        let all = judge(&[first(100), later(9), later(9)]);
+        assert_eq!(all.kept[0].1, Some(Action::KeepAsUnanimous));
     }
 
     #[test]

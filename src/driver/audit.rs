@@ -7,6 +7,7 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 use paxos_core::port::DiskSpace;
@@ -158,6 +159,18 @@ impl<W: Waiter> Driver<W> {
                 let patience = auditor.patience(self.config.election_timeout);
                 self.begin_repair(slot, source, snapshot_tx, patience, now);
             }
+        }
+    }
+
+    /// Records the slot from which this node has run beside a release without audits.
+    pub(super) fn note_unaudited_peer(&self, peer: ReplicaId) {
+        if let Some(standing) = self.shared.standing.get()
+            && self.releases.lacks(peer, AUDITS)
+            && standing.record().mixed_since.is_none()
+        {
+            standing.change(|record| record.mixed_since = Some(self.replica.committed().number()));
+            // If this fails, the next snapshot tries again and reports the error.
+            tokio::spawn(Arc::clone(standing).store());
         }
     }
 

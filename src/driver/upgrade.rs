@@ -174,6 +174,7 @@ impl<W: Waiter> Driver<W> {
         self.send_lineage(from);
         self.send_config(from, features);
         self.begin_readings(from);
+        self.note_unaudited_peer(from);
     }
 }
 

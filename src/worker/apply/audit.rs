@@ -86,6 +86,10 @@ impl<M: StateMachine> Applier<M> {
                     }
                     self.resume_serving().await;
                 }
+                (Action::KeepAsUnanimous, Some(_)) => {
+                    auditee.standing.change(|record| record.mixed_since = None);
+                    self.resume_serving().await;
+                }
                 (Action::Snapshot, Some(_)) => {
                     let image = self.image(Slot::ZERO).await?;
                     self.notify_driver(AuditEvent::Image(image));
@@ -110,8 +114,10 @@ impl<M: StateMachine> Applier<M> {
     async fn report_state(&mut self, depth: Depth) {
         let Some(auditee) = &mut self.auditee else { return };
         let slot = self.applied;
+        let record = auditee.standing.record();
         let mut report = Report {
-            provenance: auditee.standing.record().provenance,
+            provenance: record.provenance,
+            mixed_since: record.mixed_since,
             is_diverged: auditee.standing.is_diverged(),
             restored: auditee.restored.number(),
             ..Report::default()
@@ -222,7 +228,10 @@ impl<M: StateMachine> Applier<M> {
         auditee.note_ignored_fields(&self.inbox.shared);
         auditee.restored = self.applied;
         auditee.check = None;
-        auditee.standing.change(|record| record.provenance = Provenance::Received);
+        auditee.standing.change(|record| {
+            record.provenance = Provenance::Received;
+            record.mixed_since = None;
+        });
         self.store_standing_or_warn().await;
     }
 

@@ -30,7 +30,7 @@ const CPU_BURST: Duration = Duration::from_secs(10);
 /// The CPU time that is budgeted for a check's slot, frames and thread.
 const CHECK_OVERHEAD: Duration = Duration::from_micros(250);
 /// A leader orders this many repairs without delay, and then one per [`REPAIR_INTERVAL`].
-const REPAIR_BURST: u32 = 30;
+const REPAIR_BURST: u32 = 100;
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// How long absent members get to return before a state without a majority is chosen.
 const ABSENCE_GRACE: Duration = Duration::from_secs(1);
@@ -46,6 +46,8 @@ pub(super) struct Auditor {
     /// The CPU time that was taken from the budget for the next check when it was scheduled.
     reserved: Duration,
     was_confirmed: bool,
+    /// This replica's report, until it knows the leader.
+    unsent: Option<(Slot, Box<Report>)>,
     step: Step,
     /// Slots up to this one need no further check.
     covered: Slot,
@@ -150,9 +152,7 @@ impl<W: Waiter> Driver<W> {
                 }
 
                 report.was_confirmed = auditor.was_confirmed;
-                if let Some(ballot) = self.leader {
-                    self.send_audit(ballot.leader(), slot, AuditFrame::Report(Box::new(report)));
-                }
+                auditor.unsent = Some((slot, Box::new(report)));
             }
             AuditEvent::Image(image) => self.repair.offer(image),
             AuditEvent::Repair { slot, source, snapshot_tx } => {
@@ -215,8 +215,15 @@ impl<W: Waiter> Driver<W> {
             .filter_map(|peer| Some((peer, *self.incarnations.get(&peer)?)))
     }
 
-    /// Advances the leader's audit as far as it can.
+    /// Sends this replica's report, and advances the leader's audit as far as it can.
     pub(super) fn tend_audit(&mut self, now: Time) {
+        if let Some(auditor) = &mut self.auditor
+            && let Some(ballot) = self.leader
+            && let Some((slot, report)) = auditor.unsent.take()
+        {
+            self.send_audit(ballot.leader(), slot, AuditFrame::Report(report));
+        }
+
         let Some(mut auditor) = self.auditor.take() else { return };
         let mut confirmed = Vec::new();
         if self.leads {

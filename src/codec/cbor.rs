@@ -6,10 +6,10 @@
 //! - Bytes that [`encode`] returns have been decoded once, to a value that encodes alike.
 
 pub(crate) mod digest;
+pub(crate) mod fields;
 mod fingerprint;
 mod inspect;
 mod outline;
-pub(crate) mod fields;
 mod reader;
 mod writer;
 

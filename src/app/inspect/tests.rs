@@ -253,22 +253,24 @@ fn releases_with_other_fields_cannot_replace_each_other() {
 fn differences_beyond_the_limits_on_paths_are_found() {
     #[derive(Deserialize, Serialize)]
     enum Tree {
-        Leaf(u8),
+        Leaf { value: u8 },
         Fork { left: Box<Tree>, right: Box<Tree> },
     }
 
-    fn tree(height: u8, leaf: u8) -> Box<Tree> {
-        Box::new(match height.checked_sub(1) {
-            None => Tree::Leaf(leaf),
-            Some(height) => Tree::Fork { left: tree(height, 0), right: tree(height, leaf) },
-        })
+    fn tree(height: u8, leaf: u8) -> Tree {
+        match height.checked_sub(1) {
+            None => Tree::Leaf { value: leaf },
+            Some(height) => {
+                Tree::Fork { left: tree(height, 0).into(), right: tree(height, leaf).into() }
+            }
+        }
     }
 
     let [first, same, other] = [1, 1, 2].map(|leaf| {
-        let small = [1, 2, 3, 4, 5, 8].map(|height| tree(height, leaf * (height / 8)));
-        hash(&small, Depth::Quick).0
+        let trees = [1, 2, 3, 4, 5, 8].map(|height| tree(height, leaf * (height / 8)));
+        hash(&trees, Depth::Quick).0
     });
-    assert!(first.fields.len() <= FIELDS_MAX);
+    assert_eq!(first.fields.len(), FIELDS_MAX);
     assert!(!first.differs_from(&same) && first.differs_from(&other));
 }
 

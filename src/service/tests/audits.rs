@@ -13,7 +13,7 @@ use crate::codec::cbor;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::machine::StateDigest;
 use crate::request::SessionRequest;
-use crate::service::{Kinds, TestCluster, connect, open_host};
+use crate::service::{HostService, Kinds, TestCluster, connect, open_host};
 use crate::shared::Shared;
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -322,7 +322,7 @@ async fn group_of_a_host_is_repaired_and_becomes_quiescent() {
     let kinds = || Kinds::new().app("ledger", |_| Ledger::default());
     let open = async |host| open_host(site.settings(host), kinds()).await.unwrap();
     let hosts = join_all([0, 1, 2].map(open)).await;
-    timeout(PATIENCE, join_all(hosts.iter().map(|host| host.ready()))).await.unwrap();
+    timeout(PATIENCE, join_all(hosts.iter().map(HostService::ready))).await.unwrap();
     create(&hosts[0], [1], "ledger").await;
     let mut replicas = Vec::new();
     for host in &hosts {

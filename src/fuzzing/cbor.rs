@@ -61,7 +61,7 @@ pub fn seeds() -> Seeds {
         ("nested", Command::Nested(Box::new(Command::Unit))),
         ("numbers", Command::Numbers(200, -70_000, u128::MAX, i128::MIN)),
         ("fields", Command::Fields { bytes: vec![0, 255], flag: Some(None) }),
-        ("map", Command::Map([(('é', 7), "text".to_owned())].into())),
+        ("map", Command::Map([(('\u{e9}', 7), "text".to_owned())].into())),
         ("tagged", Command::Tagged(Tagged::Put { value: json!({ "a": [1.5, null, true] }) })),
     ];
     let valid =

@@ -10,7 +10,7 @@ use futures::task::AtomicWaker;
 use paxos_core::ballot::Ballot;
 use paxos_core::codec::BATCH_HEADER_LEN;
 use paxos_core::config::Config;
-use paxos_core::ids::{Epoch, ReplicaId, Slot};
+use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
 use paxos_core::membership::{Change, Membership};
 use paxos_core::value::Level;
 use tokio::sync::{Notify, oneshot, watch};
@@ -50,6 +50,8 @@ pub(crate) struct Shared {
     pub(crate) command_bytes_max: usize,
     closing: AtomicU8,
     applied: AtomicU64,
+    /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
+    call_started: AtomicU64,
     /// The log's level, packed.
     level: AtomicU64,
     /// The driver's waker, which all of its sources share.
@@ -114,6 +116,7 @@ impl Shared {
             digest_slots: options.digest_slots,
             closing: AtomicU8::new(0),
             applied: AtomicU64::new(applied.number()),
+            call_started: AtomicU64::new(u64::MAX),
             level: AtomicU64::new(0),
             changed: Source::new(&driver),
             driver,
@@ -195,6 +198,18 @@ impl Shared {
 
     pub(crate) fn set_applied(&self, slot: Slot) {
         self.applied.store(slot.number(), Ordering::Release);
+    }
+
+    /// Records the start of a call of the state machine, or with `None` its end.
+    pub(crate) fn set_call_started(&self, at: Option<Time>) {
+        let nanos = at.map_or(u64::MAX, |at| at.since(Time::ZERO).as_nanos() as u64);
+        self.call_started.store(nanos, Ordering::Relaxed);
+    }
+
+    #[cfg(all(unix, feature = "ctl"))]
+    pub(crate) fn call_started(&self) -> Option<Time> {
+        let nanos = self.call_started.load(Ordering::Relaxed);
+        (nanos != u64::MAX).then(|| Time::from_nanos(nanos))
     }
 
     /// Returns the log's level as of the last applied slot.
@@ -307,7 +322,7 @@ impl Shared {
 
     /// Returns the time at which the status was last known to be current.
     #[cfg(all(unix, feature = "ctl"))]
-    pub(crate) fn published_at(&self) -> paxos_core::ids::Time {
+    pub(crate) fn published_at(&self) -> Time {
         self.published(|status| if status.is_quiescent { self.clock.now() } else { status.at })
     }
 

@@ -256,6 +256,30 @@ impl serde::Serialize for StateDigest {
     }
 }
 
+/// Whether a replica reaches committed slots within [`Progress::limit`].
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Pace {
+    /// It has started or reconnected, and has yet to reach one.
+    #[default]
+    Unknown,
+    Current,
+    Behind,
+}
+
+/// The driver's measurements for health checks.
+#[derive(Debug, Default)]
+#[cfg_attr(not(all(unix, feature = "ctl")), allow(dead_code, reason = "only `admin` reads it"))]
+pub(crate) struct Progress {
+    /// The request timeout: a longer delay is a problem. `None` before the first measurement.
+    pub(crate) limit: Option<Duration>,
+    pub(crate) pace: Pace,
+    /// Since when the replica has not been connected to a leader in both directions.
+    pub(crate) leaderless_since: Option<Time>,
+    pub(crate) is_disk_stalled: bool,
+    /// The peers that are connected, and store committed slots within the limit.
+    pub(crate) live_peers: Vec<ReplicaId>,
+}
+
 /// The state that the driver last published.
 #[derive(Debug)]
 pub(crate) struct Published {
@@ -264,6 +288,7 @@ pub(crate) struct Published {
     /// The driver has no timer, and publishes again only when something changes.
     pub(crate) is_quiescent: bool,
     pub(crate) status: Status,
+    pub(crate) progress: Progress,
     pub(crate) room: DiskSpace,
     pub(crate) snapshots: SnapshotStatus,
     pub(crate) comparison: ComparisonStatus,
@@ -287,6 +312,7 @@ impl Published {
             at: Time::ZERO,
             is_quiescent: false,
             status,
+            progress: Progress::default(),
             room: DiskSpace::Ample,
             membership: replica.membership().clone(),
             memberships: replica.memberships(),

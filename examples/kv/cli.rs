@@ -129,6 +129,9 @@ pub(crate) struct NodeOptions {
     /// 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) clients: Option<String>,
+    /// Serve /readyz, /livez and /metrics over HTTP, without authentication
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub(crate) status: Option<String>,
     /// The peer addresses of the replicas that found the cluster, or of some that are members
     #[arg(long, value_name = "HOST:PORT,...", value_parser = addresses)]
     pub(crate) peers: Option<Hosts>,

@@ -11,6 +11,7 @@ use resp_server::descriptors::Allowance;
 use resp_server::listen::listen;
 use resp_server::server::Shared;
 use resp_server::signals::interrupted;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::backend::{Backend, Executed, Failure};
@@ -29,11 +30,21 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
     let settings = settings(&options, allowance).map_err(|error| error.to_string())?;
     let (dir, members) = (settings.dir.clone().unwrap_or_default(), settings.peers.len().max(3));
+    let status = match &options.status {
+        Some(address) => Some(TcpListener::bind(address).await.map_err(|error| {
+            format!("cannot listen for probes on {address}: {error}; choose another with --status")
+        })?),
+        None => None,
+    };
+
     let published = Published::default();
     let node = service::open_machine(settings, Machine::new(published.clone())).await;
     let node = node.map_err(|error| error.to_string())?;
     let (listener, clients) = listen(&dir, options.clients).await?;
     say(format_args!("clients on {clients}, data in {}", dir.display()));
+    if let Some(listener) = status {
+        tokio::spawn(node.probes().serve(listener));
+    }
 
     let bound = memory::bound_besides_data(1, members);
     let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients);

@@ -25,10 +25,22 @@ pub(crate) enum Input {
 /// The target of an HTTP request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Page {
-    /// `GET /metrics`.
+    Ready,
+    Live,
     Metrics,
     /// Anything else.
     None,
+}
+
+impl Page {
+    pub(crate) fn at(target: &str) -> Self {
+        match target.split('?').next() {
+            Some("/readyz") => Self::Ready,
+            Some("/livez") => Self::Live,
+            Some("/metrics") => Self::Metrics,
+            _ => Self::None,
+        }
+    }
 }
 
 /// The protocol that the client speaks, detected from its first line.
@@ -48,11 +60,12 @@ enum Protocol {
 pub(crate) struct AdminConn {
     received: Vec<u8>,
     protocol: Protocol,
+    is_head: bool,
 }
 
 impl AdminConn {
     pub(crate) fn new() -> Self {
-        Self { received: Vec::new(), protocol: Protocol::Unknown }
+        Self { received: Vec::new(), protocol: Protocol::Unknown, is_head: false }
     }
 
     /// Buffers received bytes. Call [`AdminConn::next`] afterwards until it returns `None`.
@@ -65,6 +78,11 @@ impl AdminConn {
     /// Returns whether further input is ignored.
     pub(crate) fn is_closed(&self) -> bool {
         self.protocol == Protocol::Closed
+    }
+
+    /// Returns whether the request has the HTTP method `HEAD`.
+    pub(crate) fn is_head(&self) -> bool {
+        self.is_head
     }
 
     /// Parses the next complete request or error from the buffer.
@@ -81,7 +99,10 @@ impl AdminConn {
                 line.pop();
             }
             match (self.protocol, page(&line)) {
-                (Protocol::Unknown, Some(page)) => self.protocol = Protocol::Http(page, length),
+                (Protocol::Unknown, Some(page)) => {
+                    self.protocol = Protocol::Http(page, length);
+                    self.is_head = line.starts_with(b"HEAD ");
+                }
                 (Protocol::Unknown | Protocol::Json, _) => {
                     self.protocol = Protocol::Json;
                     let parsed = Request::from_line(&line);
@@ -122,9 +143,7 @@ fn page(line: &[u8]) -> Option<Page> {
     if !protocol.starts_with("HTTP/1.") || words.next().is_some() {
         return None;
     }
-    let path = target.split('?').next();
-    let asked = method == "GET" && path == Some("/metrics");
-    Some(if asked { Page::Metrics } else { Page::None })
+    Some(if matches!(method, "GET" | "HEAD") { Page::at(target) } else { Page::None })
 }
 
 #[cfg(test)]
@@ -181,10 +200,11 @@ mod tests {
     }
 
     #[test]
-    fn http_serves_only_get_metrics() {
+    fn http_serves_only_probes_and_metrics() {
         for (first, page) in [
             ("GET /metrics HTTP/1.1", Page::Metrics),
             ("GET /metrics?a=b HTTP/1.0", Page::Metrics),
+            ("HEAD /readyz HTTP/1.1", Page::Ready),
             ("GET / HTTP/1.1", Page::None),
             ("POST /metrics HTTP/1.1", Page::None),
         ] {

@@ -14,7 +14,9 @@ use tokio::sync::watch;
 
 use crate::admin::alarm;
 use crate::admin::change::ChangeRequest;
+use crate::admin::diagnosis::Diagnosis;
 use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
+use crate::admin::health::HealthReport;
 use crate::admin::prometheus;
 use crate::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
@@ -41,6 +43,7 @@ type Raise = Box<dyn Fn(u32) -> BoxFuture<'static, Result<Level, RaiseError>> + 
 pub(crate) trait Target: Send + Sync {
     /// Returns the handler of the node, or the reason why there is none.
     fn handler(self: Arc<Self>) -> Result<Arc<Handler>, Fault>;
+    fn health_report(&self) -> HealthReport;
     fn metrics(&self) -> String;
 }
 
@@ -84,6 +87,10 @@ pub(crate) struct Handler {
 impl Target for Handler {
     fn handler(self: Arc<Self>) -> Result<Arc<Handler>, Fault> {
         Ok(self)
+    }
+
+    fn health_report(&self) -> HealthReport {
+        HealthReport::of(self.place.replica, Diagnosis::of(&self.shared))
     }
 
     fn metrics(&self) -> String {
@@ -189,6 +196,7 @@ impl Handler {
                 let report = MembersReport::of(self.place, &status, &membership, &memberships);
                 Answer::Members(Box::new(report))
             }
+            Request::Health => Answer::Health(self.health_report()),
             Request::Metrics => Answer::Metrics(self.metrics()),
             Request::Watch => self.report(*self.shared.leadership.borrow()),
             Request::Transfer { to } => self.transfer(to).await,

@@ -16,10 +16,13 @@
 mod alarm;
 mod change;
 mod connection;
+mod diagnosis;
 mod groups;
 mod handler;
+mod health;
 mod options;
 mod plain;
+mod probes;
 mod prometheus;
 mod report;
 mod rule;
@@ -30,10 +33,14 @@ mod wire;
 pub use alarm::AlarmReport;
 pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
+#[cfg(feature = "service")]
+pub(crate) use diagnosis::{Diagnosis, LeaderContact, has_quorum};
 pub use groups::{DrainReport, GroupReport, GroupsReport, MoveReport, RetireReport};
 #[cfg(feature = "service")]
 pub(crate) use handler::{Forward, GroupAdmin, Handler, Target};
+pub use health::HealthReport;
 pub use options::{AdminError, AdminOptions};
+pub use probes::{ProbeResponse, Probes};
 pub use report::{
     ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,
     GovernsReport, JoiningReport, LeadershipReport, LevelReport, MemberReport, MembersReport,

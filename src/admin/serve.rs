@@ -15,24 +15,24 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::admin::connection::{AdminConn, Input, Page};
+use crate::admin::connection::{AdminConn, Input};
 use crate::admin::handler::{Handler, Routed, Target};
 use crate::admin::options::{AdminError, AdminOptions};
+use crate::admin::probes::ProbeResponse;
 use crate::admin::socket::Socket;
 use crate::admin::wire::{Answer, Fault, FaultCode, Request};
 use crate::machine::StateMachine;
-use crate::metrics::CONTENT_TYPE;
 use crate::node::Node;
 
 /// The size of the read buffer.
-const READ_BYTES: usize = 1024;
+pub(super) const READ_BYTES: usize = 1024;
 /// The delay after a failed `accept`, which usually means a shortage of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The minimum time between two warnings about a failed `accept`.
 const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Limits on draining a connection before closing it. Closing with unread input would reset the
 /// connection, and the client could miss the last answer.
-const DRAIN_BYTES_MAX: usize = 64 << 10;
+pub(super) const DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An open admin endpoint. Dropping it closes its connections and removes the socket file.
@@ -162,8 +162,12 @@ impl Connection {
             match self.read_request(&mut conn, idle_timeout).await? {
                 None => return Ok(()),
                 Some(Input::Http(page)) => {
-                    self.write(http(page, &**target).as_bytes()).await?;
+                    let response = ProbeResponse::of(page, &**target);
+                    self.write(response.to_http(conn.is_head()).as_bytes()).await?;
                     return self.end().await;
+                }
+                Some(Input::Request(Request::Health)) => {
+                    self.send(&Answer::Health(target.health_report())).await?;
                 }
                 Some(Input::Request(Request::Metrics)) => {
                     self.send(&Answer::Metrics(target.metrics())).await?;
@@ -267,19 +271,4 @@ impl Connection {
         };
         timeout(DRAIN_TIMEOUT, drained).await.unwrap_or(Ok(()))
     }
-}
-
-/// Builds the HTTP response for `page`.
-fn http(page: Page, target: &dyn Target) -> String {
-    let (status, kind, body) = match page {
-        Page::Metrics => ("200 OK", CONTENT_TYPE, target.metrics()),
-        Page::None => {
-            let body = "only GET /metrics is served over HTTP; see paxosctl --help\n".to_owned();
-            ("404 Not Found", "text/plain; charset=utf-8", body)
-        }
-    };
-    let length = body.len();
-    format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {kind}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-    )
 }

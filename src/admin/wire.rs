@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 use crate::admin::alarm::AlarmReport;
 use crate::admin::change::ChangeRequest;
 use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
+use crate::admin::health::HealthReport;
 use crate::admin::plain;
 use crate::admin::report::{
     ChangeReport, ExportReport, LeadershipReport, MembersReport, RaiseReport, SnapshotReport,
@@ -31,6 +32,8 @@ pub enum Request {
     Status,
     /// Reports the current membership.
     Members,
+    /// Reports whether the node is ready, its problems, and whether it can be stopped.
+    Health,
     /// Reports metrics as Prometheus text.
     Metrics,
     /// Reports the leader now, and after each change until the connection closes.
@@ -82,9 +85,10 @@ pub enum Request {
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 15] = [
+const VERBS: [(&str, ParseArguments); 16] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
+    ("health", |rest| no_arguments(rest, Request::Health)),
     ("metrics", |rest| no_arguments(rest, Request::Metrics)),
     ("watch", |rest| no_arguments(rest, Request::Watch)),
     ("transfer", |rest| {
@@ -188,6 +192,7 @@ impl Request {
             | Self::Trim { through: None }
             | Self::Status
             | Self::Members
+            | Self::Health
             | Self::Metrics
             | Self::Watch
             | Self::Snapshot
@@ -204,6 +209,7 @@ impl Request {
         match self {
             Self::Status => "status",
             Self::Members => "members",
+            Self::Health => "health",
             Self::Metrics => "metrics",
             Self::Watch => "watch",
             Self::Transfer { .. } => "transfer",
@@ -276,6 +282,8 @@ pub enum Answer {
     Status(Box<StatusReport>),
     /// The answer to [`Request::Members`].
     Members(Box<MembersReport>),
+    /// The answer to [`Request::Health`].
+    Health(HealthReport),
     /// The answer to [`Request::Metrics`]: Prometheus text, version 0.0.4.
     Metrics(String),
     /// An answer to [`Request::Watch`], sent once per change.
@@ -421,6 +429,7 @@ mod tests {
             },
             Request::Status,
             Request::Members,
+            Request::Health,
             Request::Metrics,
             Request::Watch,
             Request::Transfer { to: None },

@@ -42,6 +42,7 @@ impl<W: Waiter> Driver<W> {
     /// Measures the delay of a heartbeat, and answers it with a clock reading if one is due.
     pub(super) fn record_heartbeat(&mut self, from: ReplicaId, message: &Message, now: Time) {
         let Body::Heartbeat(heartbeat) = &message.body else { return };
+        self.progress.on_heartbeat(from, heartbeat);
         self.on_hosted_heartbeat(from, message.origin.incarnation, heartbeat);
         if let Some(delay) = self.heartbeats.heard(from, self.config.heartbeat_interval, now) {
             self.shared.meters.heartbeat_delay.record_duration(delay);

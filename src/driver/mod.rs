@@ -24,6 +24,7 @@ mod log_pages;
 mod log_time;
 mod outputs;
 mod peer_config;
+mod progress;
 mod publish;
 mod quiescence;
 mod reads;
@@ -68,6 +69,7 @@ use crate::driver::heartbeats::Heartbeats;
 use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
 use crate::driver::peer_config::PeerConfigs;
+use crate::driver::progress::ProgressTracker;
 use crate::driver::quiescence::Hosted;
 use crate::driver::reconfigure::Changes;
 use crate::driver::repair::Repair;
@@ -119,6 +121,7 @@ pub(crate) struct Driver<W> {
     /// The incarnation of each connected peer.
     incarnations: BTreeMap<ReplicaId, Incarnation>,
     heartbeats: Heartbeats,
+    progress: ProgressTracker,
     /// The current leader's ballot, if a leader is known.
     leader: Option<Ballot>,
     leads: bool,

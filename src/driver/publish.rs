@@ -26,9 +26,11 @@ impl<W: Waiter> Driver<W> {
         self.shared.unapplied.forget_through(status.trimmed);
         let (disagreeing, repairing) = (status.disagreeing.clone(), status.repairing);
         let (memberships, mut is_reconfigured) = (self.replica.memberships(), false);
+        let progress = self.measure_progress(&status, now);
         let before = self.shared.published(|published| {
             (published.at, published.room, published.clock) = (now, self.room, clock);
             published.is_quiescent = self.is_quiescent();
+            published.progress = progress;
             published.core = self.replica.counters();
             published.transport = self.transport.counters();
             published.snapshots = self.snapshots.status();

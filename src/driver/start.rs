@@ -18,6 +18,7 @@ use crate::driver::heartbeats::Heartbeats;
 use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
 use crate::driver::peer_config::PeerConfigs;
+use crate::driver::progress::ProgressTracker;
 use crate::driver::reconfigure::Changes;
 use crate::driver::repair::Repair;
 use crate::driver::snapshot_state::{SnapshotInit, Snapshots};
@@ -104,6 +105,7 @@ impl<W: Waiter> Driver<W> {
             gate: ReplayWindow::default(),
             incarnations: BTreeMap::new(),
             heartbeats: Heartbeats::default(),
+            progress: ProgressTracker::default(),
             leader: None,
             leads: false,
             transfers: Transfers::default(),

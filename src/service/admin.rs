@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::admin::{AdminOptions, AdminServing, Fault, FaultCode, Handler, Target};
+use crate::admin::{AdminOptions, AdminServing, Fault, FaultCode, Handler, HealthReport, Target};
 use crate::machine::StateMachine;
 use crate::service::error::ServiceError;
 use crate::service::forward::AdminForward;
@@ -41,6 +41,10 @@ impl<M: StateMachine> Target for State<M> {
         let node = self.node().ok_or_else(waiting)?;
         let forward = Box::new(AdminForward(Arc::clone(&self)));
         Ok(Arc::new(Handler::new(node, Some(forward))))
+    }
+
+    fn health_report(&self) -> HealthReport {
+        self.report()
     }
 
     fn metrics(&self) -> String {

@@ -22,6 +22,7 @@ use crate::wire::call_frame::CallKind;
 pub(super) const APPLICATION: u64 = 0;
 pub(super) const GOSSIP: u64 = 1;
 pub(super) const CENSUS: u64 = 2;
+pub(super) const CONDITIONS: u64 = 3;
 
 type Handler = Arc<dyn Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
@@ -87,6 +88,10 @@ pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, switch: Switch)
             (CENSUS, _) => {
                 let groups = state.groups.get().expect("only a running host serves calls");
                 handlers.spawn(Arc::clone(groups).answer_census(call));
+            }
+            (CONDITIONS, _) => {
+                let groups = state.groups.get().expect("only a running host serves calls");
+                switch.answer(&call, Ok(groups.answer_conditions(&call.request.body)));
             }
             _ => switch.answer(&call, Err(CallKind::NotServed)),
         }

@@ -11,7 +11,7 @@ use crate::service::state::{Phase, Running, State};
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Marks the service as serving once its replica has its final role and has applied everything
-/// that was committed before, and a host has started its other replicas.
+/// that was committed before, and a host's other replicas have too.
 pub(super) async fn catch_up<M: StateMachine>(
     state: &State<M>,
     Running { node, client }: &Running<M>,
@@ -30,6 +30,10 @@ pub(super) async fn catch_up<M: StateMachine>(
         sleep(POLL_PAUSE).await;
     }
     node.shared().level_hold.wait(|| false).await;
+    if let Some(groups) = state.groups.get() {
+        groups.wait_until_caught_up().await;
+    }
+
     tracing::info!(replica = %own, "ready");
     state.phase.send_replace(Phase::Serving);
 }

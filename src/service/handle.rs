@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
+use crate::admin::Probes;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::machine::StateMachine;
 use crate::node::Node;
@@ -64,8 +65,9 @@ impl<M: StateMachine> Service<M> {
         Self { state, runner: Arc::new(AbortOnDrop(runner)) }
     }
 
-    /// Waits until the node is a member, has caught up and knows a leader. It waits for as long as
-    /// that takes; [`Service::health`] reports the reason. Cancel safe.
+    /// Waits until the node is a member, has caught up, knows a leader and has no problem that
+    /// makes it unready. It waits for as long as that takes; [`Service::health`] reports the
+    /// reason. Cancel safe.
     ///
     /// # Errors
     ///
@@ -85,6 +87,11 @@ impl<M: StateMachine> Service<M> {
     /// Returns whether the node can serve requests, and if not, why. Cheap, and never waits.
     pub fn health(&self) -> Health {
         self.state.health()
+    }
+
+    /// Returns `/readyz`, `/livez` and `/metrics`, to serve on a port or from your own HTTP server.
+    pub fn probes(&self) -> Probes {
+        Probes(self.state.clone())
     }
 
     /// Returns the list in which the application reports problems of its own.
@@ -143,7 +150,7 @@ impl<M: StateMachine> Service<M> {
     }
 
     /// Renders the node's metrics as Prometheus text, to be served as
-    /// [`crate::metrics::CONTENT_TYPE`]. Until the node is a member there is only `paxos_ready`.
+    /// [`crate::metrics::CONTENT_TYPE`]. Until the node is a member they only cover its health.
     pub fn prometheus(&self) -> String {
         self.state.prometheus()
     }

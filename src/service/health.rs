@@ -1,13 +1,14 @@
 //! The health of a node, for probes.
 
-use core::fmt;
+use core::fmt::{self, Write as _};
+use std::collections::BTreeSet;
 
+use crate::admin::{Diagnosis, HealthReport};
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::problem::Problem;
 use crate::service::certificates;
 use crate::service::state::{Phase, State};
-use crate::status::Leadership;
 
 /// Whether a node can serve requests. [`fmt::Display`] gives a line for the body of a probe.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -59,30 +60,98 @@ impl fmt::Display for Health {
 impl<M: StateMachine> State<M> {
     pub(super) fn health(&self) -> Health {
         let phase = self.phase.borrow().clone();
-        let mut problems = self.problems.list();
-        problems.extend(self.node().into_iter().flat_map(|node| node.problems().list()));
-        let has_leader =
-            || self.node().is_some_and(|node| *node.leadership().borrow() != Leadership::Unknown);
-
-        match (phase, problems.into_iter().find(Problem::is_unready)) {
-            (Phase::Stopped(error), _) => Health::Stopped(error.to_string()),
-            _ if *self.closing.borrow() => Health::Stopping,
-            (Phase::Waiting(reason), _) => Health::Waiting(reason),
-            (_, Some(problem)) => Health::Unready(problem),
-            _ if !has_leader() => Health::NoLeader,
-            (Phase::CatchingUp, None) => Health::CatchingUp,
-            (Phase::Serving, None) => Health::Ready,
+        match phase {
+            Phase::Stopped(error) => return Health::Stopped(error.to_string()),
+            _ if *self.closing.borrow() => return Health::Stopping,
+            Phase::Waiting(reason) => return Health::Waiting(reason),
+            Phase::CatchingUp | Phase::Serving => {}
         }
+
+        let problems = self.report_in(&phase).problems;
+        let Some(problem) = problems.into_iter().find(Problem::is_unready) else {
+            return Health::Ready;
+        };
+        let is_starting = matches!(phase, Phase::CatchingUp);
+        match problem.name.as_str() {
+            "no_leader" => Health::NoLeader,
+            "catching_up" => Health::CatchingUp,
+            // Both are normal while a long log or a large snapshot arrives.
+            "behind" | "apply_stuck" if is_starting => Health::CatchingUp,
+            _ => Health::Unready(problem),
+        }
+    }
+
+    pub(super) fn report(&self) -> HealthReport {
+        let phase = self.phase.borrow().clone();
+        let mut report = self.report_in(&phase);
+        if let Some(groups) = self.groups.get().and_then(|groups| groups.dependent_groups()) {
+            report.mark_needed_by(&groups);
+        }
+        report
+    }
+
+    /// Returns the report, except for whether a host's groups need it, which takes a scan of them.
+    fn report_in(&self, phase: &Phase) -> HealthReport {
+        let mut report = HealthReport::new(self.format.get().map(|format| format.replica));
+        let mut problems = self.problems.list();
+        if *self.closing.borrow() {
+            let cause = "this node is shutting down";
+            problems.insert(0, Problem::unready("stopping", cause, "use another node"));
+        }
+
+        match phase {
+            Phase::Stopped(error) => {
+                report.live = false;
+                report.add(Diagnosis::of_stopped(error.to_string()).problems);
+            }
+            Phase::Waiting(reason) => {
+                let remedy = "if it lasts, check the settings and the peers' logs";
+                report.add([Problem::unready("waiting", format!("waiting: {reason}"), remedy)]);
+                report.add(problems);
+            }
+            Phase::CatchingUp | Phase::Serving => {
+                let node = self.node().expect("the replica runs in these phases");
+                let mut diagnosis = Diagnosis::of(&node.shared());
+                let of_groups =
+                    self.groups.get().map(|groups| groups.problems()).unwrap_or_default();
+                let is_explained = of_groups.iter().any(Problem::is_unready);
+                diagnosis.is_caught_up &= matches!(phase, Phase::Serving) || is_explained;
+                diagnosis.problems.splice(..0, problems);
+
+                report = HealthReport::of(node.place.replica, diagnosis);
+                report.add(of_groups);
+            }
+        }
+        report
     }
 
     pub(super) fn prometheus(&self) -> String {
         let of_host = self.groups.get().map(|groups| groups.metrics());
-        format!(
-            "# HELP paxos_ready Whether the node serves requests.\n\
-             # TYPE paxos_ready gauge\npaxos_ready {}\n{}{}",
-            u8::from(self.health().is_ready()),
-            certificates::metrics(self.endpoint.credentials()),
-            of_host.or_else(|| self.node().map(Node::prometheus)).unwrap_or_default()
-        )
+        let metrics = of_host.or_else(|| self.node().map(Node::prometheus)).unwrap_or_default();
+        gauges(&self.report()) + &certificates::metrics(self.endpoint.credentials()) + &metrics
     }
+}
+
+/// Renders the gauges of the report. They have no `replica` label, which an empty node lacks.
+fn gauges(report: &HealthReport) -> String {
+    let mut text = String::new();
+    let problems: BTreeSet<_> =
+        report.problems.iter().map(|problem| (&problem.name, problem.severity)).collect();
+    if !problems.is_empty() {
+        text += "# HELP paxos_problem 1 for each current problem.\n# TYPE paxos_problem gauge\n";
+    }
+    for (name, severity) in problems {
+        let name = name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        writeln!(text, "paxos_problem{{name=\"{name}\",severity=\"{severity}\"}} 1")
+            .expect("writing to a string does not fail");
+    }
+
+    for (name, help, value) in [
+        ("paxos_can_stop", "Whether the other voters are a quorum.", report.can_stop),
+        ("paxos_ready", "Whether the node serves requests.", report.ready),
+    ] {
+        writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {}", u8::from(value))
+            .expect("writing to a string does not fail");
+    }
+    text
 }

@@ -11,6 +11,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::{Change, Membership};
 use tokio::time::timeout;
 
+use crate::admin::Probes;
 use crate::app::{App, Replicated};
 use crate::host::Host;
 use crate::machine::StateMachine;
@@ -101,8 +102,8 @@ impl fmt::Debug for HostService {
 }
 
 impl HostService {
-    /// Waits until this host is a member, has a current catalog and has started its replicas. Their
-    /// groups may still be electing leaders. Cancel safe.
+    /// Waits until this host is a member, has a current catalog, and its replicas vote and have
+    /// caught up. It does not wait for a group that has lost its quorum. Cancel safe.
     ///
     /// # Errors
     ///
@@ -114,6 +115,11 @@ impl HostService {
     /// Returns whether this host is [ready](HostService::ready), and if not, why. Never waits.
     pub fn health(&self) -> Health {
         self.service.health()
+    }
+
+    /// Returns `/readyz`, `/livez` and `/metrics`, to serve on a port or from your own HTTP server.
+    pub fn probes(&self) -> Probes {
+        self.service.probes()
     }
 
     /// Returns the list in which the application reports problems of its own.

@@ -725,10 +725,12 @@ impl<W: Waiter> ApplyInbox<W> {
     /// Runs a call of the state machine to completion, handling messages and timeouts meanwhile.
     async fn drive<T>(&mut self, work: impl Future<Output = T>) -> Result<T, String> {
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
+        self.shared.set_call_started(Some(self.clock.now()));
         loop {
             tokio::select! {
                 biased;
                 result = &mut work => {
+                    self.shared.set_call_started(None);
                     return result.map_err(|panic| panic_message(panic.as_ref()));
                 }
                 () = self.listen(), if !self.ended => {}

@@ -75,6 +75,11 @@ impl WriteTracker {
         self.writes > 0
     }
 
+    /// Returns whether a reported stall still lasts.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.told
+    }
+
     /// Returns the length of a stall, once, when it exceeds `limit`.
     pub(crate) fn overdue(&mut self, now: Time, limit: Duration) -> Option<Duration> {
         let waited = now.since(self.since);

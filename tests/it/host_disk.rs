@@ -255,3 +255,31 @@ async fn a_follower_whose_disk_is_full_takes_no_values_until_there_is_space() {
     let applied = nodes[leader].status().replica.applied;
     until("it has caught up", || nodes[full].status().replica.applied >= applied).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_or_stalled_disk_makes_a_follower_unready_and_the_others_needed() {
+    let (hands, nodes) = three().await;
+    let are_healthy = || nodes.iter().all(|node| node.probes().report().problems.is_empty());
+    until("healthy nodes", are_healthy).await;
+    let follower = nodes.iter().position(|node| !node.watch().borrow().is_leader).unwrap();
+    let other = &nodes[(follower + 1) % 3];
+    let is_unready = |name: &str| {
+        let problems = nodes[follower].probes().report().problems;
+        problems.iter().any(|problem| problem.is_unready() && problem.name == name)
+    };
+
+    hands[follower].wedge(true);
+    assert_eq!(mark(&other.client(), 1).await, Ok(1));
+    until("the stall", || is_unready("disk_stalled")).await;
+
+    hands[follower].full.store(true, Ordering::SeqCst);
+    hands[follower].wedge(false);
+    until("the full disk", || is_unready("disk_full")).await;
+
+    assert_eq!(mark(&other.client(), 2).await, Ok(1));
+    until("the lag", || is_unready("behind")).await;
+    until("a needed voter", || !other.probes().report().can_stop).await;
+
+    hands[follower].full.store(false, Ordering::SeqCst);
+    until("the recovery", || are_healthy() && other.probes().report().can_stop).await;
+}

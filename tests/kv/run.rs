@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
@@ -14,7 +16,7 @@ use tempfile::TempDir;
 use crate::client::{Answer, Client};
 use crate::cluster::{Process, binary, free_base_port};
 use crate::examples::{PATIENCE, wait_for};
-use crate::paxosctl::{ask, done, json};
+use crate::paxosctl::{ask, complaint, done, json, text};
 
 const SECRET: &str = "5f1c0e9a7b3d48c2a6e0f49d1b7c83e52d90a4f6c1b8e37d05a9f2c64e8b1d73";
 const OTHER_SECRET: &str = "c41e7a0b9d2f6385e1a7c90b4d6f28e3b5a1d7094c8e2f63a0b7d5194e6c8f2a";
@@ -37,10 +39,29 @@ impl Site {
         format!("127.0.0.1:{}", self.base + 100 + node)
     }
 
+    fn status(&self, node: u16) -> String {
+        // The peers use this port only for UDP.
+        self.peer(node)
+    }
+
+    /// Repeats an HTTP request until the response has this status code.
+    fn wait_for_http(&self, node: u16, line: &str, code: u16) -> String {
+        wait_for(line, || {
+            let mut stream = TcpStream::connect(self.status(node)).ok()?;
+            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.write_all(format!("{line}\r\n\r\n").as_bytes()).ok()?;
+
+            let mut response = String::new();
+            stream.read_to_string(&mut response).ok()?;
+            response.starts_with(&format!("HTTP/1.1 {code} ")).then_some(response)
+        })
+    }
+
     fn start_with(&self, node: u16, secret: &str) -> Process {
         let mut kv = Command::new(binary());
         kv.args(["run", "--listen", &self.peer(node), "--dir"]).arg(self.dir(node));
         kv.args(["--clients", &format!("127.0.0.1:{}", self.base + node)]);
+        kv.args(["--status", &self.status(node)]);
         kv.args(["--peers", &[1, 2, 3].map(|peer| self.peer(peer)).join(",")]);
         Process::spawn(kv.env_clear().env("PAXOS_SECRET", secret).env("KV_LOG", "debug"))
     }
@@ -196,4 +217,53 @@ fn both_sides_report_a_wrong_secret_and_neither_prints_one() {
     assert_eq!(weak.wait(), 1);
     let output = weak.output();
     assert!(output.contains("paxosctl secret") && !output.contains("horse"), "{output}");
+}
+
+#[test]
+fn probes_and_paxosctl_follow_a_node_from_waiting_to_a_lost_quorum() {
+    let site = Site::new();
+    let dir = site.dir(1);
+    complaint(&ask("health", &dir, &[]), 3);
+
+    let _first = site.start(1);
+    assert!(site.wait_for_http(1, "GET /readyz HTTP/1.1", 503).contains("not ready: waiting: "));
+    assert!(text(&ask("metrics", &dir, &[])).contains("\npaxos_ready 0"));
+    assert!(complaint(&ask("status", &dir, &[]), 1).contains("waiting: "));
+    let waiting = ask("health", &dir, &["--json"]);
+    complaint(&waiting, 1);
+    assert_eq!(json(&waiting)["nodes"][0]["health"]["problems"][0]["name"], "waiting");
+
+    let second = site.start(2);
+    let third = site.start(3);
+    site.wait_for_http(1, "GET /readyz HTTP/1.1", 200);
+    done("health", site.scratch.path(), &[]);
+    done("health", &dir, &["--can-stop"]);
+    complaint(&ask("health", site.scratch.path(), &["--can-stop"]), 2);
+
+    drop(third);
+    wait_for("a warning", || {
+        let output = ask("health", &dir, &[]);
+        (output.status.success() && text(&output).contains("replica 3\n")).then_some(())
+    });
+    assert!(complaint(&ask("health", &dir, &["--can-stop"]), 1).contains("no quorum"));
+
+    drop(second);
+    site.wait_for_http(1, "GET /readyz HTTP/1.1", 503);
+    site.wait_for_http(1, "GET /livez HTTP/1.1", 200);
+    assert!(site.wait_for_http(1, "GET /metrics HTTP/1.1", 200).contains("\npaxos_ready 0\n"));
+}
+
+#[test]
+fn status_port_limits_its_input_and_takes_no_admin_request() {
+    let site = Site::new();
+    let _node = site.start(1);
+    site.wait_for_http(1, r#"{"v":1,"verb":"snapshot"}"#, 400);
+    site.wait_for_http(1, &"x".repeat(5000), 400);
+    site.wait_for_http(1, "GET /other HTTP/1.1", 404);
+
+    let mut idle: Vec<_> = (0..20).map(|_| TcpStream::connect(site.status(1)).unwrap()).collect();
+    assert!(site.wait_for_http(1, "HEAD /livez HTTP/1.1", 200).ends_with("\r\n\r\n"));
+    // Shorter than the time after which an idle connection is closed anyway.
+    idle[0].set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
 }

@@ -180,7 +180,9 @@ async fn answer_probe(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     service: &Service<Machine>,
 ) {
-    let (reason, metrics) = (format!("not ready: {}\n", service.health()), service.prometheus());
+    let health = service.health().to_string();
+    let reason = format!("not ready: {}\n", health.trim_start_matches("not ready: "));
+    let metrics = service.prometheus();
     let answer = service_fn(move |request: Request<Incoming>| {
         let (status, text) = match request.uri().path() {
             "/livez" | "/healthz" => (StatusCode::OK, "ok\n".to_owned()),

@@ -48,6 +48,15 @@ pub(crate) enum NodeHandle {
     Service(Service<Machine>),
 }
 
+impl NodeHandle {
+    pub(crate) fn probes(&self) -> paxos::admin::Probes {
+        match self {
+            Self::Node(node) => node.probes(),
+            Self::Service(service) => service.probes(),
+        }
+    }
+}
+
 impl Deref for NodeHandle {
     type Target = Node<Machine>;
 

@@ -18,11 +18,17 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    Node,
 }
 
 const LIVE: &[Check] = &[Check::SerializableRead];
-const READY: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+const READY: &[Check] = &[
+    Check::DataCorruption,
+    Check::SerializableRead,
+    Check::LinearizableRead,
+    Check::NonLearner,
+    Check::Node,
+];
 
 impl Check {
     fn name(self) -> &'static str {
@@ -31,6 +37,7 @@ impl Check {
             Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
             Self::NonLearner => "non_learner",
+            Self::Node => "node",
         }
     }
 
@@ -41,10 +48,21 @@ impl Check {
             }
             Self::NonLearner if member.is_learner() => Err("not supported for learner".to_owned()),
             Self::DataCorruption | Self::NonLearner => Ok(()),
+            Self::Node => node_problem(member, &[]).map_or(Ok(()), Err),
             Self::SerializableRead => read(member, true).await,
             Self::LinearizableRead => read(member, false).await,
         }
     }
+}
+
+/// Describes the first problem that makes the library's node unready. A missing leader and a start
+/// are left to the linearizable read, which a caller can exclude.
+fn node_problem(member: &Member, ignored: &[&str]) -> Option<String> {
+    let counts =
+        |name: &str| !["no_leader", "catching_up"].contains(&name) && !ignored.contains(&name);
+    let problems = member.node.probes().report().problems;
+    let found = problems.iter().find(|problem| problem.is_unready() && counts(&problem.name));
+    found.map(ToString::to_string)
 }
 
 /// Returns whether the node has stopped because its state or log differs from the majority's.
@@ -90,6 +108,8 @@ pub(crate) async fn health(member: &Member, query: &str) -> (StatusCode, String)
         Some("ALARM NOSPACE".to_owned())
     } else if !serializable && member.leader().is_none() {
         Some("RAFT NO LEADER".to_owned())
+    } else if !serializable && let Some(problem) = node_problem(member, &["disk_full"]) {
+        Some(problem)
     } else {
         read(member, serializable).await.err().map(|why| format!("RANGE ERROR:{why}"))
     };

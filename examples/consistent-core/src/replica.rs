@@ -109,6 +109,11 @@ impl Replica {
         Ok(Self { layout, node, _admin: admin, tasks })
     }
 
+    #[cfg(test)]
+    pub(crate) fn problems(&self) -> &paxos::Problems {
+        self.node.problems()
+    }
+
     /// Resolves when the node has stopped by itself.
     pub(crate) async fn stopped(&self) -> StopReason {
         self.node.stopped().await

@@ -113,6 +113,12 @@ fn numbers(hosts: &[ReplicaId]) -> Vec<u16> {
 }
 
 impl Overview {
+    /// Returns the number of shards with a voter whose host is unreachable or was removed.
+    pub fn under_replicated(&self) -> usize {
+        let is_up = |id: &u16| self.hosts.iter().any(|host| host.id == *id && host.is_reachable);
+        self.shards.iter().filter(|shard| !shard.voters.iter().all(is_up)).count()
+    }
+
     pub(crate) fn collect(service: &HostService, map: &ShardMap) -> Self {
         let gossip = service.gossip();
         let loads: Vec<Load> = gossip

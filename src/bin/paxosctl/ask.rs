@@ -25,6 +25,9 @@ pub(crate) enum RequestError {
     /// The node runs no replica of the group.
     #[error("{0}")]
     NoReplica(String),
+    /// The node is not a member yet.
+    #[error("{0}")]
+    Waiting(String),
 }
 
 impl RequestError {
@@ -38,6 +41,7 @@ impl RequestError {
             Self::NoAnswer(_) => "no_answer",
             Self::Refused(_) => "refused",
             Self::NoReplica(_) => "no_replica",
+            Self::Waiting(_) => "waiting",
         }
     }
 }
@@ -46,7 +50,9 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::NoAnswer(text) => Self::NoAnswer(text),
-            RequestError::Refused(text) | RequestError::NoReplica(text) => Self::Failed(text),
+            RequestError::Refused(text)
+            | RequestError::NoReplica(text)
+            | RequestError::Waiting(text) => Self::Failed(text),
         }
     }
 }
@@ -115,6 +121,9 @@ fn exchange(
             Ok(Answer::Error(fault)) if fault.code == FaultCode::NoReplica => {
                 Err(RequestError::NoReplica(fault.reason))
             }
+            Ok(Answer::Error(fault)) if fault.code == FaultCode::Waiting => {
+                Err(RequestError::Waiting(fault.reason))
+            }
             Ok(Answer::Error(fault)) => Err(RequestError::Refused(fault.reason)),
             Ok(answer) => Ok(answer),
             Err(error) => Err(RequestError::Refused(format!("{}: {error}", socket.display()))),
@@ -132,8 +141,7 @@ fn connect_error(socket: &Path, error: &io::Error) -> RequestError {
     let kind = error.kind();
     if kind == io::ErrorKind::NotFound {
         RequestError::NoAnswer(format!(
-            "there is no socket {shown}: its node is not running, or uses another path, or is still \
-             waiting to found or join a cluster"
+            "there is no socket {shown}: its node is not running, or uses another path"
         ))
     } else if kind == io::ErrorKind::ConnectionRefused {
         RequestError::NoAnswer(format!(

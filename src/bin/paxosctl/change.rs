@@ -102,7 +102,11 @@ fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), F
             ));
         }
         Ok(_) => return Err(ask::unexpected(&socket).into()),
-        Err(RequestError::Refused(reason) | RequestError::NoReplica(reason)) => {
+        Err(
+            RequestError::Refused(reason)
+            | RequestError::NoReplica(reason)
+            | RequestError::Waiting(reason),
+        ) => {
             return Err(Failure::Failed(format!("{reason}; see paxosctl members")));
         }
         Err(RequestError::NoAnswer(why)) => {

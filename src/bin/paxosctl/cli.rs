@@ -9,6 +9,8 @@ use crate::verbs::Verb;
 
 /// The examples in `--help`. Each verb's help shows those that start with it.
 const EXAMPLES: &str = "\
+paxosctl health c
+paxosctl health --can-stop c/1
 paxosctl status c
 paxosctl status c/1 c/2 c/3
 paxosctl status --json c

@@ -11,6 +11,7 @@ mod cli;
 mod drain;
 mod export;
 mod groups;
+mod health;
 mod log;
 mod members;
 mod metrics;
@@ -57,6 +58,7 @@ fn run() -> Result<(), Failure> {
         }
     };
     match verb {
+        Verb::Health { can_stop, target } => health::run(&target, can_stop),
         Verb::Status(target) => status::run(&target),
         Verb::Members(target) => members::run(&target),
         Verb::Add { member, target } => change::add(&target, member),

@@ -143,7 +143,9 @@ fn table(answered: &[NodeAnswer]) -> Table {
             table.row(row(report, committed, node));
             continue;
         }
-        let mut cells = vec!["?".to_owned(), "no answer".to_owned()];
+        let is_waiting = matches!(one.report, Err(RequestError::Waiting(_)));
+        let role = if is_waiting { "waiting" } else { "no answer" };
+        let mut cells = vec!["?".to_owned(), role.to_owned()];
         cells.resize(11, "-".to_owned());
         cells.push(node);
         table.row(cells);

@@ -27,11 +27,13 @@ pub(crate) fn run(target: &ManyNodes, to: Option<ReplicaId>) -> Result<(), Failu
             Ok(())
         }
         Ok(_) => Err(ask::unexpected(&socket).into()),
-        Err(RequestError::Refused(reason) | RequestError::NoReplica(reason)) => {
-            Err(Failure::Failed(format!(
-                "{reason}; paxosctl status and paxosctl members show the candidates"
-            )))
-        }
+        Err(
+            RequestError::Refused(reason)
+            | RequestError::NoReplica(reason)
+            | RequestError::Waiting(reason),
+        ) => Err(Failure::Failed(format!(
+            "{reason}; paxosctl status and paxosctl members show the candidates"
+        ))),
         Err(RequestError::NoAnswer(why)) => Err(Failure::NoAnswer(format!(
             "{why}; the transfer may still complete: check paxosctl status"
         ))),

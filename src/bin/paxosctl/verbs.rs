@@ -27,6 +27,19 @@ use crate::groups::Filter;
 #[command(args_override_self = true, arg_required_else_help = false)]
 #[command(subcommand_value_name = "VERB", subcommand_help_heading = "Verbs")]
 pub(crate) enum Verb {
+    /// Show whether each node is ready and can be stopped, with causes and remedies
+    ///
+    /// The exit code is 0 if all are ready, even with warnings, 1 if not, and 3 if none answers.
+    /// On a host, it covers all groups unless --group is given.
+    #[command(verbatim_doc_comment)]
+    Health {
+        /// Exit with 0 only if every quorum remains without this one node, ready or not
+        #[arg(long, conflicts_with = "group")]
+        can_stop: bool,
+        #[command(flatten)]
+        target: ManyNodes,
+    },
+
     /// Show each node's role and progress, and any problems
     ///
     /// `behind` counts the slots that another node has committed and this one has not applied.

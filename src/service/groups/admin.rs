@@ -101,6 +101,7 @@ impl Groups {
         let count = |holds: fn(&Entry) -> bool| {
             self.catalog().entries().filter(|(_, entry)| holds(entry)).count()
         };
+        let survey = self.survey();
         let (mut text, replica) = (self.host.prometheus(), self.host.id().number());
         for (name, help, value) in [
             ("catalog_groups", "Groups in the cluster, on any host.", count(|_| true)),
@@ -113,6 +114,16 @@ impl Groups {
                 "catalog_groups_degraded",
                 "Groups in the cluster for whose replicas too few hosts are available.",
                 count(Entry::is_degraded),
+            ),
+            (
+                "catalog_groups_under_replicated",
+                "Groups in the cluster with a voter that is down, stopped or behind.",
+                survey.under_replicated.len(),
+            ),
+            (
+                "catalog_groups_unavailable",
+                "Groups in the cluster whose live voters are no quorum.",
+                survey.unavailable.len(),
             ),
             ("groups_failed", "Groups that could not start on this host.", failed),
         ] {

@@ -9,12 +9,14 @@ mod catalog;
 mod census;
 mod departures;
 mod error;
+mod health;
 mod kinds;
 mod moves;
 mod rebalance;
 mod removal;
 mod repair;
 mod replicas;
+mod survey;
 
 pub use self::catalog::Placement;
 pub(super) use self::catalog::{Catalog, Command};

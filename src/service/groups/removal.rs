@@ -6,6 +6,7 @@ use std::sync::Arc;
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 
+use crate::admin::has_quorum;
 use crate::service::groups::census::Census;
 use crate::service::groups::error::numbers;
 use crate::service::groups::moves::next_change;
@@ -24,13 +25,8 @@ fn memberships_ahead(listed: &Membership, target: &BTreeSet<ReplicaId>) -> Vec<M
     starts.into_iter().flat_map(|start| core::iter::successors(start, next)).collect()
 }
 
-fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> bool) -> bool {
-    let (voters, quorums) = (membership.voters_where(counts), membership.quorums());
-    quorums.is_prepare_quorum(voters) && quorums.is_accept_quorum(voters)
-}
-
 /// Names the first of some groups and counts the others. Returns `None` if there are none.
-fn name_groups(mut groups: impl Iterator<Item = GroupId>) -> Option<String> {
+pub(super) fn name_groups(mut groups: impl Iterator<Item = GroupId>) -> Option<String> {
     let first = groups.next()?;
     Some(match groups.count() {
         0 => first.to_string(),

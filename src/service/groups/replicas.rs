@@ -30,6 +30,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::departures::Departures;
+use crate::service::groups::health::Monitor;
 use crate::service::groups::kinds::AnyNode;
 use crate::service::groups::{Catalog, Command, GroupError, Kinds};
 use crate::settings::Settings;
@@ -82,6 +83,7 @@ pub(in crate::service) struct Groups {
     pub(super) hosts: Arc<Shared>,
     pub(super) moves: Semaphore,
     pub(super) departures: Departures,
+    pub(super) monitor: Monitor,
     kinds: Kinds,
     client: Client<Replicated<Catalog>>,
     catalog: Arc<RwLock<Catalog>>,
@@ -107,6 +109,7 @@ impl Groups {
             hosts: node.shared(),
             moves: Semaphore::new(MOVES_MAX),
             departures: Departures::default(),
+            monitor: Monitor::default(),
             kinds,
             client: node.client(),
             catalog,
@@ -133,7 +136,12 @@ impl Groups {
                 self.act_on_changes();
             }
         };
-        futures::join!(follow, self.keep_hosts_listed(), self.keep_repairing());
+        futures::join!(
+            follow,
+            self.monitor_health(),
+            self.keep_hosts_listed(),
+            self.keep_repairing()
+        );
     }
 
     /// Stops following the catalog. The replicas keep running.

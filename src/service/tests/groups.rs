@@ -12,14 +12,14 @@ use crate::service::{AppGroup, GroupError, HostService, Kinds, OperationError, o
 
 /// A second type of state, which starts at its group's id.
 #[derive(Deserialize, Serialize)]
-struct Sum(u64);
+pub(super) struct Sum(u64);
 
 impl App for Sum {
     type Command = u64;
     type Reply = u64;
 
     fn apply(&mut self, _: &Context, amount: u64) -> u64 {
-        self.0 += amount;
+        self.0 = self.0.checked_add(amount).expect("the sum overflows");
         self.0
     }
 }
@@ -64,7 +64,7 @@ pub(super) async fn create(host: &HostService, numbers: impl IntoIterator<Item =
     try_join_all(numbers.into_iter().map(create)).await.unwrap();
 }
 
-async fn sum_of(host: &HostService, number: u64) -> AppGroup<Sum> {
+pub(super) async fn sum_of(host: &HostService, number: u64) -> AppGroup<Sum> {
     settled(async || host.app(group(number)).await).await.unwrap()
 }
 

@@ -12,6 +12,7 @@ mod credentials;
 mod gossip;
 mod groups;
 mod handles;
+mod health;
 mod host_changes;
 mod test_cluster;
 

@@ -22,7 +22,7 @@ pub(crate) fn render(member: &Member) -> String {
             text.gauge(name, help, value);
         }
     }
-    let node = member.node.prometheus();
+    let node = member.node.probes().get("/metrics").body;
     fsync_durations(&node, &mut text);
     text.0 + &node
 }

@@ -23,6 +23,14 @@ async fn member_without_a_quorum_is_live_but_not_ready() {
     assert_eq!(get(port, "/health").await, (200, r#"{"health":"true","reason":""}"#.to_owned()));
     assert_eq!(get(port, "/readyz").await, (200, "ok\n".to_owned()));
     assert_eq!(get(port, "/livez?verbose").await.1, "[+]serializable_read ok\nok\n");
+
+    core.replicas[0].problems().report(paxos::Problem::unready("test", "it broke", "fix it"));
+    for path in ["/readyz", "/health"] {
+        let (code, text) = get(port, path).await;
+        assert!(code == 503 && text.contains("it broke; fix it"), "{path}: {code} {text}");
+    }
+    core.replicas[0].problems().clear("test");
+
     core.replicas.pop().unwrap().shutdown().await;
     wait_until("no leader", async || metric(port, "etcd_server_has_leader").await == "0").await;
     for (path, code, text) in [

@@ -13,7 +13,7 @@ use paxos::host::Host;
 use paxos::placement::ShardMap;
 use paxos::settings::Codec;
 use paxos::time::ClockFault;
-use paxos::{HostService, Kinds, ServiceError, Settings};
+use paxos::{HostService, Kinds, Problem, ServiceError, Settings};
 use tokio::time::sleep;
 
 use self::clock::Clock;
@@ -86,6 +86,7 @@ impl Hosted {
             async move { server.environment().serve(request).await }.boxed()
         });
         let hosted = Self { store };
+        hosted.report_problems();
         let boundaries = key::even_boundaries(options.shards);
         let work = hosted.clone().work(Layout { boundaries, split_bytes: options.split_bytes });
         tokio::spawn(async move {
@@ -97,20 +98,9 @@ impl Hosted {
         Ok(hosted)
     }
 
-    /// Waits until this host is a member, the first shards exist and its clock agrees with the others'.
+    /// Waits until this host has caught up, the first shards exist and its clock agrees with the others'.
     pub async fn ready(&self) -> Result<(), ServiceError> {
-        self.service().ready().await?;
-        let is_ready = || {
-            let (map, clock) = (self.store.map(), self.store.environment().checked_now());
-            map.version() > 0 && map.plans().all(|plan| plan.source.is_some()) && clock.is_ok()
-        };
-        while !is_ready() {
-            tokio::select! {
-                () = sleep(REFRESH_INTERVAL) => {}
-                error = self.service().stopped() => return Err(error),
-            }
-        }
-        Ok(())
+        self.service().ready().await
     }
 
     /// Returns the gateway for this host's clients.
@@ -138,13 +128,14 @@ impl Hosted {
         };
         let report = async {
             loop {
+                self.report_problems();
                 let is_draining = self.service().host().is_some_and(Host::is_draining);
                 self.service().publish_load(overview::load(&self.store, is_draining));
                 sleep(REPORT_INTERVAL).await;
             }
         };
         let place = async {
-            while self.service().ready().await.is_err() || network.create_map().await.is_err() {
+            while network.create_map().await.is_err() {
                 sleep(REFRESH_INTERVAL).await;
             }
             Placer::run(self.store.clone(), layout).await;
@@ -152,8 +143,36 @@ impl Hosted {
         join5(refresh, report, place, self.guard_clock(), self.store.clone().maintain()).await;
     }
 
+    /// Keeps the host unready while the store refuses requests.
+    fn report_problems(&self) {
+        let problems = self.service().problems();
+        let map = self.store.map();
+        let has_shards = map.version() > 0 && map.plans().all(|plan| plan.source.is_some());
+
+        match self.store.environment().checked_now() {
+            Ok(_) => problems.clear("clock_fault"),
+            // Every host starts like this.
+            Err(ClockFault::Unchecked) if !has_shards => {}
+            Err(fault) => problems.report(Problem::unready(
+                "clock_fault",
+                format!("refusing requests: {fault}"),
+                "check time synchronization and --clock-bound on every host",
+            )),
+        }
+
+        if has_shards {
+            problems.clear("no_shard_map");
+        } else {
+            problems.report(Problem::unready(
+                "no_shard_map",
+                "this host is starting and has no map of the shards yet",
+                "if it lasts, check that a majority of the hosts is up",
+            ));
+        }
+    }
+
     async fn guard_clock(&self) {
-        let (network, mut was_skewed) = (self.store.environment(), false);
+        let network = self.store.environment();
         loop {
             if let Some((hosts, own)) = self.service().hosts().zip(self.service().id()) {
                 let peers: Vec<_> =
@@ -164,17 +183,6 @@ impl Hosted {
                 if !readings.is_empty() || peers.is_empty() {
                     network.clock.compare(start, &readings);
                 }
-            }
-            match network.checked_now() {
-                Err(fault @ ClockFault::Skewed(_)) if !was_skewed => {
-                    was_skewed = true;
-                    tracing::error!("refusing requests: {fault}");
-                }
-                Ok(_) if was_skewed => {
-                    was_skewed = false;
-                    tracing::info!("this host's clock agrees with the others' again");
-                }
-                Ok(_) | Err(_) => {}
             }
             sleep(REPORT_INTERVAL).await;
         }

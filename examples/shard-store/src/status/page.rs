@@ -45,6 +45,10 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
         0 => String::new(),
         count => format!(" <strong>Degraded shards, with too few voters: {count}.</strong>"),
     };
+    let under_replicated = match overview.under_replicated() {
+        0 => String::new(),
+        count => format!(" <strong>Shards with an unreachable voter: {count}.</strong>"),
+    };
     let (host_count, shard_count) = (hosts.len(), shards.len());
     let host_columns = ["Host", "Address", "Reachable", "Replicas", "Leaders", "Clock guard"];
     let shard_columns = ["Shard", "From", "Before", "Leader", "Voters", "Keys", "Bytes", "Locks"];
@@ -76,7 +80,7 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
 <body>
 <main>
 <h1>{title}</h1>
-<p>Reachable hosts: {reachable} of {host_count}. Shards with a leader: {led} of {shard_count}.{degraded}
+<p>Reachable hosts: {reachable} of {host_count}. Shards with a leader: {led} of {shard_count}.{degraded}{under_replicated}
 {toggle} &middot; <a href="status.json">JSON</a></p>
 {sections}</main>
 </body>
@@ -199,6 +203,7 @@ mod tests {
         for expected in [
             "Reachable hosts: 1 of 2. Shards with a leader: 0 of 1. <strong>Degraded shards",
             "<strong>&lt;i&gt;skewed</strong>",
+            "Shards with an unreachable voter: 1.",
             "<strong>no</strong>",
             "<td>yes, draining</td>",
             "<strong>1, 2, 3 (only 3 of 5)</strong>",

@@ -16,6 +16,16 @@ pub(crate) fn retry(client: &mut Client, request: &str) -> String {
     shown(&reply)
 }
 
+/// Returns the whole HTTP response.
+fn get(port: u16, path: &str) -> String {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    write!(stream, "GET {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").unwrap();
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
 #[test]
 fn the_demo_serves_on_three_hosts_and_keeps_its_data_and_ports_across_restarts() {
     let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
@@ -25,11 +35,7 @@ fn the_demo_serves_on_three_hosts_and_keeps_its_data_and_ports_across_restarts()
     assert_eq!(retry(&mut connect(base + 1), "MSET alice 90 bob 10"), "OK");
     assert_eq!(retry(&mut connect(base + 3), "MGET alice bob"), "['90' '10']");
     assert_eq!(fs::metadata(dir.path().join("secret")).unwrap().permissions().mode() & 0o077, 0);
-    let (mut status, mut page) =
-        (TcpStream::connect(("127.0.0.1", base + 12)).unwrap(), Vec::new());
-    status.write_all(b"GET / HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").unwrap();
-    status.read_to_end(&mut page).unwrap();
-    assert!(page.starts_with(b"HTTP/1.0 200"), "{}", page.escape_ascii());
+    assert!(get(base + 12, "/").starts_with("HTTP/1.0 200"));
     assert!(first.terminate().success(), "{}", first.output());
 
     let mut moved = demo(&["--base-port", &(base + 1).to_string()]);
@@ -50,6 +56,8 @@ fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
     assert_eq!(retry(&mut client, "MSET alice 90 bob 10"), "OK");
 
     hosts.truncate(1);
+    let mut is_counted = || retry(&mut client, "INFO").contains("shards_under_replicated:16");
+    wait_for("the count of shards", || is_counted().then_some(()));
     check(&mut client, "MULTI => OK\nSET a 1 => QUEUED\nSET b 1 => QUEUED");
     let reply = client.say("EXEC").unwrap();
     assert!(["UNKNOWN", "BUSY"].contains(&reply.error_word()), "{reply:?}");
@@ -75,6 +83,10 @@ fn a_host_whose_clock_is_off_refuses_requests_and_the_others_serve() {
     assert!(format!("{reply:?}").contains("synchronize the clocks"), "{reply:?}");
     let is_reported = || retry(&mut connect(base + 3), "INFO").contains("health:refusing requests");
     wait_for("the health line", || is_reported().then_some(()));
+    assert!(get(base + 13, "/readyz").starts_with("HTTP/1.0 503"));
+    assert!(get(base + 13, "/livez").starts_with("HTTP/1.0 200"));
+    assert!(get(base + 13, "/metrics").contains("paxos_problem{name=\"clock_fault\""));
+    wait_for("readiness", || get(base + 11, "/readyz").starts_with("HTTP/1.0 200").then_some(()));
     assert_eq!(retry(&mut connect(base + 1), "GET a"), "nil");
     assert_eq!(retry(&mut connect(base + 2), "SET a 2"), "OK");
     assert!(!skewed.output().contains("shard-store: ready"), "{}", skewed.output());

@@ -82,7 +82,7 @@ impl Process {
         command.env("PAXOS_SECRET", SECRET).args(["run", "--clock-bound", "1ms"]);
         command.arg("--dir").arg(dir.join(number.to_string()));
         command.args(["--clients", &address(number), "--listen", &address(20 + number)]);
-        command.args(["--peers", &peers.join(",")]);
+        command.args(["--peers", &peers.join(","), "--status", &address(10 + number)]);
         command
     }
 

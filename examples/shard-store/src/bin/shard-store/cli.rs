@@ -94,7 +94,7 @@ pub(crate) struct RunOptions {
     /// The address at which peers reach this host, if it is neither in --peers nor --listen
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     advertise: Option<String>,
-    /// Serve the status page, which is not authenticated, on this address
+    /// Serve the status page, /readyz, /livez and /metrics, without authentication
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) status: Option<String>,
     /// Split a shard whose keys and values exceed N bytes (at least 1024) [default: 16 MiB]

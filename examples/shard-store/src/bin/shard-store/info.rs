@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use paxos::Health;
 use resp_server::connection::Handler as _;
 use resp_server::info::Section;
 
@@ -52,9 +53,10 @@ fn sharding(section: Section, Gateway { hosted, .. }: &Gateway) -> Section {
     let usages = || shards.iter().filter_map(|shard| shard.usage);
     let clock_fault = own.and_then(|host| host.clock_fault.as_deref());
     let health = hosted.service().health();
-    let health = match clock_fault.filter(|_| health.is_ready()) {
-        Some(fault) => format!("refusing requests: {fault}"),
-        None => health.to_string(),
+    let health = if let Health::Unready(problem) = health {
+        problem.to_string()
+    } else {
+        health.to_string()
     };
     section
         .line("host_id", overview.own.unwrap_or(0))
@@ -65,6 +67,7 @@ fn sharding(section: Section, Gateway { hosted, .. }: &Gateway) -> Section {
         .line("shards", shards.len())
         .line("shards_with_leader", usages().count())
         .line("shards_degraded", shards.iter().filter(|shard| shard.is_degraded()).count())
+        .line("shards_under_replicated", overview.under_replicated())
         .line("shards_held", own.map_or(0, |host| host.replicas))
         .line("shards_led", own.map_or(0, |host| host.leaders))
         .line("moves", shards.iter().filter(|shard| shard.moving_to.is_some()).count())

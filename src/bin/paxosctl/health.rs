@@ -1,0 +1,92 @@
+//! `health`: shows each node's verdict, with the causes and remedies.
+
+use std::path::Path;
+
+use paxos::admin::{Answer, HealthReport, Request};
+use serde_json::{Value, json};
+
+use crate::args::{ManyNodes, in_group};
+use crate::ask::{self, RequestError};
+use crate::nodes;
+use crate::outcome::{Failure, print_line};
+
+type Outcome = Result<HealthReport, RequestError>;
+
+/// With `can_stop`, the exit code says whether the node can be stopped, not whether it is ready.
+pub(crate) fn run(target: &ManyNodes, can_stop: bool) -> Result<(), Failure> {
+    let sockets = nodes::sockets(&target.nodes)?;
+    if can_stop && sockets.len() > 1 {
+        return Err(Failure::Usage(format!("--can-stop takes one node, not {}", sockets.len())));
+    }
+
+    let answers = ask::all(&sockets, &in_group(target.group, Request::Health), target.timeout);
+    let mut nodes = Vec::new();
+    for (socket, answer) in sockets.iter().zip(answers) {
+        let outcome = answer.and_then(|answer| {
+            let Answer::Health(report) = answer else { return Err(ask::unexpected(socket)) };
+            Ok(report)
+        });
+        nodes.push((socket, outcome));
+    }
+    let has_report = nodes.iter().any(|(_, outcome)| outcome.is_ok());
+    nodes
+        .retain(|(_, outcome)| !(has_report && matches!(outcome, Err(RequestError::NoReplica(_)))));
+
+    let reports = || nodes.iter().filter_map(|(_, outcome)| outcome.as_ref().ok());
+    let unready = nodes.len() - reports().filter(|report| report.ready).count();
+    if target.json {
+        let nodes: Vec<_> =
+            nodes.iter().map(|(socket, outcome)| as_json(socket, outcome)).collect();
+        print_line(json!({ "ready": unready == 0, "nodes": nodes }));
+    } else if has_report {
+        for (socket, outcome) in &nodes {
+            print_node(socket, outcome);
+        }
+    }
+
+    if !has_report {
+        return Err(ask::combine_errors(nodes.into_iter().map(|(_, outcome)| outcome).collect()));
+    }
+    let failure = if can_stop {
+        let reason = reports().find_map(|report| report.needed_because.as_ref());
+        reason.map(|reason| format!("do not stop this node now: {reason}"))
+    } else {
+        (unready > 0).then(|| format!("not ready: {unready} of {} nodes", nodes.len()))
+    };
+    failure.map_or(Ok(()), |text| Err(Failure::Failed(text)))
+}
+
+fn as_json(socket: &Path, outcome: &Outcome) -> Value {
+    let node = socket.display().to_string();
+    match outcome {
+        Ok(report) => json!({ "node": node, "health": report }),
+        Err(error) => {
+            json!({ "node": node, "error": { "code": error.code(), "reason": error.to_string() } })
+        }
+    }
+}
+
+fn print_node(socket: &Path, outcome: &Outcome) {
+    let socket = socket.display();
+    let report = match outcome {
+        Ok(report) => report,
+        Err(error) => return print_line(format_args!("unknown: {socket}\n  {error}")),
+    };
+
+    let verdict = match (report.ready, report.problems.is_empty()) {
+        (true, true) => "ready",
+        (true, false) => "ready, with warnings",
+        (false, _) => "not ready",
+    };
+    let replica = report.replica.map_or_else(|| "an empty node".to_owned(), |id| id.to_string());
+    print_line(format_args!("{verdict}: {replica} at {socket}"));
+
+    for problem in &report.problems {
+        print_line(format_args!("  {} ({}): {}", problem.name, problem.severity, problem.cause));
+        print_line(format_args!("    remedy: {}", problem.remedy));
+    }
+    match &report.needed_because {
+        Some(reason) => print_line(format_args!("  can be stopped now: no, {reason}")),
+        None => print_line("  can be stopped now: yes"),
+    }
+}

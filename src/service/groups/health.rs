@@ -1,0 +1,174 @@
+//! Turns the state of a host's replicas into the host's problems.
+//!
+//! # Invariants
+//!
+//! - Only a starting host waits for new replicas, so a repair takes no serving host out of service.
+//! - A replica makes its host unready only if another host's replica is in a better condition, so
+//!   one group cannot make every host unready. The exceptions are a fault of the shared disk, and a
+//!   host whose replicas are all faulty.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use paxos_core::ids::{GroupId, ReplicaId};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use crate::problem::{Problem, Severity};
+use crate::service::calls;
+use crate::service::groups::Groups;
+use crate::service::groups::removal::name_groups;
+use crate::service::groups::survey::{Condition, Finding, Survey, diagnose};
+use crate::switch::CallError;
+
+/// The pause between two scans. It grows with the groups, so that an idle host stays nearly idle.
+const SCAN_PAUSE: Duration = Duration::from_millis(200);
+const SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(500);
+/// A starting host scans this many times as often.
+const STARTING_SPEEDUP: u32 = 10;
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The result of the latest scan.
+#[derive(Default)]
+struct Verdict {
+    /// Whether any scan has found nothing to wait for.
+    has_caught_up: bool,
+    problems: Vec<Problem>,
+}
+
+#[derive(Default)]
+pub(super) struct Monitor {
+    catalog_is_current: Notify,
+    verdict: watch::Sender<Verdict>,
+}
+
+/// Names the groups in the cause of a problem. Returns `None` if there are none.
+fn of_groups(groups: &[GroupId], problem: Problem) -> Option<Problem> {
+    let groups = name_groups(groups.iter().copied())?;
+    Some(Problem { cause: format!("{groups}: {}", problem.cause), ..problem })
+}
+
+/// Returns one problem per name and severity, with the cause of its first group.
+fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Problem> {
+    let faulty = survey.findings.iter().filter(|finding| finding.condition == Condition::Faulty);
+    let are_all_faulty = faulty.count() == survey.assigned;
+
+    let mut merged = BTreeMap::<_, (Problem, Vec<GroupId>)>::new();
+    for Finding { group, problems, .. } in survey.findings {
+        for mut problem in problems {
+            let is_of_disk = matches!(problem.name.as_str(), "disk_full" | "disk_stalled");
+            if !(is_of_disk || are_all_faulty || better_elsewhere.contains(&group)) {
+                problem.severity = Severity::Warning;
+            }
+            let key = (problem.severity, problem.name.clone());
+            merged.entry(key).or_insert((problem, Vec::new())).1.push(group);
+        }
+    }
+
+    let unavailable = Problem::warning(
+        "groups_unavailable",
+        "the live voters are no quorum",
+        "start their hosts from the old directories, and see `paxosctl groups`",
+    );
+    let under_replicated = Problem::warning(
+        "groups_under_replicated",
+        "a voter is down, stopped or behind",
+        "start or replace its host before you stop another",
+    );
+    let counted = [(unavailable, survey.unavailable), (under_replicated, survey.under_replicated)];
+    let all = merged.into_values().chain(counted);
+    all.filter_map(|(problem, groups)| of_groups(&groups, problem)).collect()
+}
+
+impl Groups {
+    /// Returns the problems that the latest scan found.
+    pub(in crate::service) fn problems(&self) -> Vec<Problem> {
+        self.monitor.verdict.borrow().problems.clone()
+    }
+
+    /// Names the groups that have no live quorum without this host, if there are any.
+    pub(in crate::service) fn dependent_groups(&self) -> Option<String> {
+        name_groups(self.survey().dependent.into_iter())
+    }
+
+    /// Waits until this host's replicas vote and have caught up. The catalog must be current.
+    pub(in crate::service) async fn wait_until_caught_up(&self) {
+        self.monitor.catalog_is_current.notify_one();
+        // Cannot fail: `self` holds the sender.
+        drop(self.monitor.verdict.subscribe().wait_for(|verdict| verdict.has_caught_up).await);
+    }
+
+    /// Scans the groups until it is cancelled.
+    pub(super) async fn monitor_health(&self) {
+        self.monitor.catalog_is_current.notified().await;
+        let mut has_caught_up = false;
+        let mut was_unready = false;
+        loop {
+            let mut survey = self.survey();
+            let pending = core::mem::take(&mut survey.pending);
+            has_caught_up |= survey.has_current_hosts && pending.is_empty();
+            let mut pause = SCAN_PAUSE + SCAN_PAUSE_PER_GROUP * survey.total as u32;
+
+            let better_elsewhere = self.better_elsewhere(&survey.findings).await;
+            let mut problems = summarize(survey, &better_elsewhere);
+            let unready = problems.iter().find(|problem| problem.is_unready());
+            if let Some(problem) = unready.filter(|_| !was_unready) {
+                tracing::warn!(problem = problem.name, "this host is not ready: {problem}");
+            }
+            was_unready = unready.is_some();
+
+            if !has_caught_up {
+                let catching_up = Problem::unready(
+                    "replicas_catching_up",
+                    "a replica is being rebuilt or is catching up",
+                    "keep the other hosts running, and see `paxosctl groups` if it lasts",
+                );
+                problems.extend(of_groups(&pending, catching_up));
+                pause /= STARTING_SPEEDUP;
+            }
+            self.monitor.verdict.send_replace(Verdict { has_caught_up, problems });
+            sleep(pause).await;
+        }
+    }
+
+    /// Returns the groups that are in a better condition on another voter's host.
+    async fn better_elsewhere(&self, findings: &[Finding]) -> BTreeSet<GroupId> {
+        let mut by_host = BTreeMap::<_, Vec<_>>::new();
+        for finding in findings.iter().filter(|finding| finding.condition != Condition::Serving) {
+            for host in &finding.other_voters {
+                by_host.entry(*host).or_default().push((finding.group, finding.condition));
+            }
+        }
+
+        let calls = by_host.into_iter().map(|(host, local)| self.better_on(host, local));
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    async fn better_on(&self, host: ReplicaId, local: Vec<(GroupId, Condition)>) -> Vec<GroupId> {
+        let request = local.iter().flat_map(|(group, _)| group.number().to_le_bytes()).collect();
+        let switch = &self.host.resources().switch;
+        let remote =
+            match calls::call(switch, (host, calls::CONDITIONS), request, CALL_TIMEOUT).await {
+                Ok(reply) if reply.len() == local.len() => reply,
+                Err(CallError::Unreachable(_)) => return Vec::new(),
+                // The host is busy, or runs an earlier release. Its replicas count as intact, so that a
+                // release that breaks them here is not rolled out further.
+                Ok(_) | Err(_) => vec![Condition::Leaderless as u8; local.len()].into(),
+            };
+
+        let pairs = local.into_iter().zip(remote);
+        pairs.filter_map(|((group, own), remote)| (remote > own as u8).then_some(group)).collect()
+    }
+
+    /// Returns the condition of this host's replica of each group in the request.
+    pub(in crate::service) fn answer_conditions(&self, request: &[u8]) -> Bytes {
+        let replicas = self.replicas();
+        let condition = |number: &[u8; 8]| {
+            let diagnosis = diagnose(&replicas, GroupId::new(u64::from_le_bytes(*number)));
+            diagnosis.as_ref().map_or(Condition::Faulty, Condition::of) as u8
+        };
+        request.as_chunks().0.iter().map(condition).collect()
+    }
+}

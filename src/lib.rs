@@ -164,6 +164,8 @@ mod request;
 mod serde_tests;
 mod shared;
 mod snapshot;
+#[cfg(feature = "ctl")]
+mod standby;
 mod status;
 mod switch;
 mod trace;

@@ -74,6 +74,7 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
 /// Returns kv's limits, overridden by the environment and then by the flags.
 fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, paxos::SettingsError> {
     let mut settings = Settings::default();
+    settings.application = Some("kv".to_owned());
     settings.codec = Codec::Postcard;
     settings.config = replica::protocol_config();
     settings.network = allowance.transport_limits();

@@ -220,19 +220,27 @@ pub(crate) struct SharedRoster {
     former: Arc<RwLock<FormerMembers>>,
     /// The addresses that the transport was configured with. They outlive membership changes.
     configured: Arc<BTreeMap<ReplicaId, Vec<String>>>,
+    /// Where members were last found, apart from the membership.
+    suggested: Arc<RwLock<BTreeMap<ReplicaId, String>>>,
 }
 
 impl SharedRoster {
     pub(crate) fn new(roster: Roster, form: Form) -> Self {
         let configured = Arc::new(roster.addresses.clone());
         let members = Arc::new(RwLock::new(Arc::new(roster)));
-        Self { form, members, former: Arc::default(), configured }
+        Self { form, members, former: Arc::default(), configured, suggested: Arc::default() }
     }
 
-    /// Returns the addresses to dial: those in the membership, then the configured ones.
+    pub(crate) fn suggest(&self, id: ReplicaId, address: String) {
+        self.suggested.write().expect("no holder of this lock panics").insert(id, address);
+    }
+
+    /// Returns the addresses to dial: those in the membership, the suggested and the configured.
     pub(crate) fn dial_addresses(&self, id: ReplicaId) -> Vec<String> {
         let mut addresses = self.current().addresses(id).to_vec();
-        for address in self.configured.get(&id).into_iter().flatten() {
+        let suggested = self.suggested.read().expect("no holder of this lock panics");
+        let configured = self.configured.get(&id).into_iter().flatten();
+        for address in suggested.get(&id).into_iter().chain(configured) {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }

@@ -374,6 +374,11 @@ impl QuicTransport {
 }
 
 impl QuicHandle {
+    /// Also dials `member` at `address`, in place of any address suggested earlier.
+    pub fn suggest_address(&self, member: ReplicaId, address: &str) {
+        self.shared.roster.suggest(member, address.to_owned());
+    }
+
     /// Applies a new membership. Links whose keys it does not accept end immediately, and new
     /// members are dialled unless the transport was dropped.
     pub fn set_membership(&self, membership: &Membership) -> Result<(), RosterError> {

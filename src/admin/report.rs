@@ -268,6 +268,9 @@ pub struct MemberReport {
     pub addresses: Vec<String>,
     /// The SHA-256 hashes of its public keys, in hex.
     pub keys: Vec<String>,
+    /// Whether it is an observer that the leader promotes when it needs a voter.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_standby: bool,
 }
 
 /// A membership that is still in use.
@@ -545,6 +548,7 @@ impl MembersReport {
 impl MemberReport {
     fn of(member: &Member) -> Self {
         Self {
+            is_standby: crate::standby::is_standby(member),
             id: member.id,
             addresses: member.addresses.clone(),
             keys: member.keys.iter().map(format_pin).collect(),

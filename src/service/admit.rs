@@ -1,14 +1,17 @@
 //! The leader's side of a join: picks the new member's id, and the member that it replaces.
 
+use core::time::Duration;
+
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, KeyPin, Member, Membership};
 
 use crate::machine::StateMachine;
-use crate::node::{Node, control};
+use crate::node::Node;
 use crate::service::error::OperationError;
-use crate::service::plan::canonical;
-use crate::service::state::State;
-use crate::service::{forward, message};
+use crate::service::plan::has_address;
+use crate::service::state::{Phase, State};
+use crate::service::{message, voters};
+use crate::standby::is_standby;
 
 /// Adds the empty node that has `key` and listens at `address`, unless it is a member already.
 pub(super) async fn admit<M: StateMachine>(
@@ -16,9 +19,16 @@ pub(super) async fn admit<M: StateMachine>(
     node: &Node<M>,
     address: &str,
     key: KeyPin,
+    as_observer: bool,
 ) -> Result<(), OperationError> {
     let unavailable = |reason| Err(OperationError::Unavailable(reason));
     let _alone = state.admitting.lock().await;
+    // The joiner must get a membership in which the only member's address is current.
+    if node.membership().members().count() == 1 && !matches!(*state.phase.borrow(), Phase::Serving)
+    {
+        return unavailable("the leader is still starting".to_owned());
+    }
+
     // Without this, a node with a wrong address in its settings could displace a healthy member.
     match message::describe(&state.endpoint, address, None).await {
         Ok(found) if found.key == key && found.view().is_none() => {}
@@ -35,23 +45,28 @@ pub(super) async fn admit<M: StateMachine>(
         if membership.members().any(|member| member.keys.contains(&key)) {
             return Ok(());
         }
-        let status = node.status().replica;
+
         let holder = holder_of(&membership, address).map(|holder| holder.id);
-        if let Some(id) =
-            holder.filter(|id| *id == status.replica || status.connected_peers.contains(id))
-        {
+        if let Some(id) = holder.filter(|id| state.up_members().contains(id)) {
             return unavailable(format!("{id} has the address {address} and is still running"));
         }
-        let change = next_change(&membership, address, key).map_err(OperationError::Refused)?;
-        // The old directory becomes useless once its host is replaced, and a group may need it.
-        if holder.is_some() {
-            forward::check_groups(state, node, &change).await?;
+
+        let mut change = next_change(&membership, address, key).map_err(OperationError::Refused)?;
+        if let Change::AddVoter(new) = &change {
+            let presence = voters::observe(state, &membership, Duration::ZERO);
+            if as_observer {
+                change = Change::AddObserver(new.clone());
+            } else if !state.discovery.policy.may_add(&membership, &presence, new) {
+                change = Change::AddObserver(voters::as_standby(new));
+            }
+        } else if as_observer && let Change::Replace { old, .. } = change {
+            return Err(OperationError::Refused(format!(
+                "{address} is the address of the voter {old}; remove it, or unset `observer`"
+            )));
         }
         // Rule J5: the id is unused only if no other change came first.
-        let based_on = Some(membership.epoch());
-        control::reconfigure_from(&node.shared(), change, based_on)
-            .await
-            .map_err(forward::of_change)?;
+        voters::make_change(state, node, &membership, change).await?;
+
         let added =
             node.membership().members().find(|new| new.keys.contains(&key)).map(|new| new.id);
         match (added, holder) {
@@ -65,7 +80,7 @@ pub(super) async fn admit<M: StateMachine>(
 /// Returns the member with this address: an observer if there is one, else a voter.
 fn holder_of<'a>(membership: &'a Membership, address: &str) -> Option<&'a Member> {
     let mut members = membership.observers().iter().chain(membership.voters());
-    members.find(|member| member.addresses.iter().any(|own| canonical(own) == address))
+    members.find(|member| has_address(member, address))
 }
 
 /// Returns the next change toward a membership that includes the node.
@@ -80,15 +95,18 @@ pub(super) fn next_change(
     let id = id.ok_or("all replica ids have been used: restore a backup into a new cluster")?;
     let new =
         Member { id: ReplicaId::new(id), addresses: vec![address.to_owned()], keys: vec![key] };
-    let Some(old) = holder_of(membership, address).map(|holder| holder.id) else {
+    let Some(holder) = holder_of(membership, address) else {
         return Ok(Change::AddVoter(new));
     };
+
+    let old = holder.id;
     Ok(if membership.voter_index(old).is_some() {
         Change::Replace { old, new }
     } else if membership.joining().iter().any(|joining| joining.id == old) {
         // An earlier node at this address was wiped before its promotion.
         Change::Remove(old)
     } else {
+        let new = if is_standby(holder) { voters::as_standby(&new) } else { new };
         let others = membership.observers().iter().filter(|observer| observer.id != old);
         Change::Set {
             voters: membership.voters().to_vec(),

@@ -3,13 +3,16 @@
 use core::time::Duration;
 
 use futures::future::join_all;
+use paxos_core::ids::Epoch;
 use paxos_core::port::Format;
 use tokio::time::sleep;
 
 use crate::machine::StateMachine;
 use crate::service::error::ServiceError;
 use crate::service::message::{self, Request, Response};
+use crate::service::peers;
 use crate::service::plan::{Planner, Round, Step};
+use crate::service::profile::{Origin, Source};
 use crate::service::reporter::Reporter;
 use crate::service::state::{Phase, State};
 
@@ -23,9 +26,15 @@ const QUIET_FOR: Duration = Duration::from_secs(2);
 pub(super) async fn find_cluster<M: StateMachine>(
     state: &State<M>,
     mut planner: Planner,
+    as_observer: bool,
 ) -> Result<Format, ServiceError> {
     let mut reporter = Reporter::default();
     loop {
+        let expected = state.discovery.expected_peers;
+        let resolved = peers::resolve(&state.endpoint, &state.discovery.peers, expected).await;
+        state.discovery.known().resolved_peers.clone_from(&resolved);
+        planner.set_peers(resolved, expected);
+
         let round = probe_all(state, &planner).await;
         let reason = match planner.step(&round) {
             Step::Probe => continue,
@@ -34,14 +43,25 @@ pub(super) async fn find_cluster<M: StateMachine>(
                 sleep(ROUND_PAUSE).await;
                 continue;
             }
-            Step::Format(format) => return Ok(format),
+            Step::Format(format) => {
+                adopt_origin(state, &round, &format);
+                return Ok(format);
+            }
             Step::WrongCodec(found) => {
                 let holder = "the cluster".to_owned();
                 return Err(ServiceError::Codec { holder, found, configured: state.codec });
             }
             Step::Wait(reason) => reason,
+            Step::Join { leader, .. }
+                if as_observer
+                    && round[&leader].as_ref().is_ok_and(|node| node.profile.is_none()) =>
+            {
+                format!(
+                    "the leader at {leader} runs a release that cannot add an observer; upgrade it"
+                )
+            }
             Step::Join { leader, address } => {
-                let request = Request::Join { address, key: state.key };
+                let request = Request::Join { address, key: state.key, as_observer };
                 let asked =
                     message::call(&state.endpoint, &leader, &request, state.operation_timeout);
                 let error = match asked.await {
@@ -61,7 +81,21 @@ pub(super) async fn find_cluster<M: StateMachine>(
     }
 }
 
+/// Takes the names and the origin of the cluster that this node founds or joins after `round`.
+fn adopt_origin<M: StateMachine>(state: &State<M>, round: &Round, format: &Format) {
+    let own = state.discovery.profile(false, Vec::new());
+    let members: Vec<_> = round.values().flatten().filter(|node| node.view().is_some()).collect();
+    let profiles = || members.iter().filter_map(|node| node.profile.as_ref());
+
+    let is_founder = format.membership.epoch() == Epoch::FIRST;
+    let founded = is_founder.then_some(Origin { founded_at: own.now, source: Source::Empty });
+    let mut known = state.discovery.known();
+    known.origin = profiles().find_map(|profile| own.origin_of(profile)).or(founded);
+    known.names = profiles().fold(own.names.clone(), |names, profile| names.or(&profile.names));
+}
+
 async fn probe_all<M: StateMachine>(state: &State<M>, planner: &Planner) -> Round {
+    let names = state.discovery.known().names.clone();
     let mut addresses = planner.addresses();
     addresses.extend(state.contacts().iter().cloned());
     addresses.extend(planner.advertised().map(str::to_owned));
@@ -78,7 +112,10 @@ async fn probe_all<M: StateMachine>(state: &State<M>, planner: &Planner) -> Roun
             (false, true) => {
                 Err("it is a single node, but this is a host of many groups".to_owned())
             }
-            (true, true) | (false, false) => Ok(node),
+            (true, true) | (false, false) => {
+                let theirs = node.profile.as_ref().map(|profile| &profile.names);
+                theirs.and_then(|theirs| names.contradiction(theirs)).map_or(Ok(node), Err)
+            }
         });
         (address, probe)
     };

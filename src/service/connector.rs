@@ -28,6 +28,7 @@ use crate::service::certificates::{self, Role};
 use crate::service::credentials;
 use crate::service::error::ServiceError;
 use crate::service::message::{self, Description, Request, Response, View, WATCH_TIMEOUT};
+use crate::service::profile::Names;
 use crate::service::runner::blocking;
 use crate::settings::{Codec, Settings, SettingsError};
 
@@ -91,6 +92,7 @@ async fn discover(
         let mut failures = Vec::new();
         let mut probes = probe(endpoint, settings.peers.iter().cloned());
         while let Some((address, probe)) = probes.next().await {
+            let probe = probe.and_then(|node| check_names(settings, node));
             match probe.map(|node| (node.view().cloned(), node.codec)) {
                 Ok((Some(view), codec)) if view.leader.is_some() || Instant::now() >= deadline => {
                     return Ok((view, codec));
@@ -105,6 +107,13 @@ async fn discover(
         }
         sleep(REFRESH_PAUSE).await;
     }
+}
+
+/// Refuses a node that lacks a name that the client's settings have.
+fn check_names(settings: &Settings, node: Description) -> Result<Description, String> {
+    let names = node.profile.as_ref().map(|profile| &profile.names);
+    let difference = names.and_then(|names| Names::of(settings).or(names).difference(names));
+    difference.map_or(Ok(node), Err)
 }
 
 fn probe(

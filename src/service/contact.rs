@@ -1,22 +1,26 @@
-//! A member's probes of the members that it is not connected to.
+//! A member's probes of the members and listed peers that it is not connected to.
 //!
-//! They tell an empty node at such an address that a cluster exists (rule J6), and show whether the
-//! cluster needs an operator.
+//! They tell an empty node at such an address that a cluster exists (rule J6), find members that
+//! have moved, and reveal a second cluster (rule J10).
 
 use core::time::Duration;
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::machine::StateMachine;
-use crate::service::message::{self, View};
-use crate::service::plan::{self, Round, canonical};
+use crate::problem::Problem;
+use crate::service::directory::Directory;
+use crate::service::message::{self, Description, View};
+use crate::service::plan::{self, Round, canonical, has_address};
 use crate::service::reporter::Reporter;
+use crate::service::runner::blocking;
 use crate::service::state::State;
+use crate::service::{conflict, peers};
+use crate::status::Leadership;
 
 /// How often the member checks which others it is connected to.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,22 +29,46 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const SILENT_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an answer, so that handshakes add little load to a cluster that is overloaded.
 const ANSWERED_INTERVAL: Duration = Duration::from_secs(3);
+/// The pause after an answer from a connected member, at another address than its own.
+const ALIAS_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a node of another cluster is probed and reported after it was last heard of.
+const RIVAL_MEMORY: Duration = Duration::from_secs(5);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the directory records that the node still knows a leader.
+const SERVED_INTERVAL: Duration = Duration::from_secs(60);
+const PROBLEM: &str = "other_cluster";
 
 /// Runs until it is cancelled.
-pub(super) async fn contact_missing_members<M: StateMachine>(state: Arc<State<M>>, dir: PathBuf) {
+pub(super) async fn run<M: StateMachine>(state: Arc<State<M>>, directory: Arc<Directory>) {
+    futures::join!(
+        probe_missing(&state, &directory),
+        keep_peers_resolved(&state),
+        track_outages(&state, &directory),
+    );
+}
+
+/// The addresses of other clusters' nodes, each with the time until which it is probed.
+type Rivals = BTreeMap<String, Instant>;
+
+async fn probe_missing<M: StateMachine>(state: &State<M>, directory: &Directory) {
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut probes, mut round) = (FuturesUnordered::new(), Round::new());
-    let (mut due, mut reporter) = (BTreeMap::new(), Reporter::default());
-    let probe = async |address: String, own: Option<String>| {
-        let probe = message::describe(&state.endpoint, &address, own).await;
+    let mut probes = FuturesUnordered::new();
+    let mut round = Round::new();
+    let mut due = BTreeMap::new();
+    let mut rivals = Rivals::new();
+    let mut reporter = Reporter::default();
+    let probe = async |address: String| {
+        let probe = state.introduce(&address).await;
         (address, probe)
     };
+
     loop {
         tokio::select! {
             Some((address, probe)) = probes.next() => {
-                if Result::is_ok(&probe) {
-                    due.insert(String::clone(&address), Instant::now() + ANSWERED_INTERVAL);
+                if let Ok(node) = &probe {
+                    let pause = examine(state, String::as_str(&address), node, &mut rivals);
+                    due.insert(address.clone(), Instant::now() + pause);
                 }
                 round.insert(address, probe);
                 continue;
@@ -49,38 +77,163 @@ pub(super) async fn contact_missing_members<M: StateMachine>(state: Arc<State<M>
         }
         let is_running = state.node().is_some();
         let Some(view) = state.view() else { continue };
-        let own = view.membership.members().find(|member| member.id == view.replica);
-        let own = own.and_then(|own| own.addresses.first());
-        let missing = missing_addresses(&state, &view, own);
-        round.retain(|address, _| missing.contains(address));
-        // Until the replica runs, the view has the membership that the directory was created with.
-        if is_running && let Some(warning) = plan::needs_operator(&view, &round, &dir) {
-            reporter.warn(&warning);
+
+        let callers = core::mem::take(&mut *state.discovery.callers());
+        for (address, node) in &callers {
+            examine(state, address, node, &mut rivals);
         }
         let now = Instant::now();
-        due.retain(|address, at| *at > now && missing.contains(address));
+        rivals.retain(|_, until| *until > now);
+        if rivals.is_empty() {
+            state.problems.clear(PROBLEM);
+        }
+
+        let mut missing = missing_addresses(state, &view);
+        missing.extend(rivals.keys().cloned());
+        round.retain(|address, _| missing.contains(address));
+        // Until the replica runs, the view has the membership that the directory was created with.
+        if is_running && let Some(warning) = plan::needs_operator(&view, &round, directory.path()) {
+            reporter.warn(&warning);
+        }
+
         // Each probe has a time limit, so only a few per address are pending.
+        due.retain(|address, at| *at > now && missing.contains(address));
         for address in missing {
             if !due.contains_key(&address) {
                 due.insert(address.clone(), now + SILENT_INTERVAL);
-                probes.push(probe(address, own.cloned()));
+                probes.push(probe(address));
             }
         }
     }
 }
 
-fn missing_addresses<M: StateMachine>(
+fn missing_addresses<M: StateMachine>(state: &State<M>, view: &View) -> BTreeSet<String> {
+    let up = state.up_members();
+    let down = view.membership.members().filter(|member| !up.contains(&member.id));
+    let mut missing: BTreeSet<_> =
+        down.flat_map(|member| &member.addresses).map(|address| canonical(address)).collect();
+
+    // While a member is missing, it may have exchanged addresses with this one.
+    let may_have_moved = |peer: &String| !missing.is_empty() && view.own_address() == Some(peer);
+    let mut peers = state.discovery.known().resolved_peers.clone();
+    peers.retain(|peer| !view.has_address(peer) || may_have_moved(peer));
+    missing.extend(peers);
+    missing
+}
+
+/// Acts on the description of the node at `address`. Returns the time until its next probe.
+fn examine<M: StateMachine>(
+    state: &State<M>,
+    address: &str,
+    node: &Description,
+    rivals: &mut Rivals,
+) -> Duration {
+    let own = state.describe();
+    let Some((view, theirs)) = own.view().zip(node.view()) else { return ANSWERED_INTERVAL };
+    if state.node().is_none() {
+        return SILENT_INTERVAL;
+    }
+    if let Some(conflict) = conflict::lost_to(&own, node, address) {
+        state.discovery.stop(conflict);
+    }
+
+    if theirs.cluster == view.cluster {
+        note_location(state, view, node, address);
+        let is_alias = state.up_members().contains(&theirs.replica) && !own.is_copy_of(node);
+        return if is_alias { ALIAS_INTERVAL } else { ANSWERED_INTERVAL };
+    }
+    if own.is_unrelated_to(node) {
+        return ANSWERED_INTERVAL;
+    }
+
+    let cause = format!(
+        "the node at {} belongs to cluster {}, but this node to {}",
+        address.escape_debug(),
+        theirs.cluster,
+        view.cluster
+    );
+    let remedy = "start the nodes whose data is obsolete with empty directories, or give each \
+                  cluster its own `cluster_name`";
+    state.problems.report(Problem::warning(PROBLEM, cause, remedy));
+
+    // The two leaders decide.
+    let leader = theirs.membership.members().filter(|member| Some(member.id) == theirs.leader);
+    let leader = leader.filter_map(|leader| leader.addresses.first()).map(String::as_str);
+    for address in leader.chain([address]) {
+        rivals.insert(canonical(address), Instant::now() + RIVAL_MEMORY);
+    }
+    CHECK_INTERVAL * 2
+}
+
+/// Lets the transport dial a member where it was found. Keys are pinned, so a wrong address costs
+/// only a failed handshake.
+fn note_location<M: StateMachine>(
     state: &State<M>,
     view: &View,
-    own: Option<&String>,
-) -> Vec<String> {
-    if view.membership.members().count() == 1 {
-        // A recovered or restored node, which its empty peers may not have on their list.
-        return state.founders.iter().filter(|peer| Some(*peer) != own).cloned().collect();
+    node: &Description,
+    address: &str,
+) {
+    let mut others = view.membership.members().filter(|member| member.id != view.replica);
+    let Some(member) = others.find(|member| member.keys.contains(&node.key)) else { return };
+    if has_address(member, address) {
+        return;
     }
-    let connected = state.node().map(|node| node.status().replica.connected_peers);
-    let connected = connected.unwrap_or_default();
-    let others = view.membership.members().filter(|member| member.id != view.replica);
-    let missing = others.filter(|member| !connected.contains(&member.id));
-    missing.flat_map(|member| &member.addresses).map(|address| canonical(address)).collect()
+
+    state.discovery.known().found_at.insert(member.id, address.to_owned());
+    if let Some(transport) = state.discovery.transport.get() {
+        transport.suggest_address(member.id, address);
+    }
+}
+
+/// Follows the records of shared names, and looks for a copy of this node at its former address.
+async fn keep_peers_resolved<M: StateMachine>(state: &State<M>) {
+    let discovery = &state.discovery;
+    while state.started().await.is_ok()
+        && let Some(view) = state.view()
+    {
+        let mut resolved = Vec::new();
+        for peer in &discovery.peers {
+            let may_be_shared = discovery.peers.len() == 1 || !view.has_address(peer);
+            let records = if may_be_shared {
+                peers::records(&state.endpoint, peer).await
+            } else {
+                Vec::new()
+            };
+            resolved.extend(if records.len() > 1 { records } else { vec![peer.clone()] });
+        }
+        discovery.known().resolved_peers = resolved;
+
+        // Any other node may have that address by now, and must not take this for a contact.
+        let former_address = discovery.known().former_address.clone();
+        if let Some(address) = former_address.filter(|address| !view.has_address(address))
+            && let Ok(node) = message::describe(&state.endpoint, &address, None).await
+            && state.describe().is_copy_of(&node)
+            && let Ok(node) = state.introduce(&address).await
+        {
+            discovery.note_caller(address, node);
+        }
+        sleep(RESOLVE_INTERVAL).await;
+    }
+}
+
+/// Records when the node knows a leader: in memory, and in the directory for its next start.
+async fn track_outages<M: StateMachine>(state: &State<M>, directory: &Arc<Directory>) {
+    let Ok(running) = state.started().await else { return };
+    let mut leadership = running.node.leadership();
+    let mut was_serving = false;
+    loop {
+        let has_leader = *leadership.borrow_and_update() != Leadership::Unknown;
+        state.discovery.note_leader(has_leader);
+        if has_leader || was_serving {
+            let directory = Arc::clone(directory);
+            if let Err(error) = blocking(move || directory.mark_served()).await {
+                tracing::debug!(%error, "cannot record that the node has a leader");
+            }
+        }
+        was_serving = has_leader;
+
+        if let Ok(Err(_)) = timeout(SERVED_INTERVAL, leadership.changed()).await {
+            return;
+        }
+    }
 }

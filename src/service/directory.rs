@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! DIR/pending/   key.pem, until the node is a member
-//! DIR/replica/   key.pem, node.json, and the log in data/
+//! DIR/replica/   key.pem, node.json, served, the log in data/, and conflict if it lost one
 //! ```
 //!
 //! # Invariants
@@ -16,19 +16,25 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
 use paxos_storage::{Wal, WalOptions, private};
 use paxos_transport_quic::Identity;
 use serde::{Deserialize, Serialize};
 
 use crate::service::error::ServiceError;
+use crate::service::profile::{Names, Origin, Source, wall_millis};
 
 const PENDING: &str = "pending";
 const REPLICA: &str = "replica";
 const KEY: &str = "key.pem";
 const RECORD: &str = "node.json";
+/// An empty file, last modified when the replica last knew a leader.
+const SERVED: &str = "served";
+/// Holds the reason why the replica must not start.
+const CONFLICT: &str = "conflict";
 const LOG: &str = "data";
 const VERSION: u32 = 1;
 /// Where the low-level API and the examples keep a log. Its directory must not pass for empty.
@@ -47,6 +53,27 @@ pub(super) struct Record {
     /// Whether [`super::open_host`] created the directory.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub(super) is_host: bool,
+    #[serde(default)]
+    pub(super) names: Names,
+    /// The cluster that `origin` is about. A recovery gives the log another one.
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) origin: Option<Origin>,
+    /// Whether the replica was restored or recovered, and has never run.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(super) is_unstarted: bool,
+    /// The [`Directory::location`] at the last start.
+    pub(super) location: Option<String>,
+    /// The node's address when it was last ready, and the one before that.
+    pub(super) address: Option<String>,
+    pub(super) former_address: Option<String>,
+}
+
+impl Record {
+    /// Returns this record for the first member of a restored or recovered cluster.
+    pub(super) fn unstarted(self, cluster: ClusterId, source: Source) -> Self {
+        let origin = Origin { founded_at: wall_millis(SystemTime::now()), source };
+        Self { cluster: Some(cluster), origin: Some(origin), is_unstarted: true, ..self }
+    }
 }
 
 /// Enough to authenticate again. Never the secret.
@@ -182,6 +209,64 @@ impl Directory {
     /// Replaces the replica's record atomically.
     pub(super) fn update(&self, record: &Record) -> Result<(), ServiceError> {
         write_record(&self.path.join(REPLICA), record).map_err(|error| self.failed(&error))
+    }
+
+    /// Identifies the directory and the machine's current boot. While it stays the same, the lock
+    /// shows that the previous process has ended.
+    pub(super) fn location(&self) -> Option<String> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let metadata = fs::metadata(&self.path).ok()?;
+        Some(format!("{} {} {}", boot.trim(), metadata.dev(), metadata.ino()))
+    }
+
+    /// Gives up a replica that has never run, and makes its key pending again.
+    pub(super) fn discard_unstarted(&self) -> Result<(), ServiceError> {
+        fs::rename(self.path.join(REPLICA), self.path.join(PENDING))
+            .and_then(|()| sync_dir(&self.path))
+            .map_err(|error| self.failed(&error))
+    }
+
+    /// Returns the time of the last [`Directory::mark_served`].
+    pub(super) fn served_at(&self) -> Option<SystemTime> {
+        fs::metadata(self.path.join(REPLICA).join(SERVED)).ok()?.modified().ok()
+    }
+
+    /// Records that the replica knows a leader now, without an fsync.
+    pub(super) fn mark_served(&self) -> Result<(), ServiceError> {
+        let path = self.path.join(REPLICA).join(SERVED);
+        let file = File::open(&path).or_else(|_| private::create_file(&path));
+        file.and_then(|file| file.set_modified(SystemTime::now()))
+            .map_err(|error| self.failed(&error))
+    }
+
+    /// Keeps the replica from starting again.
+    pub(super) fn record_conflict(&self, cause: &str) -> Result<(), ServiceError> {
+        let replica = self.path.join(REPLICA);
+        let write = || {
+            let mut file = private::create_file(&replica.join(CONFLICT))?;
+            writeln!(file, "{cause}")?;
+            file.sync_all()?;
+            sync_dir(&replica)
+        };
+        write().map_err(|error| self.failed(&error))
+    }
+
+    /// Fails if the replica has lost a conflict.
+    pub(super) fn check_no_conflict(&self) -> Result<(), ServiceError> {
+        match fs::read(self.path.join(REPLICA).join(CONFLICT)) {
+            Ok(cause) => Err(self.conflict_error(String::from_utf8_lossy(&cause).trim())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(self.damaged(CONFLICT, &error)),
+        }
+    }
+
+    pub(super) fn conflict_error(&self, cause: &str) -> ServiceError {
+        let path = self.path.display();
+        ServiceError::Conflict(format!(
+            "{cause}. This node no longer serves, and its data is kept. To join the other side, move \
+             {path} away and start this node again. To keep this data instead, stop the other side \
+             and delete {path}/{REPLICA}/{CONFLICT}"
+        ))
     }
 
     pub(super) fn failed(&self, why: &dyn core::fmt::Display) -> ServiceError {

@@ -58,6 +58,10 @@ pub enum ServiceError {
     /// The host could not be started from its directory.
     #[error("{0}")]
     Host(Arc<HostError>),
+    /// Serving would split the cluster: another cluster is established at its addresses, or
+    /// another process runs this replica. Holds the cause and the remedy.
+    #[error("{0}")]
+    Conflict(String),
     /// The node has stopped.
     #[error("{}{}", .0, rejoining(.0))]
     Stopped(StopReason),

@@ -138,6 +138,8 @@ pub(super) async fn execute<M: StateMachine>(
             Request::Describe { .. }
             | Request::Watch(_)
             | Request::Join { .. }
+            | Request::Move { .. }
+            | Request::Concede { .. }
             | Request::Gossip { .. }
             | Request::Client(_) => {
                 unreachable!("only changes and transfers are forwarded")

@@ -8,7 +8,7 @@ use std::io;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ClusterId, Epoch, ReplicaId};
-use paxos_core::membership::{Change, KeyPin, Membership};
+use paxos_core::membership::{Change, KeyPin, Member, Membership};
 use paxos_core::port::ClientLink;
 use paxos_transport_quic::ControlEndpoint;
 use serde::de::DeserializeOwned;
@@ -17,6 +17,8 @@ use tokio::time::timeout;
 
 use crate::service::error::OperationError;
 use crate::service::gossip::Update;
+use crate::service::plan::has_address;
+use crate::service::profile::Profile;
 use crate::status::Changed;
 
 /// The size limit of a message: more than the largest membership needs.
@@ -25,17 +27,32 @@ const MESSAGE_BYTES_MAX: usize = 1 << 20;
 pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The nesting limit of a message.
 const NESTING_MAX: usize = 32;
+/// How every release begins its refusal of a request that it cannot decode.
+const UNREADABLE: &str = "a message is malformed, or from a newer release";
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum Request {
     /// Asks for a [`Description`]. A member gives its own address, so that an empty node learns of
-    /// the cluster.
-    Describe { member: Option<String> },
+    /// the cluster, and its description, so that a member of another cluster does.
+    Describe {
+        member: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        caller: Option<Box<Description>>,
+    },
     /// Asks for a [`Description`] once the node knows a later membership than this one, or after
     /// [`WATCH_TIMEOUT`].
     Watch(Epoch),
     /// Asks the leader to add the empty node that has this key and listens at this address.
-    Join { address: String, key: KeyPin },
+    Join {
+        address: String,
+        key: KeyPin,
+        #[serde(default)]
+        as_observer: bool,
+    },
+    /// Asks a member whether this address leads to this process. The leader also records it.
+    Move { address: String, process: u64 },
+    /// Tells a member of `cluster` to stop, because `winner` is established at this address.
+    Concede { cluster: ClusterId, winner: ClusterId, address: String },
     /// Asks the leader for a membership change.
     Change(Change),
     /// Asks the leader to transfer leadership, to the best voter if none is named.
@@ -49,7 +66,7 @@ pub(super) enum Request {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum Response {
     Description(Box<Description>),
-    /// The answer to `Join` and `Client`.
+    /// The answer to `Join`, `Move`, `Concede` and `Client`.
     Accepted,
     Changed(Changed),
     Transferred(Ballot),
@@ -69,6 +86,8 @@ pub(super) struct Description {
     #[serde(default)]
     pub(super) is_host: bool,
     pub(super) standing: Standing,
+    #[serde(default)]
+    pub(super) profile: Option<Profile>,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -95,7 +114,49 @@ pub(super) struct View {
     pub(super) leader: Option<ReplicaId>,
 }
 
+impl View {
+    pub(super) fn own(&self) -> Option<&Member> {
+        self.membership.members().find(|member| member.id == self.replica)
+    }
+
+    pub(super) fn own_address(&self) -> Option<&String> {
+        self.own()?.addresses.first()
+    }
+
+    pub(super) fn is_leader(&self) -> bool {
+        self.leader == Some(self.replica)
+    }
+
+    pub(super) fn voter_count(&self) -> usize {
+        self.membership.voters().len()
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &String> {
+        self.membership.members().flat_map(|member| &member.addresses)
+    }
+
+    pub(super) fn has_address(&self, address: &str) -> bool {
+        self.membership.members().any(|member| has_address(member, address))
+    }
+
+    pub(super) fn shares_address_with(&self, other: &Self) -> bool {
+        self.addresses().any(|address| other.has_address(address))
+    }
+}
+
 impl Description {
+    /// Returns whether `other` is a second process with this node's key.
+    pub(super) fn is_copy_of(&self, other: &Self) -> bool {
+        self.key == other.key && self.process != other.process
+    }
+
+    /// Returns whether the two nodes were certainly never meant to be in one cluster.
+    pub(super) fn is_unrelated_to(&self, other: &Self) -> bool {
+        let profiles = self.profile.as_ref().zip(other.profile.as_ref());
+        self.is_host != other.is_host
+            || profiles.is_some_and(|(own, other)| own.names.contradiction(&other.names).is_some())
+    }
+
     pub(super) fn view(&self) -> Option<&View> {
         match &self.standing {
             Standing::Member(view) => Some(view),
@@ -107,14 +168,16 @@ impl Description {
 /// The result of asking a node for its description. The error is a clause about that node.
 pub(super) type Probe = Result<Description, String>;
 
-/// Asks the node at `address` for its description, within a bounded time.
+/// Asks the node at `address` for its description, within a bounded time. `introduction` is the
+/// address and the description of the member that asks.
 pub(super) async fn describe(
     endpoint: &ControlEndpoint,
     address: &str,
-    member: Option<String>,
+    introduction: Option<(String, Box<Description>)>,
 ) -> Probe {
+    let (member, caller) = introduction.unzip();
     let limit = endpoint.limits().handshake_timeout * 2;
-    match call(endpoint, address, &Request::Describe { member }, limit).await {
+    match call(endpoint, address, &Request::Describe { member, caller }, limit).await {
         Ok((Response::Description(description), _)) => Ok(*description),
         other => Err(failure(other).to_string()),
     }
@@ -154,6 +217,11 @@ pub(super) fn failure<T>(outcome: Result<T, OperationError>) -> OperationError {
     outcome.err().unwrap_or_else(mismatch)
 }
 
+/// Returns whether the other side runs a release that does not know the request.
+pub(super) fn is_unknown_request(error: &OperationError) -> bool {
+    matches!(error, OperationError::Refused(reason) if reason.starts_with(UNREADABLE))
+}
+
 pub(super) async fn write(link: &mut dyn ClientLink, message: &impl Serialize) -> io::Result<()> {
     let mut bytes = vec![0; 4];
     ciborium::into_writer(message, &mut bytes).map_err(io::Error::other)?;
@@ -179,7 +247,7 @@ pub(super) async fn read<T: DeserializeOwned>(link: &mut dyn ClientLink) -> io::
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     ciborium::de::from_reader_with_recursion_limit(bytes, NESTING_MAX)
-        .map_err(|error| format!("a message is malformed, or from a newer release: {error:?}"))
+        .map_err(|error| format!("{UNREADABLE}: {error:?}"))
 }
 
 async fn read_exact(link: &mut dyn ClientLink, length: usize) -> io::Result<Vec<u8>> {

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | holds a replica | anything | restarts it |
 //! | is empty | are all empty, and list the same peers | founds a cluster with them |
-//! | is empty | include a member of a cluster | joins under a new id, and replaces the member that had its address |
+//! | is empty | are members of a cluster with the same names | joins under a new id, and replaces the member that had its address |
 //! | is empty | anything else | waits, and logs why |
 //!
 //! [`open_host`] does the same for a host of many groups.
@@ -15,6 +15,7 @@
 //! [`connect`] uses the same settings in a program that runs no replica. docs/deployment.md covers
 //! running a cluster, and docs/protocol.md §20 has the safety argument.
 
+mod address;
 mod admin;
 mod admit;
 mod app_client;
@@ -25,10 +26,12 @@ mod calls;
 mod catch_up;
 mod certificates;
 mod client_link;
+mod conflict;
 mod connector;
 mod contact;
 mod credentials;
 mod directory;
+mod discovery;
 mod error;
 mod first_level;
 mod forward;
@@ -42,15 +45,19 @@ mod health;
 mod host_service;
 mod leading;
 mod message;
+mod peers;
 mod plan;
+mod profile;
 mod reporter;
 mod restore;
 mod rotation;
 mod runner;
 mod server;
+mod startup;
 mod state;
 #[cfg(feature = "sim")]
 mod test_cluster;
+mod voters;
 
 pub use self::app_client::AppClient;
 pub use self::app_group::AppGroup;

@@ -13,6 +13,7 @@ use paxos_transport_quic::listen_address;
 use ring::digest::{Context, SHA256};
 
 use crate::service::message::{Description, Probe, Standing, View};
+use crate::service::profile::Profile;
 
 /// The answers of one round of probes, by address.
 pub(super) type Round = BTreeMap<String, Probe>;
@@ -40,8 +41,11 @@ pub(super) struct Planner {
     process: u64,
     key: KeyPin,
     codec: String,
-    /// The configured peers, sorted.
+    profile: Profile,
+    /// The resolved peers, sorted.
     founders: Vec<String>,
+    /// The fewest peers with which to found a cluster.
+    expected_peers: usize,
     listen: String,
     advertise: Option<String>,
     /// The addresses of the members that the last round named.
@@ -55,6 +59,10 @@ pub(super) fn canonical(address: &str) -> String {
     address.parse().map_or_else(|_| address.to_ascii_lowercase(), |at: SocketAddr| at.to_string())
 }
 
+pub(super) fn has_address(member: &Member, address: &str) -> bool {
+    member.addresses.iter().any(|known| canonical(known) == canonical(address))
+}
+
 impl Planner {
     pub(super) fn new(own: &Description, listen: &str, advertise: Option<&str>) -> Self {
         let Standing::Empty { founders, .. } = &own.standing else {
@@ -64,12 +72,20 @@ impl Planner {
             process: own.process,
             key: own.key,
             codec: own.codec.clone(),
+            profile: own.profile.clone().unwrap_or_default(),
             founders: founders.clone(),
+            expected_peers: 0,
             listen: canonical(listen),
             advertise: advertise.map(canonical),
             members: BTreeSet::new(),
             proposed: None,
         }
+    }
+
+    /// Sets the peers for the next round, and how many of them founding needs.
+    pub(super) fn set_peers(&mut self, resolved: Vec<String>, expected: usize) {
+        self.founders = resolved;
+        self.expected_peers = expected;
     }
 
     /// Returns the address that is this node's by configuration.
@@ -105,6 +121,20 @@ impl Planner {
 
     /// Returns the cluster that the founders would form, or the reason why they cannot.
     fn propose(&self, round: &Round) -> Result<Format, String> {
+        if self.profile.only_joins {
+            return Err(format!(
+                "this node may not found a cluster (see `founding`), and no peer is a member{}",
+                failures(round)
+            ));
+        }
+        if self.founders.len() < self.expected_peers {
+            return Err(format!(
+                "`expected_peers` is {}, but the peers resolve only to {}",
+                self.expected_peers,
+                self.founders.join(",")
+            ));
+        }
+
         let mut founders: Vec<(&String, KeyPin)> = Vec::new();
         let mut obstacles = Vec::new();
         for address in &self.founders {
@@ -152,6 +182,10 @@ impl Planner {
             Err(format!("its list of peers differs: {}", founders.join(",").escape_debug()))
         } else if node.codec != self.codec {
             Err(format!("its codec differs: {:?}", node.codec))
+        } else if let Some(difference) = self.name_difference(node) {
+            Err(difference)
+        } else if node.profile.as_ref().is_some_and(|profile| profile.only_joins) {
+            Err("its settings forbid founding".to_owned())
         } else if let Some(contact) = contact {
             Err(format!(
                 "a member of an existing cluster contacted it from {}. Start that member if it is \
@@ -191,17 +225,80 @@ impl Planner {
             let membership = membership.clone();
             return Step::Format(Format { cluster, group, replica: own.id, membership });
         }
-        let addresses = membership.members().flat_map(|member| &member.addresses);
-        self.members = addresses.map(|address| canonical(address)).collect();
+
+        // A name that several nodes share would lead to any of them.
+        let is_shared =
+            |name: &String| self.profile.peers.contains(name) && !self.founders.contains(name);
+        let addresses = newest.addresses().map(|address| canonical(address));
+        self.members = addresses.filter(|address| !is_shared(address)).collect();
         if !self.members.iter().all(|address| round.contains_key(address)) {
             return Step::Probe;
         }
-        let leader = views().find(|(_, view)| view.leader == Some(view.replica));
+        if let Err(reason) = self.check_intended(round, members, newest) {
+            return Step::Wait(format!("not joining the cluster at {at}: {reason}"));
+        }
+
+        let leader = views().find(|(_, view)| view.is_leader());
         match (leader, self.own_address(round)) {
             (Some((leader, _)), Ok(address)) => Step::Join { leader: leader.clone(), address },
             (Some(_), Err(reason)) => Step::Wait(reason),
             (None, _) => Step::Wait(leaderless(newest, round, None)),
         }
+    }
+
+    /// Describes a name in which `node` differs. A node that only joins accepts missing names.
+    fn name_difference(&self, node: &Description) -> Option<String> {
+        let own = &self.profile.names;
+        let theirs = &node.profile.as_ref()?.names;
+        if self.profile.only_joins { own.contradiction(theirs) } else { own.difference(theirs) }
+    }
+
+    /// Checks that this node's settings describe the cluster of `members`. Rule J8.
+    fn check_intended(
+        &self,
+        round: &Round,
+        members: &[(&String, &Description)],
+        view: &View,
+    ) -> Result<(), String> {
+        // While a name is being added, only some members have it.
+        let named = members.iter().filter(|(_, node)| node.profile.is_some());
+        let differences: Option<Vec<_>> =
+            named.map(|(_, node)| self.name_difference(node)).collect();
+        if let Some(difference) = differences.and_then(|mut all| all.pop()) {
+            return Err(difference);
+        }
+
+        let view_at = |address: &String| round.get(address)?.as_ref().ok()?.view();
+        let others: Vec<_> =
+            self.founders.iter().filter(|peer| !self.is_own(round, peer)).collect();
+        let live = others.iter().filter(|peer| view_at(peer).is_some()).count();
+        let is_listed = |voter: &Member| {
+            self.founders.iter().any(|peer| {
+                has_address(voter, peer) || view_at(peer).is_some_and(|at| at.replica == voter.id)
+            })
+        };
+
+        let mut profiles = members.iter().filter_map(|(_, node)| node.profile.as_ref());
+        let has_same_peers = profiles.any(|profile| profile.peers == self.profile.peers);
+        let lists_only_members = match others[..] {
+            [] => self.founders.iter().all(|own| view.has_address(own)),
+            _ => others.iter().all(|peer| view.has_address(peer) || view_at(peer).is_some()),
+        };
+        let lists_all_voters = view.membership.voters().iter().all(is_listed);
+        let is_founder = others.len() < self.founders.len() && !self.profile.only_joins;
+        let lists_enough_live = if is_founder { live * 2 > others.len() } else { live > 0 };
+        if has_same_peers || lists_only_members || lists_all_voters || lists_enough_live {
+            return Ok(());
+        }
+
+        let addresses: Vec<_> = view.addresses().map(String::as_str).collect();
+        Err(format!(
+            "its members ({}) contradict this node's peers ({}). To join it, list its members as \
+             peers. To found a separate cluster, give each cluster its own `cluster_name`, or use \
+             addresses that the other does not know",
+            addresses.join(","),
+            self.founders.join(",")
+        ))
     }
 
     fn is_own(&self, round: &Round, address: &str) -> bool {
@@ -297,13 +394,8 @@ pub(super) fn needs_operator(own: &View, round: &Round, dir: &Path) -> Option<St
     let mut views = answers(round).filter_map(|(at, node)| Some((at, node.view()?)));
     views.find_map(|(at, theirs)| {
         let is_shared = |member: &Member| member.id != own.replica && own.membership.contains(member.id);
-        if theirs.cluster != own.cluster {
-            Some(format!(
-                "the node at {at} belongs to cluster {}, but this node to {}; keep the directories \
-                 of the cluster whose data you need, and start the other nodes with empty ones",
-                theirs.cluster, own.cluster
-            ))
-        } else if own.leader.is_none() && theirs.membership.epoch() > own.membership.epoch()
+        if theirs.cluster == own.cluster
+            && own.leader.is_none() && theirs.membership.epoch() > own.membership.epoch()
             && !theirs.membership.members().any(is_shared)
         {
             Some(format!(
@@ -335,9 +427,14 @@ fn leaderless(view: &View, round: &Round, dir: Option<&Path>) -> String {
             addresses.collect::<Vec<_>>().join(", ")
         );
     }
+    format!("cluster {cluster} has no leader that could add this node{}", failures(round))
+}
+
+/// Lists the failed probes, each after a semicolon.
+fn failures(round: &Round) -> String {
     let failures = round.iter().filter_map(|(at, probe)| Some((at, probe.as_ref().err()?)));
     let failures: Vec<_> = failures.map(|(address, why)| format!("; {address}: {why}")).collect();
-    format!("cluster {cluster} has no leader that could add this node{}", failures.concat())
+    failures.concat()
 }
 
 #[cfg(test)]

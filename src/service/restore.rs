@@ -10,13 +10,15 @@ use crate::backup::Backup;
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
 use crate::service::plan::canonical;
+use crate::service::profile::Source;
 use crate::settings::Settings;
 
 /// Fills an empty directory from a backup, as the only member of a new cluster, which peers reach
 /// at `address`. Blocks on the disk.
 ///
 /// Start that node as usual, with the codec of the old cluster. The other nodes join it when they
-/// start with empty directories. Stop every node of the old cluster first.
+/// start, with empty directories or restored from the same backup. It waits while a peer still runs
+/// the old cluster.
 ///
 /// # Errors
 ///
@@ -38,7 +40,11 @@ pub fn restore(backup: &Backup, dir: &Path, address: &str) -> Result<ClusterId, 
     let (first, _) = key.split_first_chunk().expect("a pin has 32 bytes");
     let cluster = ClusterId::new(u128::from_le_bytes(*first));
     let format = Format { cluster, group: GroupId::default(), replica, membership };
-    directory.create_replica((&format, &Record::default()), settings.wal, |log| {
+
+    let info = backup.info();
+    let source = Source::Backup { cluster: info.origin.cluster, last: info.last };
+    let record = Record::default().unstarted(cluster, source);
+    directory.create_replica((&format, &record), settings.wal, |log| {
         backup.found(log).map(drop).map_err(|error| directory.failed(&error))
     })?;
     Ok(cluster)

@@ -2,10 +2,10 @@
 
 use core::hash::BuildHasher as _;
 use core::time::Duration;
-use std::collections::BTreeSet;
 use std::hash::RandomState;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::SystemTime;
 
 use futures::FutureExt as _;
 use paxos_core::ids::{Epoch, GroupId};
@@ -17,7 +17,7 @@ use paxos_transport_quic::{
 };
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::AdminServing;
 use crate::codec::{Cbor, Postcard};
@@ -25,19 +25,22 @@ use crate::error::{StartError, StopReason, panic_message};
 use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::Node;
-use crate::problem::Problems;
+use crate::problem::{Problem, Problems};
 use crate::service::admin::serve_admin;
 use crate::service::calls::{self, HandlerSlot};
 use crate::service::catch_up::catch_up;
 use crate::service::certificates::{self, Role};
 use crate::service::directory::{Directory, Record};
+use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
 use crate::service::gossip::{self, Gossip};
 use crate::service::groups::Groups;
-use crate::service::plan::{Planner, canonical};
+use crate::service::plan::Planner;
+use crate::service::profile::{Names, Source};
 use crate::service::rotation::{self, Rotation};
+use crate::service::startup::{self, FirstStart};
 use crate::service::state::{Phase, Running, State};
-use crate::service::{bootstrap, contact, credentials, server};
+use crate::service::{address, bootstrap, conflict, contact, credentials, server, voters};
 use crate::settings::{Codec, Settings, SettingsError};
 use crate::shared::Closing;
 
@@ -57,6 +60,9 @@ struct Opened {
     /// `None` if the directory holds no replica.
     format: Option<Format>,
     record: Record,
+    served_at: Option<SystemTime>,
+    /// Whether the replica has run before, and the lock does not show that it has stopped.
+    may_be_copy: bool,
 }
 
 /// Owns what a service must release when it stops.
@@ -109,8 +115,8 @@ pub(super) async fn start<M: StateMachine>(
     let state = Arc::new(new_state(&settings, &opened, endpoint));
     let mut tasks = JoinSet::new();
     tasks.spawn(server::serve(Arc::clone(&state), listener));
-    let dir = opened.directory.path().to_owned();
-    tasks.spawn(contact::contact_missing_members(Arc::clone(&state), dir));
+    tasks.spawn(contact::run(Arc::clone(&state), Arc::clone(&opened.directory)));
+    tasks.spawn(voters::maintain(Arc::clone(&state)));
     if let Some(saved) = opened.record.credentials.clone() {
         tasks.spawn(certificates::keep_current(
             credentials,
@@ -135,17 +141,11 @@ pub(super) async fn start<M: StateMachine>(
         end,
     };
     runner.admin = serve_admin(&state, &runner.settings, runner.opened.directory.path()).await?;
+
+    runner.check_directory().await?;
     let mut machine = Some(machine);
-    if let Some(machine) = machine.take_if(|_| runner.opened.format.is_some()) {
-        let (directory, record) =
-            (Arc::clone(&runner.opened.directory), runner.opened.record.clone());
+    if let Some(machine) = machine.take_if(|_| state.format.get().is_some()) {
         runner.start_replica(machine).await?;
-        // Only now, so that settings with which the replica cannot start are not remembered.
-        blocking(move || match directory.record()? {
-            Some(stored) if stored == record => Ok(()),
-            Some(_) | None => directory.update(&record),
-        })
-        .await?;
     }
     Ok((state, tokio::spawn(runner.run(machine)).abort_handle()))
 }
@@ -175,7 +175,10 @@ fn new_state<M: StateMachine>(
     opened: &Opened,
     endpoint: ControlEndpoint,
 ) -> State<M> {
-    let founders: BTreeSet<_> = settings.peers.iter().map(|peer| canonical(peer)).collect();
+    let discovery = Discovery::new(settings, &opened.record, opened.served_at);
+    let mut format = opened.format.clone();
+    discovery.known().unstarted = format.take_if(|_| opened.record.is_unstarted);
+
     State {
         endpoint,
         // `RandomState` is the standard library's only source of randomness.
@@ -183,12 +186,12 @@ fn new_state<M: StateMachine>(
         key: opened.key.pin(),
         codec: settings.codec.name(),
         is_host: opened.record.is_host,
-        founders: founders.into_iter().collect(),
+        discovery,
         opened_at: Instant::now(),
         request_timeout: settings.node.request_timeout,
         operation_timeout: settings.node.request_timeout.saturating_mul(3),
         remote: settings.remote.clone(),
-        format: opened.format.clone().map_or_else(OnceLock::new, OnceLock::from),
+        format: format.map_or_else(OnceLock::new, OnceLock::from),
         running: OnceLock::new(),
         groups: OnceLock::new(),
         handler: HandlerSlot::default(),
@@ -222,13 +225,28 @@ fn open_directory(
                 "it belongs to {owner}; start it with `paxos::{call}`, or choose an empty directory"
             )));
         }
+        directory.check_no_conflict()?;
+
         let (key, format) = directory.replica()?;
+        let was_recovered = record.cluster.is_some_and(|cluster| cluster != format.cluster);
+        let record =
+            if was_recovered { record.unstarted(format.cluster, Source::Survivor) } else { record };
         (record, key, Some(format))
     } else if settings.peers.is_empty() {
         return Err(SettingsError::missing("peers").into());
     } else {
         (Record::default(), directory.pending_key()?, None)
     };
+    let names = Names::of(settings);
+    if let Some(contradiction) = names.contradiction(&stored.names) {
+        return Err(directory.failed(&format!(
+            "{contradiction}; mount this node's own directory, or correct the setting"
+        )));
+    }
+    let location = directory.location();
+    let has_run = stored.codec.is_some() && !stored.is_unstarted;
+    let may_be_copy = has_run && (location.is_none() || location != stored.location);
+
     let configured = settings.codec.name();
     if let Some(found) = stored.codec.filter(|found| found != configured) {
         let holder = format!("directory {}", path.display());
@@ -245,8 +263,14 @@ fn open_directory(
         listen: Some(listen),
         credentials: Some(saved),
         is_host,
+        names: names.or(&stored.names),
+        cluster: format.as_ref().map(|format| format.cluster),
+        location,
+        ..stored
     };
-    Ok((Opened { directory: Arc::new(directory), key, format, record }, credentials))
+    let served_at = directory.served_at();
+    let directory = Arc::new(directory);
+    Ok((Opened { directory, key, format, record, served_at, may_be_copy }, credentials))
 }
 
 /// Returns the address to listen on if none is configured: all interfaces, at the peers' port.
@@ -280,7 +304,7 @@ impl<M: StateMachine> Runner<M> {
         let panicked = |panic: Box<_>| Ok(StopReason::Panicked(panic_message(&*panic)));
         self.end.error = outcome.unwrap_or_else(panicked).map_or_else(
             |error| {
-                tracing::error!(%error, "the node cannot start");
+                tracing::error!(%error, "the node cannot run");
                 error
             },
             ServiceError::Stopped,
@@ -301,22 +325,124 @@ impl<M: StateMachine> Runner<M> {
         self.tasks.shutdown().await;
     }
 
-    async fn work(&mut self, machine: Option<M>) -> Result<StopReason, ServiceError> {
+    /// Refuses a copy of a running node's directory, and lets a restored one start if it can do so
+    /// after one round of probes.
+    async fn check_directory(&mut self) -> Result<(), ServiceError> {
+        let election_timeout = self.settings.config.election_timeout;
+        let recorded = self.opened.record.address.as_ref();
+        if self.opened.may_be_copy
+            && let Some(evidence) =
+                startup::find_original(&self.state, recorded, election_timeout).await
+        {
+            return Err(ServiceError::Conflict(format!(
+                "{} is a copy of a running node's directory: {evidence}. To add a node, start it \
+                 with an empty directory. To move one, stop it and then copy its directory",
+                self.opened.directory.path().display()
+            )));
+        }
+
+        if self.opened.record.is_unstarted {
+            let limit = self.settings.network.handshake_timeout * 2;
+            let deciding = startup::first_start(&self.state, election_timeout);
+            if let Ok(decision) = timeout(limit, deciding).await {
+                self.store_first_start(decision).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the decision about a restored replica, before it runs.
+    async fn store_first_start(&mut self, decision: FirstStart) -> Result<(), ServiceError> {
+        let directory = Arc::clone(&self.opened.directory);
+        let origin = self.state.discovery.known().origin;
+        let cluster = self.opened.record.cluster;
+        blocking(move || match decision {
+            FirstStart::Run => {
+                let stored = directory.record()?.unwrap_or_default();
+                directory.update(&Record { cluster, origin, is_unstarted: false, ..stored })
+            }
+            FirstStart::Join => {
+                tracing::info!("a peer runs the same backup already, so this node joins it");
+                directory.discard_unstarted()
+            }
+        })
+        .await?;
+
+        self.opened.record.origin = origin;
+        self.opened.record.is_unstarted = false;
+        self.state.discovery.known().unstarted = None;
+        Ok(())
+    }
+
+    /// Waits until the directory holds a replica that may start. Returns false after a shutdown.
+    async fn become_member(&mut self) -> Result<bool, ServiceError> {
         let state = Arc::clone(&self.state);
-        if let Some(machine) = machine {
+        if self.opened.record.is_unstarted {
+            let decision = tokio::select! {
+                decision = startup::first_start(&state, self.settings.config.election_timeout) => decision,
+                () = state.closing() => return Ok(false),
+            };
+            self.store_first_start(decision).await?;
+        }
+
+        if state.format.get().is_none() {
             let listen = self.opened.record.listen.as_deref().expect("opening chooses the address");
-            tracing::info!(listen, peers = state.founders.join(","), "the directory is empty");
+            tracing::info!(
+                listen,
+                peers = state.discovery.peers.join(","),
+                "the directory is empty"
+            );
             let planner =
                 Planner::new(&state.describe(), listen, self.settings.advertise.as_deref());
             let format = tokio::select! {
-                format = bootstrap::find_cluster(&state, planner) => format?,
-                () = state.closing() => return Ok(StopReason::Shutdown),
+                format = bootstrap::find_cluster(&state, planner, self.settings.observer) => format?,
+                () = state.closing() => return Ok(false),
             };
             self.create_replica(format).await?;
+        }
+        Ok(true)
+    }
+
+    /// Takes a running replica to its first readiness.
+    async fn become_ready(&self, running: &Running<M>) {
+        let address = Some(address::confirm(&self.state, running, &self.settings).await);
+        let mut record = self.opened.record.clone();
+        let has_just_joined = self.opened.format.is_none();
+        if record.address != address {
+            record.former_address = core::mem::replace(&mut record.address, address);
+            self.state.discovery.known().former_address.clone_from(&record.former_address);
+            self.remember(record).await;
+        }
+
+        voters::wait_for_role(&self.state, has_just_joined).await;
+        catch_up(&self.state, running).await;
+    }
+
+    /// Stores `record` if it has changed. A full disk does not keep the node from running.
+    async fn remember(&self, record: Record) {
+        let directory = Arc::clone(&self.opened.directory);
+        let updated = blocking(move || match directory.record()? {
+            Some(stored) if stored == record => Ok(()),
+            Some(_) | None => directory.update(&record),
+        });
+        if let Err(error) = updated.await {
+            let remedy = "free some disk space or correct the permissions, and restart this node";
+            let cause = format!("the directory does not remember the current settings: {error}");
+            self.state.problems.report(Problem::warning("settings_not_stored", cause, remedy));
+        }
+    }
+
+    async fn work(&mut self, machine: Option<M>) -> Result<StopReason, ServiceError> {
+        let state = Arc::clone(&self.state);
+        if let Some(machine) = machine {
+            if !self.become_member().await? {
+                return Ok(StopReason::Shutdown);
+            }
             self.start_replica(machine).await?;
         }
+
         let running = state.started().await?;
-        let catching_up = catch_up(&state, running).then(|()| core::future::pending());
+        let catching_up = self.become_ready(running).then(|()| core::future::pending());
         tokio::select! {
             () = state.closing() => match state.groups.get() {
                 Some(groups) => {
@@ -325,6 +451,11 @@ impl<M: StateMachine> Runner<M> {
                 }
                 None => running.node.begin_shutdown(),
             },
+            conflict = conflict::lost(&state) => {
+                let error = conflict::concede(&state, &self.opened.directory, conflict).await;
+                running.node.shared().close(Closing::AtOnce);
+                return Err(error);
+            }
             _ = running.node.stopped() => sleep(LAST_ANSWER).await,
             () = catching_up => {}
         }
@@ -332,6 +463,10 @@ impl<M: StateMachine> Runner<M> {
     }
 
     async fn create_replica(&mut self, format: Format) -> Result<(), ServiceError> {
+        self.opened.record.cluster = Some(format.cluster);
+        self.opened.record.origin = self.state.discovery.known().origin;
+        self.opened.record.names = self.state.discovery.known().names.clone();
+
         let (directory, record) = (Arc::clone(&self.opened.directory), self.opened.record.clone());
         let (options, stored) = (self.settings.wal.clone(), format.clone());
         blocking(move || directory.create_replica((&stored, &record), options, |_| Ok(()))).await?;
@@ -350,6 +485,7 @@ impl<M: StateMachine> Runner<M> {
         let storage = blocking(open).await?;
         let links = QuicOptions::new(format, self.opened.key.clone()).control(&self.state.endpoint);
         let transport = QuicTransport::new(links)?;
+        self.state.discovery.transport.get_or_init(|| transport.handle());
         let node = match self.start_groups.take() {
             Some(start_groups) => {
                 self.start_host((storage, transport), machine, start_groups).await?
@@ -362,6 +498,9 @@ impl<M: StateMachine> Runner<M> {
         let running = Running { client: node.client(), node };
         assert!(self.state.running.set(running).is_ok(), "the replica is started once");
         self.state.phase.send_replace(Phase::CatchingUp);
+
+        // Only now, so that settings with which the replica cannot start are not remembered.
+        self.remember(self.opened.record.clone()).await;
         Ok(())
     }
 

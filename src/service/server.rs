@@ -16,11 +16,12 @@ use tokio::time::{sleep, timeout};
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::service::client_link::PerClient;
+use crate::service::conflict::Conflict;
 use crate::service::error::OperationError;
 use crate::service::message::{self, Request, Response, WATCH_TIMEOUT};
 use crate::service::plan::canonical;
 use crate::service::state::State;
-use crate::service::{admit, forward, gossip, rotation};
+use crate::service::{address, admit, forward, gossip, rotation};
 
 /// How often a watch looks at the membership: as often as the driver publishes it by default.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -56,9 +57,9 @@ async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io:
             }
             Err(error) => Err(error),
         },
-        Ok(Request::Describe { member }) => {
+        Ok(Request::Describe { member, caller: description }) => {
             if let Some(address) = member.filter(|address| caller.may_be_node_at(address)) {
-                state.note_contact(canonical(&address));
+                state.note_contact(canonical(&address), description.map(|boxed| *boxed));
             }
             Ok(Response::Description(Box::new(state.describe())))
         }
@@ -100,14 +101,29 @@ async fn on_replica<M: StateMachine>(
     request: Request,
 ) -> Result<Response, OperationError> {
     let node = state.node().ok_or_else(not_started)?;
-    if let Request::Join { address, key } = request {
+    if let Request::Join { address, key, as_observer } = request {
         check_joiner(state, caller, &address).await?;
-        admit::admit(state, node, &canonical(&address), key).await?;
+        admit::admit(state, node, &canonical(&address), key, as_observer).await?;
         return Ok(Response::Accepted);
     }
+    if let Request::Move { address, process } = request {
+        if !caller.may_be_node_at(&address) {
+            return Err(not_a_node_at(&address.escape_debug().to_string()));
+        }
+        address::answer_move(state, node, &canonical(&address), process).await?;
+        return Ok(Response::Accepted);
+    }
+
     let membership = node.membership();
     if !membership.members().any(|member| caller.may_be(member)) {
         return Err(not_a_node_at("a member's address"));
+    }
+
+    if let Request::Concede { cluster, winner, address } = request {
+        if state.format.get().is_some_and(|format| format.cluster == cluster) {
+            state.discovery.stop(Conflict::Cluster { winner, address });
+        }
+        return Ok(Response::Accepted);
     }
     forward::execute(state, node, request).await
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures::future::BoxFuture;
 use paxos_core::ballot::Ballot;
+use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::{ClientLink, Format};
 use paxos_transport_quic::ControlEndpoint;
@@ -18,15 +19,16 @@ use crate::node::client::Client;
 use crate::problem::Problems;
 use crate::remote::server::options::ServeOptions;
 use crate::service::calls::HandlerSlot;
+use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
 use crate::service::gossip::Gossip;
 use crate::service::groups::Groups;
-use crate::service::message::{Description, Standing, View};
+use crate::service::message::{self, Description, Probe, Standing, View};
 use crate::service::rotation::Rotation;
 
 /// How long an empty node allows members to contact it before it agrees to found a cluster
 /// (rule J6).
-const FOUNDING_DELAY: Duration = Duration::from_millis(1500);
+pub(super) const FOUNDING_DELAY: Duration = Duration::from_millis(1500);
 /// The most addresses of members that an empty node remembers.
 const CONTACTS_MAX: usize = 64;
 
@@ -58,8 +60,7 @@ pub(super) struct State<M: StateMachine> {
     pub(super) codec: &'static str,
     /// Whether the replica is group 0 of a host.
     pub(super) is_host: bool,
-    /// The configured peers, sorted.
-    pub(super) founders: Vec<String>,
+    pub(super) discovery: Discovery,
     pub(super) opened_at: Instant,
     pub(super) request_timeout: Duration,
     /// The time allowed for a membership change or a leadership transfer.
@@ -127,34 +128,79 @@ impl<M: StateMachine> State<M> {
     }
 
     /// Records that a member at `address` has contacted this node.
-    pub(super) fn note_contact(&self, address: String) {
-        let mut contacts = self.contacts();
-        let is_new = self.format.get().is_none() && !self.founders.contains(&address);
-        if is_new && contacts.len() < CONTACTS_MAX {
-            contacts.insert(address);
+    pub(super) fn note_contact(&self, address: String, description: Option<Description>) {
+        let own = self.describe();
+        if description.as_ref().is_some_and(|member| own.is_unrelated_to(member)) {
+            return;
+        }
+
+        if let Standing::Empty { founders, .. } = &own.standing {
+            let mut contacts = self.contacts();
+            if !founders.contains(&address) && contacts.len() < CONTACTS_MAX {
+                contacts.insert(address);
+            }
+        } else if let Some(description) = description {
+            self.discovery.note_caller(address, description);
         }
     }
 
-    pub(super) fn describe(&self) -> Description {
-        let standing = self.view().map_or_else(
-            || Standing::Empty {
-                founders: self.founders.clone(),
-                has_waited: self.opened_at.elapsed() >= FOUNDING_DELAY,
-                contact: self.contacts().first().cloned(),
-            },
-            Standing::Member,
-        );
-        let (codec, is_host) = (self.codec.to_owned(), self.is_host);
-        Description { process: self.process, key: self.key, codec, is_host, standing }
+    /// Asks the node at `address` for its description, and gives it this member's.
+    pub(super) async fn introduce(&self, address: &str) -> Probe {
+        let own = self.describe();
+        let new_address = self.discovery.known().new_address.clone();
+        let own_address = new_address.or_else(|| own.view()?.own_address().cloned());
+        message::describe(&self.endpoint, address, own_address.zip(Some(Box::new(own)))).await
     }
 
-    /// Returns this member's view of its cluster, or `None` if the directory is empty.
+    pub(super) fn describe(&self) -> Description {
+        let started = self.view();
+        if let Some(view) = &started {
+            self.discovery.note_leader(view.leader.is_some());
+        }
+        let unstarted = self.discovery.known().unstarted.clone().filter(|_| started.is_none());
+        let profile = self.discovery.profile(unstarted.is_some(), self.connected());
+
+        let view = started.or_else(|| unstarted.map(|format| self.view_of(&format)));
+        let standing =
+            view.map_or_else(|| self.empty_standing(profile.only_joins), Standing::Member);
+        Description {
+            process: self.process,
+            key: self.key,
+            codec: self.codec.to_owned(),
+            is_host: self.is_host,
+            standing,
+            profile: Some(profile),
+        }
+    }
+
+    fn empty_standing(&self, only_joins: bool) -> Standing {
+        let founders = self.discovery.known().resolved_peers.clone();
+        // Founders of an earlier release do not know `only_joins`.
+        let has_waited = !only_joins && self.opened_at.elapsed() >= FOUNDING_DELAY;
+        Standing::Empty { founders, has_waited, contact: self.contacts().first().cloned() }
+    }
+
+    /// Returns this member's view of its cluster, or `None` if it is not a member yet.
     pub(super) fn view(&self) -> Option<View> {
-        let format = self.format.get()?;
-        let (membership, leader) = match self.node() {
-            Some(node) => (node.membership(), node.watch().borrow().leader.map(Ballot::leader)),
-            None => (format.membership.clone(), None),
-        };
-        Some(View { cluster: format.cluster, replica: format.replica, membership, leader })
+        self.format.get().map(|format| self.view_of(format))
+    }
+
+    fn view_of(&self, format: &Format) -> View {
+        let membership = self.node().map_or_else(|| format.membership.clone(), Node::membership);
+        let leader = self.node().and_then(|node| node.watch().borrow().leader.map(Ballot::leader));
+        View { cluster: format.cluster, replica: format.replica, membership, leader }
+    }
+
+    /// Returns the other members with which heartbeats flow in both directions.
+    pub(super) fn connected(&self) -> Vec<ReplicaId> {
+        let Some(node) = self.node() else { return Vec::new() };
+        node.shared().published(|published| published.status.connected_peers.clone())
+    }
+
+    /// Returns the connected members and this one.
+    pub(super) fn up_members(&self) -> Vec<ReplicaId> {
+        let mut up = self.connected();
+        up.extend(self.format.get().map(|format| format.replica));
+        up
     }
 }

@@ -111,6 +111,8 @@ impl Settings {
             Kind::Advertise => {
                 address::reachable(self.advertise.insert(value.address()?))?;
             }
+            Kind::ClusterName => self.cluster_name = Some(value.name()?),
+            Kind::Application => self.application = Some(value.name()?),
             Kind::Codec => self.codec = value.codec()?,
             Kind::Admin => self.admin = value.admin(base)?,
             Kind::Preset => self.set_preset(value.is_wan()?)?,

@@ -7,6 +7,8 @@ use paxos_transport_quic::QuicError;
 use super::{Credentials, Settings, SettingsError, address, keys};
 use crate::error::StartError;
 
+const NAME_BYTES_MAX: usize = 255;
+
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 fn start_rule(error: StartError) -> String {
     if let StartError::Options(field) = error {
@@ -53,7 +55,34 @@ impl Settings {
                 return Err(invalid(key, why.to_owned()));
             }
         }
+        self.check_membership()?;
         self.check_tunables()
+    }
+
+    fn check_membership(&self) -> Result<(), SettingsError> {
+        for (key, name) in
+            [("cluster_name", &self.cluster_name), ("application", &self.application)]
+        {
+            if name.as_ref().is_some_and(|name| !(1..=NAME_BYTES_MAX).contains(&name.len())) {
+                return Err(
+                    self.violation("", &format!("{key} must have 1 to {NAME_BYTES_MAX} bytes"))
+                );
+            }
+        }
+
+        if self.expected_peers > VOTERS_MAX {
+            return Err(self.violation("", &format!("expected_peers must be at most {VOTERS_MAX}")));
+        }
+        if !(1..=VOTERS_MAX).contains(&self.voters_max) {
+            return Err(self.violation("", &format!("voters_max must be 1 to {VOTERS_MAX}")));
+        }
+        let shortest = self.config.election_timeout.saturating_mul(2);
+        if self.remove_after.is_some_and(|time| time < shortest) {
+            return Err(
+                self.violation("", "remove_after must be off, or at least twice election_timeout")
+            );
+        }
+        Ok(())
     }
 
     /// Like [`Settings::check`], with the further rule for a host of many groups.

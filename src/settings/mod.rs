@@ -44,6 +44,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use paxos_core::config::Config;
+use paxos_core::quorum::VOTERS_MAX;
 use paxos_storage::WalOptions;
 use paxos_transport_quic::Limits;
 
@@ -80,6 +81,21 @@ pub struct Settings {
     pub listen: Option<String>,
     /// The address that other nodes dial to reach this one, if it is not in `peers`.
     pub advertise: Option<String>,
+    /// The cluster's name. Nodes, directories and remote clients with different names stay apart.
+    pub cluster_name: Option<String>,
+    /// The application's name, which is checked like `cluster_name`.
+    pub application: Option<String>,
+    /// The fewest nodes that found a cluster. If it exceeds the length of `peers`, each DNS record
+    /// of a name is a peer. Default 0: whatever `peers` lists.
+    pub expected_peers: usize,
+    /// Whether this node may found a cluster if its directory is empty. Default true.
+    pub founding: bool,
+    /// Whether this node joins as a member that never votes. Default false.
+    pub observer: bool,
+    /// The most voters. Further nodes join as standbys. Default 31.
+    pub voters_max: usize,
+    /// The time after which the leader removes a member that stays down. Default never.
+    pub remove_after: Option<Duration>,
     /// The encoding of commands and snapshots. It is fixed when the directory is created.
     pub codec: Codec,
     /// The location of the admin socket, which `paxosctl` uses.
@@ -178,6 +194,13 @@ impl Default for Settings {
             client_names: Vec::new(),
             listen: None,
             advertise: None,
+            cluster_name: None,
+            application: None,
+            expected_peers: 0,
+            founding: true,
+            observer: false,
+            voters_max: VOTERS_MAX,
+            remove_after: None,
             codec: Codec::default(),
             admin: AdminSocket::default(),
             commit_delay: Duration::ZERO,

@@ -113,6 +113,12 @@ impl Value {
         }
     }
 
+    pub(super) fn name(&self) -> Result<String, String> {
+        // Two clusters would share a variable's name if it was not expanded.
+        let name = self.text().filter(|text| !text.contains(['$', '"', '\'']));
+        name.map(str::to_owned).ok_or_else(|| self.expected("a name without $ or quotes"))
+    }
+
     pub(super) fn address(&self) -> Result<String, String> {
         self.text().map(str::to_owned).ok_or_else(|| self.expected("\"HOST:PORT\""))
     }

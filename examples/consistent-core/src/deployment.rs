@@ -11,6 +11,8 @@ use crate::flags::Flags;
 use crate::tls::TlsFiles;
 use crate::url::{List, Url};
 
+/// The default of `--initial-cluster-token` in etcd, which is the same as giving none.
+const TOKEN_DEFAULT: &str = "etcd-cluster";
 const PEER_DEFAULT: &str = "localhost:2380";
 /// The secret of members with http peer URLs and no secret of their own. As in etcd, such members
 /// accept any peer.
@@ -67,6 +69,11 @@ impl Deployment {
         let settings = &mut deployment.settings;
         let dir = flags.data_dir.clone().or(settings.dir.take());
         settings.dir = Some(dir.unwrap_or_else(|| PathBuf::from(format!("{}.etcd", flags.name))));
+        let token = flags.initial_cluster_token.clone();
+        let token = token.filter(|token| !token.is_empty() && token != TOKEN_DEFAULT);
+        settings.cluster_name = token.or(settings.cluster_name.take());
+        settings.founding &= flags.initial_cluster_state != "existing";
+
         if let Some(millis) = flags.heartbeat_interval {
             settings.config.heartbeat_interval = Duration::from_millis(millis.into());
         }
@@ -181,11 +188,13 @@ impl Deployment {
             settings.peers = vec![own.address.clone()];
         }
         if flags.initial_cluster_state == "existing" {
-            // A node that is not among its own peers never founds a cluster.
             settings.peers.retain(|peer| *peer != own.address);
         }
         settings.listen.get_or_insert_with(|| listen_address(&own.address));
-        settings.advertise = Some(own.address.clone());
+        // As in etcd, a member may restart without the `--initial` flags, and keeps its address.
+        if !advertised.is_empty() || !settings.dir.as_deref().is_some_and(holds_member) {
+            settings.advertise = Some(own.address.clone());
+        }
         Ok(Some(own))
     }
 

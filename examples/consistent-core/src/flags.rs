@@ -43,6 +43,9 @@ pub(crate) struct Flags {
     /// With `existing`, an empty member joins a cluster and never founds one
     #[arg(long, value_name = "STATE", default_value = "new", value_parser = ["new", "existing"])]
     pub(crate) initial_cluster_state: String,
+    /// The cluster's name: members with different tokens stay apart
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) initial_cluster_token: Option<String>,
     /// Milliseconds between heartbeats [default: 100]
     #[arg(long, value_name = "MS")]
     pub(crate) heartbeat_interval: Option<u32>,
@@ -102,9 +105,6 @@ pub(crate) struct PeerTls {
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
 #[command(next_help_heading = "Accepted without effect")]
 struct NoEffect {
-    /// A cluster's id comes from its founders' keys
-    #[arg(long, value_name = "TEXT")]
-    initial_cluster_token: Option<String>,
     /// Snapshots are triggered by the size of the log
     #[arg(long, value_name = "N")]
     snapshot_count: Option<u64>,

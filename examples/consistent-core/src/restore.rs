@@ -44,12 +44,21 @@ pub(crate) struct Target {
     /// The member's directory
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The member's peer URL. `run` replaces it with its own while there is no other member
+    /// The member's peer URL. `run` replaces it with its own
     #[arg(long, value_name = "URL", default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: Url,
     /// Raises the revision by N and drops the history, so that no revision is used twice
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = 0..=BUMP_MAX)]
     bump_revision: i64,
+    /// No effect: give it to `run`
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// No effect: give it to `run`
+    #[arg(long, value_name = "LIST")]
+    initial_cluster: Option<String>,
+    /// No effect: give it to `run`
+    #[arg(long, value_name = "TEXT")]
+    initial_cluster_token: Option<String>,
 }
 
 /// Creates the first member of a new cluster from a backup file.
@@ -106,12 +115,25 @@ async fn memory_node(storage: MemoryStorage, machine: Machine) -> Result<Node<Ma
     builder.start(machine).await.map_err(|error| error.to_string())
 }
 
+/// Derives the backup's cluster id from its contents, so that members that restore the same data
+/// recognize each other.
+fn source_of(store: &Store) -> Result<ClusterId, String> {
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+    for piece in Writer::new(store) {
+        hash.update(&piece.map_err(|error| error.to_string())?);
+    }
+
+    let digest = hash.finish();
+    let first = digest.as_ref().first_chunk().expect("SHA-256 yields 32 bytes");
+    Ok(ClusterId::new(u128::from_le_bytes(*first)))
+}
+
 /// Writes a backup of `store` in the library's format.
 async fn export(store: &Store, file: &Path) -> Result<(), String> {
     let mut machine = Machine::new(Arc::default());
     let image = stream::iter(Writer::new(store)).boxed();
     machine.restore(Slot::ZERO, image).await.map_err(|error| error.to_string())?;
-    let node = memory_node(memory_storage(ClusterId::new(1)), machine).await?;
+    let node = memory_node(memory_storage(source_of(store)?), machine).await?;
     // A snapshot needs an applied slot. This command changes nothing.
     let client = node.client().with_timeout(REPLAY_TIMEOUT);
     client.execute(Command::Revoke(LeaseId::NONE)).await.map_err(|error| error.to_string())?;
@@ -163,9 +185,9 @@ impl Target {
         let (keys, leases, revision) = (store.size().0, store.leases_len(), store.revision().0);
         say(format_args!(
             "{dir} holds {keys} keys and {leases} leases at revision {revision}, as the only member \
-             of cluster {cluster}.\nStart it with `consistent-core run`. Do not repeat this on \
-             other members: start them with empty directories, and they join. Each must list this \
-             member in --initial-cluster."
+             of cluster {cluster}.\nStart it with `consistent-core run`. The other members join it, \
+             whether they are empty or restored from the same file. Each must list this member in \
+             --initial-cluster."
         ));
         Ok(())
     }

@@ -1,13 +1,12 @@
 //! `consistent-core run`: one member that founds or joins its cluster through [`paxos::service`].
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
-use paxos::{Change, Epoch, Health, Settings, SettingsError, Slot};
+use paxos::{Epoch, Health, Settings, SettingsError, Slot};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -37,6 +36,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Returns the store's defaults, overridden by the `PAXOS_*` variables.
 fn base_settings(options: &Options, allowance: Allowance) -> Result<Settings, SettingsError> {
     let mut settings = Settings::default();
+    settings.application = Some("consistent-core".to_owned());
     settings.config = replica::protocol_config(options);
     settings.node = replica::node_options();
     settings.network = allowance.transport_limits();
@@ -51,8 +51,6 @@ struct Opened {
     service: Service<Machine>,
     views: Views,
     was_empty: bool,
-    /// Set after [`adopt_address`], which cannot move a member once another has joined.
-    admits_joins: Arc<AtomicBool>,
 }
 
 /// Runs the member until a signal arrives or it stops by itself.
@@ -122,18 +120,8 @@ impl Opened {
         let (views, machine) = Views::with_machine();
         let service = service::open_machine(deployment.settings.clone(), machine).await;
         let service = service.map_err(|error| error.to_string())?;
-        let admits_joins = Arc::new(AtomicBool::new(false));
-        let admits = Arc::clone(&admits_joins);
-        service.screen_joins(move |client, address| {
-            let admits = admits.load(Ordering::Acquire);
-            async move {
-                if !admits {
-                    return Err("the leader is still starting".to_owned());
-                }
-                roster::screen(client, address).await
-            }
-        });
-        Ok(Self { service, views, was_empty, admits_joins })
+        service.screen_joins(roster::screen);
+        Ok(Self { service, views, was_empty })
     }
 
     /// Returns whether the member was stopped before it had caught up for the first time.
@@ -161,12 +149,8 @@ impl Opened {
         if is_new {
             service.ready().await.map_err(|error| error.to_string())?;
         }
-        if let Some(address) = &deployment.settings.advertise {
-            adopt_address(service, address).await?;
-        }
         let (cluster, membership) =
             service.cluster().zip(service.membership()).expect("the node is a member");
-        self.admits_joins.store(true, Ordering::Release);
         if self.was_empty && membership.epoch() == Epoch::FIRST && membership.voters().len() == 1 {
             tracing::warn!(
                 "founded a new, empty cluster, because {} was empty and no other member is listed. \
@@ -178,35 +162,14 @@ impl Opened {
         let Some(own) = membership.members().find(|own| Some(own.id) == service.id()) else {
             return Err(format!("the member stopped: {}", service.stopped().await));
         };
+        // A new address may not be recorded yet.
+        let advertised = deployment.settings.advertise.clone().map(|address| vec![address]);
+        let own = &paxos::Member { addresses: advertised.unwrap_or(own.addresses.clone()), ..own.clone() };
         let published = (&flags.name[..], &deployment.advertised_urls[..]);
         let roster = Roster::of_service(cluster, own, published, deployment.has_https_peers());
         let node = NodeHandle::Service(service.clone());
         Ok(Member::new(node, self.views.clone(), roster, flags.options.clone()))
     }
-}
-
-/// Moves a cluster's only member to the address in its flags, which may differ from the one given to
-/// `restore`. Others could not join it otherwise. In a larger cluster, only reports the difference.
-async fn adopt_address(service: &Service<Machine>, address: &str) -> Result<(), String> {
-    let membership = service.membership().expect("the node is a member");
-    let own = membership.members().find(|own| Some(own.id) == service.id());
-    let Some(own) = own.filter(|own| own.addresses != [address]) else { return Ok(()) };
-    let known = own.addresses.join(",");
-    if membership.members().count() > 1 {
-        tracing::warn!(
-            "the cluster knows this member as {known}, not {address}: to move it, remove it and \
-             start it with an empty directory"
-        );
-        return Ok(());
-    }
-    let moved = paxos::Member { addresses: vec![address.to_owned()], ..own.clone() };
-    let changed = service.reconfigure(Change::Addresses(moved)).await;
-    let changed = changed.map_err(|why| format!("cannot move from {known} to {address}: {why}"))?;
-    while service.membership().is_some_and(|known| known.epoch() < changed.epoch) {
-        sleep(POLL_PAUSE).await;
-    }
-    tracing::info!("moved this member from {known} to {address}");
-    Ok(())
 }
 
 fn banner(name: &str, roster: &Roster, deployment: &Deployment) {

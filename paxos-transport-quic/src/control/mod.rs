@@ -273,6 +273,11 @@ impl ControlEndpoint {
         Err(failure)
     }
 
+    /// Returns the IP addresses that [`ControlEndpoint::connect`] would try. Cancel safe.
+    pub async fn resolve(address: &str) -> std::io::Result<Vec<SocketAddr>> {
+        resolve::lookup(address).await
+    }
+
     /// Closes the sockets now, unless a transport has taken them.
     pub fn close(&self) {
         self.stop_accepting();

@@ -39,10 +39,11 @@ fn table(report: &MembersReport) -> Table {
     let mut table = Table::new(&["replica", "votes", "reached", "leads", "address"]);
     let voters = report.voters.iter().map(|member| (member, "yes"));
     let joins = |member: &MemberReport| report.joining.iter().find(|other| other.id == member.id);
-    let observers = report
-        .observers
-        .iter()
-        .map(|member| (member, if joins(member).is_some() { "soon" } else { "no" }));
+    let observers = report.observers.iter().map(|member| match joins(member) {
+        Some(_) => (member, "soon"),
+        None if member.is_standby => (member, "standby"),
+        None => (member, "no"),
+    });
     for (member, votes) in voters.chain(observers) {
         let MemberReport { id, addresses, .. } = member;
         let leads = if report.leader == Some(*id) { "leads" } else { "-" };

@@ -12,6 +12,6 @@ pub(crate) fn run(file: &str, dir: &str, address: &str) -> Result<(), Failure> {
     let cluster = restored.map_err(|error| Failure::Failed(error.to_string()))?;
     let last = backup.info().last;
     print_line(format_args!("{dir} is the only voter of the new cluster {cluster}, up to {last}"));
-    print_line("start it as usual; the other nodes join it when they start with empty directories");
+    print_line("start it as usual; the other nodes join it when they start, empty or restored too");
     Ok(())
 }

@@ -25,6 +25,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::table::Table;
 use crate::machine::StateMachine;
+use crate::service::address::moved_to;
 use crate::service::calls;
 use crate::service::error::OperationError;
 use crate::service::message::{self, Request, Response, View};
@@ -187,7 +188,7 @@ async fn run_rounds<M: StateMachine>(state: &State<M>, switch: &Switch, settings
         let Some(own) = view.membership.members().find(|host| host.id == view.replica) else {
             continue;
         };
-        let moved = addresses::moved_to(settings, own).filter(|_| !is_recorded);
+        let moved = moved_to(settings, own).filter(|_| !is_recorded);
         is_recorded |= is_caught_up && moved.is_none();
         let learned = {
             let mut table = state.gossip.table();
@@ -214,7 +215,8 @@ async fn run_rounds<M: StateMachine>(state: &State<M>, switch: &Switch, settings
             reachable.iter().filter_map(|host| learned.get(&host.id).or(host.addresses.first()));
         let (linked, now): (Vec<_>, _) = (linked.map(|at| canonical(at)).collect(), Instant::now());
         due.retain(|_, at| *at > now);
-        for address in state.founders.iter().chain(learned.values()) {
+        let listed = state.discovery.known().resolved_peers.clone();
+        for address in listed.iter().chain(learned.values()) {
             if !linked.contains(address) && !due.contains_key(address) {
                 due.insert(address.clone(), now + CONTROL_INTERVAL);
                 let address = address.clone();

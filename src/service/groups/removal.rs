@@ -129,6 +129,11 @@ impl HostChange<'_> {
 }
 
 impl Groups {
+    /// Returns the hosts on which any group is meant to have a replica.
+    pub(in crate::service) fn target_hosts(&self) -> BTreeSet<ReplicaId> {
+        self.catalog().entries().flat_map(|(_, entry)| entry.target.iter().copied()).collect()
+    }
+
     /// Refuses to go from `hosts` to `next` if that could cost a group its quorum or a replica.
     ///
     /// A removed host loses its links at once, and its replicas are rebuilt from the other voters.

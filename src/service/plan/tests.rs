@@ -17,6 +17,7 @@ fn empty_listing(key: u8, peers: &[&str]) -> Description {
         codec: "cbor".into(),
         is_host: false,
         standing,
+        profile: None,
     }
 }
 
@@ -153,7 +154,7 @@ fn copy_of_a_members_directory_does_not_take_its_id() {
 }
 
 #[test]
-fn member_reports_another_cluster_and_the_replacement_of_all_its_peers() {
+fn member_reports_the_replacement_of_all_its_peers() {
     let own = member_of(&founded(1), 1, None);
     let warning = |theirs: &Format| {
         needs_operator(
@@ -164,7 +165,7 @@ fn member_reports_another_cluster_and_the_replacement_of_all_its_peers() {
     };
     assert_eq!(warning(&founded(2)), None);
     let other = Format { cluster: ClusterId::new(5), ..founded(2) };
-    assert!(warning(&other).unwrap().contains("the node at b:1 belongs to cluster"));
+    assert_eq!(warning(&other), None, "another cluster is a conflict, which `contact` reports");
     let mut later = founded(2);
     for (address, key) in [("b:1", 7), ("c:1", 8)] {
         assert_eq!(warning(&later), None);
@@ -204,6 +205,56 @@ fn j5_every_join_takes_an_id_above_all_earlier_ones() {
     assert_eq!(join("c:1", 8), Change::Remove(ReplicaId::new(4)));
     assert_eq!(join("c:1", 8), Change::Replace { old, new: new(5, "c:1", 8) });
     assert_eq!(join("d:1", 9), Change::AddVoter(new(6, "d:1", 9)));
+}
+
+/// **J8** An empty node joins only a cluster that has its names, and whose members do not contradict
+/// its list of peers.
+#[test]
+fn j8_node_joins_only_a_cluster_that_fits_its_peers() {
+    for (own, peers, joins) in [
+        ("c:1", &["c:1"][..], true),
+        ("d:1", &["a:1"], true),
+        ("d:1", &["a:1", "x:1", "y:1"], true),
+        ("d:1", &["a:1", "d:1"], true),
+        ("d:1", &["a:1", "b:1", "d:1", "x:1"], true),
+        ("d:1", &["a:1", "b:1", "c:1", "d:1", "x:1", "y:1"], true),
+        ("d:1", &["d:1"], false),
+        ("c:1", &["x:1"], false),
+        ("c:1", &["c:1", "x:1"], false),
+        ("c:1", &["c:1", "x:1", "y:1"], false),
+        ("d:1", &["a:1", "d:1", "x:1"], false),
+    ] {
+        let member = |key| Some(member_of(&founded(key), key, Some(1)));
+        let node = empty_listing(7, peers);
+        let mut round = round([member(1), member(2), None]);
+        round.insert(own.to_owned(), Ok(node.clone()));
+
+        let step = settled(&mut Planner::new(&node, "[::]:1", Some(own)), &round);
+        if joins {
+            assert!(matches!(step, Step::Join { .. }), "{own} with {peers:?}: {step:?}");
+        } else {
+            assert_waits(&step, "contradict this node's peers");
+        }
+    }
+}
+
+/// **J7** Each record of a name that several nodes share is a peer. Founders have the same names,
+/// number at least `expected_peers`, and all have settings that allow founding.
+#[test]
+fn j7_founding_needs_equal_names_enough_peers_and_consent() {
+    let mut named = Profile::default();
+    named.names.cluster = Some("staging".to_owned());
+    let only_joins = Profile { only_joins: true, ..Profile::default() };
+    for (profile, expected) in [(named, "`cluster_name` is"), (only_joins, "forbid founding")] {
+        let third = Description { profile: Some(profile), ..empty(3) };
+        let round = round([Some(empty(1)), Some(empty(2)), Some(third)]);
+        assert_waits(&settled(&mut planner(1), &round), expected);
+    }
+
+    let mut planner = planner(1);
+    planner.set_peers(PEERS.map(Into::into).into(), 4);
+    let all = round([1, 2, 3].map(|key| Some(empty(key))));
+    assert_waits(&settled(&mut planner, &all), "`expected_peers` is 4");
 }
 
 /// One founder in the model of founding.

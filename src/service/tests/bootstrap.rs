@@ -115,7 +115,7 @@ async fn node_with_a_running_members_address_does_not_displace_it() {
     // A member that listens elsewhere is still running, even if its address is free.
     nodes[2].shutdown().await.unwrap();
     let moved = open(site.settings(2).listen(&site.addresses[4]), Words::default()).await.unwrap();
-    ready(&moved).await;
+    assert_eq!(count(&moved, "first").await, 1);
     mistaken.shutdown().await.unwrap();
     let usurper =
         open(site.settings(3).listen(&site.addresses[2]), Words::default()).await.unwrap();

@@ -36,8 +36,14 @@ fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinH
     let mut founders = site.addresses[..3].to_vec();
     founders.sort();
     let standing = Standing::Empty { founders, has_waited: true, contact: None };
-    let own =
-        Description { process: 0, key: key.pin(), codec: "cbor".into(), is_host: false, standing };
+    let own = Description {
+        process: 0,
+        key: key.pin(),
+        codec: "cbor".into(),
+        is_host: false,
+        standing,
+        profile: None,
+    };
     let answering = tokio::spawn(async move {
         while let Some(mut stream) = listener.accept().await {
             if message::read::<Request>(&mut *stream.link).await.is_ok() {
@@ -85,7 +91,11 @@ async fn resumes_after(reached: Reached, joins: bool) {
     let added = async || {
         let leader = usize::from(others[0].leader()?.number()) - 1;
         if joins {
-            let request = Request::Join { address: site.addresses[2].clone(), key: key.pin() };
+            let request = Request::Join {
+                address: site.addresses[2].clone(),
+                key: key.pin(),
+                as_observer: false,
+            };
             let limit = Duration::from_secs(10);
             drop(message::call(&endpoint, &site.addresses[leader], &request, limit).await);
         }

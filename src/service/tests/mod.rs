@@ -14,6 +14,8 @@ mod groups;
 mod handles;
 mod health;
 mod host_changes;
+mod mistakes;
+mod rollouts;
 mod test_cluster;
 
 use core::time::Duration;
@@ -92,6 +94,12 @@ impl Site {
         settings
     }
 
+    /// Returns the settings of `node` with other peers.
+    fn listing(&self, node: usize, peers: &[usize]) -> Settings {
+        let peers = peers.iter().map(|peer| self.addresses[*peer].clone()).collect();
+        Settings { peers, ..self.settings(node) }
+    }
+
     async fn open(&self, node: usize) -> AppNode<Words> {
         open(self.settings(node), Words::default()).await.unwrap()
     }
@@ -153,6 +161,21 @@ async fn count(node: &AppNode<Words>, word: &'static str) -> u64 {
 async fn waits_because(node: &AppNode<Words>, expected: &str) {
     let is_expected = |health| matches!(health, Health::Waiting(why) if why.contains(expected));
     eventually(expected, async || is_expected(node.health()).then_some(())).await;
+}
+
+/// Waits until the node's health contains `expected`.
+async fn reports(node: &AppNode<Words>, expected: &str) {
+    eventually(expected, async || node.health().to_string().contains(expected).then_some(())).await;
+}
+
+async fn start(settings: Settings) -> AppNode<Words> {
+    open(settings, Words::default()).await.unwrap()
+}
+
+async fn start_ready(settings: Settings) -> AppNode<Words> {
+    let node = start(settings).await;
+    ready(&node).await;
+    node
 }
 
 /// Waits until the node knows exactly these voters, and no observers.

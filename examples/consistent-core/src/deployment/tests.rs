@@ -108,3 +108,12 @@ fn directory_of_etcd_or_of_init_is_not_taken_for_empty() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn token_names_the_cluster_unless_it_is_the_default_of_etcd() {
+    let name = |line| deployment(line).unwrap().settings.cluster_name;
+
+    assert_eq!(name("--initial-cluster-token=staging").as_deref(), Some("staging"));
+    assert_eq!(name("--initial-cluster-token=etcd-cluster"), None);
+    assert!(!deployment(KUBEADM).unwrap().settings.founding);
+}

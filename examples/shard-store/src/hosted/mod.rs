@@ -69,6 +69,7 @@ pub struct Hosted {
 impl Hosted {
     /// Starts a host, which founds or joins its cluster in the background.
     pub async fn open(mut settings: Settings, options: Options) -> Result<Self, ServiceError> {
+        settings.application.get_or_insert_with(|| "shard-store".to_owned());
         settings.codec = Codec::Postcard;
         let started = Started::default();
         let registry = Arc::clone(&started);

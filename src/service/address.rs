@@ -1,0 +1,234 @@
+//! Checks at each start that the members can dial this node, and records a new address (rule J13).
+
+use core::time::Duration;
+use std::net::SocketAddr;
+
+use futures::future::join_all;
+use paxos_core::membership::{Change, Member};
+use tokio::time::{Instant, sleep};
+
+use crate::machine::StateMachine;
+use crate::node::{Node, control};
+use crate::problem::Problem;
+use crate::service::error::OperationError;
+use crate::service::message::{self, Request, View};
+use crate::service::plan::{canonical, has_address};
+use crate::service::state::{Running, State};
+use crate::service::{forward, peers};
+use crate::settings::Settings;
+
+const PROBLEM: &str = "address";
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A move that takes less time is not a problem.
+const QUIET_FOR: Duration = Duration::from_secs(2);
+
+/// Returns this node's address according to its settings, if the membership lacks it.
+///
+/// Without `advertise`, `listen` counts only if it can be dialled and nothing suggests that the
+/// recorded address still leads here: a name may resolve to it, and one in `peers` may be a proxy.
+pub(super) fn moved_to(settings: &Settings, own: &Member) -> Option<String> {
+    let listen = || {
+        let listen: SocketAddr = settings.listen.as_ref()?.parse().ok()?;
+        let can_be_dialled = !listen.ip().is_unspecified() && listen.port() != 0;
+        let is_obsolete = own.addresses.iter().all(|known| known.parse::<SocketAddr>().is_ok())
+            && !settings.peers.is_empty()
+            && !settings.peers.iter().any(|peer| has_address(own, peer));
+        (can_be_dialled && is_obsolete).then(|| listen.to_string())
+    };
+    let configured = settings.advertise.as_deref().map(canonical).or_else(listen);
+    configured.filter(|address| !has_address(own, address))
+}
+
+/// Waits until the membership has an address that leads to this node, and returns it. Cancel safe.
+pub(super) async fn confirm<M: StateMachine>(
+    state: &State<M>,
+    running: &Running<M>,
+    settings: &Settings,
+) -> String {
+    let mut failing_since = None;
+    loop {
+        if let Some(own) = state.view().as_ref().and_then(View::own) {
+            state.discovery.known().new_address = moved_to(settings, own);
+        }
+
+        // Until the barrier, the membership may be outdated.
+        if running.client.barrier().await.is_ok() {
+            match attempt(state, &running.node, settings).await {
+                Ok(Some(address)) => {
+                    state.discovery.known().new_address = None;
+                    state.problems.clear(PROBLEM);
+                    return address;
+                }
+                Ok(None) => {}
+                Err(_) if failing_since.get_or_insert_with(Instant::now).elapsed() < QUIET_FOR => {}
+                Err(cause) => {
+                    let remedy = "set `advertise` and `listen` to an address that the other \
+                                  members can dial, and restart this node";
+                    state.problems.report(Problem::unready(PROBLEM, cause, remedy));
+                    sleep(QUIET_FOR).await;
+                }
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Returns the address if it is recorded and works, or `None` after asking to record it.
+async fn attempt<M: StateMachine>(
+    state: &State<M>,
+    node: &Node<M>,
+    settings: &Settings,
+) -> Result<Option<String>, String> {
+    let Some(view) = state.view() else { return Ok(None) };
+    let Some(own) = view.own() else { return Ok(None) };
+    let Some(recorded) = own.addresses.first() else { return Ok(None) };
+
+    let mut new_address = moved_to(settings, own);
+    let mut is_obsolete = !settings.peers.iter().any(|peer| has_address(own, peer));
+    if new_address.is_none() || settings.advertise.is_none() {
+        let bound = state.endpoint.local_addr().map(|bound| bound.to_string());
+        for address in &own.addresses {
+            if bound.as_ref() == Some(address) {
+                return Ok(Some(address.clone()));
+            }
+            match message::describe(&state.endpoint, address, None).await {
+                Ok(found) if found.process == state.process => return Ok(Some(address.clone())),
+                // A name may lead to another node only because its DNS record is out of date.
+                Ok(_) => is_obsolete |= address.parse::<SocketAddr>().is_ok(),
+                Err(_) => {}
+            }
+        }
+    }
+    if settings.advertise.is_none() && is_obsolete {
+        new_address = listed_address(state).await.or(new_address);
+    }
+
+    let Some(address) = new_address else {
+        // Behind NAT, only others may be able to reach this node.
+        return match ask_members(state, &view, recorded).await {
+            Err(error) if !message::is_unknown_request(&error) => {
+                Err(format!("the cluster knows this node as {recorded}, but {error}"))
+            }
+            Ok(()) | Err(_) => Ok(Some(recorded.clone())),
+        };
+    };
+
+    let moved = match ask_members(state, &view, &address).await {
+        Ok(()) if view.is_leader() => record(node, &view, own, &address).await,
+        Err(error) if message::is_unknown_request(&error) && leads_here(state, &address).await => {
+            forward::reconfigure(state, change_of(own, &address)).await.map(drop)
+        }
+        outcome => outcome,
+    };
+    moved
+        .map(|()| None)
+        .map_err(|error| format!("cannot move from {recorded} to {address}: {error}"))
+}
+
+async fn leads_here<M: StateMachine>(state: &State<M>, address: &str) -> bool {
+    let probe = message::describe(&state.endpoint, address, None).await;
+    probe.is_ok_and(|node| node.process == state.process)
+}
+
+/// Returns the listed peer that is this node, if there is exactly one.
+async fn listed_address<M: StateMachine>(state: &State<M>) -> Option<String> {
+    let discovery = &state.discovery;
+    let peers = peers::resolve(&state.endpoint, &discovery.peers, discovery.expected_peers).await;
+    let probes: Vec<_> = peers.iter().map(|peer| leads_here(state, peer)).collect();
+
+    let mut own = peers.iter().zip(join_all(probes).await).filter(|(_, is_own)| *is_own);
+    let (address, _) = own.next()?;
+    own.next().is_none().then(|| address.clone())
+}
+
+/// Asks the leader to dial `address` and record it. The leader itself asks its connected peers.
+async fn ask_members<M: StateMachine>(
+    state: &State<M>,
+    view: &View,
+    address: &str,
+) -> Result<(), OperationError> {
+    let leader = view.leader.ok_or(OperationError::Unavailable("no leader is known".to_owned()))?;
+    let asked = if view.is_leader() { state.connected() } else { vec![leader] };
+    let request = Request::Move { address: address.to_owned(), process: state.process };
+
+    let mut outcome = Ok(());
+    for member in view.membership.members().filter(|member| asked.contains(&member.id)) {
+        let found_at = state.discovery.known().found_at.get(&member.id).cloned();
+        for target in found_at.iter().chain(&member.addresses) {
+            let called = message::call(&state.endpoint, target, &request, state.operation_timeout);
+            outcome = called.await.map(drop);
+            if outcome.is_ok() {
+                return outcome;
+            }
+        }
+    }
+    outcome
+}
+
+/// Answers [`Request::Move`].
+pub(super) async fn answer_move<M: StateMachine>(
+    state: &State<M>,
+    node: &Node<M>,
+    address: &str,
+    process: u64,
+) -> Result<(), OperationError> {
+    let unavailable = OperationError::Unavailable;
+    let found = message::describe(&state.endpoint, address, None).await;
+    let found =
+        found.map_err(|why| unavailable(format!("a member cannot reach it there: {why}")))?;
+
+    let view = state.view().expect("the replica runs");
+    let member = view.membership.members().find(|member| member.keys.contains(&found.key));
+    let member = member.filter(|_| found.process == process);
+    let member = member.ok_or_else(|| unavailable("another node answers there".to_owned()))?;
+    if !view.is_leader() || has_address(member, address) {
+        return Ok(());
+    }
+    record(node, &view, member, address).await
+}
+
+fn change_of(member: &Member, address: &str) -> Change {
+    Change::Addresses(Member { addresses: vec![address.to_owned()], ..member.clone() })
+}
+
+/// Changes a member's address, on the leader.
+pub(super) async fn record<M: StateMachine>(
+    node: &Node<M>,
+    view: &View,
+    member: &Member,
+    address: &str,
+) -> Result<(), OperationError> {
+    let based_on = Some(view.membership.epoch());
+    control::reconfigure_from(&node.shared(), change_of(member, address), based_on)
+        .await
+        .map_err(forward::of_change)?;
+
+    tracing::info!(address, "recorded the new address of {}", member.id);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos_core::ids::ReplicaId;
+
+    use super::*;
+    use crate::settings::Secret;
+
+    #[test]
+    fn listen_is_a_new_address_only_if_the_recorded_one_is_obsolete() {
+        let moved = |recorded: &str, peer: &str, listen: &str, advertise: Option<&str>| {
+            let mut settings = Settings::new("dir", [peer], Secret::generate()).listen(listen);
+            settings.advertise = advertise.map(str::to_owned);
+            let addresses = vec![recorded.to_owned()];
+            moved_to(&settings, &Member { addresses, ..Member::new(ReplicaId::new(1)) })
+        };
+        let (old, new, seed) = ("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3");
+        assert_eq!(moved(old, seed, new, None).as_deref(), Some(new));
+        assert_eq!(moved(old, old, new, Some("B:4")).as_deref(), Some("b:4"));
+        assert_eq!(moved(old, seed, new, Some(old)), None);
+        assert_eq!(moved(old, seed, old, None), None);
+        assert_eq!(moved(old, old, new, None), None);
+        assert_eq!(moved("a:1", seed, new, None), None);
+        assert_eq!(moved(old, seed, "0.0.0.0:2", None), None);
+    }
+}

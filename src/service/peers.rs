@@ -1,0 +1,82 @@
+//! Turns a name that several nodes share, such as a headless Service, into their addresses.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use futures::future::join_all;
+use paxos_core::quorum::VOTERS_MAX;
+use paxos_transport_quic::ControlEndpoint;
+use tokio::time::timeout;
+
+use crate::service::message;
+
+/// Returns the records of `name`, or none if it cannot be resolved.
+pub(super) async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<String> {
+    match timeout(endpoint.limits().handshake_timeout, ControlEndpoint::resolve(name)).await {
+        Ok(Ok(records)) => one_per_node(records),
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
+}
+
+/// Drops the records that usually repeat a node: loopback beside others, and IPv6 beside IPv4.
+fn one_per_node(mut records: Vec<SocketAddr>) -> Vec<String> {
+    if records.iter().any(|record| !record.ip().is_loopback()) {
+        records.retain(|record| !record.ip().is_loopback());
+    }
+    if records.iter().any(SocketAddr::is_ipv4) {
+        records.retain(SocketAddr::is_ipv4);
+    }
+
+    let records: BTreeSet<_> = records.iter().map(SocketAddr::to_string).collect();
+    records.into_iter().take(VOTERS_MAX).collect()
+}
+
+/// Returns one address for each node that `peers` names, sorted. Rule J7.
+pub(super) async fn resolve(
+    endpoint: &ControlEndpoint,
+    peers: &[String],
+    expected: usize,
+) -> Vec<String> {
+    let resolve_name = async |name: &String| {
+        let records = records(endpoint, name).await;
+        let is_shared = match records.len() {
+            0 => false,
+            _ if expected > peers.len() => true,
+            1 => false,
+            // The only peer must not found a cluster alone just because the others are slow.
+            _ => leads_to_several(endpoint, &records, peers.len() == 1 && expected == 0).await,
+        };
+        if is_shared { records } else { vec![name.clone()] }
+    };
+
+    let resolved = join_all(peers.iter().map(resolve_name)).await;
+    Vec::from_iter(resolved.into_iter().flatten().collect::<BTreeSet<_>>())
+}
+
+async fn leads_to_several(
+    endpoint: &ControlEndpoint,
+    records: &[String],
+    counts_silent: bool,
+) -> bool {
+    let probes = records.iter().map(|record| message::describe(endpoint, record, None));
+    let probes = join_all(probes).await;
+
+    let processes: BTreeSet<_> = probes.iter().flatten().map(|node| node.process).collect();
+    processes.len() > 1 || (counts_silent && probes.iter().any(Result::is_err))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_address_family_and_loopback_alias_are_not_further_nodes() {
+        let nodes = |records: &str| {
+            one_per_node(records.split(' ').map(|at| at.parse().expect("an address")).collect())
+        };
+
+        assert_eq!(nodes("[::1]:1 127.0.0.1:1 127.0.0.1:1"), ["127.0.0.1:1"]);
+        assert_eq!(nodes("127.0.1.1:1 [fd00::1]:1"), ["[fd00::1]:1"]);
+        assert_eq!(nodes("10.0.0.2:1 [fd00::1]:1 10.0.0.1:1"), ["10.0.0.1:1", "10.0.0.2:1"]);
+    }
+}

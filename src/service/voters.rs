@@ -1,0 +1,286 @@
+//! Decides which members vote (rule J12).
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::{Change, Member, Membership, OBSERVERS_MAX};
+use paxos_core::quorum::QuorumRule;
+use tokio::time::sleep;
+
+use crate::machine::StateMachine;
+use crate::node::{Node, control};
+use crate::problem::Problem;
+use crate::service::error::OperationError;
+use crate::service::forward;
+use crate::service::plan::has_address;
+use crate::service::reporter::Reporter;
+use crate::service::state::State;
+use crate::settings::Settings;
+use crate::standby::{is_standby, marker};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The fewest voters that survive a failure. No automatic change reduces the voters below this.
+const VOTERS_MIN: usize = 3;
+/// How long a member that `peers` does not list runs before the quorum may depend on it.
+const PROBATION: Duration = Duration::from_secs(300);
+/// Election timeouts for which a voter is down before a standby takes its vote.
+const REPLACE_TIMEOUTS: u32 = 10;
+const PROBLEM: &str = "awaiting_replacement";
+
+fn unmarked(member: &Member) -> Member {
+    let keys = member.keys.iter().copied().filter(|key| *key != marker(member.id));
+    Member { keys: keys.collect(), ..member.clone() }
+}
+
+pub(super) fn as_standby(member: &Member) -> Member {
+    let mut standby = unmarked(member);
+    standby.keys.push(marker(member.id));
+    standby
+}
+
+/// For how long each member has been up, or down, as the leader saw it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Presence(BTreeMap<ReplicaId, (bool, Duration)>);
+
+impl Presence {
+    /// Records which members are up, `elapsed` after the previous call.
+    pub(super) fn observe(&mut self, membership: &Membership, up: &[ReplicaId], elapsed: Duration) {
+        let observed = membership.members().map(|member| {
+            let is_up = up.contains(&member.id);
+            let earlier = self.time(member.id, is_up);
+            (member.id, (is_up, earlier.map_or(Duration::ZERO, |time| time + elapsed)))
+        });
+        self.0 = observed.collect();
+    }
+
+    fn time(&self, id: ReplicaId, is_up: bool) -> Option<Duration> {
+        self.0.get(&id).filter(|(was_up, _)| *was_up == is_up).map(|(_, time)| *time)
+    }
+
+    fn is_up_for(&self, member: &Member, time: Duration) -> bool {
+        self.time(member.id, true) >= Some(time)
+    }
+
+    fn is_down_for(&self, member: &Member, time: Duration) -> bool {
+        self.time(member.id, false) >= Some(time)
+    }
+}
+
+/// The settings that govern automatic changes. The leader's apply.
+#[derive(Clone, Debug)]
+pub(super) struct Policy {
+    peers: Vec<String>,
+    voters_max: usize,
+    replace_after: Duration,
+    remove_after: Option<Duration>,
+}
+
+impl Policy {
+    pub(super) fn of(settings: &Settings) -> Self {
+        let replace_after = settings.config.election_timeout.saturating_mul(REPLACE_TIMEOUTS);
+        Self {
+            peers: settings.peers.clone(),
+            voters_max: settings.voters_max,
+            replace_after: replace_after.min(settings.remove_after.unwrap_or(Duration::MAX)),
+            remove_after: settings.remove_after,
+        }
+    }
+
+    /// Returns whether `new` may become an additional voter now.
+    pub(super) fn may_add(
+        &self,
+        membership: &Membership,
+        presence: &Presence,
+        new: &Member,
+    ) -> bool {
+        let voters = membership.voters();
+        let additions = membership.joining().iter().filter(|joining| joining.replaces.is_none());
+        let total = voters.len() + additions.count() + 1;
+        let are_all_up = voters.iter().all(|voter| presence.is_up_for(voter, Duration::ZERO));
+
+        let proven = voters.iter().chain([new]).filter(|member| {
+            presence.is_up_for(member, PROBATION)
+                || self.peers.iter().any(|peer| has_address(member, peer))
+        });
+        are_all_up && total <= self.voters_max && proven.count().max(VOTERS_MIN) > total / 2
+    }
+
+    /// Returns the changes that are due, most urgent first, each with a line for the log.
+    fn due_changes(
+        &self,
+        membership: &Membership,
+        presence: &Presence,
+        leader: ReplicaId,
+    ) -> Vec<(Change, String)> {
+        let voters = membership.voters();
+        let joining = membership.joining();
+        let mut changes = Vec::new();
+
+        // Any other rule was written by an operator, for particular voters.
+        let is_majority = *membership.quorums().rule() == QuorumRule::Majority;
+        if is_majority {
+            changes.extend(self.promotions(membership, presence));
+        }
+        if is_majority
+            && voters.len() > self.voters_max.max(VOTERS_MIN)
+            && voters.iter().all(|voter| presence.is_up_for(voter, Duration::ZERO))
+            && let Some(surplus) = voters.iter().rfind(|voter| voter.id != leader)
+        {
+            let line = format!("make {} a standby, because of `voters_max`", surplus.id);
+            changes.push((exchange(membership, Some(surplus), None), line));
+        }
+
+        let is_crowded = membership.observers().len() > OBSERVERS_MAX / 2;
+        let may_lose_voter = is_majority && voters.len() > VOTERS_MIN;
+        for member in voters.iter().filter(|_| may_lose_voter).chain(membership.observers()) {
+            let is_candidate = is_standby(member) || joining.iter().any(|new| new.id == member.id);
+            let limit = self.remove_after.or((is_crowded && is_candidate).then_some(PROBATION));
+            if limit.is_some_and(|limit| presence.is_down_for(member, limit)) {
+                let line = format!("remove {}, which stays down", member.id);
+                changes.push((Change::Remove(member.id), line));
+            }
+        }
+
+        // An operator has promoted a standby. If it is demoted later, it must stay an observer.
+        for voter in voters.iter().filter(|voter| is_standby(voter)) {
+            let line = format!("record that {} is no longer a standby", voter.id);
+            changes.push((Change::Addresses(unmarked(voter)), line));
+        }
+        changes
+    }
+
+    fn promotions(&self, membership: &Membership, presence: &Presence) -> Vec<(Change, String)> {
+        let has_successor = |voter: &Member| {
+            let mut joining = membership.joining().iter();
+            joining
+                .any(|new| new.replaces == Some(voter.id) && presence.time(new.id, true).is_some())
+        };
+        let mut voters = membership.voters().iter();
+        let dead = voters
+            .find(|voter| presence.is_down_for(voter, self.replace_after) && !has_successor(voter));
+
+        let promotion = |standby: &Member| {
+            let line = match dead {
+                Some(dead) => {
+                    format!("give the vote of {}, which is down, to {}", dead.id, standby.id)
+                }
+                None if self.may_add(membership, presence, standby) => {
+                    format!("promote {}", standby.id)
+                }
+                None => return None,
+            };
+            Some((exchange(membership, dead, Some(standby)), line))
+        };
+        let standbys = membership.observers().iter().filter(|observer| is_standby(observer));
+        standbys
+            .filter(|standby| presence.is_up_for(standby, Duration::ZERO))
+            .filter_map(promotion)
+            .collect()
+    }
+}
+
+/// Returns the change that makes `demoted` a standby and `promoted` a voter, in one step.
+fn exchange(
+    membership: &Membership,
+    demoted: Option<&Member>,
+    promoted: Option<&Member>,
+) -> Change {
+    let voters = membership.voters().iter().filter(|voter| Some(*voter) != demoted);
+    let observers = membership.observers().iter().filter(|observer| Some(*observer) != promoted);
+    Change::Set {
+        voters: voters.cloned().chain(promoted.map(unmarked)).collect(),
+        observers: observers.cloned().chain(demoted.map(as_standby)).collect(),
+        rule: QuorumRule::Majority,
+    }
+}
+
+/// Updates and returns the leader's record of who is up.
+pub(super) fn observe<M: StateMachine>(
+    state: &State<M>,
+    membership: &Membership,
+    elapsed: Duration,
+) -> Presence {
+    let up = state.up_members();
+    let mut known = state.discovery.known();
+    known.presence.observe(membership, &up, elapsed);
+    known.presence.clone()
+}
+
+/// Makes the changes that are due while this node leads. Runs until it is cancelled.
+pub(super) async fn maintain<M: StateMachine>(state: Arc<State<M>>) {
+    let Ok(running) = state.started().await else { return };
+    let node = &running.node;
+    let mut reporter = Reporter::default();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if !node.watch().borrow().is_leader {
+            state.discovery.known().presence = Presence::default();
+            continue;
+        }
+
+        // Counting intervals keeps a pause of this process from passing for a member's absence.
+        let membership = node.membership();
+        let presence = observe(&state, &membership, CHECK_INTERVAL);
+        let policy = &state.discovery.policy;
+        for (change, line) in policy.due_changes(&membership, &presence, node.place.replica) {
+            match make_change(&state, node, &membership, change).await {
+                Ok(()) => {
+                    tracing::info!("changed the membership to {line}");
+                    break;
+                }
+                Err(error) if error.is_retryable() => tracing::debug!(%error, "cannot {line} yet"),
+                Err(error) => reporter.warn(&format!("cannot {line}: {error}")),
+            }
+        }
+    }
+}
+
+/// Makes an automatic change, unless it endangers a group or `membership` is no longer the newest.
+pub(super) async fn make_change<M: StateMachine>(
+    state: &State<M>,
+    node: &Node<M>,
+    membership: &Membership,
+    change: Change,
+) -> Result<(), OperationError> {
+    forward::check_groups(state, node, &change).await?;
+
+    let changed = control::reconfigure_from(&node.shared(), change, Some(membership.epoch())).await;
+    changed.map(drop).map_err(forward::of_change)
+}
+
+/// Waits while a member is down whose place this node has yet to take, so that a rollout does not
+/// stop another one. Cancel safe.
+pub(super) async fn wait_for_role<M: StateMachine>(state: &State<M>, has_just_joined: bool) {
+    while let Some(problem) = awaited_replacement(state, has_just_joined) {
+        state.problems.report(problem);
+        sleep(CHECK_INTERVAL).await;
+    }
+    state.problems.clear(PROBLEM);
+}
+
+fn awaited_replacement<M: StateMachine>(
+    state: &State<M>,
+    has_just_joined: bool,
+) -> Option<Problem> {
+    let view = state.view()?;
+    let up = state.up_members();
+
+    let down_voter = view.membership.voters().iter().find(|voter| !up.contains(&voter.id));
+    if let Some(voter) = down_voter.filter(|_| view.own().is_some_and(is_standby)) {
+        let cause = format!("{} is down, and this standby has not taken its vote yet", voter.id);
+        return Some(Problem::unready(PROBLEM, cause, "wait, or start that member"));
+    }
+
+    let groups = state.groups.get().filter(|_| has_just_joined)?;
+    let is_replaced = |id| view.membership.joining().iter().any(|new| new.replaces == Some(id));
+    let host =
+        groups.target_hosts().into_iter().find(|id| !up.contains(id) && !is_replaced(*id))?;
+    let cause = format!("{host} is down, and this new host has not taken over its replicas");
+    let remedy = "start that host. If it is gone, run `paxosctl remove`, or set `remove_after`";
+    Some(Problem::unready(PROBLEM, cause, remedy))
+}
+
+#[cfg(test)]
+mod tests;

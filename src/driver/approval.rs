@@ -214,7 +214,8 @@ impl<W: Waiter> Driver<W> {
         };
         let suffice =
             |known: &[u64]| question.shapes.iter().all(|shape| known.binary_search(shape).is_ok());
-        if question.responses.is_empty() && checker.approval(suffice).is_some() {
+        let is_unasked = question.responses.is_empty() && !question.shapes.is_empty();
+        if is_unasked && checker.approval(suffice).is_some() {
             return Verdict::Pass;
         }
 

@@ -47,7 +47,7 @@ impl<'run> Fleet<'run> {
             Target::Hosts => Program::ShardStore,
         };
         let paxosctl = Program::Paxosctl.find(options)?;
-        let mut provider = Provider::new(server.find(options)?, target, dir)?;
+        let mut provider = Provider::new(server.find(options)?, &paxosctl, target, dir)?;
 
         let members = (1..=options.nodes).map(|id| provider.machine(&format!("member-{id}")));
         let members = members.collect::<Result<_, _>>()?;

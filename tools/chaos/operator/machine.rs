@@ -18,6 +18,8 @@ const SETTINGS: [(&str, &str); 3] = [
     ("PAXOS_TRIM_TAIL_SLOTS", "64"),
     ("PAXOS_WAL_SEGMENT_BYTES", "2MiB"),
 ];
+/// Longer than any action keeps a member down that is to return with its directory.
+const REMOVE_AFTER: (&str, &str) = ("PAXOS_REMOVE_AFTER", "20s");
 /// The number of loopback addresses that are used in turn.
 const ADDRESSES: usize = 250;
 
@@ -27,13 +29,21 @@ pub(super) struct Provider {
     target: Target,
     dir: PathBuf,
     has_status_flag: bool,
+    has_remove_after: bool,
     secret: String,
     addresses_used: usize,
 }
 
 impl Provider {
-    pub(super) fn new(program: PathBuf, target: Target, dir: &Path) -> Result<Self, String> {
+    pub(super) fn new(
+        program: PathBuf,
+        paxosctl: &Path,
+        target: Target,
+        dir: &Path,
+    ) -> Result<Self, String> {
         let help = must(&program.to_string_lossy(), &["run", "--help"])?;
+        // Release 3a366149 has neither this verb nor that setting, and refuses unknown settings.
+        let has_remove_after = must(&paxosctl.to_string_lossy(), &["health", "--help"]).is_ok();
         let mut rng = Rng::new(std::process::id().into(), 0);
 
         Ok(Self {
@@ -41,6 +51,7 @@ impl Provider {
             target,
             dir: dir.to_owned(),
             has_status_flag: help.contains("--status"),
+            has_remove_after,
             secret: [(); 4].map(|()| format!("{:016x}", rng.next())).concat(),
             addresses_used: 0,
         })
@@ -82,6 +93,7 @@ impl Provider {
 
         let mut command = Command::new(&self.program);
         command.env_clear().envs(SETTINGS).env("PAXOS_SECRET", &self.secret);
+        command.envs(self.has_remove_after.then_some(REMOVE_AFTER));
         command.args(["run", "--dir"]).arg(&dir).args(["--peers", &peers.join(",")]);
         command.args([format!("--listen={address}"), format!("--advertise={address}")]);
         command.arg(format!("--clients={}", probe.clients));

@@ -336,7 +336,7 @@ async fn group_of_a_host_is_repaired_and_becomes_quiescent() {
     let all: Vec<_> = replicas.iter().map(|replica| replica.node().shared()).collect();
     until("the repair", || all[1].metrics().states_repaired == 1).await;
     assert_eq!(replicas[1].read(Ledger::balance).await, Ok(1));
-    assert!(hosts[1].prometheus().contains("divergence_alarm"));
+    until("the alarm", || hosts[1].prometheus().contains("divergence_alarm")).await;
 
     let wakes = || all.iter().map(|shared| shared.metrics().wakes).sum::<u64>();
     eventually("two seconds without a wake-up", async || {

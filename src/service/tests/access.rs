@@ -47,7 +47,7 @@ async fn is_refused(settings: &Settings, request: &Request, expected: &str) {
 }
 
 fn join_request(site: &Site) -> Request {
-    Request::Join { address: site.addresses[3].clone(), key: [7; 32] }
+    Request::Join { address: site.addresses[3].clone(), key: [7; 32], as_observer: false }
 }
 
 async fn wait_for_problem(node: &AppNode<Words>, name: &str, is_expected: bool) {

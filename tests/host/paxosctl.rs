@@ -144,6 +144,7 @@ async fn metrics_do_not_grow_with_groups_and_a_groups_backup_restores_as_a_node(
     assert!(panicking.execute(u64::MAX).await.is_err());
     operator.prints("groups --state stopped 1", "! group 20 has stopped on replica 1").await;
     operator.prints("metrics 1", "paxos_groups_quiescent{replica=\"1\"} 20\n").await;
+    operator.prints("health 1", "stopped (warning): group 20: ").await;
     let before = host.prometheus();
     for group in 2..=20 {
         host.retire(GroupId::new(group)).await.unwrap();
@@ -152,7 +153,13 @@ async fn metrics_do_not_grow_with_groups_and_a_groups_backup_restores_as_a_node(
     operator.prints("metrics 1", "paxos_groups_running{replica=\"1\"} 2\n").await;
     let after = host.prometheus();
     let [empty, before, after] = [&empty, &before, &after].map(|text| samples(text));
-    assert!(empty.keys().eq(before.keys()));
+    let added: Vec<_> = before.keys().filter(|name| !empty.contains_key(*name)).copied().collect();
+    let problems = ["groups_unavailable", "groups_under_replicated", "stopped"];
+    assert_eq!(
+        added,
+        problems.map(|name| format!(r#"paxos_problem{{name="{name}",severity="warning"}}"#))
+    );
+    assert_eq!(before.len(), empty.len() + added.len());
     assert!(before["paxos_elections_won_total{replica=\"1\"}"] >= 21.0);
     assert!(before["paxos_commands_applied_total{replica=\"1\"}"] >= 40.0);
     for (name, value) in before.iter().filter(|(name, _)| name.contains("_total")) {

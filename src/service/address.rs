@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use futures::future::join_all;
 use paxos_core::membership::{Change, Member};
+use paxos_transport_quic::Caller;
 use tokio::time::{Instant, sleep};
 
 use crate::machine::StateMachine;
@@ -169,6 +170,7 @@ async fn ask_members<M: StateMachine>(
 pub(super) async fn answer_move<M: StateMachine>(
     state: &State<M>,
     node: &Node<M>,
+    caller: &Caller,
     address: &str,
     process: u64,
 ) -> Result<(), OperationError> {
@@ -181,6 +183,10 @@ pub(super) async fn answer_move<M: StateMachine>(
     let member = view.membership.members().find(|member| member.keys.contains(&found.key));
     let member = member.filter(|_| found.process == process);
     let member = member.ok_or_else(|| unavailable("another node answers there".to_owned()))?;
+    // A description only claims its key.
+    if !caller.may_be(&Member { addresses: vec![address.to_owned()], ..member.clone() }) {
+        return Err(OperationError::Refused("only a member can move itself".to_owned()));
+    }
     if !view.is_leader() || has_address(member, address) {
         return Ok(());
     }

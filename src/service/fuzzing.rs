@@ -73,6 +73,7 @@ fn messages() -> Result<Vec<(&'static str, Value)>, ciborium::value::Error> {
         cbor!({ "version" => version, "address" => "a:1", "has_moved" => true, "load" => [1] })?;
     let update = cbor!({ "digest" => { 2 => version }, "entries" => [[2, entry]] })?;
     let gossip = cbor!({ "cluster" => cluster, "address" => "a:1", "update" => update })?;
+    let concession = cbor!({ "cluster" => cluster, "winner" => cluster, "address" => "a:1" })?;
     let view = cbor!({ "cluster" => cluster, "replica" => replica, "membership" => members })?;
     let empty = cbor!({ "founders" => ["a:1"], "has_waited" => true })?;
     let description = |standing: Value| {
@@ -85,6 +86,8 @@ fn messages() -> Result<Vec<(&'static str, Value)>, ciborium::value::Error> {
         ("describe", cbor!({ "Describe" => { "member" => "db1:7101" } })?),
         ("watch", cbor!({ "Watch" => 1 })?),
         ("join", cbor!({ "Join" => { "address" => "[::1]:7101", "key" => key } })?),
+        ("move", cbor!({ "Move" => { "address" => "a:1", "process" => 1 } })?),
+        ("concede", cbor!({ "Concede" => concession })?),
         ("change", cbor!({ "Change" => replacement })?),
         ("transfer", cbor!({ "Transfer" => replica })?),
         ("client", cbor!({ "Client" => replica })?),

@@ -110,7 +110,7 @@ async fn on_replica<M: StateMachine>(
         if !caller.may_be_node_at(&address) {
             return Err(not_a_node_at(&address.escape_debug().to_string()));
         }
-        address::answer_move(state, node, &canonical(&address), process).await?;
+        address::answer_move(state, node, caller, &canonical(&address), process).await?;
         return Ok(Response::Accepted);
     }
 

@@ -108,6 +108,12 @@ async fn client_secret_allows_only_commands_and_only_members_change_the_membersh
             is_refused(settings, &request, "not that of a node at a member's").await;
         }
     }
+    let endpoint = dialer(&client);
+    let address = site.addresses[0].clone();
+    let node = eventually("a description", async || describe(&endpoint, &address, None).await.ok());
+    let request = Request::Move { process: node.await.process, address };
+    is_refused(&site.settings(3), &request, "only a member").await;
+
     let error = open(client.clone(), Words::default()).await.unwrap_err();
     assert!(error.to_string().contains("it has the client secret"), "{error}");
 
@@ -117,7 +123,6 @@ async fn client_secret_allows_only_commands_and_only_members_change_the_membersh
     let address = &site.addresses[3];
     let _bound =
         ControlEndpoint::bind(address, &[], &key, credentials, client.network.clone()).unwrap();
-    let endpoint = dialer(&client);
     let refusal = async || {
         describe(&endpoint, address, None).await.err().filter(|why| why.contains("client secret"))
     };

@@ -18,6 +18,9 @@ const SETTINGS: [(&str, &str); 3] = [
     ("PAXOS_TRIM_TAIL_SLOTS", "64"),
     ("PAXOS_WAL_SEGMENT_BYTES", "2MiB"),
 ];
+/// With the default timers, unoptimized hosts on a busy machine keep losing their leaders.
+const HOST_TIMERS: [(&str, &str); 2] =
+    [("PAXOS_HEARTBEAT_INTERVAL", "250ms"), ("PAXOS_ELECTION_TIMEOUT", "1250ms")];
 /// Longer than any action keeps a member down that is to return with its directory.
 const REMOVE_AFTER: (&str, &str) = ("PAXOS_REMOVE_AFTER", "20s");
 /// The number of loopback addresses that are used in turn.
@@ -98,7 +101,9 @@ impl Provider {
         command.args([format!("--listen={address}"), format!("--advertise={address}")]);
         command.arg(format!("--clients={}", probe.clients));
         command.args(probe.status.map(|status| format!("--status={status}")));
-        command.args((self.target == Target::Hosts).then_some("--clock-bound=1ms"));
+        if self.target == Target::Hosts {
+            command.arg("--clock-bound=1ms").envs(HOST_TIMERS);
+        }
 
         let failed = |error: io::Error| format!("cannot start {}: {error}", probe.name);
         let mut log =

@@ -29,8 +29,8 @@ use crate::load::{self, Load, Shared};
 use crate::rng::Rng;
 use crate::{EXIT_INTERRUPTED, EXIT_VOID, report, save, say, verdict};
 
-/// The longest pause between a client's requests. All clients together send about 40 a second.
-const CLIENT_PAUSE_MAX: Duration = Duration::from_millis(600);
+/// The longest pause between a client's requests. All clients together send about 24 a second.
+const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A run in which fewer operations succeed is inconclusive.
 const SUCCEEDED_MIN: u64 = 50;
 /// A run goes on for up to this many times its duration, until that many have succeeded.

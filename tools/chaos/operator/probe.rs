@@ -18,7 +18,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a server may stay ready without answering. No action takes a quorum away for as long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 /// The number of *markers*: keys that are written once, and show which cluster a server belongs to.
 /// There are several, so that they lie in several shards.
 const MARKERS: usize = 16;

@@ -36,15 +36,15 @@ async fn five_hosts(site: &Site) -> [HostService; 5] {
     add(&a, 1, 10).await;
 
     let [d] = site.ready_hosts([3]).await;
-    let [e] = site.ready_hosts([4]).await;
+    let [spare] = site.ready_hosts([4]).await;
     eventually("five voters", async || (a.hosts()?.voters().len() == 5).then_some(())).await;
-    [a, b, c, d, e]
+    [a, b, c, d, spare]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn host_without_its_volume_is_not_replaced_while_a_group_lacks_a_live_quorum() {
     let site = Site::new().await;
-    let [a, b, c, _d, _e] = five_hosts(&site).await;
+    let [a, b, c, _d, _spare] = five_hosts(&site).await;
     b.shutdown().await.unwrap();
     c.shutdown().await.unwrap();
     let is_noticed = || a.gossip().iter().filter(|host| !host.is_reachable).count() == 2;
@@ -112,15 +112,15 @@ async fn observer_host_keeps_its_replicas_while_it_awaits_promotion() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_of_a_removed_host_is_rebuilt_on_a_host_that_is_up() {
     let site = Site::new().await;
-    let [a, b, c, d, e] = five_hosts(&site).await;
-    let ids = [&a, &b, &c, &d, &e].map(|host| host.id().unwrap());
+    let [a, b, c, d, spare] = five_hosts(&site).await;
+    let ids = [&a, &b, &c, &d, &spare].map(|host| host.id().unwrap());
 
     d.shutdown().await.unwrap();
     settled(async || a.move_replica(group(1), ids[2], ids[3]).await).await.unwrap();
     remove(&a, ids[2]).await;
 
     all_moved_to(&a, &[ids[0], ids[1], ids[4]].map(ReplicaId::number)).await;
-    assert_eq!(total(&e, 1).await, 11);
+    assert_eq!(total(&spare, 1).await, 11);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

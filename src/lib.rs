@@ -177,6 +177,11 @@ mod worker;
 #[doc = include_str!("../docs/state-machines.md")]
 mod guide {}
 
+/// Runs the code in the page on releases as doctests.
+#[cfg(all(doctest, feature = "service"))]
+#[doc = include_str!("../docs/releases.md")]
+mod releases {}
+
 pub use async_trait::async_trait;
 pub use paxos_core as core;
 #[cfg(feature = "wal")]

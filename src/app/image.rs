@@ -5,15 +5,21 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes};
+use ciborium_ll::Header;
 use paxos_core::ids::LogClock;
 
 use super::App;
-use crate::codec::cbor;
+use crate::codec::cbor::{self, item::Item, loss};
 
 const MAGIC: [u8; 8] = *b"PAXOSAPP";
 const VERSION: u16 = 1;
 /// Magic, version and clock.
 const HEADER_LEN: usize = 18;
+/// The first bytes of an array and a map whose length takes eight bytes. Earlier releases of this
+/// library read that form but never write it, so it marks an image as protected against dropped
+/// fields.
+const PROTECTED_ARRAY: u8 = 0x9b;
+const PROTECTED_MAP: u8 = 0xbb;
 
 /// The nesting limit for making an image. Restoring allows twenty times as much, so that a build
 /// with larger stack frames can read it.
@@ -23,36 +29,88 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-pub(super) fn encode<A: App>(state: &A, clock: LogClock) -> io::Result<Bytes> {
+pub(crate) fn encode<A: App>(state: &A, clock: LogClock) -> io::Result<Vec<u8>> {
     let mut image = MAGIC.to_vec();
     image.put_u16_le(VERSION);
     image.put_u64_le(clock.millis());
     cbor::append(state, NESTING_MAX, &mut image).map_err(invalid)?;
+    Ok(image)
+}
+
+/// Rewrites the length of the outermost array or map in eight bytes.
+#[expect(clippy::big_endian_bytes, reason = "CBOR is big-endian")]
+fn protect(image: &mut Vec<u8>) {
+    let state = Item(&image[HEADER_LEN..]);
+    let (Header::Array(declared) | Header::Map(declared)) = state.header() else { return };
+    let is_map = matches!(state.header(), Header::Map(_));
+    let len = declared.unwrap_or_else(|| state.children().count() / if is_map { 2 } else { 1 });
+    let body_start = image.len() - state.body().len();
+
+    if declared.is_none() {
+        // The end marker of an indefinite length.
+        image.pop();
+    }
+    let first = if is_map { PROTECTED_MAP } else { PROTECTED_ARRAY };
+    image.splice(HEADER_LEN..body_start, [first].into_iter().chain((len as u64).to_be_bytes()));
+}
+
+/// Checks that the result of [`encode`] restores the state that it was made from, and returns the
+/// image to store.
+pub(crate) fn finish<A: App>(mut image: Vec<u8>) -> io::Result<Bytes> {
+    cbor::verify::<A>(&image[HEADER_LEN..], NESTING_MAX).map_err(invalid)?;
+    protect(&mut image);
     Ok(image.into())
 }
 
-/// Checks that the result of [`encode`] restores the state that it was made from.
-pub(super) fn verify<A: App>(image: &[u8]) -> io::Result<()> {
-    cbor::verify::<A>(&image[HEADER_LEN..], NESTING_MAX).map_err(invalid)
-}
-
-pub(super) fn decode<A: App>(image: &[u8]) -> io::Result<(A, LogClock)> {
+/// Restores a state. It may lack only the data of `drop_fields` and [`App::REMOVED_FIELDS`].
+pub(crate) fn decode<A: App>(image: &[u8], drop_fields: &[String]) -> io::Result<(A, LogClock)> {
     let Some(mut rest) = image.strip_prefix(&MAGIC).filter(|_| image.len() >= HEADER_LEN) else {
         return Err(invalid(
             "the snapshot was not made by an `App`; run the program that created this cluster",
         ));
     };
-    let (version, clock) = (rest.get_u16_le(), LogClock::from_millis(rest.get_u64_le()));
+    let version = rest.get_u16_le();
+    let clock = LogClock::from_millis(rest.get_u64_le());
     if version != VERSION {
         return Err(invalid(format!(
             "the app's snapshot has version {version}, but this release reads {VERSION}; upgrade it"
         )));
     }
+
     let state = cbor::decode(rest, cbor::STORED_NESTING_MAX).map_err(|error| {
         invalid(format!(
             "{error}; if the type has changed, give new fields `#[serde(default)]` and renamed \
              ones `#[serde(alias)]`"
         ))
     })?;
+    check_dropped(rest, &state, drop_fields)?;
     Ok((state, clock))
 }
+
+fn check_dropped<A: App>(encoded: &[u8], state: &A, drop_fields: &[String]) -> io::Result<()> {
+    let mut allowed = drop_fields.to_vec();
+    allowed.extend(A::REMOVED_FIELDS.iter().map(|name| (*name).to_owned()));
+    let losses = loss::dropped(encoded, state, &allowed, cbor::STORED_NESTING_MAX);
+    let losses = losses.map_err(invalid)?;
+    if losses.is_empty() {
+        return Ok(());
+    }
+
+    let paths = losses.iter().map(|loss| format!("`{}`", loss.path)).collect::<Vec<_>>().join(", ");
+    if !matches!(encoded.first(), Some(&(PROTECTED_ARRAY | PROTECTED_MAP))) {
+        // The program may have removed these fields when that needed no declaration.
+        tracing::warn!(
+            "dropping {paths} from a snapshot: this release's state has no place for it"
+        );
+        return Ok(());
+    }
+    let names: Vec<_> = losses.iter().map(|loss| &loss.name).collect();
+    Err(invalid(format!(
+        "it holds data in {paths} that this release would drop; give a renamed field \
+         `#[serde(alias)]`, or, to delete the data, list {names:?} in `App::REMOVED_FIELDS` or in \
+         the setting `drop_fields` (PAXOS_DROP_FIELDS)"
+    )))
+}
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,7 @@
 //! machine takes an `App` too.
 
 mod context;
-mod image;
+pub(crate) mod image;
 mod inspect;
 mod read;
 mod replicated;
@@ -74,7 +74,8 @@ use crate::machine::StateDigest;
 ///
 /// Commands stay in the log and states in snapshots, so a new release must read the old ones.
 /// [`crate::Cbor`] lists the changes that are compatible, such as new variants and new fields with
-/// `#[serde(default)]`. An old command must also keep its effect.
+/// `#[serde(default)]`. An old command must also keep its effect. List a field that you remove
+/// from the state in [`App::REMOVED_FIELDS`].
 ///
 /// During a rolling upgrade, a command that a reachable member would misread is rejected with the
 /// retryable [`crate::Rejection::Unsupported`]. A new field passes while it holds its default. An
@@ -92,7 +93,7 @@ use crate::machine::StateDigest;
 ///
 /// Before the log is trimmed, a background thread decodes the snapshot again, which briefly takes
 /// the memory of a second state. If the state cannot be restored as it is, or is nested deeper than
-/// 8,000 levels, the node logs "cannot make a snapshot" with the cause, keeps its log and retries.
+/// 8,000 levels, the node reports the field in its health, keeps its log and retries.
 ///
 /// Implement [`crate::StateMachine`] instead when that pause or memory is too much, when the state
 /// lives in a database, or when applying needs `async` or whole batches.
@@ -101,6 +102,13 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     type Command: Serialize + DeserializeOwned + Send + 'static;
     /// The result of a command.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
+
+    /// The serialized names of the fields that were removed from the state on purpose, at any depth.
+    ///
+    /// A node refuses a snapshot with data that its state has no place for, because that is also
+    /// what a forgotten `#[serde(alias)]` or a rollback looks like. Data in and below these fields
+    /// is dropped instead. Keep a name for as long as a snapshot or a backup may hold it.
+    const REMOVED_FIELDS: &'static [&'static str] = &[];
 
     /// Applies one command and returns its reply. It should return quickly, and must not block.
     ///

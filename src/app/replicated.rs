@@ -37,6 +37,7 @@ pub struct Replicated<A> {
     clock: LogClock,
     level: u32,
     queries: QueryHandler<A>,
+    drop_fields: Vec<String>,
 }
 
 impl<A: App> Replicated<A> {
@@ -47,13 +48,28 @@ impl<A: App> Replicated<A> {
             clock: LogClock::default(),
             level: 0,
             queries: QueryHandler::new(),
+            drop_fields: Vec::new(),
         }
+    }
+
+    /// Lets a snapshot be restored without these fields, as [`crate::Settings::drop_fields`] does.
+    #[must_use]
+    pub fn drop_fields(mut self, names: &[String]) -> Self {
+        self.drop_fields = names.to_vec();
+        self
     }
 
     /// Returns the highest clock of any applied batch.
     #[cfg(feature = "sim")]
     pub(crate) fn clock(&self) -> LogClock {
         self.clock
+    }
+
+    /// Returns the state of a machine that has not been started.
+    #[cfg(feature = "sim")]
+    pub(crate) fn into_state(self) -> A {
+        let state = Arc::into_inner(self.state).expect("only a started machine shares its state");
+        state.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Borrows the app's state.
@@ -124,7 +140,7 @@ impl<A: App> StateMachine for Replicated<A> {
         let encode =
             move || image::encode(&*state.read().unwrap_or_else(PoisonError::into_inner), clock);
         let image = on_thread(encode).await.map_err(SnapshotError::Io)?;
-        let verified = on_thread(move || image::verify::<A>(&image).map(|()| image));
+        let verified = on_thread(move || image::finish::<A>(image));
         Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed())
     }
 
@@ -134,9 +150,10 @@ impl<A: App> StateMachine for Replicated<A> {
             image.extend_from_slice(&chunk.map_err(SnapshotError::Io)?);
         }
         let state = Arc::clone(&self.state);
+        let drop_fields = self.drop_fields.clone();
         // Dropping the old state takes time and stack too.
         let replace = move || {
-            let (restored, clock) = image::decode(&image)?;
+            let (restored, clock) = image::decode(&image, &drop_fields)?;
             *state.write().unwrap_or_else(PoisonError::into_inner) = restored;
             Ok(clock)
         };

@@ -5,10 +5,13 @@
 //! - Every traversal is bounded in depth and stack use.
 //! - Bytes that [`encode`] returns have been decoded once, to a value that encodes alike.
 
+pub(crate) mod diff;
 pub(crate) mod digest;
 pub(crate) mod fields;
 mod fingerprint;
 mod inspect;
+pub(crate) mod item;
+pub(crate) mod loss;
 mod outline;
 mod reader;
 mod writer;
@@ -20,6 +23,7 @@ use std::io;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::item::Item;
 use super::limits::{Fault, Guard};
 use super::{CodecError, CommandCodec, DEFAULT_NESTING_MAX, Encoded, Inspector};
 
@@ -47,8 +51,9 @@ const MESSAGE_CHARS_MAX: usize = 500;
 /// `serde_bytes` for binary data.
 ///
 /// Encoding fails, with the cause, if the bytes would not decode, or would decode to a value that
-/// serializes differently. It also fails beyond [`DEFAULT_NESTING_MAX`] levels of nesting. Inside
-/// `serde_json::Value`, `tag`, `untagged` and `flatten`, each level counts as eight.
+/// serializes differently, apart from text that its type normalizes. It also fails beyond
+/// [`DEFAULT_NESTING_MAX`] levels of nesting. Inside `serde_json::Value`, `tag`, `untagged` and
+/// `flatten`, each level counts as eight.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cbor;
 
@@ -94,7 +99,12 @@ pub(crate) fn append<T: Serialize>(
     nesting_max: usize,
     out: &mut Vec<u8>,
 ) -> Result<(), CodecError> {
-    writer::write(value, nesting_max, out).map_err(|fault| error::<T>("encode", fault))
+    let start = out.len();
+    writer::write(value, nesting_max, &mut *out).map_err(|fault| {
+        // Stands for the value that failed.
+        out.push(0);
+        error::<T>("encode", Item(&out[start..]).locate(fault, out.len() - start))
+    })
 }
 
 /// Decodes all of `bytes`.
@@ -106,7 +116,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
 }
 
 /// Checks that freshly encoded `bytes` decode to a value with the same encoding, in any order: two
-/// equal hash maps iterate differently.
+/// equal hash maps iterate differently. A type may normalize a text, such as `-0` to `0`.
 pub(crate) fn verify<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     nesting_max: usize,
@@ -114,23 +124,32 @@ pub(crate) fn verify<T: Serialize + DeserializeOwned>(
     let refuse = |why: fmt::Arguments<'_>| error::<T>("encode", why);
     let copy: T = reader::read(bytes, nesting_max)
         .map_err(|fault| refuse(format_args!("it could not be decoded again: {fault}")))?;
-    let (mut written, mut rewritten) = (Histogram([0; 256]), Histogram([0; 256]));
-    written.add(bytes);
+
+    let mut rewritten = Histogram::of(&[]);
     writer::write(&copy, nesting_max, &mut rewritten).map_err(|f| error::<T>("encode", f))?;
-    if written.0 != rewritten.0 {
+    if Histogram::of(bytes) != rewritten
+        && let Some(path) = loss::altered(bytes, copy, nesting_max)?
+    {
         return Err(refuse(format_args!(
-            "it would be decoded as a different value; look for `skip_deserializing`, for \
-             `untagged` variants that overlap, and for `Serialize` and `Deserialize` \
-             implementations that disagree"
+            "`{path}` would be decoded as a different value; make its `Deserialize` read what its \
+             `Serialize` writes, and mark a cache `skip` instead of `skip_deserializing`"
         )));
     }
     Ok(())
 }
 
 /// The number of occurrences of each byte value.
+#[derive(PartialEq)]
 struct Histogram([usize; 256]);
 
 impl Histogram {
+    #[inline]
+    fn of(bytes: &[u8]) -> Self {
+        let mut histogram = Self([0; 256]);
+        histogram.add(bytes);
+        histogram
+    }
+
     fn add(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0[usize::from(*byte)] += 1;

@@ -20,9 +20,13 @@ use crate::mailbox::{
     ApplyMsg, Image, ImageResult, OpenRequest, SnapshotEvent, SnapshotJob, SnapshotRequest,
 };
 use crate::pipeline::waiters::Waiter;
+use crate::problem::Problem;
 use crate::snapshot::frame::{self, Name, SnapshotFrame};
 use crate::snapshot::receive::Act;
 use crate::snapshot::status::SnapshotInfo;
+
+/// The problem that lasts from a failed snapshot until the next one succeeds.
+const SNAPSHOT_FAILED: &str = "snapshot_failed";
 
 /// The action to take for a received snapshot.
 #[derive(Debug)]
@@ -414,6 +418,7 @@ impl<W: Waiter> Driver<W> {
             Ok(info) => {
                 (maker.took, maker.last_at, maker.failed) = (now.since(began), now, None);
                 maker.retry.succeeded();
+                self.shared.problems.clear(SNAPSHOT_FAILED);
                 self.shared.meters.snapshots_made.add(1);
                 let (took, SnapshotInfo { slot, bytes, .. }) = (maker.took, info);
                 tracing::info!(replica = %self.id, %slot, bytes, ?took, "made a snapshot");
@@ -422,6 +427,15 @@ impl<W: Waiter> Driver<W> {
                 let again_in = maker.retry.failed(now);
                 maker.failed = Some(why.to_string());
                 tracing::warn!(replica = %self.id, %why, ?again_in, "cannot make a snapshot");
+                if let MakeSnapshotError::Failed(cause) = why {
+                    self.shared.problems.report(Problem::warning(
+                        SNAPSHOT_FAILED,
+                        format!(
+                            "cannot make a snapshot, so the log grows and backups fail: {cause}"
+                        ),
+                        "correct the cause, and confirm it with `paxosctl snapshot`",
+                    ));
+                }
             }
         }
         let requests: Vec<SnapshotRequest> = core::mem::take(&mut maker.requests);

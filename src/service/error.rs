@@ -63,15 +63,19 @@ pub enum ServiceError {
     #[error("{0}")]
     Conflict(String),
     /// The node has stopped.
-    #[error("{}{}", .0, rejoining(.0))]
+    #[error("{}{}", .0, remedy(.0))]
     Stopped(StopReason),
     /// A remote client reached no member. Holds the reason for each peer.
     #[error("cannot reach the cluster: {0}")]
     Unreachable(String),
 }
 
-/// Returns how a node that cannot restart from its directory becomes a member again.
-fn rejoining(reason: &StopReason) -> &'static str {
+/// Returns what to do about a node that a restart does not bring back.
+fn remedy(reason: &StopReason) -> &'static str {
+    if matches!(reason, StopReason::Apply { .. }) {
+        return "; keep the directory: `paxosctl log show` prints the slot's commands, and a release \
+                that handles them starts from it";
+    }
     let is_final = matches!(
         reason,
         StopReason::Halt(Halt::Removed { .. } | Halt::Refused { .. })

@@ -119,7 +119,7 @@ use crate::settings::Settings;
 /// Fails if a setting is missing or invalid, the port is in use, or the directory is in use,
 /// damaged, or was created with another codec or secret.
 pub async fn open<A: App>(settings: Settings, state: A) -> Result<AppNode<A>, ServiceError> {
-    let machine = Replicated::new(state);
+    let machine = Replicated::new(state).drop_fields(&settings.drop_fields);
     let queries = machine.queries();
     let service = open_machine(settings, machine).await?;
     service.serve_clients();

@@ -114,6 +114,7 @@ impl Settings {
             Kind::ClusterName => self.cluster_name = Some(value.name()?),
             Kind::Application => self.application = Some(value.name()?),
             Kind::Codec => self.codec = value.codec()?,
+            Kind::DropFields => self.drop_fields = value.field_names()?,
             Kind::Admin => self.admin = value.admin(base)?,
             Kind::Preset => self.set_preset(value.is_wan()?)?,
             Kind::Tunable(field) => {

@@ -36,6 +36,7 @@ pub(super) enum Kind {
     ClusterName,
     Application,
     Codec,
+    DropFields,
     Admin,
     Preset,
     /// A field of one of the option structs.
@@ -152,6 +153,7 @@ const BASICS: &[Key] = &[
         kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.remove_after)),
     },
     Key { name: "codec", kind: Kind::Codec },
+    Key { name: "drop_fields", kind: Kind::DropFields },
     Key { name: "admin", kind: Kind::Admin },
     Key { name: "commit_delay", kind: Kind::Tunable(|all| Field::Time(&mut all.commit_delay)) },
     Key { name: "host.replicas", kind: Kind::Tunable(|all| Field::Count(&mut all.group_replicas)) },

@@ -98,6 +98,9 @@ pub struct Settings {
     pub remove_after: Option<Duration>,
     /// The encoding of commands and snapshots. It is fixed when the directory is created.
     pub codec: Codec,
+    /// Fields of an app's state whose data a snapshot may lose when it is restored, for a rollback
+    /// to a release that lacks them. See [`crate::App::REMOVED_FIELDS`].
+    pub drop_fields: Vec<String>,
     /// The location of the admin socket, which `paxosctl` uses.
     pub admin: AdminSocket,
     /// See [`crate::Builder::commit_delay`]. Default zero.
@@ -202,6 +205,7 @@ impl Default for Settings {
             voters_max: VOTERS_MAX,
             remove_after: None,
             codec: Codec::default(),
+            drop_fields: Vec::new(),
             admin: AdminSocket::default(),
             commit_delay: Duration::ZERO,
             config: Config::default(),

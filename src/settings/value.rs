@@ -139,6 +139,10 @@ impl Value {
             .ok_or_else(|| self.expected("\"cbor\" or \"postcard\""))
     }
 
+    pub(super) fn field_names(&self) -> Result<Vec<String>, String> {
+        self.addresses().map_err(|_| self.expected("a list of field names"))
+    }
+
     /// Returns whether the value names the preset `wan` rather than `lan`.
     pub(super) fn is_wan(&self) -> Result<bool, String> {
         if !self.is_one_of(&["lan", "wan"]) {

@@ -1,5 +1,7 @@
 //! Runs an [`App`] in the simulator.
 
+mod rollout;
+
 use core::fmt::Debug;
 use std::sync::Arc;
 
@@ -7,9 +9,10 @@ use paxos_core::sim::Rng;
 use paxos_core::sim::linear::Specification;
 use serde::Serialize;
 
+use self::rollout::{AnyApp, Logged, Release, Rollout};
 use super::ledger::Moment;
 use super::witness::explains;
-use super::{Answer, HistoryOf, Question, Simulation};
+use super::{Answer, HistoryOf, Question, Simulation, digest_of};
 use crate::app::{self, App, Context, Read, Replicated, Reply};
 use crate::codec::{Cbor, CodecError, DEFAULT_NESTING_MAX, cbor};
 
@@ -19,7 +22,8 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     ///
     /// After every slot and every restored snapshot, each replica's state and replies are compared
     /// by [`app::digest`], so hash maps and hash sets may differ in order. A seed also fails if
-    /// the state cannot be saved in a snapshot. The run panics if the state has no digest.
+    /// the state cannot be saved in a snapshot. The run panics if the state has no digest. The
+    /// cluster is raised to [`App::level`] at a random point.
     ///
     /// ```
     /// use std::collections::HashSet;
@@ -54,9 +58,13 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
         make: impl Fn() -> A + Send + Sync + 'static,
         workload: impl Fn(&mut Rng) -> Question<A::Command, Read<A>> + Send + Sync + 'static,
     ) -> Self {
+        let level = make().level();
         let mut simulation = Self::new(move || Replicated::new(make()), workload)
             .codec(Cbor)
-            .digest(|machine| digest(&(&*machine.state(), machine.clock().millis())) as u64);
+            .raise_level(level)
+            .digest(|machine| {
+                digest(&(state_digest(&*machine.state()), machine.clock().millis())) as u64
+            });
         simulation.setting.unordered = Some(|reply| digest(reply.as_ref()).to_le_bytes().into());
         simulation
     }
@@ -79,6 +87,87 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
         }));
         self
     }
+
+    /// Also tests a rolling upgrade to another release. `make` returns its initial state, and
+    /// `workload` draws its commands.
+    ///
+    /// Three replicas apply the log that each seed chose, take snapshots at random slots, and restart
+    /// one at a time as the new release. New commands are mixed in: at first those that the old
+    /// release reads whole, and after the upgrade, at the new level, all of them.
+    ///
+    /// A seed fails if a release cannot read a command, a reply or a snapshot, if it would drop a
+    /// snapshot's data, or if replies or states differ. The failure names the step and the field.
+    #[must_use]
+    pub fn upgrade_to<B: App>(
+        self,
+        make: impl Fn() -> B + Send + Sync + 'static,
+        workload: impl Fn(&mut Rng) -> B::Command + Send + Sync + 'static,
+    ) -> Self {
+        self.roll_out(&[Release::New], make, workload)
+    }
+
+    /// Like [`Simulation::upgrade_to`], but rolls all replicas back and upgrades them again before
+    /// anything is sent that only the new release reads.
+    #[must_use]
+    pub fn upgrade_and_roll_back<B: App>(
+        self,
+        make: impl Fn() -> B + Send + Sync + 'static,
+        workload: impl Fn(&mut Rng) -> B::Command + Send + Sync + 'static,
+    ) -> Self {
+        self.roll_out(&[Release::New, Release::Old, Release::New], make, workload)
+    }
+
+    fn roll_out<B: App>(
+        mut self,
+        plan: &'static [Release],
+        make_new: impl Fn() -> B + Send + Sync + 'static,
+        workload: impl Fn(&mut Rng) -> B::Command + Send + Sync + 'static,
+    ) -> Self {
+        let make_old = Arc::clone(&self.setting.make);
+        let make = move |release| -> Box<dyn AnyApp> {
+            match release {
+                Release::Old => Box::new(make_old().into_state()),
+                Release::New => Box::new(make_new()),
+            }
+        };
+        let draw = move |rng: &mut Rng| {
+            let command = workload(rng);
+            Ok((B::level_of(&command), cbor::encode(&command).map_err(|error| error.0)?))
+        };
+
+        self.setting.checks.push(Arc::new(move |history, log, moments| {
+            let encode = |(cx, command)| Ok((cx, cbor::encode(command)?));
+            let commands: Result<Vec<Logged>, CodecError> =
+                logged_commands::<A>(history, log, moments).map(encode).collect();
+            let rng = Rng::new(digest_of(&(log, moments.last().map(|last| last.clock))));
+            Rollout::new(&make, &draw, rng).run(plan, &commands.map_err(|error| error.0)?)
+        }));
+        self
+    }
+}
+
+/// Returns the applied commands in log order, each with its context.
+fn logged_commands<'a, A: App>(
+    history: &'a HistoryOf<Replicated<A>>,
+    log: &'a [usize],
+    moments: &'a [Moment],
+) -> impl Iterator<Item = (Context, &'a A::Command)> {
+    assert_eq!(log.len(), moments.len(), "every applied command is in the history");
+    log.iter().zip(moments).map(|(index, moment)| {
+        let Question::Command(command) = &history.operations()[*index].call else {
+            unreachable!("only commands are logged")
+        };
+        (Context::at_millis(moment.slot, moment.clock.millis()).with_level(moment.level), command)
+    })
+}
+
+fn copy<A: App>(state: &A) -> Result<A, CodecError> {
+    cbor::decode(&cbor::encode_one_way(state)?, DEFAULT_NESTING_MAX)
+}
+
+/// Hashes the state as a snapshot would restore it, so that normalized values are alike.
+fn state_digest<A: App>(state: &A) -> u128 {
+    digest(copy(state).as_ref().unwrap_or(state))
 }
 
 fn digest(value: &impl Serialize) -> u128 {
@@ -96,17 +185,10 @@ impl<A: App<Command: Clone>> Replay<A> {
         log: &[usize],
         moments: &[Moment],
     ) -> Result<Self, CodecError> {
-        assert_eq!(log.len(), moments.len(), "every applied command is in the history");
-        let copy =
-            |state: &A| cbor::decode::<A>(&cbor::encode_one_way(state)?, DEFAULT_NESTING_MAX);
         let mut states = vec![copy(initial)?];
-        for (index, moment) in log.iter().zip(moments) {
-            let Question::Command(command) = &history.operations()[*index].call else {
-                unreachable!("only commands are logged")
-            };
-            let cx = Context::at_millis(moment.slot, moment.clock.millis());
+        for (cx, command) in logged_commands::<A>(history, log, moments) {
             let mut state = copy(&states[states.len() - 1])?;
-            state.apply(&cx.with_level(moment.level), command.clone());
+            state.apply(&cx, command.clone());
             states.push(state);
         }
         Ok(Self(states))

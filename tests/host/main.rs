@@ -4,6 +4,7 @@
 
 #[cfg(target_os = "linux")]
 mod footprint;
+mod panics;
 mod paxosctl;
 
 use std::net::UdpSocket;

@@ -50,6 +50,7 @@ paxosctl export c/1 monday.backup
 paxosctl export c/1/data monday.backup
 paxosctl log inspect c/1
 paxosctl log inspect --json c/1/data
+paxosctl log show --slot 2207 c/1
 paxosctl restore monday.backup c/1 --address 10.0.0.1:7101
 paxosctl recover c/1
 paxosctl recover c/1 --yes-lose-what-only-others-have

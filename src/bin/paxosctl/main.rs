@@ -24,6 +24,8 @@ mod restore;
 mod retire;
 #[cfg(feature = "service")]
 mod secret;
+#[cfg(feature = "service")]
+mod slot;
 mod snapshot;
 mod status;
 mod transfer;
@@ -86,6 +88,8 @@ fn run() -> Result<(), Failure> {
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Export { target, file } => export::run(&target, &file),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),
+        #[cfg(feature = "service")]
+        Verb::Log(LogVerb::Show(target)) => slot::run(&target),
         #[cfg(feature = "service")]
         Verb::Restore { file, dir, address } => restore::run(&file, &dir, &address),
         Verb::Recover { yes, target } => recover::run(&target, yes),

@@ -36,9 +36,13 @@ pub(crate) fn one(verb: &str, node: &str) -> Result<PathBuf, Failure> {
 
 /// Returns whether `paxos::open_host` created this directory. See docs/formats/control.md.
 pub(crate) fn is_host_directory(node: &str) -> bool {
+    record(node)["is_host"] == true
+}
+
+/// Returns the settings that a directory remembers, or null if it has none.
+pub(crate) fn record(node: &str) -> serde_json::Value {
     let record = fs::read(directory::data(node).join("../node.json")).unwrap_or_default();
-    serde_json::from_slice::<serde_json::Value>(&record)
-        .is_ok_and(|record| record["is_host"] == true)
+    serde_json::from_slice(&record).unwrap_or_default()
 }
 
 /// Returns the sockets of `node`. If there are none, returns the expected path, so that connecting

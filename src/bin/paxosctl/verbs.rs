@@ -377,6 +377,14 @@ pub(crate) enum LogVerb {
     /// from it, this prints the same error as the replica would.
     #[command(verbatim_doc_comment)]
     Inspect(Directory),
+
+    /// Print the commands in one slot of a stopped replica's log, as JSON
+    ///
+    /// Use it when a replica stops with "the state machine failed in slot N". Commands of another
+    /// codec than CBOR are shown as bytes. The directory is not modified.
+    #[cfg(feature = "service")]
+    #[command(verbatim_doc_comment)]
+    Show(crate::slot::Target),
 }
 
 /// Overrides the default value of a shared option.

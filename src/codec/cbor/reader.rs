@@ -14,6 +14,7 @@ use ciborium_ll::{Decoder, Header, simple, tag};
 use serde::de::value::{BorrowedStrDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{self, Deserialize, DeserializeSeed, IgnoredAny, Unexpected, Visitor};
 
+use super::item::Item;
 use super::outline::{fits_f32, text_weight};
 use super::{SOME_TAG, check_nesting};
 use crate::codec::limits::{Fault, Guard, Limits};
@@ -49,7 +50,8 @@ pub(super) fn read_with_fidelity<'de, T: Deserialize<'de>>(
     let mut reader = Reader::new(bytes, nesting_max);
     let value = T::deserialize(&mut reader);
     check_nesting(reader.guard, nesting_max)?;
-    let value = value?;
+    let value =
+        value.map_err(|fault| Item(bytes).locate(fault, bytes.len() - reader.rest.len()))?;
     match reader.rest.len() {
         0 => Ok((value, reader.fidelity)),
         extra => Err(Fault::new(format_args!("{extra} bytes follow the end of the value"))),

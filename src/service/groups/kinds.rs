@@ -71,7 +71,10 @@ impl Kinds {
         kind: &str,
         new: impl Fn(GroupId) -> A + Send + Sync + 'static,
     ) -> Self {
-        self.machine(kind, move |group| Replicated::new(new(group)))
+        self.register(kind, move |group, builder, settings| {
+            let machine = Replicated::new(new(group)).drop_fields(&settings.drop_fields);
+            async { Ok(builder.start(machine).await?) }
+        })
     }
 
     /// Registers a kind that runs a [`StateMachine`]. [`crate::HostService::node`] returns its
@@ -90,9 +93,20 @@ impl Kinds {
     /// Like [`Kinds::machine`], for a state machine whose creation is asynchronous or can fail, or
     /// that needs its own options or codec. `start` must end in [`GroupBuilder::start`].
     pub fn custom<M: StateMachine, F>(
-        mut self,
+        self,
         kind: &str,
         start: impl Fn(GroupId, GroupBuilder<M>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Node<M>, Box<dyn Error + Send + Sync>>> + Send + 'static,
+    {
+        self.register(kind, move |group, builder, _| start(group, builder))
+    }
+
+    fn register<M: StateMachine, F>(
+        mut self,
+        kind: &str,
+        start: impl Fn(GroupId, GroupBuilder<M>, &Settings) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<Node<M>, Box<dyn Error + Send + Sync>>> + Send + 'static,
@@ -105,7 +119,7 @@ impl Kinds {
                 Codec::Postcard => builder.codec(Postcard),
             };
             let erase = |node| Arc::new(node) as Arc<dyn AnyNode>;
-            start(group, builder)
+            start(group, builder, settings)
                 .map(move |node| node.map(erase).map_err(|why| why.to_string()))
                 .boxed()
         };

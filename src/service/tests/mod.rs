@@ -16,6 +16,7 @@ mod health;
 mod host_changes;
 mod mistakes;
 mod rollouts;
+mod snapshots;
 mod test_cluster;
 
 use core::time::Duration;

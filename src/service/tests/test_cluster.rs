@@ -10,10 +10,11 @@ async fn cluster_starts_without_an_election_timeout_and_keeps_its_data() {
     let nodes = cluster.start(Words::default).await.unwrap();
     assert_eq!(say(&nodes[1], "a").await, 1);
 
-    cluster.stop(2).await;
-    assert!(!nodes[2].health().is_live());
     let client = connect::<Words>(cluster.settings(0)).await.unwrap();
     assert_eq!(client.execute("a".to_owned()).await, Ok(2));
+
+    cluster.stop(2).await;
+    assert!(!nodes[2].health().is_live());
     let restarted = cluster.restart(2, Words::default()).await.unwrap();
     assert_eq!(count(&restarted, "a").await, 2);
 

@@ -1,0 +1,251 @@
+//! Takes three replicas of an [`App`] through a rolling upgrade and a rollback.
+//!
+//! The replicas apply a log that the simulated cluster chose, and use the real codec and snapshot
+//! images. Nothing repairs them, so any difference between them is a fault of the app.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use paxos_core::ids::{LogClock, Slot};
+use paxos_core::sim::Rng;
+
+use super::state_digest;
+use crate::app::{App, Context, image};
+use crate::codec::{DEFAULT_NESTING_MAX, cbor};
+use crate::error::panic_message;
+use crate::machine::StateDigest;
+
+const REPLICAS: usize = 3;
+/// The chances per thousand, for each command, that a replica takes a snapshot, and that the new
+/// release sends a command of its own.
+const SNAPSHOT_CHANCE: u32 = 250;
+const NEW_COMMAND_CHANCE: u32 = 500;
+/// The number of commands before each restart once the upgrade is final.
+const FINAL_COMMANDS: usize = 8;
+
+/// An encoded command with its context.
+pub(super) type Logged = (Context, Vec<u8>);
+
+/// The state of an [`App`] of any type.
+pub(super) trait AnyApp {
+    /// Returns the encoded reply.
+    fn execute(&mut self, logged: &Logged) -> Result<Vec<u8>, String>;
+    /// Returns whether this release reads all of a command.
+    fn accepts(&self, command: &[u8]) -> bool;
+    /// Returns the digest of a reply as this release reads it.
+    fn read_reply(&self, reply: &[u8]) -> Result<u128, String>;
+    fn snapshot(&self) -> Result<Bytes, String>;
+    fn restore(&mut self, image: &[u8]) -> Result<(), String>;
+    fn encode(&self) -> Vec<u8>;
+    fn state_digest(&self) -> u128;
+    fn own_digest(&self) -> Option<StateDigest>;
+    fn highest_level(&self) -> u32;
+}
+
+impl<A: App> AnyApp for A {
+    fn execute(&mut self, (cx, command): &Logged) -> Result<Vec<u8>, String> {
+        let command = cbor::decode(command, DEFAULT_NESTING_MAX).map_err(|error| error.0)?;
+        let reply = catch_unwind(AssertUnwindSafe(|| self.apply(cx, command)))
+            .map_err(|panic| format!("`apply` panicked: {}", panic_message(panic.as_ref())))?;
+        cbor::encode_one_way(&reply).map_err(|error| error.0)
+    }
+
+    fn accepts(&self, command: &[u8]) -> bool {
+        cbor::decode::<A::Command>(command, DEFAULT_NESTING_MAX)
+            .and_then(|copy| cbor::loss::dropped(command, &copy, &[], DEFAULT_NESTING_MAX))
+            .is_ok_and(|losses| losses.is_empty())
+    }
+
+    fn read_reply(&self, reply: &[u8]) -> Result<u128, String> {
+        let reply = cbor::decode::<A::Reply>(reply, DEFAULT_NESTING_MAX);
+        reply.and_then(|reply| cbor::digest::of(&reply)).map_err(|error| error.0)
+    }
+
+    fn snapshot(&self) -> Result<Bytes, String> {
+        image::encode(self, LogClock::default())
+            .and_then(image::finish::<A>)
+            .map_err(|error| format!("cannot make a snapshot: {error}"))
+    }
+
+    fn restore(&mut self, image: &[u8]) -> Result<(), String> {
+        let restored = image::decode(image, &[]);
+        (*self, _) = restored.map_err(|error| format!("cannot restore a snapshot: {error}"))?;
+        Ok(())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        cbor::encode_one_way(self).unwrap_or_default()
+    }
+
+    fn state_digest(&self) -> u128 {
+        state_digest(self)
+    }
+
+    fn own_digest(&self) -> Option<StateDigest> {
+        self.digest()
+    }
+
+    fn highest_level(&self) -> u32 {
+        self.level()
+    }
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Release {
+    Old,
+    New,
+}
+
+/// Draws a command of the new release, and returns the level that it needs and its encoding.
+type Draw<'a> = &'a dyn Fn(&mut Rng) -> Result<(u32, Vec<u8>), String>;
+
+struct Replica {
+    release: Release,
+    state: Box<dyn AnyApp>,
+    /// The newest image, and the number of commands that it includes.
+    snapshot: Option<(Bytes, usize)>,
+}
+
+pub(super) struct Rollout<'a> {
+    make: &'a dyn Fn(Release) -> Box<dyn AnyApp>,
+    draw: Draw<'a>,
+    rng: Rng,
+    /// Reads commands and replies as the old release does.
+    old: Box<dyn AnyApp>,
+    replicas: Vec<Replica>,
+    log: Vec<Logged>,
+}
+
+impl<'a> Rollout<'a> {
+    pub(super) fn new(
+        make: &'a dyn Fn(Release) -> Box<dyn AnyApp>,
+        draw: Draw<'a>,
+        rng: Rng,
+    ) -> Self {
+        let release = Release::Old;
+        let replica = |_| Replica { release, state: make(release), snapshot: None };
+        let replicas = (0..REPLICAS).map(replica).collect();
+        Self { make, draw, rng, old: make(release), replicas, log: Vec::new() }
+    }
+
+    /// Rolls out each release of `plan` in turn, spread over the old release's `commands`. The last
+    /// one must be the new release.
+    pub(super) fn run(mut self, plan: &[Release], commands: &[Logged]) -> Result<(), String> {
+        let restarts = plan.len() * REPLICAS;
+        let mut stages = commands.chunks((commands.len() / (restarts + 1)).max(1));
+        self.serve(stages.next().unwrap_or_default())?;
+        for release in plan {
+            let verb = if *release == Release::New { "upgrading" } else { "rolling back" };
+            for index in 0..REPLICAS {
+                self.restart(index, *release)
+                    .and_then(|()| self.serve(stages.next().unwrap_or_default()))
+                    .map_err(|why| format!("after {verb} replica {}: {why}", index + 1))?;
+            }
+        }
+
+        let rest = stages.try_for_each(|stage| self.serve(stage));
+        rest.and_then(|()| self.finish()).map_err(|why| format!("after the upgrade: {why}"))
+    }
+
+    /// Applies the old release's commands, and those of the new one that a mixed cluster accepts.
+    fn serve(&mut self, commands: &[Logged]) -> Result<(), String> {
+        let has_new = self.replicas.iter().any(|replica| replica.release == Release::New);
+        for (cx, command) in commands {
+            self.apply((*cx, command.clone()))?;
+            if has_new && self.rng.chance(NEW_COMMAND_CHANCE) {
+                let (level, command) = (self.draw)(&mut self.rng)?;
+                if level <= cx.level() && self.old.accepts(&command) {
+                    self.apply((*cx, command))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Raises the level, and applies all kinds of new commands between further restarts.
+    fn finish(&mut self) -> Result<(), String> {
+        let level = self.replicas[0].state.highest_level();
+        let first = Context::at_millis(Slot::ZERO, 0);
+        let mut cx = self.log.last().map_or(first, |(cx, _)| *cx);
+        for index in 0..REPLICAS {
+            for _ in 0..FINAL_COMMANDS {
+                let (needed, command) = (self.draw)(&mut self.rng)?;
+                if needed > level {
+                    return Err(format!("level {needed} is needed, but `App::level` is {level}"));
+                }
+                cx = Context::new(cx.slot().next(), cx.now()).with_level(level);
+                self.apply((cx, command))?;
+            }
+            self.restart(index, Release::New)?;
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, logged: Logged) -> Result<(), String> {
+        let mut replies = Vec::new();
+        for replica in &mut self.replicas {
+            replies.push(replica.state.execute(&logged)?);
+            if self.rng.chance(SNAPSHOT_CHANCE) {
+                replica.snapshot = Some((replica.state.snapshot()?, self.log.len() + 1));
+            }
+        }
+        self.compare_states()?;
+
+        let is_mixed = self.replicas.iter().any(|replica| replica.release == Release::Old);
+        let reader = if is_mixed { &self.old } else { &self.replicas[0].state };
+        for reply in &replies[1..] {
+            if reader.read_reply(reply)? != reader.read_reply(&replies[0])? {
+                let [command, first, other] = [&logged.1, &replies[0], reply].map(|it| show(it));
+                return Err(format!("the replies to {command} differ: {first} and {other}"));
+            }
+        }
+        self.log.push(logged);
+        Ok(())
+    }
+
+    /// Starts a release from the replica's snapshot, and replays the log after it.
+    fn restart(&mut self, index: usize, release: Release) -> Result<(), String> {
+        let replica = &mut self.replicas[index];
+        replica.release = release;
+        replica.state = (self.make)(release);
+        let mut included = 0;
+        if let Some((image, commands)) = &replica.snapshot {
+            replica.state.restore(image)?;
+            included = *commands;
+        }
+
+        for logged in &self.log[included..] {
+            replica.state.execute(logged)?;
+        }
+        self.compare_states()
+    }
+
+    /// Compares replicas of one release. A difference between releases shows at the next restart.
+    fn compare_states(&self) -> Result<(), String> {
+        for (index, replica) in self.replicas.iter().enumerate() {
+            let other = &self.replicas[(index + 1) % REPLICAS];
+            let is_same_release = replica.release == other.release;
+            if is_same_release && replica.state.state_digest() != other.state.state_digest() {
+                let path = cbor::diff::first_path(&replica.state.encode(), &other.state.encode());
+                let place = path.map_or("the order of a sequence".into(), |at| format!("`{at}`"));
+                return Err(format!("the replicas' states differ in {place}"));
+            }
+            let digests = replica.state.own_digest().zip(other.state.own_digest());
+            if digests.is_some_and(|(own, other)| own != other) {
+                return Err("`App::digest` differs between the replicas".to_owned());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn show(bytes: &[u8]) -> String {
+    let value = cbor::decode::<ciborium::Value>(bytes, DEFAULT_NESTING_MAX);
+    value.map_or_else(
+        |error| error.0,
+        |value| serde_json::to_string(&value).unwrap_or_else(|_| format!("{value:?}")),
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -8,13 +8,13 @@ use paxos_core::membership::{Change, Member};
 use paxos_transport_quic::Caller;
 use tokio::time::{Instant, sleep};
 
-use crate::machine::StateMachine;
-use crate::node::{Node, control};
+use crate::node::control;
 use crate::problem::Problem;
 use crate::service::error::OperationError;
 use crate::service::message::{self, Request, View};
 use crate::service::plan::{canonical, has_address};
-use crate::service::state::{Running, State};
+use crate::service::running::Running;
+use crate::service::state::State;
 use crate::service::{forward, peers};
 use crate::settings::Settings;
 
@@ -41,11 +41,7 @@ pub(super) fn moved_to(settings: &Settings, own: &Member) -> Option<String> {
 }
 
 /// Waits until the membership has an address that leads to this node, and returns it. Cancel safe.
-pub(super) async fn confirm<M: StateMachine>(
-    state: &State<M>,
-    running: &Running<M>,
-    settings: &Settings,
-) -> String {
+pub(super) async fn confirm(state: &State, running: &Running, settings: &Settings) -> String {
     let mut failing_since = None;
     loop {
         if let Some(own) = state.view().as_ref().and_then(View::own) {
@@ -53,8 +49,8 @@ pub(super) async fn confirm<M: StateMachine>(
         }
 
         // Until the barrier, the membership may be outdated.
-        if running.client.barrier().await.is_ok() {
-            match attempt(state, &running.node, settings).await {
+        if running.barrier().await.is_ok() {
+            match attempt(state, running, settings).await {
                 Ok(Some(address)) => {
                     state.discovery.known().new_address = None;
                     state.problems.clear(PROBLEM);
@@ -75,9 +71,9 @@ pub(super) async fn confirm<M: StateMachine>(
 }
 
 /// Returns the address if it is recorded and works, or `None` after asking to record it.
-async fn attempt<M: StateMachine>(
-    state: &State<M>,
-    node: &Node<M>,
+async fn attempt(
+    state: &State,
+    node: &Running,
     settings: &Settings,
 ) -> Result<Option<String>, String> {
     let Some(view) = state.view() else { return Ok(None) };
@@ -126,13 +122,13 @@ async fn attempt<M: StateMachine>(
         .map_err(|error| format!("cannot move from {recorded} to {address}: {error}"))
 }
 
-async fn leads_here<M: StateMachine>(state: &State<M>, address: &str) -> bool {
+async fn leads_here(state: &State, address: &str) -> bool {
     let probe = message::describe(&state.endpoint, address, None).await;
     probe.is_ok_and(|node| node.process == state.process)
 }
 
 /// Returns the listed peer that is this node, if there is exactly one.
-async fn listed_address<M: StateMachine>(state: &State<M>) -> Option<String> {
+async fn listed_address(state: &State) -> Option<String> {
     let discovery = &state.discovery;
     let peers = peers::resolve(&state.endpoint, &discovery.peers, discovery.expected_peers).await;
     let probes: Vec<_> = peers.iter().map(|peer| leads_here(state, peer)).collect();
@@ -143,11 +139,7 @@ async fn listed_address<M: StateMachine>(state: &State<M>) -> Option<String> {
 }
 
 /// Asks the leader to dial `address` and record it. The leader itself asks its connected peers.
-async fn ask_members<M: StateMachine>(
-    state: &State<M>,
-    view: &View,
-    address: &str,
-) -> Result<(), OperationError> {
+async fn ask_members(state: &State, view: &View, address: &str) -> Result<(), OperationError> {
     let leader = view.leader.ok_or(OperationError::Unavailable("no leader is known".to_owned()))?;
     let asked = if view.is_leader() { state.connected() } else { vec![leader] };
     let request = Request::Move { address: address.to_owned(), process: state.process };
@@ -167,9 +159,9 @@ async fn ask_members<M: StateMachine>(
 }
 
 /// Answers [`Request::Move`].
-pub(super) async fn answer_move<M: StateMachine>(
-    state: &State<M>,
-    node: &Node<M>,
+pub(super) async fn answer_move(
+    state: &State,
+    node: &Running,
     caller: &Caller,
     address: &str,
     process: u64,
@@ -198,8 +190,8 @@ fn change_of(member: &Member, address: &str) -> Change {
 }
 
 /// Changes a member's address, on the leader.
-pub(super) async fn record<M: StateMachine>(
-    node: &Node<M>,
+pub(super) async fn record(
+    node: &Running,
     view: &View,
     member: &Member,
     address: &str,

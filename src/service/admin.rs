@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::admin::{AdminOptions, AdminServing, Fault, FaultCode, Handler, HealthReport, Target};
-use crate::machine::StateMachine;
 use crate::service::error::ServiceError;
 use crate::service::forward::AdminForward;
 use crate::service::state::State;
@@ -14,8 +13,8 @@ use crate::settings::{AdminSocket, Settings};
 const ADMIN_SOCKET: &str = "admin.sock";
 
 /// Opens the admin socket. Only one that the settings name is required.
-pub(super) async fn serve_admin<M: StateMachine>(
-    state: &Arc<State<M>>,
+pub(super) async fn serve_admin(
+    state: &Arc<State>,
     settings: &Settings,
     dir: &Path,
 ) -> Result<Option<AdminServing>, ServiceError> {
@@ -35,12 +34,12 @@ pub(super) async fn serve_admin<M: StateMachine>(
     }
 }
 
-impl<M: StateMachine> Target for State<M> {
+impl Target for State {
     fn handler(self: Arc<Self>) -> Result<Arc<Handler>, Fault> {
         let waiting = || Fault { code: FaultCode::Waiting, reason: self.health().to_string() };
         let node = self.node().ok_or_else(waiting)?;
         let forward = Box::new(AdminForward(Arc::clone(&self)));
-        Ok(Arc::new(Handler::new(node, Some(forward))))
+        Ok(Arc::new(node.admin_handler(forward)))
     }
 
     fn health_report(&self) -> HealthReport {

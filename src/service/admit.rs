@@ -5,18 +5,17 @@ use core::time::Duration;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, KeyPin, Member, Membership};
 
-use crate::machine::StateMachine;
-use crate::node::Node;
 use crate::service::error::OperationError;
 use crate::service::plan::has_address;
+use crate::service::running::Running;
 use crate::service::state::{Phase, State};
 use crate::service::{message, voters};
 use crate::standby::is_standby;
 
 /// Adds the empty node that has `key` and listens at `address`, unless it is a member already.
-pub(super) async fn admit<M: StateMachine>(
-    state: &State<M>,
-    node: &Node<M>,
+pub(super) async fn admit(
+    state: &State,
+    node: &Running,
     address: &str,
     key: KeyPin,
     as_observer: bool,
@@ -38,7 +37,7 @@ pub(super) async fn admit<M: StateMachine>(
     if let Some(screen) = state.screen.get()
         && holder_of(&node.membership(), address).is_none()
     {
-        screen(node.client(), address.to_owned()).await.map_err(OperationError::Refused)?;
+        screen(node, address.to_owned()).await.map_err(OperationError::Refused)?;
     }
     loop {
         let membership = node.membership();

@@ -7,7 +7,6 @@ use paxos_core::ids::Epoch;
 use paxos_core::port::Format;
 use tokio::time::sleep;
 
-use crate::machine::StateMachine;
 use crate::service::error::ServiceError;
 use crate::service::message::{self, Request, Response};
 use crate::service::peers;
@@ -23,8 +22,8 @@ const QUIET_FOR: Duration = Duration::from_secs(2);
 
 /// Runs until this empty node has a place in a cluster, and returns the format of its replica.
 /// Cancel safe.
-pub(super) async fn find_cluster<M: StateMachine>(
-    state: &State<M>,
+pub(super) async fn find_cluster(
+    state: &State,
     mut planner: Planner,
     as_observer: bool,
 ) -> Result<Format, ServiceError> {
@@ -82,7 +81,7 @@ pub(super) async fn find_cluster<M: StateMachine>(
 }
 
 /// Takes the names and the origin of the cluster that this node founds or joins after `round`.
-fn adopt_origin<M: StateMachine>(state: &State<M>, round: &Round, format: &Format) {
+fn adopt_origin(state: &State, round: &Round, format: &Format) {
     let own = state.discovery.profile(false, Vec::new());
     let members: Vec<_> = round.values().flatten().filter(|node| node.view().is_some()).collect();
     let profiles = || members.iter().filter_map(|node| node.profile.as_ref());
@@ -94,7 +93,7 @@ fn adopt_origin<M: StateMachine>(state: &State<M>, round: &Round, format: &Forma
     known.names = profiles().fold(own.names.clone(), |names, profile| names.or(&profile.names));
 }
 
-async fn probe_all<M: StateMachine>(state: &State<M>, planner: &Planner) -> Round {
+async fn probe_all(state: &State, planner: &Planner) -> Round {
     let names = state.discovery.known().names.clone();
     let mut addresses = planner.addresses();
     addresses.extend(state.contacts().iter().cloned());

@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::error::panic_message;
-use crate::machine::StateMachine;
 use crate::service::gossip;
 use crate::service::state::State;
 use crate::switch::{CallError, Incoming, Switch};
@@ -72,7 +71,7 @@ pub(super) async fn call(
 }
 
 /// Answers calls until it is cancelled, which cancels the handlers. The switch limits their number.
-pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, switch: Switch) {
+pub(super) async fn serve(state: Arc<State>, switch: Switch) {
     let (mut requests, mut handlers) = (switch.accept_calls(), JoinSet::new());
     while let Some(call) = requests.recv().await {
         while handlers.try_join_next().is_some() {}

@@ -4,24 +4,21 @@ use core::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::machine::StateMachine;
-use crate::service::state::{Phase, Running, State};
+use crate::service::running::Running;
+use crate::service::state::{Phase, State};
 
 /// How often a starting node checks whether it has caught up.
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Marks the service as serving once its replica has its final role and has applied everything
 /// that was committed before, and a host's other replicas have too.
-pub(super) async fn catch_up<M: StateMachine>(
-    state: &State<M>,
-    Running { node, client }: &Running<M>,
-) {
+pub(super) async fn catch_up(state: &State, node: &Running) {
     let own = node.place.replica;
     let is_settled = || match &node.memberships()[..] {
         [(Some(_), only)] => only.joining().iter().all(|joining| joining.id != own),
         _ => false,
     };
-    while !(is_settled() && client.barrier().await.is_ok() && is_settled()) {
+    while !(is_settled() && node.barrier().await.is_ok() && is_settled()) {
         sleep(POLL_PAUSE).await;
     }
     while let Some(groups) = state.groups.get()

@@ -13,7 +13,6 @@ use futures::future::join_all;
 use paxos_core::ids::ClusterId;
 use tokio::time::timeout;
 
-use crate::machine::StateMachine;
 use crate::service::directory::Directory;
 use crate::service::error::ServiceError;
 use crate::service::message::{self, Description, Request, View};
@@ -114,7 +113,7 @@ fn started_later(own: &Description, other: &Description) -> bool {
 }
 
 /// Waits until this node has lost a conflict. Cancel safe.
-pub(super) async fn lost<M: StateMachine>(state: &State<M>) -> Conflict {
+pub(super) async fn lost(state: &State) -> Conflict {
     let mut conflicts = state.discovery.conflict.subscribe();
     let conflict = conflicts.wait_for(Option::is_some).await.expect("`state` holds the sender");
     conflict.clone().expect("the wait ends with a conflict")
@@ -122,8 +121,8 @@ pub(super) async fn lost<M: StateMachine>(state: &State<M>) -> Conflict {
 
 /// Keeps the directory from starting again, tells the other members, and returns the error with
 /// which the node stops.
-pub(super) async fn concede<M: StateMachine>(
-    state: &State<M>,
+pub(super) async fn concede(
+    state: &State,
     directory: &Arc<Directory>,
     conflict: Conflict,
 ) -> ServiceError {

@@ -11,7 +11,6 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::machine::StateMachine;
 use crate::problem::Problem;
 use crate::service::directory::Directory;
 use crate::service::message::{self, Description, View};
@@ -39,7 +38,7 @@ const SERVED_INTERVAL: Duration = Duration::from_secs(60);
 const PROBLEM: &str = "other_cluster";
 
 /// Runs until it is cancelled.
-pub(super) async fn run<M: StateMachine>(state: Arc<State<M>>, directory: Arc<Directory>) {
+pub(super) async fn run(state: Arc<State>, directory: Arc<Directory>) {
     futures::join!(
         probe_missing(&state, &directory),
         keep_peers_resolved(&state),
@@ -50,7 +49,7 @@ pub(super) async fn run<M: StateMachine>(state: Arc<State<M>>, directory: Arc<Di
 /// The addresses of other clusters' nodes, each with the time until which it is probed.
 type Rivals = BTreeMap<String, Instant>;
 
-async fn probe_missing<M: StateMachine>(state: &State<M>, directory: &Directory) {
+async fn probe_missing(state: &State, directory: &Directory) {
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut probes = FuturesUnordered::new();
@@ -107,7 +106,7 @@ async fn probe_missing<M: StateMachine>(state: &State<M>, directory: &Directory)
     }
 }
 
-fn missing_addresses<M: StateMachine>(state: &State<M>, view: &View) -> BTreeSet<String> {
+fn missing_addresses(state: &State, view: &View) -> BTreeSet<String> {
     let up = state.up_members();
     let down = view.membership.members().filter(|member| !up.contains(&member.id));
     let mut missing: BTreeSet<_> =
@@ -122,12 +121,7 @@ fn missing_addresses<M: StateMachine>(state: &State<M>, view: &View) -> BTreeSet
 }
 
 /// Acts on the description of the node at `address`. Returns the time until its next probe.
-fn examine<M: StateMachine>(
-    state: &State<M>,
-    address: &str,
-    node: &Description,
-    rivals: &mut Rivals,
-) -> Duration {
+fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals) -> Duration {
     let own = state.describe();
     let Some((view, theirs)) = own.view().zip(node.view()) else { return ANSWERED_INTERVAL };
     if state.node().is_none() {
@@ -167,12 +161,7 @@ fn examine<M: StateMachine>(
 
 /// Lets the transport dial a member where it was found. Keys are pinned, so a wrong address costs
 /// only a failed handshake.
-fn note_location<M: StateMachine>(
-    state: &State<M>,
-    view: &View,
-    node: &Description,
-    address: &str,
-) {
+fn note_location(state: &State, view: &View, node: &Description, address: &str) {
     let mut others = view.membership.members().filter(|member| member.id != view.replica);
     let Some(member) = others.find(|member| member.keys.contains(&node.key)) else { return };
     if has_address(member, address) {
@@ -186,7 +175,7 @@ fn note_location<M: StateMachine>(
 }
 
 /// Follows the records of shared names, and looks for a copy of this node at its former address.
-async fn keep_peers_resolved<M: StateMachine>(state: &State<M>) {
+async fn keep_peers_resolved(state: &State) {
     let discovery = &state.discovery;
     while state.started().await.is_ok()
         && let Some(view) = state.view()
@@ -217,9 +206,9 @@ async fn keep_peers_resolved<M: StateMachine>(state: &State<M>) {
 }
 
 /// Records when the node knows a leader: in memory, and in the directory for its next start.
-async fn track_outages<M: StateMachine>(state: &State<M>, directory: &Arc<Directory>) {
+async fn track_outages(state: &State, directory: &Arc<Directory>) {
     let Ok(running) = state.started().await else { return };
-    let mut leadership = running.node.leadership();
+    let mut leadership = running.leadership();
     let mut was_serving = false;
     loop {
         let has_leader = *leadership.borrow_and_update() != Leadership::Unknown;

@@ -13,20 +13,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::{Forward, GroupAdmin};
 use crate::error::{ReconfigureError, StopReason, TransferError};
-use crate::machine::StateMachine;
-use crate::node::{Node, control};
+use crate::node::control;
 use crate::service::error::OperationError;
 use crate::service::message::{self, Request, Response};
+use crate::service::running::Running;
 use crate::service::state::State;
 use crate::status::Changed;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Changes the membership, wherever the leader is.
-pub(super) async fn reconfigure<M: StateMachine>(
-    state: &State<M>,
-    change: Change,
-) -> Result<Changed, OperationError> {
+pub(super) async fn reconfigure(state: &State, change: Change) -> Result<Changed, OperationError> {
     let expected = state.node().and_then(|node| node.membership().changed(change.clone()).ok());
     let error = match on_leader(state, &Request::Change(change)).await {
         Ok(Response::Changed(changed)) => return Ok(changed),
@@ -43,7 +40,7 @@ pub(super) async fn reconfigure<M: StateMachine>(
 }
 
 /// Waits until this node knows that `expected` is in effect.
-async fn observe<M: StateMachine>(node: &Node<M>, expected: &Membership) -> Changed {
+async fn observe(node: &Running, expected: &Membership) -> Changed {
     loop {
         let (status, epoch) = (node.status(), expected.epoch());
         if let [(Some(from), known)] = &node.memberships()[..]
@@ -62,8 +59,8 @@ async fn observe<M: StateMachine>(node: &Node<M>, expected: &Membership) -> Chan
 }
 
 /// Transfers leadership, wherever the leader is.
-pub(super) async fn transfer<M: StateMachine>(
-    state: &State<M>,
+pub(super) async fn transfer(
+    state: &State,
     to: Option<ReplicaId>,
 ) -> Result<Ballot, OperationError> {
     match on_leader(state, &Request::Transfer(to)).await {
@@ -73,10 +70,7 @@ pub(super) async fn transfer<M: StateMachine>(
 }
 
 /// Runs `request` on the leader. Retries until the request timeout while it certainly had no effect.
-async fn on_leader<M: StateMachine>(
-    state: &State<M>,
-    request: &Request,
-) -> Result<Response, OperationError> {
+async fn on_leader(state: &State, request: &Request) -> Result<Response, OperationError> {
     let deadline = Instant::now() + state.request_timeout;
     loop {
         match attempt(state, request).await {
@@ -87,10 +81,7 @@ async fn on_leader<M: StateMachine>(
     }
 }
 
-async fn attempt<M: StateMachine>(
-    state: &State<M>,
-    request: &Request,
-) -> Result<Response, OperationError> {
+async fn attempt(state: &State, request: &Request) -> Result<Response, OperationError> {
     let no_leader = || OperationError::Unavailable("no leader is known".to_owned());
     let (node, view) = state.node().zip(state.view()).ok_or_else(no_leader)?;
     if let Some(reason) = node.status().stopped {
@@ -115,9 +106,9 @@ async fn attempt<M: StateMachine>(
 }
 
 /// Runs a change or a transfer on this node, which should be the leader.
-pub(super) async fn execute<M: StateMachine>(
-    state: &State<M>,
-    node: &Node<M>,
+pub(super) async fn execute(
+    state: &State,
+    node: &Running,
     request: Request,
 ) -> Result<Response, OperationError> {
     let operation = async {
@@ -152,9 +143,9 @@ pub(super) async fn execute<M: StateMachine>(
 
 /// On a host, refuses a change that would cost a group its quorum or a replica. Returns the epoch
 /// for which that was checked.
-pub(super) async fn check_groups<M: StateMachine>(
-    state: &State<M>,
-    node: &Node<M>,
+pub(super) async fn check_groups(
+    state: &State,
+    node: &Running,
     change: &Change,
 ) -> Result<Option<Epoch>, OperationError> {
     let Some(groups) = state.groups.get() else { return Ok(None) };
@@ -199,9 +190,9 @@ fn of_transfer(error: TransferError) -> OperationError {
 }
 
 /// Lets the admin endpoint of a follower accept changes and transfers.
-pub(super) struct AdminForward<M: StateMachine>(pub(super) Arc<State<M>>);
+pub(super) struct AdminForward(pub(super) Arc<State>);
 
-impl<M: StateMachine> Forward for AdminForward<M> {
+impl Forward for AdminForward {
     fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>> {
         reconfigure(&self.0, change).map(|done| done.map_err(|error| error.to_string())).boxed()
     }

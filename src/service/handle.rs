@@ -1,6 +1,7 @@
 //! The [`Service`] handle.
 
 use core::fmt;
+use core::marker::PhantomData;
 use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
@@ -35,8 +36,9 @@ const CLIENT_BACKLOG: usize = 16;
 /// It exists before its replica does, so probes work while the node waits for its peers. Dropping
 /// the last clone stops the node immediately, like a crash; prefer [`Service::shutdown`].
 pub struct Service<M: StateMachine> {
-    state: Arc<State<M>>,
+    state: Arc<State>,
     runner: Arc<AbortOnDrop>,
+    machine: PhantomData<fn() -> M>,
 }
 
 struct AbortOnDrop(AbortHandle);
@@ -49,7 +51,11 @@ impl Drop for AbortOnDrop {
 
 impl<M: StateMachine> Clone for Service<M> {
     fn clone(&self) -> Self {
-        Self { state: Arc::clone(&self.state), runner: Arc::clone(&self.runner) }
+        Self {
+            state: Arc::clone(&self.state),
+            runner: Arc::clone(&self.runner),
+            machine: PhantomData,
+        }
     }
 }
 
@@ -61,8 +67,8 @@ impl<M: StateMachine> fmt::Debug for Service<M> {
 }
 
 impl<M: StateMachine> Service<M> {
-    pub(super) fn new(state: Arc<State<M>>, runner: AbortHandle) -> Self {
-        Self { state, runner: Arc::new(AbortOnDrop(runner)) }
+    pub(super) fn new(state: Arc<State>, runner: AbortHandle) -> Self {
+        Self { state, runner: Arc::new(AbortOnDrop(runner)), machine: PhantomData }
     }
 
     /// Waits until the node is a member, has caught up, knows a leader and has no problem that
@@ -108,10 +114,10 @@ impl<M: StateMachine> Service<M> {
     /// without becoming a member.
     pub async fn client(&self) -> Result<&Client<M>, ClientError> {
         if let Some(running) = self.state.running.get() {
-            return Ok(&running.client);
+            return Ok(&running.handles().client);
         }
         match timeout(self.state.request_timeout, self.state.started()).await {
-            Ok(Ok(running)) => Ok(&running.client),
+            Ok(Ok(running)) => Ok(&running.handles().client),
             Ok(Err(_)) => Err(ClientError::Rejected(Rejection::Stopped)),
             Err(_) => Err(ClientError::Rejected(Rejection::NoLeader)),
         }
@@ -120,7 +126,7 @@ impl<M: StateMachine> Service<M> {
     /// Returns the low-level node, for snapshots, backups and command levels. It is `None` until
     /// this node is a member, which it is once [`Service::ready`] has returned.
     pub fn node(&self) -> Option<&Node<M>> {
-        self.state.node()
+        self.state.node().map(|running| &running.handles().node)
     }
 
     /// Returns this node's replica id, once it is a member. A node that lost its directory gets a
@@ -214,9 +220,11 @@ impl<M: StateMachine> Service<M> {
     where
         F: Future<Output = Result<(), String>> + Send + 'static,
     {
-        self.state
-            .screen
-            .get_or_init(|| Box::new(move |client, address| Box::pin(screen(client, address))));
+        self.state.screen.get_or_init(|| {
+            Box::new(move |running, address| {
+                Box::pin(screen(running.handles().node.client(), address))
+            })
+        });
     }
 
     /// Makes `to` the leader, or the best other voter if it is `None`, and returns the new leader's
@@ -268,7 +276,7 @@ where
         let state = Arc::clone(&self.state);
         tokio::spawn(async move {
             let Ok(running) = state.started().await else { return };
-            match running.node.serve(ClientQueue(links), state.remote.clone()) {
+            match running.handles::<M>().node.serve(ClientQueue(links), state.remote.clone()) {
                 Ok(_serving) => drop(state.stopped().await),
                 Err(error) => tracing::error!(%error, "cannot serve remote clients"),
             }

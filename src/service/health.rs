@@ -4,10 +4,9 @@ use core::fmt::{self, Write as _};
 use std::collections::BTreeSet;
 
 use crate::admin::{Diagnosis, HealthReport};
-use crate::machine::StateMachine;
-use crate::node::Node;
 use crate::problem::Problem;
 use crate::service::certificates;
+use crate::service::running::Running;
 use crate::service::state::{Phase, State};
 
 /// Whether a node can serve requests. [`fmt::Display`] gives a line for the body of a probe.
@@ -57,7 +56,7 @@ impl fmt::Display for Health {
     }
 }
 
-impl<M: StateMachine> State<M> {
+impl State {
     pub(super) fn health(&self) -> Health {
         let phase = self.phase.borrow().clone();
         match phase {
@@ -127,7 +126,7 @@ impl<M: StateMachine> State<M> {
 
     pub(super) fn prometheus(&self) -> String {
         let of_host = self.groups.get().map(|groups| groups.metrics());
-        let metrics = of_host.or_else(|| self.node().map(Node::prometheus)).unwrap_or_default();
+        let metrics = of_host.or_else(|| self.node().map(Running::prometheus)).unwrap_or_default();
         gauges(&self.report()) + &certificates::metrics(self.endpoint.credentials()) + &metrics
     }
 }

@@ -24,7 +24,7 @@ use crate::service::gossip::HostInfo;
 use crate::service::groups::{Catalog, Command, GroupError, Groups, Kinds, Placement};
 use crate::service::handle::Service;
 use crate::service::health::Health;
-use crate::service::runner::{self, StartGroups};
+use crate::service::runner;
 use crate::service::state::State;
 use crate::settings::Settings;
 use crate::switch::CallError;
@@ -73,11 +73,8 @@ pub async fn open_host(mut settings: Settings, kinds: Kinds) -> Result<HostServi
         limits.control_bytes_max.max(waking.saturating_mul(CONTROL_BYTES_PER_GROUP));
     limits.lane_frames_max =
         limits.lane_frames_max.max(waking.saturating_mul(CONTROL_FRAMES_PER_GROUP));
-    let machine = Replicated::new(Catalog::default());
-    let (catalog, kept) = (machine.shared_state(), settings.clone());
-    let start: StartGroups<_> =
-        Box::new(|host, node| Groups::new(host, node, catalog, kinds, kept));
-    let (state, runner) = runner::start(settings, machine, Some(start)).await?;
+
+    let (state, runner) = runner::start(settings, Box::new(kinds)).await?;
     Ok(HostService { service: Service::new(Arc::clone(&state), runner), state })
 }
 
@@ -89,7 +86,7 @@ pub async fn open_host(mut settings: Settings, kinds: Kinds) -> Result<HostServi
 pub struct HostService {
     /// The node of group 0.
     service: Service<Replicated<Catalog>>,
-    state: Arc<State<Replicated<Catalog>>>,
+    state: Arc<State>,
 }
 
 impl fmt::Debug for HostService {

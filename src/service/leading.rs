@@ -10,8 +10,8 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use crate::error::panic_message;
-use crate::machine::StateMachine;
-use crate::service::state::{Running, State};
+use crate::service::running::Running;
+use crate::service::state::State;
 use crate::status::Leadership;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -47,8 +47,8 @@ impl LeaderTask {
     }
 }
 
-pub(super) fn spawn<M: StateMachine, F: Future<Output = ()> + Send + 'static>(
-    state: Arc<State<M>>,
+pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(
+    state: Arc<State>,
     task: impl FnMut(Leading) -> F + Send + 'static,
 ) -> LeaderTask {
     let run = async move {
@@ -63,16 +63,13 @@ pub(super) fn spawn<M: StateMachine, F: Future<Output = ()> + Send + 'static>(
     LeaderTask(tokio::spawn(run).abort_handle())
 }
 
-async fn follow<M: StateMachine, F: Future<Output = ()>>(
-    Running { node, client }: &Running<M>,
-    mut task: impl FnMut(Leading) -> F,
-) {
+async fn follow<F: Future<Output = ()>>(node: &Running, mut task: impl FnMut(Leading) -> F) {
     let mut leadership = node.leadership();
     loop {
         let current = *leadership.borrow_and_update();
         let work = async {
             if let Leadership::Leads(ballot) = current {
-                while client.barrier().await.is_err() {
+                while node.barrier().await.is_err() {
                     sleep(RETRY_PAUSE).await;
                 }
                 let work = AssertUnwindSafe(async { task(Leading(ballot)).await });

@@ -43,8 +43,10 @@ mod groups;
 mod handle;
 mod health;
 mod host_service;
+mod launch;
 mod leading;
 mod message;
+mod opened;
 mod peers;
 mod plan;
 mod profile;
@@ -52,6 +54,7 @@ mod reporter;
 mod restore;
 mod rotation;
 mod runner;
+mod running;
 mod server;
 mod startup;
 mod state;
@@ -136,7 +139,7 @@ pub async fn open_machine<M: StateMachine>(
     settings: Settings,
     machine: M,
 ) -> Result<Service<M>, ServiceError> {
-    let (state, runner) = runner::start(settings, machine, None).await?;
+    let (state, runner) = runner::start(settings, Box::new(launch::SingleNode(machine))).await?;
     Ok(Service::new(state, runner))
 }
 

@@ -18,7 +18,6 @@ use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::machine::StateMachine;
 use crate::problem::Problem;
 use crate::service::state::State;
 
@@ -30,7 +29,7 @@ const PROBLEM: &str = "secret_change";
 pub(super) struct Rotation(Mutex<BTreeMap<ReplicaId, bool>>);
 
 /// Runs until it is cancelled. Returns at once without a previous secret.
-pub(super) async fn follow<M: StateMachine>(state: Arc<State<M>>) {
+pub(super) async fn follow(state: Arc<State>) {
     if !state.endpoint.credentials().has_previous_secret() || state.started().await.is_err() {
         return;
     }
@@ -41,7 +40,7 @@ pub(super) async fn follow<M: StateMachine>(state: Arc<State<M>>) {
 }
 
 /// Asks the members that are not known to have switched, and decides on the previous secret.
-pub(super) async fn refresh<M: StateMachine>(state: &State<M>) {
+pub(super) async fn refresh(state: &State) {
     let Some(node) = state.node() else { return };
     let membership = node.membership();
     let behind = state.rotation.refresh(&state.endpoint, node.place.replica, &membership).await;

@@ -5,43 +5,39 @@ use core::time::Duration;
 use std::hash::RandomState;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::SystemTime;
 
 use futures::FutureExt as _;
-use paxos_core::ids::{Epoch, GroupId};
+use futures::future::BoxFuture;
+use paxos_core::ids::Epoch;
 use paxos_core::port::Format;
 use paxos_storage::Wal;
 use paxos_transport_quic::{
-    ClusterCredentials, ControlEndpoint, ControlListener, Identity, QuicError, QuicOptions,
-    QuicTransport, listen_address,
+    ClusterCredentials, ControlEndpoint, ControlListener, QuicError, QuicOptions, QuicTransport,
 };
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::AdminServing;
-use crate::codec::{Cbor, Postcard};
 use crate::error::{StartError, StopReason, panic_message};
-use crate::host::Host;
-use crate::machine::StateMachine;
-use crate::node::Node;
 use crate::problem::{Problem, Problems};
 use crate::service::admin::serve_admin;
 use crate::service::calls::{self, HandlerSlot};
 use crate::service::catch_up::catch_up;
 use crate::service::certificates::{self, Role};
-use crate::service::directory::{Directory, Record};
+use crate::service::directory::Record;
 use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
 use crate::service::gossip::{self, Gossip};
-use crate::service::groups::Groups;
+use crate::service::launch::Launch;
+use crate::service::opened::{Opened, open_directory};
 use crate::service::plan::Planner;
-use crate::service::profile::{Names, Source};
 use crate::service::rotation::{self, Rotation};
+use crate::service::running::Running;
 use crate::service::startup::{self, FirstStart};
-use crate::service::state::{Phase, Running, State};
+use crate::service::state::{Phase, State};
 use crate::service::{address, bootstrap, conflict, contact, credentials, server, voters};
-use crate::settings::{Codec, Settings, SettingsError};
+use crate::settings::Settings;
 use crate::shared::Closing;
 
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,41 +46,24 @@ const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Time for the admin endpoint to report the change that removed this node.
 const LAST_ANSWER: Duration = Duration::from_millis(200);
 
-/// Takes over a host once its group 0 runs.
-pub(super) type StartGroups<M> = Box<dyn FnOnce(Host, &Node<M>) -> Groups + Send + Sync>;
-
-/// The contents of a directory, combined with the settings.
-struct Opened {
-    directory: Arc<Directory>,
-    key: Identity,
-    /// `None` if the directory holds no replica.
-    format: Option<Format>,
-    record: Record,
-    served_at: Option<SystemTime>,
-    /// Whether the replica has run before, and the lock does not show that it has stopped.
-    may_be_copy: bool,
-}
-
 /// Owns what a service must release when it stops.
-struct Runner<M: StateMachine> {
-    state: Arc<State<M>>,
+struct Runner {
+    state: Arc<State>,
     settings: Settings,
     opened: Opened,
-    /// Present for a host, until it has started.
-    start_groups: Option<StartGroups<M>>,
     admin: Option<AdminServing>,
     tasks: JoinSet<()>,
     /// Declared last, so that the stop is announced after everything else is dropped.
-    end: End<M>,
+    end: End,
 }
 
 /// Announces the stop when it is dropped, also if the runner's task is aborted.
-struct End<M: StateMachine> {
-    state: Arc<State<M>>,
+struct End {
+    state: Arc<State>,
     error: ServiceError,
 }
 
-impl<M: StateMachine> Drop for End<M> {
+impl Drop for End {
     fn drop(&mut self) {
         if let Some(node) = self.state.node() {
             node.shared().close(Closing::AtOnce);
@@ -100,16 +79,19 @@ impl<M: StateMachine> Drop for End<M> {
 }
 
 /// Opens the directory and the port, starts the replica if there is one, and spawns the task that
-/// does the rest. With `start_groups`, the replica is group 0 of a host.
-pub(super) async fn start<M: StateMachine>(
-    settings: Settings,
-    machine: M,
-    start_groups: Option<StartGroups<M>>,
-) -> Result<(Arc<State<M>>, AbortHandle), ServiceError> {
+/// does the rest. The future is boxed so that its code is not compiled again in each program.
+pub(super) fn start(settings: Settings, launch: Box<dyn Launch>) -> BoxFuture<'static, Started> {
+    open_and_spawn(settings, launch).boxed()
+}
+
+type Started = Result<(Arc<State>, AbortHandle), ServiceError>;
+
+async fn open_and_spawn(settings: Settings, launch: Box<dyn Launch>) -> Started {
     settings.check()?;
     let given = settings.clone();
     let misread = blocking(move || credentials::check_literals(&given)).await?;
-    let (given, is_host) = (settings.clone(), start_groups.is_some());
+    let given = settings.clone();
+    let is_host = launch.is_host();
     let (opened, credentials) = blocking(move || open_directory(&given, is_host)).await?;
     let (endpoint, listener) = bind(&settings, &opened, &credentials).await?;
     let state = Arc::new(new_state(&settings, &opened, endpoint));
@@ -131,23 +113,16 @@ pub(super) async fn start<M: StateMachine>(
     }
     let error = ServiceError::Stopped(StopReason::RuntimeDropped);
     let end = End { state: Arc::clone(&state), error };
-    let mut runner = Runner {
-        state: Arc::clone(&state),
-        settings,
-        opened,
-        start_groups,
-        admin: None,
-        tasks,
-        end,
-    };
+    let mut runner =
+        Runner { state: Arc::clone(&state), settings, opened, admin: None, tasks, end };
     runner.admin = serve_admin(&state, &runner.settings, runner.opened.directory.path()).await?;
 
     runner.check_directory().await?;
-    let mut machine = Some(machine);
-    if let Some(machine) = machine.take_if(|_| state.format.get().is_some()) {
-        runner.start_replica(machine).await?;
+    let mut launch = Some(launch);
+    if let Some(launch) = launch.take_if(|_| state.format.get().is_some()) {
+        runner.start_replica(launch).await?;
     }
-    Ok((state, tokio::spawn(runner.run(machine)).abort_handle()))
+    Ok((state, tokio::spawn(runner.run(launch)).abort_handle()))
 }
 
 /// Opens the port. Waits briefly for a node that was dropped in this process to release it.
@@ -170,11 +145,7 @@ async fn bind(
     }
 }
 
-fn new_state<M: StateMachine>(
-    settings: &Settings,
-    opened: &Opened,
-    endpoint: ControlEndpoint,
-) -> State<M> {
+fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) -> State {
     let discovery = Discovery::new(settings, &opened.record, opened.served_at);
     let mut format = opened.format.clone();
     discovery.known().unstarted = format.take_if(|_| opened.record.is_unstarted);
@@ -207,84 +178,6 @@ fn new_state<M: StateMachine>(
     }
 }
 
-/// Locks and reads the directory, and checks the settings against it. Blocks on the disk.
-fn open_directory(
-    settings: &Settings,
-    is_host: bool,
-) -> Result<(Opened, ClusterCredentials), ServiceError> {
-    let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
-    let directory = Directory::lock(path)?;
-    let (stored, key, format) = if let Some(record) = directory.record()? {
-        if record.is_host != is_host {
-            let (owner, call) = if is_host {
-                ("a single node", "open")
-            } else {
-                ("a host of many groups", "open_host")
-            };
-            return Err(directory.failed(&format!(
-                "it belongs to {owner}; start it with `paxos::{call}`, or choose an empty directory"
-            )));
-        }
-        directory.check_no_conflict()?;
-
-        let (key, format) = directory.replica()?;
-        let was_recovered = record.cluster.is_some_and(|cluster| cluster != format.cluster);
-        let record =
-            if was_recovered { record.unstarted(format.cluster, Source::Survivor) } else { record };
-        (record, key, Some(format))
-    } else if settings.peers.is_empty() {
-        return Err(SettingsError::missing("peers").into());
-    } else {
-        (Record::default(), directory.pending_key()?, None)
-    };
-    let names = Names::of(settings);
-    if let Some(contradiction) = names.contradiction(&stored.names) {
-        return Err(directory.failed(&format!(
-            "{contradiction}; mount this node's own directory, or correct the setting"
-        )));
-    }
-    let location = directory.location();
-    let has_run = stored.codec.is_some() && !stored.is_unstarted;
-    let may_be_copy = has_run && (location.is_none() || location != stored.location);
-
-    let configured = settings.codec.name();
-    if let Some(found) = stored.codec.filter(|found| found != configured) {
-        let holder = format!("directory {}", path.display());
-        return Err(ServiceError::Codec { holder, found, configured });
-    }
-    let (credentials, saved) = credentials::resolve(settings, stored.credentials.as_ref(), &key)?;
-    credentials.check_node().map_err(|why| ServiceError::Credentials(why.to_string()))?;
-    let listen = match settings.listen.clone().or(stored.listen) {
-        Some(listen) => listen,
-        None => default_listen(settings, format.as_ref())?,
-    };
-    let record = Record {
-        codec: Some(configured.to_owned()),
-        listen: Some(listen),
-        credentials: Some(saved),
-        is_host,
-        names: names.or(&stored.names),
-        cluster: format.as_ref().map(|format| format.cluster),
-        location,
-        ..stored
-    };
-    let served_at = directory.served_at();
-    let directory = Arc::new(directory);
-    Ok((Opened { directory, key, format, record, served_at, may_be_copy }, credentials))
-}
-
-/// Returns the address to listen on if none is configured: all interfaces, at the peers' port.
-fn default_listen(settings: &Settings, format: Option<&Format>) -> Result<String, SettingsError> {
-    let own = format.and_then(|at| at.membership.members().find(|member| member.id == at.replica));
-    if let Some(address) = own.and_then(|own| own.addresses.first()) {
-        return Ok(listen_address(address));
-    }
-    let addresses = settings.advertise.as_ref().map_or(&settings.peers[..], core::slice::from_ref);
-    let mut ports = addresses.iter().filter_map(|at| Some(at.rsplit_once(':')?.1));
-    let port = ports.next().filter(|first| ports.all(|port| port == *first));
-    port.map(|port| format!("[::]:{port}")).ok_or_else(|| SettingsError::missing("listen"))
-}
-
 /// Runs disk work off the runtime's threads.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ServiceError> + Send + 'static,
@@ -296,11 +189,11 @@ pub(super) async fn blocking<T: Send + 'static>(
     }
 }
 
-impl<M: StateMachine> Runner<M> {
-    /// Runs until the service stops. `machine` is given if the replica has yet to be created.
-    async fn run(mut self, machine: Option<M>) {
+impl Runner {
+    /// Runs until the service stops. `launch` is given if the replica has yet to be created.
+    async fn run(mut self, launch: Option<Box<dyn Launch>>) {
         // A state machine may panic while the node restores its snapshot.
-        let outcome = AssertUnwindSafe(self.work(machine)).catch_unwind().await;
+        let outcome = AssertUnwindSafe(self.work(launch)).catch_unwind().await;
         let panicked = |panic: Box<_>| Ok(StopReason::Panicked(panic_message(&*panic)));
         self.end.error = outcome.unwrap_or_else(panicked).map_or_else(
             |error| {
@@ -319,7 +212,7 @@ impl<M: StateMachine> Runner<M> {
             }
         }
         if let Some(node) = self.state.node() {
-            node.begin_shutdown();
+            node.shared().close(Closing::Graceful);
             node.stopped().await;
         }
         self.tasks.shutdown().await;
@@ -404,7 +297,7 @@ impl<M: StateMachine> Runner<M> {
     }
 
     /// Takes a running replica to its first readiness.
-    async fn become_ready(&self, running: &Running<M>) {
+    async fn become_ready(&self, running: &Running) {
         let address = Some(address::confirm(&self.state, running, &self.settings).await);
         let mut record = self.opened.record.clone();
         let has_just_joined = self.opened.format.is_none();
@@ -432,13 +325,13 @@ impl<M: StateMachine> Runner<M> {
         }
     }
 
-    async fn work(&mut self, machine: Option<M>) -> Result<StopReason, ServiceError> {
+    async fn work(&mut self, launch: Option<Box<dyn Launch>>) -> Result<StopReason, ServiceError> {
         let state = Arc::clone(&self.state);
-        if let Some(machine) = machine {
+        if let Some(launch) = launch {
             if !self.become_member().await? {
                 return Ok(StopReason::Shutdown);
             }
-            self.start_replica(machine).await?;
+            self.start_replica(launch).await?;
         }
 
         let running = state.started().await?;
@@ -449,17 +342,17 @@ impl<M: StateMachine> Runner<M> {
                     groups.close();
                     return Ok(groups.host.shutdown().await);
                 }
-                None => running.node.begin_shutdown(),
+                None => running.shared().close(Closing::Graceful),
             },
             conflict = conflict::lost(&state) => {
                 let error = conflict::concede(&state, &self.opened.directory, conflict).await;
-                running.node.shared().close(Closing::AtOnce);
+                running.shared().close(Closing::AtOnce);
                 return Err(error);
             }
-            _ = running.node.stopped() => sleep(LAST_ANSWER).await,
+            _ = running.stopped() => sleep(LAST_ANSWER).await,
             () = catching_up => {}
         }
-        Ok(running.node.stopped().await)
+        Ok(running.stopped().await)
     }
 
     async fn create_replica(&mut self, format: Format) -> Result<(), ServiceError> {
@@ -477,7 +370,7 @@ impl<M: StateMachine> Runner<M> {
         Ok(())
     }
 
-    async fn start_replica(&mut self, machine: M) -> Result<(), ServiceError> {
+    async fn start_replica(&mut self, launch: Box<dyn Launch>) -> Result<(), ServiceError> {
         let format = self.state.format.get().expect("the directory holds a replica");
         let (log, stored, options) =
             (self.opened.directory.log(), format.clone(), self.settings.wal.clone());
@@ -486,67 +379,21 @@ impl<M: StateMachine> Runner<M> {
         let links = QuicOptions::new(format, self.opened.key.clone()).control(&self.state.endpoint);
         let transport = QuicTransport::new(links)?;
         self.state.discovery.transport.get_or_init(|| transport.handle());
-        let node = match self.start_groups.take() {
-            Some(start_groups) => {
-                self.start_host((storage, transport), machine, start_groups).await?
-            }
-            None => self.start_node((storage, transport), machine).await?,
-        };
-        if node.status().replica.incarnation.boot() == 1 {
-            super::first_level::raise(&node);
+
+        let (running, groups) = launch.start(&self.settings, storage, transport).await?;
+        if let Some(groups) = groups {
+            let state = &self.state;
+            let groups = state.groups.get_or_init(|| Arc::new(groups));
+            let switch = &groups.host.resources().switch;
+            self.tasks.spawn(Arc::clone(groups).run());
+            self.tasks.spawn(calls::serve(Arc::clone(state), switch.clone()));
+            self.tasks.spawn(gossip::run(Arc::clone(state), switch.clone(), self.settings.clone()));
         }
-        let running = Running { client: node.client(), node };
         assert!(self.state.running.set(running).is_ok(), "the replica is started once");
         self.state.phase.send_replace(Phase::CatchingUp);
 
         // Only now, so that settings with which the replica cannot start are not remembered.
         self.remember(self.opened.record.clone()).await;
         Ok(())
-    }
-
-    async fn start_node(
-        &self,
-        (storage, transport): (Wal, QuicTransport),
-        machine: M,
-    ) -> Result<Node<M>, StartError> {
-        let builder = Node::builder()
-            .storage(storage)
-            .transport(transport)
-            .config(self.settings.config.clone())
-            .options(self.settings.node.clone())
-            .audit_in(self.settings.dir.clone())
-            .commit_delay(self.settings.commit_delay);
-        let builder = match self.settings.codec {
-            Codec::Cbor => builder.codec(Cbor),
-            Codec::Postcard => builder.codec(Postcard),
-        };
-        builder.start(machine).await
-    }
-
-    /// Opens a host, and starts its group 0 and the task that starts the others.
-    async fn start_host(
-        &mut self,
-        (storage, transport): (Wal, QuicTransport),
-        catalog: M,
-        start_groups: StartGroups<M>,
-    ) -> Result<Node<M>, ServiceError> {
-        let builder = Host::builder()
-            .storage(storage)
-            .transport(transport)
-            .config(self.settings.config.clone())
-            .node_options(self.settings.node.clone())
-            .options(self.settings.host.clone());
-        let host = builder.open().await?;
-        let node = host.group(GroupId::default()).codec(Cbor).start(catalog).await?;
-        let groups = self.state.groups.get_or_init(|| Arc::new(start_groups(host, &node)));
-        self.tasks.spawn(Arc::clone(groups).run());
-        let switch = &groups.host.resources().switch;
-        self.tasks.spawn(calls::serve(Arc::clone(&self.state), switch.clone()));
-        self.tasks.spawn(gossip::run(
-            Arc::clone(&self.state),
-            switch.clone(),
-            self.settings.clone(),
-        ));
-        Ok(node)
     }
 }

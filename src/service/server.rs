@@ -13,13 +13,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::machine::StateMachine;
-use crate::node::Node;
 use crate::service::client_link::PerClient;
 use crate::service::conflict::Conflict;
 use crate::service::error::OperationError;
 use crate::service::message::{self, Request, Response, WATCH_TIMEOUT};
 use crate::service::plan::canonical;
+use crate::service::running::Running;
 use crate::service::state::State;
 use crate::service::{address, admit, forward, gossip, rotation};
 
@@ -27,7 +26,7 @@ use crate::service::{address, admit, forward, gossip, rotation};
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers connections until it is cancelled. The endpoint limits their number.
-pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, mut listener: ControlListener) {
+pub(super) async fn serve(state: Arc<State>, mut listener: ControlListener) {
     let mut connections = JoinSet::new();
     while let Some(stream) = listener.accept().await {
         while connections.try_join_next().is_some() {}
@@ -44,7 +43,7 @@ pub(super) async fn serve<M: StateMachine>(state: Arc<State<M>>, mut listener: C
     }
 }
 
-async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io::Result<()> {
+async fn answer(state: &State, stream: ControlStream) -> io::Result<()> {
     let ControlStream { mut link, caller, .. } = stream;
     let request = timeout(state.request_timeout, message::read(&mut *link)).await?;
     let outcome = match request {
@@ -87,16 +86,16 @@ async fn answer<M: StateMachine>(state: &State<M>, stream: ControlStream) -> io:
 }
 
 /// Waits until this node knows a membership after `known`.
-async fn later_membership<M: StateMachine>(state: &State<M>, known: Epoch) {
-    let epoch = |node: &Node<M>| node.shared().published(|published| published.membership.epoch());
+async fn later_membership(state: &State, known: Epoch) {
+    let epoch = |node: &Running| node.shared().published(|published| published.membership.epoch());
     while state.node().is_none_or(|node| epoch(node) <= known) {
         sleep(WATCH_PAUSE).await;
     }
 }
 
 /// Handles a request that only a node may make.
-async fn on_replica<M: StateMachine>(
-    state: &State<M>,
+async fn on_replica(
+    state: &State,
     caller: &Caller,
     request: Request,
 ) -> Result<Response, OperationError> {
@@ -129,11 +128,7 @@ async fn on_replica<M: StateMachine>(
 }
 
 /// Checks that the caller's credentials allow it to join at `address`.
-async fn check_joiner<M: StateMachine>(
-    state: &State<M>,
-    caller: &Caller,
-    address: &str,
-) -> Result<(), OperationError> {
+async fn check_joiner(state: &State, caller: &Caller, address: &str) -> Result<(), OperationError> {
     // The last member may have switched to the new secret a moment ago.
     if caller.has_only_previous_secret() {
         rotation::refresh(state).await;
@@ -143,8 +138,8 @@ async fn check_joiner<M: StateMachine>(
 }
 
 /// Returns the queue for a client that asked for `replica`.
-fn client_queue<M: StateMachine>(
-    state: &State<M>,
+fn client_queue(
+    state: &State,
     replica: ReplicaId,
 ) -> Result<&mpsc::Sender<Box<dyn ClientLink>>, OperationError> {
     let own = state.node().ok_or_else(not_started)?.place.replica;

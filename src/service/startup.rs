@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::machine::StateMachine;
 use crate::service::message::{self, Description};
 use crate::service::peers;
 use crate::service::profile::{Origin, Source};
@@ -22,8 +21,8 @@ const LEADERLESS_TIMEOUTS: u32 = 10;
 
 /// Looks for another process that runs this replica, and returns the evidence. `recorded` is the
 /// address at which the directory last ran. Rule J11.
-pub(super) async fn find_original<M: StateMachine>(
-    state: &State<M>,
+pub(super) async fn find_original(
+    state: &State,
     recorded: Option<&String>,
     election_timeout: Duration,
 ) -> Option<String> {
@@ -71,10 +70,7 @@ pub(super) enum FirstStart {
 }
 
 /// Waits until a restored or recovered node may go on. Rule J9. Cancel safe.
-pub(super) async fn first_start<M: StateMachine>(
-    state: &State<M>,
-    election_timeout: Duration,
-) -> FirstStart {
+pub(super) async fn first_start(state: &State, election_timeout: Duration) -> FirstStart {
     let discovery = &state.discovery;
     let mut reporter = Reporter::default();
     let mut leader_seen_at = Instant::now();
@@ -118,7 +114,7 @@ pub(super) async fn first_start<M: StateMachine>(
     }
 }
 
-fn announce_start<M: StateMachine>(state: &State<M>) {
+fn announce_start(state: &State) {
     let founded_at = state.discovery.now();
     let mut known = state.discovery.known();
     known.origin = known.origin.map(|origin| Origin { founded_at, ..origin });

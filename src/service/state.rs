@@ -13,9 +13,6 @@ use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::machine::StateMachine;
-use crate::node::Node;
-use crate::node::client::Client;
 use crate::problem::Problems;
 use crate::remote::server::options::ServeOptions;
 use crate::service::calls::HandlerSlot;
@@ -25,6 +22,7 @@ use crate::service::gossip::Gossip;
 use crate::service::groups::Groups;
 use crate::service::message::{self, Description, Probe, Standing, View};
 use crate::service::rotation::Rotation;
+use crate::service::running::Running;
 
 /// How long an empty node allows members to contact it before it agrees to found a cluster
 /// (rule J6).
@@ -44,16 +42,10 @@ pub(super) enum Phase {
 }
 
 /// The check given to [`super::Service::screen_joins`].
-pub(super) type JoinScreen<M> =
-    Box<dyn Fn(Client<M>, String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+pub(super) type JoinScreen =
+    Box<dyn Fn(&Running, String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// The replica, once it runs.
-pub(super) struct Running<M: StateMachine> {
-    pub(super) node: Node<M>,
-    pub(super) client: Client<M>,
-}
-
-pub(super) struct State<M: StateMachine> {
+pub(super) struct State {
     pub(super) endpoint: ControlEndpoint,
     pub(super) process: u64,
     pub(super) key: KeyPin,
@@ -68,7 +60,7 @@ pub(super) struct State<M: StateMachine> {
     pub(super) remote: ServeOptions,
     /// Set once the directory holds a replica, and before that replica starts.
     pub(super) format: OnceLock<Format>,
-    pub(super) running: OnceLock<Running<M>>,
+    pub(super) running: OnceLock<Running>,
     /// A host's other groups. Set before `running`.
     pub(super) groups: OnceLock<Arc<Groups>>,
     /// Answers the calls of other hosts.
@@ -83,18 +75,18 @@ pub(super) struct State<M: StateMachine> {
     pub(super) contacts: Mutex<BTreeSet<String>>,
     /// Lets the leader add one node at a time.
     pub(super) admitting: tokio::sync::Mutex<()>,
-    pub(super) screen: OnceLock<JoinScreen<M>>,
+    pub(super) screen: OnceLock<JoinScreen>,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) closing: watch::Sender<bool>,
 }
 
-impl<M: StateMachine> State<M> {
-    pub(super) fn node(&self) -> Option<&Node<M>> {
-        self.running.get().map(|running| &running.node)
+impl State {
+    pub(super) fn node(&self) -> Option<&Running> {
+        self.running.get()
     }
 
     /// Waits until the replica runs. Fails if the service stops before that. Cancel safe.
-    pub(super) async fn started(&self) -> Result<&Running<M>, ServiceError> {
+    pub(super) async fn started(&self) -> Result<&Running, ServiceError> {
         if self.running.get().is_none() {
             let mut phase = self.phase.subscribe();
             // Cannot fail: `self` holds the sender.
@@ -186,7 +178,7 @@ impl<M: StateMachine> State<M> {
     }
 
     fn view_of(&self, format: &Format) -> View {
-        let membership = self.node().map_or_else(|| format.membership.clone(), Node::membership);
+        let membership = self.node().map_or_else(|| format.membership.clone(), Running::membership);
         let leader = self.node().and_then(|node| node.watch().borrow().leader.map(Ballot::leader));
         View { cluster: format.cluster, replica: format.replica, membership, leader }
     }

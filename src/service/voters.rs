@@ -9,13 +9,13 @@ use paxos_core::membership::{Change, Member, Membership, OBSERVERS_MAX};
 use paxos_core::quorum::QuorumRule;
 use tokio::time::sleep;
 
-use crate::machine::StateMachine;
-use crate::node::{Node, control};
+use crate::node::control;
 use crate::problem::Problem;
 use crate::service::error::OperationError;
 use crate::service::forward;
 use crate::service::plan::has_address;
 use crate::service::reporter::Reporter;
+use crate::service::running::Running;
 use crate::service::state::State;
 use crate::settings::Settings;
 use crate::standby::{is_standby, marker};
@@ -197,11 +197,7 @@ fn exchange(
 }
 
 /// Updates and returns the leader's record of who is up.
-pub(super) fn observe<M: StateMachine>(
-    state: &State<M>,
-    membership: &Membership,
-    elapsed: Duration,
-) -> Presence {
+pub(super) fn observe(state: &State, membership: &Membership, elapsed: Duration) -> Presence {
     let up = state.up_members();
     let mut known = state.discovery.known();
     known.presence.observe(membership, &up, elapsed);
@@ -209,9 +205,8 @@ pub(super) fn observe<M: StateMachine>(
 }
 
 /// Makes the changes that are due while this node leads. Runs until it is cancelled.
-pub(super) async fn maintain<M: StateMachine>(state: Arc<State<M>>) {
-    let Ok(running) = state.started().await else { return };
-    let node = &running.node;
+pub(super) async fn maintain(state: Arc<State>) {
+    let Ok(node) = state.started().await else { return };
     let mut reporter = Reporter::default();
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -238,9 +233,9 @@ pub(super) async fn maintain<M: StateMachine>(state: Arc<State<M>>) {
 }
 
 /// Makes an automatic change, unless it endangers a group or `membership` is no longer the newest.
-pub(super) async fn make_change<M: StateMachine>(
-    state: &State<M>,
-    node: &Node<M>,
+pub(super) async fn make_change(
+    state: &State,
+    node: &Running,
     membership: &Membership,
     change: Change,
 ) -> Result<(), OperationError> {
@@ -252,7 +247,7 @@ pub(super) async fn make_change<M: StateMachine>(
 
 /// Waits while a member is down whose place this node has yet to take, so that a rollout does not
 /// stop another one. Cancel safe.
-pub(super) async fn wait_for_role<M: StateMachine>(state: &State<M>, has_just_joined: bool) {
+pub(super) async fn wait_for_role(state: &State, has_just_joined: bool) {
     while let Some(problem) = awaited_replacement(state, has_just_joined) {
         state.problems.report(problem);
         sleep(CHECK_INTERVAL).await;
@@ -260,10 +255,7 @@ pub(super) async fn wait_for_role<M: StateMachine>(state: &State<M>, has_just_jo
     state.problems.clear(PROBLEM);
 }
 
-fn awaited_replacement<M: StateMachine>(
-    state: &State<M>,
-    has_just_joined: bool,
-) -> Option<Problem> {
+fn awaited_replacement(state: &State, has_just_joined: bool) -> Option<Problem> {
     let view = state.view()?;
     let up = state.up_members();
 

@@ -9,7 +9,6 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Member;
 use tokio::time::{sleep, timeout};
 
-use crate::machine::StateMachine;
 use crate::service::address::record;
 use crate::service::gossip::table::Table;
 use crate::service::gossip::{ROUND_INTERVAL, send_over_link};
@@ -28,7 +27,7 @@ pub(super) fn learned(table: &Table, view: &View) -> BTreeMap<ReplicaId, String>
 }
 
 /// Records the hosts' new addresses while this one leads group 0. Runs until it is cancelled.
-pub(super) async fn keep_recorded<M: StateMachine>(state: &State<M>, switch: &Switch) {
+pub(super) async fn keep_recorded(state: &State, switch: &Switch) {
     loop {
         if record_next(state, switch).await.is_none() {
             sleep(ROUND_INTERVAL).await;
@@ -37,7 +36,7 @@ pub(super) async fn keep_recorded<M: StateMachine>(state: &State<M>, switch: &Sw
 }
 
 /// Records one address. Returns `None` if there is none to record, or if that failed.
-async fn record_next<M: StateMachine>(state: &State<M>, switch: &Switch) -> Option<()> {
+async fn record_next(state: &State, switch: &Switch) -> Option<()> {
     let (node, view) = (state.node()?, state.view()?);
     view.leader.filter(|leader| *leader == view.replica)?;
     let wanted = |member: &Member| {

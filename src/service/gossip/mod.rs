@@ -24,7 +24,6 @@ use paxos_core::port::Format;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::table::Table;
-use crate::machine::StateMachine;
 use crate::service::address::moved_to;
 use crate::service::calls;
 use crate::service::error::OperationError;
@@ -116,7 +115,7 @@ impl Gossip {
 }
 
 /// Answers a peer's message that came over a link.
-pub(super) fn answer_call<M: StateMachine>(state: &State<M>, request: &[u8]) -> Option<Bytes> {
+pub(super) fn answer_call(state: &State, request: &[u8]) -> Option<Bytes> {
     let (own, update) = (state.format.get()?.replica, postcard::from_bytes(request).ok()?);
     let reply = state.gossip.table().merge(own, update);
     encode(&reply)
@@ -137,8 +136,8 @@ fn choose<T>(among: &[T]) -> Option<&T> {
 }
 
 /// Answers a message that came over a control connection.
-pub(super) fn answer_control<M: StateMachine>(
-    state: &State<M>,
+pub(super) fn answer_control(
+    state: &State,
     cluster: ClusterId,
     update: Update,
 ) -> Result<Update, OperationError> {
@@ -147,11 +146,7 @@ pub(super) fn answer_control<M: StateMachine>(
     Ok(state.gossip.table().merge(format.ok_or_else(refused)?.replica, update))
 }
 
-async fn send_over_control<M: StateMachine>(
-    state: &State<M>,
-    to: String,
-    update: Update,
-) -> Option<Update> {
+async fn send_over_control(state: &State, to: String, update: Update) -> Option<Update> {
     let Format { cluster, replica, .. } = *state.format.get()?;
     let address = state.gossip.table().entry(replica, replica)?.address.clone();
     let request = Request::Gossip { cluster, address, update };
@@ -165,14 +160,14 @@ async fn send_over_control<M: StateMachine>(
 }
 
 /// Gossips, and acts on new addresses, until it is cancelled.
-pub(super) async fn run<M: StateMachine>(state: Arc<State<M>>, switch: Switch, settings: Settings) {
+pub(super) async fn run(state: Arc<State>, switch: Switch, settings: Settings) {
     if state.started().await.is_ok() {
         let recording = addresses::keep_recorded(&state, &switch);
         futures::join!(run_rounds(&state, &switch, &settings), recording);
     }
 }
 
-async fn run_rounds<M: StateMachine>(state: &State<M>, switch: &Switch, settings: &Settings) {
+async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
     let mut ticks = interval(ROUND_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut rounds, mut due) = (FuturesUnordered::new(), BTreeMap::new());

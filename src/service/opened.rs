@@ -1,0 +1,103 @@
+//! Reads a node's directory, and checks the settings against it.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use paxos_core::port::Format;
+use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
+
+use crate::service::credentials;
+use crate::service::directory::{Directory, Record};
+use crate::service::error::ServiceError;
+use crate::service::profile::{Names, Source};
+use crate::settings::{Settings, SettingsError};
+
+/// The contents of a directory, combined with the settings.
+pub(super) struct Opened {
+    pub(super) directory: Arc<Directory>,
+    pub(super) key: Identity,
+    /// `None` if the directory holds no replica.
+    pub(super) format: Option<Format>,
+    pub(super) record: Record,
+    pub(super) served_at: Option<SystemTime>,
+    /// Whether the replica has run before, and the lock does not show that it has stopped.
+    pub(super) may_be_copy: bool,
+}
+
+/// Locks and reads the directory, and checks the settings against it. Blocks on the disk.
+pub(super) fn open_directory(
+    settings: &Settings,
+    is_host: bool,
+) -> Result<(Opened, ClusterCredentials), ServiceError> {
+    let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
+    let directory = Directory::lock(path)?;
+    let (stored, key, format) = if let Some(record) = directory.record()? {
+        if record.is_host != is_host {
+            let (owner, call) = if is_host {
+                ("a single node", "open")
+            } else {
+                ("a host of many groups", "open_host")
+            };
+            return Err(directory.failed(&format!(
+                "it belongs to {owner}; start it with `paxos::{call}`, or choose an empty directory"
+            )));
+        }
+        directory.check_no_conflict()?;
+
+        let (key, format) = directory.replica()?;
+        let was_recovered = record.cluster.is_some_and(|cluster| cluster != format.cluster);
+        let record =
+            if was_recovered { record.unstarted(format.cluster, Source::Survivor) } else { record };
+        (record, key, Some(format))
+    } else if settings.peers.is_empty() {
+        return Err(SettingsError::missing("peers").into());
+    } else {
+        (Record::default(), directory.pending_key()?, None)
+    };
+    let names = Names::of(settings);
+    if let Some(contradiction) = names.contradiction(&stored.names) {
+        return Err(directory.failed(&format!(
+            "{contradiction}; mount this node's own directory, or correct the setting"
+        )));
+    }
+    let location = directory.location();
+    let has_run = stored.codec.is_some() && !stored.is_unstarted;
+    let may_be_copy = has_run && (location.is_none() || location != stored.location);
+
+    let configured = settings.codec.name();
+    if let Some(found) = stored.codec.filter(|found| found != configured) {
+        let holder = format!("directory {}", path.display());
+        return Err(ServiceError::Codec { holder, found, configured });
+    }
+    let (credentials, saved) = credentials::resolve(settings, stored.credentials.as_ref(), &key)?;
+    credentials.check_node().map_err(|why| ServiceError::Credentials(why.to_string()))?;
+    let listen = match settings.listen.clone().or(stored.listen) {
+        Some(listen) => listen,
+        None => default_listen(settings, format.as_ref())?,
+    };
+    let record = Record {
+        codec: Some(configured.to_owned()),
+        listen: Some(listen),
+        credentials: Some(saved),
+        is_host,
+        names: names.or(&stored.names),
+        cluster: format.as_ref().map(|format| format.cluster),
+        location,
+        ..stored
+    };
+    let served_at = directory.served_at();
+    let directory = Arc::new(directory);
+    Ok((Opened { directory, key, format, record, served_at, may_be_copy }, credentials))
+}
+
+/// Returns the address to listen on if none is configured: all interfaces, at the peers' port.
+fn default_listen(settings: &Settings, format: Option<&Format>) -> Result<String, SettingsError> {
+    let own = format.and_then(|at| at.membership.members().find(|member| member.id == at.replica));
+    if let Some(address) = own.and_then(|own| own.addresses.first()) {
+        return Ok(listen_address(address));
+    }
+    let addresses = settings.advertise.as_ref().map_or(&settings.peers[..], core::slice::from_ref);
+    let mut ports = addresses.iter().filter_map(|at| Some(at.rsplit_once(':')?.1));
+    let port = ports.next().filter(|first| ports.all(|port| port == *first));
+    port.map(|port| format!("[::]:{port}")).ok_or_else(|| SettingsError::missing("listen"))
+}

@@ -1,0 +1,115 @@
+//! A service's replica without the type of its state machine, so that the rest of the service is
+//! compiled once instead of for each application.
+
+use core::any::Any;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use paxos_core::ids::Slot;
+use paxos_core::membership::Membership;
+use tokio::sync::watch;
+
+use crate::admin::{Forward, Handler};
+use crate::error::{ClientError, StopReason};
+use crate::machine::StateMachine;
+use crate::node::client::Client;
+use crate::node::{Node, Place};
+use crate::shared::Shared;
+use crate::status::{Leadership, NodeEventState, NodeStatus};
+
+/// The replica, once it runs. Its methods are those of [`Node`] and [`Client`].
+pub(super) struct Running {
+    pub(super) place: Place,
+    shared: Arc<Shared>,
+    handles: Box<dyn AnyHandles>,
+}
+
+pub(super) struct Handles<M: StateMachine> {
+    pub(super) node: Node<M>,
+    pub(super) client: Client<M>,
+}
+
+trait AnyHandles: Any + Send + Sync {
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>>;
+
+    fn stopped(&self) -> BoxFuture<'_, StopReason>;
+
+    fn prometheus(&self) -> String;
+
+    fn admin_handler(&self, forward: Box<dyn Forward>) -> Handler;
+}
+
+impl<M: StateMachine> AnyHandles for Handles<M> {
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>> {
+        async { self.client.barrier().await.map(drop) }.boxed()
+    }
+
+    fn stopped(&self) -> BoxFuture<'_, StopReason> {
+        self.node.stopped().boxed()
+    }
+
+    fn prometheus(&self) -> String {
+        self.node.prometheus()
+    }
+
+    fn admin_handler(&self, forward: Box<dyn Forward>) -> Handler {
+        Handler::new(&self.node, Some(forward))
+    }
+}
+
+impl Running {
+    pub(super) fn new<M: StateMachine>(node: Node<M>) -> Self {
+        let client = node.client();
+        Self {
+            place: node.place,
+            shared: node.shared(),
+            handles: Box::new(Handles { node, client }),
+        }
+    }
+
+    pub(super) fn handles<M: StateMachine>(&self) -> &Handles<M> {
+        let handles: &dyn Any = &*self.handles;
+        handles.downcast_ref().expect("a `Service<M>` runs a replica of `M`")
+    }
+
+    pub(super) fn shared(&self) -> Arc<Shared> {
+        Arc::clone(&self.shared)
+    }
+
+    pub(super) fn status(&self) -> NodeStatus {
+        self.shared.status()
+    }
+
+    pub(super) fn membership(&self) -> Membership {
+        self.shared.membership()
+    }
+
+    pub(super) fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
+        self.shared.memberships()
+    }
+
+    pub(super) fn watch(&self) -> watch::Receiver<NodeEventState> {
+        self.shared.events.subscribe()
+    }
+
+    pub(super) fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.shared.leadership.subscribe()
+    }
+
+    pub(super) async fn barrier(&self) -> Result<(), ClientError> {
+        self.handles.barrier().await
+    }
+
+    pub(super) async fn stopped(&self) -> StopReason {
+        self.handles.stopped().await
+    }
+
+    pub(super) fn prometheus(&self) -> String {
+        self.handles.prometheus()
+    }
+
+    pub(super) fn admin_handler(&self, forward: Box<dyn Forward>) -> Handler {
+        self.handles.admin_handler(forward)
+    }
+}

@@ -59,19 +59,43 @@ impl<'a> Side<'a> {
         let Some(origin) = self.profile.origin_of(younger.profile) else { return false };
         let outage = self.profile.outage;
 
-        if self.view.shares_address_with(younger.view)
-            || self.profile.peers == younger.profile.peers
-        {
-            let was_down = (outage.from..outage.until).contains(&origin.founded_at);
-            let age_at_return = outage.until.saturating_sub(origin.founded_at);
-            was_down && (origin.source != Source::Empty || age_at_return >= ESTABLISHED_AFTER)
-        } else {
-            // A small, unrelated cluster that was restarted with the other's addresses as peers.
-            self.view.voter_count() < younger.view.voter_count()
-                && self.profile.started_at > origin.founded_at
-                && self.profile.peers.iter().any(|peer| younger.view.has_address(peer))
-        }
+        let was_down = (outage.from..outage.until).contains(&origin.founded_at);
+        let age_at_return = outage.until.saturating_sub(origin.founded_at);
+        let is_successor = origin.source != Source::Empty || age_at_return >= ESTABLISHED_AFTER;
+
+        // A small cluster that was restarted with the other's members as its peers.
+        let is_foreign =
+            |peer: &String| younger.view.has_address(peer) && !self.view.has_address(peer);
+        let is_stray = self.view.voter_count() < younger.view.voter_count()
+            && self.profile.started_at > origin.founded_at
+            && self.profile.peers.iter().any(is_foreign);
+
+        is_stray || (self.overlaps(younger) && was_down && is_successor)
     }
+
+    fn overlaps(self, other: Self) -> bool {
+        self.view.shares_address_with(other.view) || self.profile.peers == other.profile.peers
+    }
+
+    fn lists_mostly_members(self) -> bool {
+        let peers = &self.profile.peers;
+        let members = peers.iter().filter(|peer| self.view.has_address(peer));
+        peers.is_empty() || members.count() * 2 > peers.len()
+    }
+
+    /// Returns whether only an outdated entry in a list of peers connects the two clusters.
+    fn is_separate_from(self, other: Self) -> bool {
+        !self.overlaps(other) && self.lists_mostly_members() && other.lists_mostly_members()
+    }
+}
+
+/// Returns whether `member` contacts one of `founders` only because its list of peers is outdated.
+pub(super) fn is_outdated_contact(member: &Description, founders: &[String]) -> bool {
+    Side::of(member).is_some_and(|side| {
+        side.lists_mostly_members()
+            && founders.iter().any(|founder| side.profile.peers.contains(founder))
+            && !founders.iter().any(|founder| side.view.has_address(founder))
+    })
 }
 
 /// Returns the conflict that `own` loses to the node at `address`, if any.
@@ -88,14 +112,20 @@ pub(super) fn lost_to(own: &Description, other: &Description, address: &str) -> 
         return None;
     }
 
+    // The members of a cluster report different times, so only the leaders' count.
+    if !own_view.is_leader() || !other_view.is_leader() {
+        return None;
+    }
+
     let loses = match Side::of(own).zip(Side::of(other)) {
-        // The members of a cluster report different times, so only the leaders' count.
-        Some((own, other)) if !own.view.is_leader() || !other.view.is_leader() => false,
+        Some((own, other)) if own.is_separate_from(other) => false,
         Some((own, other)) if own.is_older_than(other) => own.is_replaced_by(other),
         Some((own, other)) => !other.is_replaced_by(own),
         // An earlier release tells no age, and never stops.
         None => {
-            own_view.shares_address_with(other_view)
+            let origin = own.profile.as_ref().and_then(|profile| profile.origin);
+            origin.is_some_and(|origin| origin.source == Source::Empty)
+                && own_view.shares_address_with(other_view)
                 && own_view.voter_count() < other_view.voter_count()
         }
     };

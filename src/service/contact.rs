@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::problem::Problem;
 use crate::service::directory::Directory;
-use crate::service::message::{self, Description, View};
+use crate::service::message::{self, Description, Standing, View};
 use crate::service::plan::{self, Round, canonical, has_address};
 use crate::service::reporter::Reporter;
 use crate::service::runner::blocking;
@@ -123,6 +123,13 @@ fn missing_addresses(state: &State, view: &View) -> BTreeSet<String> {
 /// Acts on the description of the node at `address`. Returns the time until its next probe.
 fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals) -> Duration {
     let own = state.describe();
+    // Restored nodes that list only one empty peer can meet only through it.
+    if let Standing::Empty { contact: Some(contact), .. } = &node.standing
+        && own.view().is_some_and(|view| view.voter_count() == 1 && !view.has_address(contact))
+    {
+        rivals.insert(canonical(contact), Instant::now() + RIVAL_MEMORY);
+    }
+
     let Some((view, theirs)) = own.view().zip(node.view()) else { return ANSWERED_INTERVAL };
     if state.node().is_none() {
         return SILENT_INTERVAL;
@@ -219,10 +226,32 @@ async fn track_outages(state: &State, directory: &Arc<Directory>) {
                 tracing::debug!(%error, "cannot record that the node has a leader");
             }
         }
+        if has_leader && !was_serving {
+            compare_outages(state).await;
+        }
         was_serving = has_leader;
 
         if let Ok(Err(_)) = timeout(SERVED_INTERVAL, leadership.changed()).await {
             return;
+        }
+    }
+}
+
+/// Asks the other voters for their outages, so that this node's does not pass for the cluster's.
+async fn compare_outages(state: &State) {
+    // The connections are published a little after the leader.
+    sleep(CHECK_INTERVAL).await;
+    let Some(view) = state.view() else { return };
+    let connected = state.connected();
+
+    for voter in view.membership.voters() {
+        if connected.contains(&voter.id)
+            && let Some(address) = voter.addresses.first()
+            && let Ok(node) = message::describe(&state.endpoint, address, None).await
+            && node.view().is_some_and(|at| at.cluster == view.cluster && at.leader.is_some())
+            && let Some(profile) = &node.profile
+        {
+            state.discovery.share_outage(profile);
         }
     }
 }

@@ -25,7 +25,7 @@ use paxos_transport_quic::Identity;
 use serde::{Deserialize, Serialize};
 
 use crate::service::error::ServiceError;
-use crate::service::profile::{Names, Origin, Source, wall_millis};
+use crate::service::profile::{Millis, Names, Origin, Source, wall_millis};
 
 const PENDING: &str = "pending";
 const REPLICA: &str = "replica";
@@ -226,9 +226,21 @@ impl Directory {
             .map_err(|error| self.failed(&error))
     }
 
-    /// Returns the time of the last [`Directory::mark_served`].
+    /// Returns the time of the last [`Directory::mark_served`], or else of the last write to the log.
     pub(super) fn served_at(&self) -> Option<SystemTime> {
-        fs::metadata(self.path.join(REPLICA).join(SERVED)).ok()?.modified().ok()
+        let modified = |path: PathBuf| fs::metadata(path).ok()?.modified().ok();
+        modified(self.path.join(REPLICA).join(SERVED)).or_else(|| {
+            fs::read_dir(self.log()).ok()?.filter_map(|entry| modified(entry.ok()?.path())).max()
+        })
+    }
+
+    /// Returns the time at which a recovery last renamed the old log, if that is still there.
+    pub(super) fn recovered_at(&self) -> Option<Millis> {
+        let entries = fs::read_dir(self.path.join(REPLICA)).ok()?.flatten();
+        let kept =
+            entries.filter(|entry| entry.file_name().to_string_lossy().contains(".of-cluster-"));
+        let renamed = kept.filter_map(|entry| entry.metadata().ok());
+        renamed.map(|file| file.ctime().saturating_mul(1000) + file.ctime_nsec() / 1_000_000).max()
     }
 
     /// Records that the replica knows a leader now, without an fsync.

@@ -120,6 +120,14 @@ impl Discovery {
         }
     }
 
+    /// Shortens this node's outage to the part that another member had too.
+    pub(super) fn share_outage(&self, other: &Profile) {
+        let own = self.profile(false, Vec::new());
+        let from = own.outage.from.max(own.local_time(other, other.outage.from));
+        let until = own.outage.until.min(own.local_time(other, other.outage.until));
+        self.known().outage = Outage { from, until: until.max(from) };
+    }
+
     pub(super) fn profile(&self, is_unstarted: bool, connected: Vec<ReplicaId>) -> Profile {
         let known = self.known();
         Profile {

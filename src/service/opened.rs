@@ -9,7 +9,7 @@ use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
 use crate::service::credentials;
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
-use crate::service::profile::{Names, Source};
+use crate::service::profile::{Names, Origin, Source};
 use crate::settings::{Settings, SettingsError};
 
 /// The contents of a directory, combined with the settings.
@@ -45,9 +45,7 @@ pub(super) fn open_directory(
         directory.check_no_conflict()?;
 
         let (key, format) = directory.replica()?;
-        let was_recovered = record.cluster.is_some_and(|cluster| cluster != format.cluster);
-        let record =
-            if was_recovered { record.unstarted(format.cluster, Source::Survivor) } else { record };
+        let record = with_current_origin(record, &format, &directory);
         (record, key, Some(format))
     } else if settings.peers.is_empty() {
         return Err(SettingsError::missing("peers").into());
@@ -88,6 +86,20 @@ pub(super) fn open_directory(
     let served_at = directory.served_at();
     let directory = Arc::new(directory);
     Ok((Opened { directory, key, format, record, served_at, may_be_copy }, credentials))
+}
+
+/// Accounts for a recovery, and for a restore by an earlier release, which record no origin.
+fn with_current_origin(record: Record, format: &Format, directory: &Directory) -> Record {
+    match record.cluster {
+        Some(cluster) if cluster == format.cluster => record,
+        None if record.codec.is_some() => {
+            let recovered_at = directory.recovered_at();
+            let origin =
+                recovered_at.map(|founded_at| Origin { founded_at, source: Source::Survivor });
+            Record { origin, ..record }
+        }
+        Some(_) | None => record.unstarted(format.cluster, Source::Survivor),
+    }
 }
 
 /// Returns the address to listen on if none is configured: all interfaces, at the peers' port.

@@ -1,7 +1,7 @@
 //! Turns a name that several nodes share, such as a headless Service, into their addresses.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 
 use futures::future::join_all;
 use paxos_core::quorum::VOTERS_MAX;
@@ -62,7 +62,15 @@ async fn leads_to_several(
     let probes = join_all(probes).await;
 
     let processes: BTreeSet<_> = probes.iter().flatten().map(|node| node.process).collect();
-    processes.len() > 1 || (counts_silent && probes.iter().any(Result::is_err))
+    let mut silent = records.iter().zip(&probes).filter(|(_, probe)| probe.is_err());
+    processes.len() > 1 || (counts_silent && silent.any(|(record, _)| !is_own_interface(record)))
+}
+
+/// Returns whether the record is an address of this machine, other than loopback.
+fn is_own_interface(record: &str) -> bool {
+    record
+        .parse()
+        .is_ok_and(|at: SocketAddr| !at.ip().is_loopback() && UdpSocket::bind((at.ip(), 0)).is_ok())
 }
 
 #[cfg(test)]

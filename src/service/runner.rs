@@ -300,14 +300,17 @@ impl Runner {
     async fn become_ready(&self, running: &Running) {
         let address = Some(address::confirm(&self.state, running, &self.settings).await);
         let mut record = self.opened.record.clone();
-        let has_just_joined = self.opened.format.is_none();
         if record.address != address {
             record.former_address = core::mem::replace(&mut record.address, address);
             self.state.discovery.known().former_address.clone_from(&record.former_address);
             self.remember(record).await;
         }
 
-        voters::wait_for_role(&self.state, has_just_joined).await;
+        let format = self.state.format.get().expect("the replica runs");
+        let mut joining = format.membership.joining().iter();
+        let is_replacement = joining.any(|new| new.id == format.replica && new.replaces.is_some());
+        let is_additional = self.opened.format.is_none() && !is_replacement;
+        voters::wait_for_role(&self.state, is_additional).await;
         catch_up(&self.state, running).await;
     }
 

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::service::message::{self, Description};
 use crate::service::peers;
-use crate::service::profile::{Origin, Source};
+use crate::service::profile::{Millis, Origin, Source};
 use crate::service::reporter::Reporter;
 use crate::service::state::{FOUNDING_DELAY, Phase, State};
 
@@ -18,6 +18,10 @@ const ROUND_PAUSE: Duration = Duration::from_millis(200);
 const DISCONNECT_TIMEOUTS: u32 = 4;
 /// Election timeouts without a leader after which another cluster counts as having no quorum.
 const LEADERLESS_TIMEOUTS: u32 = 10;
+
+/// A backup that is restored later than this after a cluster started from it is meant to undo that
+/// cluster's writes.
+const SAME_RESTORE: Millis = 3_600_000;
 
 /// Looks for another process that runs this replica, and returns the evidence. `recorded` is the
 /// address at which the directory last ran. Rule J11.
@@ -134,6 +138,13 @@ fn decide(
         Source::Backup { cluster, last } => Some((cluster, last)),
         Source::Empty | Source::Survivor => None,
     };
+    let is_same_restore = |node: &Description| {
+        let profiles = own.profile.as_ref().zip(node.profile.as_ref());
+        let origins = profiles.and_then(|(own, theirs)| own.origin.zip(own.origin_of(theirs)));
+        origins.is_some_and(|(own, theirs)| {
+            own.founded_at.saturating_sub(theirs.founded_at) < SAME_RESTORE
+        })
+    };
     let own_cluster = own.view().expect("the directory holds a replica").cluster;
 
     let mut obstacle = None;
@@ -149,7 +160,9 @@ fn decide(
                     obstacle = Some(format!("{address} was restored too, and starts first"));
                 }
             }
-            Some((own, theirs)) if theirs >= own => return Ok(FirstStart::Join),
+            Some((own, theirs)) if theirs >= own && is_same_restore(node) => {
+                return Ok(FirstStart::Join);
+            }
             _ if is_unstarted || may_have_quorum => {
                 obstacle = Some(format!(
                     "this node was restored or recovered, but {address} has other data, of cluster \

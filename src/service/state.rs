@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::problem::Problems;
 use crate::remote::server::options::ServeOptions;
 use crate::service::calls::HandlerSlot;
+use crate::service::conflict::is_outdated_contact;
 use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
 use crate::service::gossip::Gossip;
@@ -128,7 +129,9 @@ impl State {
 
         if let Standing::Empty { founders, .. } = &own.standing {
             let mut contacts = self.contacts();
-            if !founders.contains(&address) && contacts.len() < CONTACTS_MAX {
+            let is_outdated =
+                description.is_some_and(|member| is_outdated_contact(&member, founders));
+            if !is_outdated && !founders.contains(&address) && contacts.len() < CONTACTS_MAX {
                 contacts.insert(address);
             }
         } else if let Some(description) = description {

@@ -190,7 +190,8 @@ impl TestCluster {
             let format = Format { cluster, group, replica: member.id, membership };
             let options = self.settings.wal.clone();
             blocking(move || {
-                directory.create_replica((&format, &Record::default()), options, |_| Ok(()))
+                let record = Record { cluster: Some(cluster), ..Record::default() };
+                directory.create_replica((&format, &record), options, |_| Ok(()))
             })
         });
         try_join_all(created).await.map(drop)

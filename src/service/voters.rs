@@ -12,11 +12,11 @@ use tokio::time::sleep;
 use crate::node::control;
 use crate::problem::Problem;
 use crate::service::error::OperationError;
-use crate::service::forward;
 use crate::service::plan::has_address;
 use crate::service::reporter::Reporter;
 use crate::service::running::Running;
 use crate::service::state::State;
+use crate::service::{forward, message};
 use crate::settings::Settings;
 use crate::standby::{is_standby, marker};
 
@@ -220,6 +220,12 @@ pub(super) async fn maintain(state: Arc<State>) {
         let presence = observe(&state, &membership, CHECK_INTERVAL);
         let policy = &state.discovery.policy;
         for (change, line) in policy.due_changes(&membership, &presence, node.place.replica) {
+            if let Change::Remove(id) = change
+                && is_running(&state, &membership, id).await
+            {
+                state.discovery.known().presence.0.remove(&id);
+                continue;
+            }
             match make_change(&state, node, &membership, change).await {
                 Ok(()) => {
                     tracing::info!("changed the membership to {line}");
@@ -230,6 +236,14 @@ pub(super) async fn maintain(state: Arc<State>) {
             }
         }
     }
+}
+
+/// Returns whether a member answers at its address, as one does that is only starting or overloaded.
+async fn is_running(state: &State, membership: &Membership, id: ReplicaId) -> bool {
+    let Some(member) = membership.members().find(|member| member.id == id) else { return false };
+    let Some(address) = member.addresses.first() else { return false };
+    let probe = message::describe(&state.endpoint, address, None).await;
+    probe.is_ok_and(|node| member.keys.contains(&node.key))
 }
 
 /// Makes an automatic change, unless it endangers a group or `membership` is no longer the newest.
@@ -246,26 +260,27 @@ pub(super) async fn make_change(
 }
 
 /// Waits while a member is down whose place this node has yet to take, so that a rollout does not
-/// stop another one. Cancel safe.
-pub(super) async fn wait_for_role(state: &State, has_just_joined: bool) {
-    while let Some(problem) = awaited_replacement(state, has_just_joined) {
+/// stop another one. `is_additional` says that it has just joined at a new address. Cancel safe.
+pub(super) async fn wait_for_role(state: &State, is_additional: bool) {
+    while let Some(problem) = awaited_replacement(state, is_additional) {
         state.problems.report(problem);
         sleep(CHECK_INTERVAL).await;
     }
     state.problems.clear(PROBLEM);
 }
 
-fn awaited_replacement(state: &State, has_just_joined: bool) -> Option<Problem> {
+fn awaited_replacement(state: &State, is_additional: bool) -> Option<Problem> {
     let view = state.view()?;
     let up = state.up_members();
 
     let down_voter = view.membership.voters().iter().find(|voter| !up.contains(&voter.id));
-    if let Some(voter) = down_voter.filter(|_| view.own().is_some_and(is_standby)) {
+    let is_majority = *view.membership.quorums().rule() == QuorumRule::Majority;
+    if let Some(voter) = down_voter.filter(|_| is_majority && view.own().is_some_and(is_standby)) {
         let cause = format!("{} is down, and this standby has not taken its vote yet", voter.id);
         return Some(Problem::unready(PROBLEM, cause, "wait, or start that member"));
     }
 
-    let groups = state.groups.get().filter(|_| has_just_joined)?;
+    let groups = state.groups.get().filter(|_| is_additional)?;
     let is_replaced = |id| view.membership.joining().iter().any(|new| new.replaces == Some(id));
     let host =
         groups.target_hosts().into_iter().find(|id| !up.contains(id) && !is_replaced(*id))?;

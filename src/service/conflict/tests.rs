@@ -67,7 +67,9 @@ fn newcomer_stops_whatever_its_size_source_or_clock() {
     let restarted = after_outage(leader(2, "abc", 500, Source::Empty), 100);
     assert_eq!(who_stops(&restarted, &leader(1, "a", 5, Source::Empty)), [false, true]);
     // A copy for a drill, at other addresses.
-    assert_eq!(who_stops(&restarted, &leader(1, "xyz", 90, Source::Survivor)), [false, true]);
+    let drill =
+        with(leader(1, "x", 90, Source::Survivor), |profile| profile.peers.push("a:1".into()));
+    assert_eq!(who_stops(&restarted, &drill), [false, true]);
 }
 
 #[test]
@@ -78,7 +80,7 @@ fn older_cluster_stops_if_it_returns_to_its_replacement() {
     }
 
     let stray = after_outage(leader(1, "x", 500, Source::Empty), 1);
-    let stray = with(stray, |profile| profile.peers.push("a:1".to_owned()));
+    let stray = with(stray, |profile| profile.peers = ["a:1", "b:1", "c:1"].map(Into::into).into());
     assert_eq!(who_stops(&stray, &leader(2, "abc", 5, Source::Empty)), [true, false]);
 }
 
@@ -97,15 +99,26 @@ fn cluster_without_a_leader_or_with_another_name_stops_nobody() {
 }
 
 #[test]
+fn outdated_entry_in_the_peers_neither_stops_nor_delays_a_separate_cluster() {
+    let older =
+        with(leader(1, "abc", 500, Source::Empty), |profile| profile.peers[2] = "x:1".into());
+
+    assert_eq!(who_stops(&older, &leader(2, "xyz", 5, Source::Empty)), [false, false]);
+    assert!(is_outdated_contact(&older, &["x:1".to_owned()]));
+    assert!(!is_outdated_contact(&older, &["a:1".to_owned()]));
+}
+
+#[test]
 fn earlier_release_prevails_only_with_more_voters() {
     let released = |hosts| Description { profile: None, ..leader(1, hosts, 1, Source::Empty) };
 
     assert!(lost_to(&leader(2, "a", 1, Source::Empty), &released("abc"), "").is_some());
     assert!(lost_to(&leader(2, "abc", 1, Source::Empty), &released("a"), "").is_none());
+    assert!(lost_to(&leader(2, "a", 1, Source::Survivor), &released("abc"), "").is_none());
 }
 
 #[test]
-fn exactly_one_of_two_leaders_stops() {
+fn exactly_one_of_two_related_leaders_stops() {
     let mut rng = Rng::new(1);
     let mut random = |cluster| {
         let mut pick = |count| rng.below(count) as usize;
@@ -122,6 +135,8 @@ fn exactly_one_of_two_leaders_stops() {
     for _ in 0..5000 {
         let pair = [random(1), random(2)];
         let [first, second] = who_stops(&pair[0], &pair[1]);
-        assert_ne!(first, second, "{pair:?}");
+        let [one, other] = pair.each_ref().map(|node| Side::of(node).unwrap());
+        assert!(!(first && second), "{pair:?}");
+        assert_ne!(first || second, one.is_separate_from(other), "{pair:?}");
     }
 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Valgrind counts while clients of the leader send empty commands to three in-memory nodes, all on
-//! one thread. Exits with 1 if a limit is exceeded. Without valgrind, prints a notice and succeeds.
+//! one thread. Exits with 1 if a limit is exceeded, or valgrind is missing.
 //! With the arguments `CLIENTS COMMANDS`, runs that load once, for a profiler. A third argument sends
 //! deposits to an `App` instead: `app` on in-memory nodes, `open` on nodes with logs and QUIC.
 
@@ -90,7 +90,7 @@ fn main() -> ExitCode {
         let counts = [commands, 2 * commands].map(|commands| count(clients, commands));
         let [Some(once), Some(twice)] = counts else {
             println!("valgrind is not installed: nothing was counted");
-            return ExitCode::SUCCESS;
+            return ExitCode::FAILURE;
         };
         let each = (twice - once) / (clients * commands);
         println!("{clients:>5} clients: {each:>6} instructions per command, limit {limit}");

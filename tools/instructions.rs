@@ -5,8 +5,7 @@
 //! ```
 //!
 //! Valgrind counts while three replicas commit and apply 16-byte commands on one thread, as in
-//! `cargo bench --bench core`. Exits with 1 if a limit is exceeded. Without valgrind, prints a
-//! notice and succeeds.
+//! `cargo bench --bench core`. Exits with 1 if a limit is exceeded, or valgrind is missing.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
@@ -39,7 +38,7 @@ fn main() -> ExitCode {
         let counts = [batches, 2 * batches].map(|batches| count(batches, per_batch));
         let [Some(once), Some(twice)] = counts else {
             println!("valgrind is not installed: nothing was counted");
-            return ExitCode::SUCCESS;
+            return ExitCode::FAILURE;
         };
         let each = (twice - once) / (batches * per_batch);
         println!("{per_batch:>5} per batch: {each:>6} instructions per command, limit {bound}");

@@ -164,7 +164,10 @@ impl Opened {
         };
         // A new address may not be recorded yet.
         let advertised = deployment.settings.advertise.clone().map(|address| vec![address]);
-        let own = &paxos::Member { addresses: advertised.unwrap_or(own.addresses.clone()), ..own.clone() };
+        let own = &paxos::Member {
+            addresses: advertised.unwrap_or(own.addresses.clone()),
+            ..own.clone()
+        };
         let published = (&flags.name[..], &deployment.advertised_urls[..]);
         let roster = Roster::of_service(cluster, own, published, deployment.has_https_peers());
         let node = NodeHandle::Service(service.clone());

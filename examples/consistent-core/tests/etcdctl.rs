@@ -3,6 +3,7 @@
 //! They are ignored by default, and `tools/external-tests` runs them.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::print_stderr, reason = "reports the totals of a long run")]
 
 mod ports;
 

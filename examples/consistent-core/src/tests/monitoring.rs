@@ -26,8 +26,8 @@ async fn member_without_a_quorum_is_live_but_not_ready() {
 
     core.replicas[0].problems().report(paxos::Problem::unready("test", "it broke", "fix it"));
     for path in ["/readyz", "/health"] {
-        let (code, text) = get(port, path).await;
-        assert!(code == 503 && text.contains("it broke; fix it"), "{path}: {code} {text}");
+        let (status, text) = get(port, path).await;
+        assert!(status == 503 && text.contains("it broke; fix it"), "{path}: {status} {text}");
     }
     core.replicas[0].problems().clear("test");
 

@@ -94,7 +94,7 @@ async fn j9_backup_restored_on_every_node_gives_one_cluster_once_the_old_one_is_
 
     restore(1).await;
     restore(2).await;
-    let mut nodes = join_all([site.open_ready(0), site.open_ready(1)]).await;
+    let mut nodes = join_all((0..=1).map(|node| site.open_ready(node))).await;
     nodes.push(site.open_ready(2).await);
     for (node, expected) in nodes.iter().zip(2..) {
         assert_eq!(say(node, "first").await, expected);
@@ -113,7 +113,7 @@ async fn j10_cluster_of_a_wiped_seed_stops_whole_and_keeps_its_data() {
     let second = join_all([0, 3, 4].map(|node| start_ready(site.listing(node, &[0, 3, 4])))).await;
     say(&second[0], "second").await;
 
-    let established = join_all([site.open_ready(1), site.open_ready(2)]).await;
+    let established = join_all((1..=2).map(|node| site.open_ready(node))).await;
     join_all(second.iter().map(loses_conflict)).await;
     assert_eq!(say(&established[0], "first").await, 2);
     assert!(refusal(site.listing(3, &[3])).await.contains("is established at"));
@@ -136,7 +136,7 @@ async fn lost_majority_that_returns_after_a_recovery_stops() {
     let recovered = site.open_ready(0).await;
     assert_eq!(say(&recovered, "later").await, 1);
 
-    let returned = join_all([site.open(1), site.open(2)]).await;
+    let returned = join_all((1..=2).map(|node| site.open(node))).await;
     join_all(returned.iter().map(loses_conflict)).await;
     assert_eq!(say(&recovered, "later").await, 2);
 }

@@ -38,7 +38,7 @@ async fn hosts_are_replaced_at_new_addresses_without_losing_a_group() {
         outcome.unwrap_or_else(|_| panic!("not ready: {}", host.health())).unwrap();
         host
     };
-    let old = join_all([start(0), start(1), start(2)]).await;
+    let old = join_all((0..3).map(&start)).await;
     create(&old[0], [1], "sum").await;
     let expected = add(&old[0], 1, 10).await;
 

@@ -63,13 +63,17 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candida
             && agreeing().any(|(_, other, _)| other.provenance == Provenance::Lossy);
         let is_lossy = is_lossy
             || states().any(|(_, other, theirs)| {
-                may_have_unmarked_loss(report, other) && state.differs_from(theirs)
+                // The earlier release compared an explicit digest too, and let the majority decide.
+                state.explicit.is_none()
+                    && may_have_unmarked_loss(report, other)
+                    && state.differs_from(theirs)
             });
         candidates.push(Candidate { id, report, state, support: agreeing().count(), is_lossy });
     }
 
     candidates.sort_by_key(|&Candidate { id, report, support, is_lossy, .. }| {
-        let tie_break = (!report.was_confirmed, report.restored, id != leader);
+        let may_be_lossy = report.provenance != Provenance::Complete;
+        let tie_break = (may_be_lossy, !report.was_confirmed, report.restored, id != leader);
         (report.is_diverged, is_lossy, Reverse(support), tie_break)
     });
     candidates
@@ -227,6 +231,13 @@ mod tests {
         assert_eq!(judge(&[first(100), later(9)]).kept[0].1, None);
         let all = judge(&[first(100), later(9), later(9)]);
         assert_eq!(all.kept[0].1, Some(Action::KeepAsUnanimous));
+    }
+
+    #[test]
+    fn complete_state_wins_a_tie_with_a_copy_whose_source_is_absent() {
+        let copy =
+            Report { provenance: Provenance::Received, was_confirmed: true, ..state(&[100]) };
+        assert_eq!(losers(&[copy, state(&[97])]), [(1, Some(2))]);
     }
 
     #[test]

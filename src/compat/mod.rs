@@ -193,7 +193,7 @@ impl Checker {
     }
 
     /// Checks a command in the log. Returns whether a value is ignored that other replicas may have
-    /// used, and fails if a later release needs it. Rule U8.
+    /// used, and fails if a later release needs it or it may only have been renamed. Rule U8.
     pub(crate) fn check_logged(&self, command: &[u8]) -> Result<bool, CodecError> {
         // Only a command beyond the nesting limit fails here, and no node of this release sends one.
         let Ok(copy) = (self.schema.reencode)(command) else { return Ok(false) };
@@ -201,6 +201,14 @@ impl Checker {
         for loss in probe::losses(self.schema, command, &copy) {
             match self.standing(&loss) {
                 Standing::Default => {}
+                Standing::Removed if loss.kind != LossKind::Field && !loss.is_empty => {
+                    return Err(CodecError(format!(
+                        "this release would lose `{}`, which an earlier release has used. If it was \
+                         renamed, add `#[serde(alias)]`; otherwise keep it declared, or take a \
+                         snapshot with that release first",
+                        loss.path
+                    )));
+                }
                 Standing::Removed | Standing::Unknown => ignores_value |= !loss.is_empty,
                 Standing::Needed => {
                     return Err(CodecError(format!(

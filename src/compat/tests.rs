@@ -296,3 +296,24 @@ fn damaged_commands_are_refused_or_read_without_panic() {
         }
     }
 }
+
+#[test]
+fn replay_stops_at_a_field_that_was_renamed_without_an_alias() {
+    #[derive(Deserialize, Serialize)]
+    struct Before {
+        fee: u64,
+    }
+    #[derive(Deserialize, Serialize)]
+    struct After {
+        #[serde(default)]
+        charge: u64,
+    }
+
+    let old = start::<Before>(&[]);
+    let payload = encode(&Before { fee: 3 });
+    old.shapes(&payload).unwrap();
+
+    let new = start::<After>(&old.lineage());
+    assert!(new.check_logged(&payload.bytes).unwrap_err().0.contains("serde(alias)"));
+    assert_eq!(new.check_logged(&encode(&Before { fee: 0 }).bytes), Ok(false));
+}

@@ -213,7 +213,8 @@ impl Checker {
                 Standing::Needed => {
                     return Err(CodecError(format!(
                         "this release would ignore `{}`, which a later release has used; run that \
-                         release, and take a snapshot before rolling back. If this release removes \
+                         release, and take a snapshot and trim the log on every member before \
+                         rolling back. If this release removes \
                          the field on purpose, increase its `level`",
                         loss.path
                     )));

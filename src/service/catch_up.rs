@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::service::running::Running;
 use crate::service::state::{Phase, State};
@@ -30,7 +30,23 @@ pub(super) async fn catch_up(state: &State, node: &Running) {
     if let Some(groups) = state.groups.get() {
         groups.wait_until_caught_up().await;
     }
+    // A leader of an earlier release compares nothing, and a majority may be unable to.
+    drop(timeout(state.request_timeout / 2, wait_for_comparison(node)).await);
 
     tracing::info!(replica = %own, "ready");
     state.phase.send_replace(Phase::Serving);
+}
+
+/// Waits until a majority has confirmed a state that was rebuilt by replaying commands, which may
+/// have had another effect this time.
+async fn wait_for_comparison(node: &Running) {
+    let shared = node.shared();
+    let is_compared = shared.standing.get().is_some() && node.membership().members().count() > 1;
+    if !is_compared || shared.metrics().commands_applied == 0 {
+        return;
+    }
+
+    while node.status().comparison.confirmed.is_none() && !shared.is_diverged() {
+        sleep(POLL_PAUSE).await;
+    }
 }

@@ -252,6 +252,10 @@ async fn compare_outages(state: &State) {
             && let Some(profile) = &node.profile
         {
             state.discovery.share_outage(profile);
+            let contradiction = state.discovery.known().names.contradiction(&profile.names);
+            if let Some(contradiction) = contradiction {
+                tracing::warn!("{} has other names than this node: {contradiction}", voter.id);
+            }
         }
     }
 }

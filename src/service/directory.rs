@@ -123,7 +123,7 @@ impl Directory {
             }
             sleep(LOCK_PAUSE);
         }
-        Err(failed(&"another node is running in it; give each node its own directory"))
+        Err(failed(&"another node is running in it; stop it, or give each node its own directory"))
     }
 
     pub(super) fn holds_replica(path: &Path) -> bool {

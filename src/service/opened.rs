@@ -55,7 +55,8 @@ pub(super) fn open_directory(
     let names = Names::of(settings);
     if let Some(contradiction) = names.contradiction(&stored.names) {
         return Err(directory.failed(&format!(
-            "{contradiction}; mount this node's own directory, or correct the setting"
+            "{contradiction}; mount this node's own directory, or correct the setting. To \
+             rename it, change `names` in replica/node.json"
         )));
     }
     let location = directory.location();

@@ -241,6 +241,9 @@ fn probes_and_paxosctl_follow_a_node_from_waiting_to_a_lost_quorum() {
     complaint(&ask("health", site.scratch.path(), &["--can-stop"]), 2);
 
     drop(third);
+    // As after a clean shutdown.
+    fs::remove_file(site.dir(3).join("admin.sock")).unwrap();
+    complaint(&ask("health", site.scratch.path(), &[]), 1);
     wait_for("a warning", || {
         let output = ask("health", &dir, &[]);
         (output.status.success() && text(&output).contains("replica 3\n")).then_some(())

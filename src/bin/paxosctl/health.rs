@@ -14,7 +14,7 @@ type Outcome = Result<HealthReport, RequestError>;
 
 /// With `can_stop`, the exit code says whether the node can be stopped, not whether it is ready.
 pub(crate) fn run(target: &ManyNodes, can_stop: bool) -> Result<(), Failure> {
-    let sockets = nodes::sockets(&target.nodes)?;
+    let sockets = nodes::sockets_with_stopped(&target.nodes)?;
     if can_stop && sockets.len() > 1 {
         return Err(Failure::Usage(format!("--can-stop takes one node, not {}", sockets.len())));
     }
@@ -78,7 +78,7 @@ fn print_node(socket: &Path, outcome: &Outcome) {
         (true, false) => "ready, with warnings",
         (false, _) => "not ready",
     };
-    let replica = report.replica.map_or_else(|| "an empty node".to_owned(), |id| id.to_string());
+    let replica = report.replica.map_or_else(|| "a waiting node".to_owned(), |id| id.to_string());
     print_line(format_args!("{verdict}: {replica} at {socket}"));
 
     for problem in &report.problems {

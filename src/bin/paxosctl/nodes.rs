@@ -24,6 +24,19 @@ pub(crate) fn sockets(nodes: &[String]) -> Result<Vec<PathBuf>, Failure> {
     Ok(sockets)
 }
 
+/// Like [`sockets`], but a directory of several nodes also yields those that were shut down.
+pub(crate) fn sockets_with_stopped(nodes: &[String]) -> Result<Vec<PathBuf>, Failure> {
+    let mut sockets = sockets(nodes)?;
+    let children = nodes.iter().filter_map(|node| fs::read_dir(node).ok()).flatten().flatten();
+    for child in children {
+        let socket = child.path().join(SOCKET);
+        if child.path().join("replica/node.json").exists() && !sockets.contains(&socket) {
+            sockets.push(socket);
+        }
+    }
+    Ok(sockets)
+}
+
 /// Returns the socket of `node`, which must not be a directory of several nodes.
 pub(crate) fn one(verb: &str, node: &str) -> Result<PathBuf, Failure> {
     match <[PathBuf; 1]>::try_from(resolve(Path::new(node))?) {

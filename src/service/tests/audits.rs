@@ -346,3 +346,15 @@ async fn group_of_a_host_is_repaired_and_becomes_quiescent() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn node_that_replayed_commands_is_ready_only_after_a_comparison() {
+    let mut cluster = TestCluster::new(3).unwrap();
+    cluster.settings_mut().node.request_timeout = PATIENCE;
+    funded(&cluster, false).await;
+
+    let wrong = Ledger { balance: 7.into(), ..Ledger::default() };
+    let restarted = cluster.restart(2, wrong).await.unwrap();
+    assert!(alarm(&shared(&restarted)).is_some());
+    assert_eq!(read(&restarted, Ledger::balance).await, 100);
+}

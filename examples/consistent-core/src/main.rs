@@ -2,9 +2,11 @@
 //! clients can use unchanged. See `consistent-core --help` for usage and README.md
 //! for the design.
 //!
-//!     clients --gRPC--> server -> api -> member -> the library's Client -> log -> machine -> store
-//!                                  ^                                                 |
-//!                                  +------------ watch events <- hub <---------------+
+//! ```text
+//! clients --gRPC--> server -> api -> member -> the library's Client -> log -> machine -> store
+//!                              ^                                                 |
+//!                              +------------ watch events <- hub <---------------+
+//! ```
 //!
 //! The state machine (`machine` and `store`) is independent of the front end (`api`). The front end
 //! makes no decision that must be the same on all members.

@@ -270,3 +270,27 @@ fn status_port_limits_its_input_and_takes_no_admin_request() {
     idle[0].set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
 }
+
+#[test]
+#[ignore = "external: needs unshare"]
+fn one_name_with_a_record_per_node_gives_one_cluster() {
+    let site = Site::new();
+    let hosts = site.scratch.path().join("hosts");
+    fs::write(&hosts, "127.0.0.1 ledger\n127.0.0.2 ledger\n127.0.0.3 ledger\n").unwrap();
+    let port = site.base + 101;
+
+    let _nodes = [1, 2, 3].map(|node| {
+        let mut kv = Command::new("unshare");
+        kv.args(["--map-root-user", "--mount", "sh", "-c"]);
+        kv.arg(r#"mount --bind "$0" /etc/hosts && exec "$@""#).arg(&hosts);
+        kv.arg(binary()).args(["run", "--dir"]).arg(site.dir(node));
+        kv.args(["--listen", &format!("127.0.0.{node}:{port}")]);
+        kv.args(["--clients", &format!("127.0.0.1:{}", site.base + node)]);
+        kv.args(["--peers", &format!("ledger:{port}")]);
+        Process::spawn(kv.env_clear().env("PAXOS_SECRET", SECRET).env("RESOLV_MULTI", "on"))
+    });
+
+    site.wait_for_voters(1, &[1, 2, 3]);
+    site.wait_for_answer(1, "SET shared 1", &Answer::ok());
+    site.wait_for_answer(3, "GET shared", &Answer::bulk("1"));
+}

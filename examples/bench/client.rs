@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use paxos::{Consistency, Delivery, RemoteClient};
+use tokio::runtime::Handle;
 
 use crate::cluster::Sink;
 use crate::kv::{Connection, Request};
@@ -32,11 +33,17 @@ impl Mix {
 #[derive(Clone, Debug)]
 pub(crate) enum Client {
     Node(paxos::Client<Sink>),
+    Hosted(paxos::Client<Sink>, Handle),
     Remote(RemoteClient<Sink>),
     Kv(Connection),
 }
 
 impl Client {
+    /// Returns the runtime of the client's host, or else `shared`.
+    pub(crate) fn runtime<'a>(&'a self, shared: &'a Handle) -> &'a Handle {
+        if let Self::Hosted(_, runtime) = self { runtime } else { shared }
+    }
+
     /// Sends a request and waits for the answer. Returns the number of commands or reads completed.
     pub(crate) async fn ask(&self, mix: &Mix, number: u64) -> (Kind, Result<u64, String>) {
         let kind = mix.kind(number);
@@ -44,17 +51,19 @@ impl Client {
         if mix.together > 1 && kind == Kind::Write {
             let commands = vec![mix.payload.clone(); mix.together];
             let replies = match self {
-                Self::Node(client) => client.execute_all(commands).await,
+                Self::Node(client) | Self::Hosted(client, _) => client.execute_all(commands).await,
                 Self::Remote(client) => client.execute_all(commands).await,
                 Self::Kv(_) => return (kind, Err("kv does not support --together".to_owned())),
             };
             return (kind, ended(replies).map(|()| mix.together as u64));
         }
         let outcome = match (self, kind) {
-            (Self::Node(client), Kind::Write) => {
+            (Self::Node(client) | Self::Hosted(client, _), Kind::Write) => {
                 ended(client.execute_with(delivery, mix.payload.clone()).await)
             }
-            (Self::Node(client), Kind::Read) => ended(client.read(consistency, ()).await),
+            (Self::Node(client) | Self::Hosted(client, _), Kind::Read) => {
+                ended(client.read(consistency, ()).await)
+            }
             (Self::Remote(client), Kind::Write) => {
                 ended(client.execute_with(delivery, mix.payload.clone()).await)
             }

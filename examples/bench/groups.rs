@@ -4,32 +4,43 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use paxos::host::Host;
+use paxos::host::{Host, HostError};
 use paxos::storage::{MemoryStorage, Wal, WalOptions};
 use paxos::{GroupId, Membership, MemoryNetwork, Node, ReplicaId};
 
 use crate::client::Client;
-use crate::cluster::{NodeSetup, Plan, Sink, node_options};
+use crate::cluster::{Counts, NodeSetup, OwnRuntime, Plan, Sink, node_options};
 
 /// The time allowed for electing and balancing the leaders.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Hosts that all run the same groups.
 pub(crate) struct Hosts {
-    hosts: Vec<Host>,
+    handles: Vec<Host>,
     /// For each host, the node of each group.
     nodes: Vec<Vec<Node<Sink>>>,
+    runtimes: Vec<OwnRuntime>,
 }
 
 impl Hosts {
     /// Starts the groups, and waits until their leaders have settled.
-    pub(crate) async fn start(plan: &Plan, groups: usize) -> Result<Self, Box<dyn Error>> {
-        let (network, mut hosts) = (MemoryNetwork::new(), Vec::new());
+    pub(crate) async fn start(
+        plan: &Plan,
+        groups: usize,
+        threads: usize,
+    ) -> Result<Self, Box<dyn Error>> {
+        let network = MemoryNetwork::new();
+        let mut hosts = Vec::new();
+        let mut runtimes = Vec::new();
         for mut setup in NodeSetup::all(plan)? {
-            let (id, builder) =
-                (setup.format.replica, Host::builder().node_options(node_options()));
-            let builder = match setup.transport()? {
-                None => builder.transport(network.transport(id)),
+            let runtime = OwnRuntime::new(threads)?;
+            let transport = {
+                let _entered = runtime.handle().enter();
+                setup.transport()?
+            };
+            let builder = Host::builder().node_options(node_options());
+            let builder = match transport {
+                None => builder.transport(network.transport(setup.format.replica)),
                 Some(transport) => builder.transport(transport),
             };
             let builder = match &plan.disk {
@@ -40,20 +51,19 @@ impl Hosts {
                     builder.storage(Wal::open_or_format(dir, &setup.format, WalOptions::default())?)
                 }
             };
-            hosts.push(builder.open().await?);
+            hosts.push(runtime.handle().spawn(builder.open()).await??);
+            runtimes.push(runtime);
         }
+
         let members = Membership::voters_only((1..=plan.replicas).map(ReplicaId::new))?;
-        let start = async |host: &Host, group| {
-            // The storage is formatted with group 0.
-            if group != GroupId::default() {
-                host.create(group, members.clone()).await?;
-            }
-            host.group(group).start(Sink::default()).await
-        };
-        let ids = || (0..groups as u64).map(GroupId::new);
-        let all = hosts.iter().map(|host| try_join_all(ids().map(|group| start(host, group))));
-        let nodes = try_join_all(all).await?;
-        let (started, begin) = (Self { hosts, nodes }, Instant::now());
+        let tasks = hosts.iter().zip(&runtimes).map(|(host, runtime)| {
+            let start = |group| start_group(host.clone(), GroupId::new(group), members.clone());
+            runtime.handle().spawn(try_join_all((0..groups as u64).map(start)))
+        });
+        let nodes = try_join_all(tasks).await?.into_iter().collect::<Result<_, _>>()?;
+
+        let started = Self { handles: hosts, nodes, runtimes };
+        let begin = Instant::now();
         while !started.is_settled() {
             if begin.elapsed() > TIMEOUT {
                 return Err(format!("the groups' leaders did not settle in {TIMEOUT:?}").into());
@@ -66,11 +76,16 @@ impl Hosts {
     /// Returns whether every group has a leader and is quiescent, so that none is about to move.
     fn is_settled(&self) -> bool {
         (0..self.nodes[0].len()).all(|group| self.leader(group).is_some())
-            && self.hosts.iter().flat_map(Host::status).all(|group| group.is_quiescent)
+            && self.handles.iter().flat_map(Host::status).all(|group| group.is_quiescent)
     }
 
-    fn leader(&self, group: usize) -> Option<&Node<Sink>> {
-        self.nodes.iter().map(|nodes| &nodes[group]).find(|node| node.watch().borrow().is_leader)
+    /// Returns the index of the host that leads a group.
+    fn leader(&self, group: usize) -> Option<usize> {
+        self.nodes.iter().position(|nodes| nodes[group].watch().borrow().is_leader)
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        Counts::of(self.nodes.iter().map(Vec::as_slice))
     }
 
     /// Spreads `count` clients over the groups, each on its group's leader.
@@ -79,7 +94,10 @@ impl Hosts {
             let group = place % self.nodes[0].len();
             let leader =
                 self.leader(group).ok_or_else(|| format!("group {group} has no leader"))?;
-            Ok(Client::Node(leader.client()))
+            Ok(Client::Hosted(
+                self.nodes[leader][group].client(),
+                self.runtimes[leader].handle().clone(),
+            ))
         };
         (0..count).map(client).collect()
     }
@@ -89,7 +107,19 @@ impl Hosts {
         if let Some(reason) = self.nodes.iter().flatten().find_map(|node| node.status().stopped) {
             return Err(format!("a node stopped: {reason}"));
         }
-        futures::future::join_all(self.hosts.iter().map(Host::shutdown)).await;
+        futures::future::join_all(self.handles.iter().map(Host::shutdown)).await;
         Ok(())
     }
+}
+
+async fn start_group(
+    host: Host,
+    group: GroupId,
+    members: Membership,
+) -> Result<Node<Sink>, HostError> {
+    // The storage is formatted with group 0.
+    if group != GroupId::default() {
+        host.create(group, members).await?;
+    }
+    host.group(group).start(Sink::default()).await
 }

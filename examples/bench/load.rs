@@ -50,9 +50,15 @@ impl Load {
     /// Starts a closed loop.
     pub(crate) fn closed(clients: Vec<Client>, mix: &Mix) -> Self {
         let (tally, ended) = (Arc::new(Tally::new()), Arc::new(AtomicBool::new(false)));
-        let task = |(place, client)| {
+        let task = |(place, client): (usize, Client)| {
             let (tally, ended) = (Arc::clone(&tally), Arc::clone(&ended));
-            tokio::spawn(repeat(place, client, mix.clone(), tally, ended))
+            client.runtime(&Handle::current()).clone().spawn(repeat(
+                place,
+                client,
+                mix.clone(),
+                tally,
+                ended,
+            ))
         };
         let tasks = clients.into_iter().enumerate().map(task).collect();
         Self { tally, ended, source: Source::Closed(tasks) }
@@ -149,7 +155,7 @@ impl Arrivals {
         let client = number as usize % self.clients.len();
         let (asks, mix) = (self.clients[client].clone(), Arc::clone(&self.mix));
         let tally = Arc::clone(&self.tally);
-        self.runtime.spawn(async move {
+        self.clients[client].runtime(&self.runtime).spawn(async move {
             let (kind, outcome) = asks.ask(&mix, number).await;
             tally.count(client, kind, intended.elapsed(), outcome);
             drop(place);

@@ -49,6 +49,10 @@ use crate::target::{Placement, Target};
 
 fn main() -> ExitCode {
     let options = parse(std::env::args().skip(1)).unwrap_or_else(|error| error.exit());
+    if let Some(level) = options.log {
+        tracing_subscriber::fmt().with_max_level(level).with_writer(std::io::stderr).init();
+    }
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(options.threads)
         .enable_all()
@@ -117,7 +121,7 @@ async fn run(mut options: Options) -> Result<(), String> {
 async fn run_groups(options: &Options) -> Result<(), String> {
     let mut all = Vec::new();
     for &groups in &options.groups {
-        let hosts = Hosts::start(&options.plan, groups).await;
+        let hosts = Hosts::start(&options.plan, groups, options.threads).await;
         let target = Target::Hosts(hosts.map_err(|error| error.to_string())?);
         let measured = rows(options, &target).await?;
         all.extend(measured.into_iter().map(|row| Row { groups: Some(groups), ..row }));
@@ -164,7 +168,7 @@ async fn measure_with_fault(
     tokio::time::sleep(third).await;
     let mended = fault.heal(cluster).then(Instant::now);
     tokio::time::sleep(third).await;
-    let measured = window.close(load, target.cluster()).await?;
+    let measured = window.close(load, target).await?;
     let dip = Dip::of(fault, &measured.samples, struck, mended);
     Ok((Row::of(&measured, level, options.payloads[0]), dip))
 }

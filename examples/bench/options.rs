@@ -133,7 +133,7 @@ struct Cli {
     #[arg(long, value_name = "S", default_value = "0.5", help_heading = "Load")]
     #[arg(value_parser = within(0.1..=86_400_f64))]
     warm_up: f64,
-    /// Worker threads
+    /// Worker threads; with --groups, of each host
     #[arg(long, value_name = "N", default_value = "2", help_heading = "Load")]
     #[arg(value_parser = within(1..=256_usize))]
     threads: usize,
@@ -171,6 +171,9 @@ struct Cli {
     /// Also print the leader's metrics
     #[arg(long, help_heading = "Output")]
     metrics: bool,
+    /// Print the nodes' log from this level on: error, warn, info or debug
+    #[arg(long, value_name = "LEVEL", help_heading = "Output")]
+    log: Option<tracing::Level>,
 }
 
 /// A network carrier, or `None` for the in-memory transport.
@@ -215,6 +218,7 @@ pub(crate) struct Options {
     pub(crate) html: Option<PathBuf>,
     pub(crate) svg: Option<PathBuf>,
     pub(crate) has_metrics: bool,
+    pub(crate) log: Option<tracing::Level>,
     /// The original command line.
     pub(crate) arguments: String,
 }
@@ -264,6 +268,7 @@ impl Cli {
             html: self.html,
             svg: self.svg,
             has_metrics: self.metrics,
+            log: self.log,
             arguments,
         })
     }

@@ -121,17 +121,21 @@ pub(crate) struct Costs {
     pub(crate) sync_us: f64,
     /// Counts traffic between nodes only.
     pub(crate) wire_bytes_per_command: f64,
+    pub(crate) frames_per_command: f64,
+    pub(crate) udp_sends_per_command: f64,
 }
 
 impl Costs {
     /// Returns `None` if nothing was proposed.
-    fn of(counts: Counts) -> Option<Self> {
+    fn of(counts: &Counts) -> Option<Self> {
         let (commands, batches) = (counts.commands as f64, counts.batches as f64);
         (counts.batches > 0).then(|| Self {
             commands_per_batch: commands / batches,
             syncs_per_command: counts.syncs as f64 / commands,
             sync_us: counts.sync_nanos as f64 / counts.syncs.max(1) as f64 / 1e3,
             wire_bytes_per_command: counts.wire_bytes as f64 / commands,
+            frames_per_command: counts.frames as f64 / commands,
+            udp_sends_per_command: counts.udp_sends as f64 / commands,
         })
     }
 }
@@ -144,6 +148,7 @@ pub(crate) struct Delays {
     pub(crate) frames_held: u64,
     pub(crate) retransmissions: u64,
     pub(crate) values_fetched: u64,
+    pub(crate) elections: u64,
     /// Each node's longest log write with its fsync, including those before this load.
     pub(crate) longest_sync_us: Vec<f64>,
 }
@@ -167,12 +172,13 @@ impl Row {
             error: counted.error.clone(),
             unsent: counted.unsent,
             late_us: late.as_ref().map(|late| (micros(late, 0.5), micros(late, 0.99))),
-            costs: measured.counts.and_then(Costs::of),
-            delays: measured.whole_counts.map(|counts| Delays {
+            costs: measured.counts.as_ref().and_then(Costs::of),
+            delays: measured.whole_counts.as_ref().map(|counts| Delays {
                 frames_dropped: counts.dropped,
                 frames_held: counts.held,
                 retransmissions: counts.retransmissions,
                 values_fetched: counts.fetched,
+                elections: counts.elections,
                 longest_sync_us: measured.longest_syncs.iter().map(|ns| *ns as f64 / 1e3).collect(),
             }),
             processor: *shares,

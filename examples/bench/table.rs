@@ -9,7 +9,7 @@ use crate::report::{Delays, Latency, Report, Row};
 const NOTHING: &str = "-";
 
 /// The name and description of each column. The HTML page uses the same.
-pub(crate) const COLUMNS: [(&str, &str); 18] = [
+pub(crate) const COLUMNS: [(&str, &str); 22] = [
     ("clients", "concurrent clients"),
     ("asked/s", "target requests per second of an open loop"),
     ("answers/s", "requests answered per second"),
@@ -28,6 +28,10 @@ pub(crate) const COLUMNS: [(&str, &str); 18] = [
     ("payload", "bytes per command"),
     ("MB/s", "payload written per second, in millions of bytes"),
     ("groups", "groups on each host"),
+    ("frames/cmd", "frames sent between replicas per command"),
+    ("udp/cmd", "UDP sends per command, by all processes in the network namespace"),
+    ("elections", "elections started, including the warm-up"),
+    ("failed", "requests that failed"),
 ];
 
 /// Returns the lines of a load: one for writes and one for reads. Shared costs appear only once.
@@ -36,7 +40,6 @@ pub(crate) fn cells(report: &Report, row: &Row) -> Vec<[String; COLUMNS.len()]> 
         number.map_or(NOTHING.to_owned(), |number| format!("{number:.digits$}"))
     };
     let costs = row.costs.as_ref();
-    let syncs = report.floor.and_then(|floor| floor.sync_us).and(costs);
     let floor = report.floor.as_ref().and_then(|floor| row.above_floor(floor));
     let line = |kind: &str, latency: Option<Latency>| {
         let micros = |of: fn(&Latency) -> f64| number(latency.as_ref().map(of), 1);
@@ -53,7 +56,7 @@ pub(crate) fn cells(report: &Report, row: &Row) -> Vec<[String; COLUMNS.len()]> 
             micros(|latency| latency.p999),
             micros(|latency| latency.max),
             number(costs.map(|costs| costs.commands_per_batch), 1),
-            number(syncs.map(|costs| costs.syncs_per_command), 4),
+            number(costs.map(|costs| costs.syncs_per_command), 4),
             number(costs.map(|costs| costs.wire_bytes_per_command), 0),
             number(row.processor_us, 2),
             number(floor, 1),
@@ -61,12 +64,16 @@ pub(crate) fn cells(report: &Report, row: &Row) -> Vec<[String; COLUMNS.len()]> 
             row.payload.to_string(),
             number(Some(row.megabytes_per_second()), 1),
             number(row.groups.map(|groups| groups as f64), 0),
+            number(costs.map(|costs| costs.frames_per_command), 3),
+            number(costs.map(|costs| costs.udp_sends_per_command), 3),
+            number(row.delays.as_ref().map(|delays| delays.elections as f64), 0),
+            row.errors.to_string(),
         ]
     };
     match (row.writes, row.reads) {
         (Some(writes), Some(reads)) => {
             let mut second = line("read", Some(reads));
-            second[COLUMNS.len() - 9..COLUMNS.len() - 1].fill(NOTHING.to_owned());
+            second[9..17].fill(NOTHING.to_owned());
             vec![line("write", Some(writes)), second]
         }
         (None, Some(reads)) => vec![line("read", Some(reads))],

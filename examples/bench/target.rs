@@ -5,7 +5,7 @@ use paxos::quic::{ClientKeys, Identity, ListenOptions, QuicConnector, QuicListen
 use paxos::{Member, Node, RemoteClient, RemoteOptions, ServeOptions, Serving};
 
 use crate::client::Client;
-use crate::cluster::{CLUSTER, Cluster, Plan, REQUEST_TIMEOUT, Sink};
+use crate::cluster::{CLUSTER, Cluster, Counts, Plan, REQUEST_TIMEOUT, Sink};
 use crate::groups::Hosts;
 use crate::kv::Connection;
 
@@ -53,6 +53,14 @@ impl Target {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
             Self::Hosts(_) | Self::Kv(_) => None,
+        }
+    }
+
+    pub(crate) fn counts(&self) -> Option<Counts> {
+        if let Self::Hosts(hosts) = self {
+            Some(hosts.counts())
+        } else {
+            self.cluster().map(Cluster::counts)
         }
     }
 

@@ -4,7 +4,6 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::client::Mix;
-use crate::cluster::Cluster;
 use crate::load::{Load, ramp};
 use crate::target::{Placement, Target};
 use crate::window::{Measured, Window};
@@ -52,7 +51,7 @@ impl Trial {
 
     /// Starts measuring a warmed-up load.
     pub(crate) fn open(&self, load: &Load, target: &Target, level: LoadLevel) -> Window {
-        Window::open(load, target.cluster(), level.to_string(), self.lasts)
+        Window::open(load, target, level.to_string(), self.lasts)
     }
 
     pub(crate) async fn measure(
@@ -60,12 +59,12 @@ impl Trial {
         target: &Target,
         level: LoadLevel,
     ) -> Result<Measured, String> {
-        let counts = || target.cluster().map(Cluster::counts);
+        let counts = || target.counts();
         let before = counts();
         let load = self.warm(target, level).await?;
         let window = self.open(&load, target, level);
         tokio::time::sleep(self.lasts).await;
-        let measured = window.close(load, target.cluster()).await?;
+        let measured = window.close(load, target).await?;
         let whole_counts = counts().zip(before).map(|(after, before)| after - before);
         Ok(Measured { whole_counts, ..measured })
     }

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, Counts};
+use crate::cluster::Counts;
 use crate::load::Load;
 use crate::sampler::{Sample, Sampler};
 use crate::tally::{Counted, Latencies};
+use crate::target::Target;
 use crate::usage::{Shares, Usage};
 
 pub(crate) struct Window {
@@ -43,41 +44,32 @@ impl Measured {
 
 impl Window {
     /// Starts measuring. `what` labels the progress lines.
-    pub(crate) fn open(
-        load: &Load,
-        cluster: Option<&Cluster>,
-        what: String,
-        lasts: Duration,
-    ) -> Self {
+    pub(crate) fn open(load: &Load, target: &Target, what: String, lasts: Duration) -> Self {
         let watch = Sampler::start(&load.tally, what, lasts);
-        let (nodes, counts) = seen(cluster);
+        let (nodes, counts) = seen(target);
         let usage = Usage::now();
         drop(load.tally.take());
         Self { begin: Instant::now(), nodes, counts, usage, watch }
     }
 
     /// Stops the load and returns the results.
-    pub(crate) async fn close(
-        self,
-        load: Load,
-        cluster: Option<&Cluster>,
-    ) -> Result<Measured, String> {
+    pub(crate) async fn close(self, load: Load, target: &Target) -> Result<Measured, String> {
         let elapsed = self.begin.elapsed();
         let mut counted = load.tally.take();
         let answered = counted.answered();
         let shares = self.usage.and_then(Usage::so_far);
-        let (nodes, counts) = seen(cluster);
+        let (nodes, counts) = seen(target);
+        let longest_syncs = counts.longest_syncs.clone();
         let counts = (nodes > 0 && nodes == self.nodes).then(|| counts - self.counts);
         let samples = self.watch.end();
         let tally = std::sync::Arc::clone(&load.tally);
         let late = load.end().await?;
         counted.join(tally.take());
-        let longest_syncs = cluster.map(Cluster::longest_syncs).unwrap_or_default();
         Ok(Measured {
             elapsed,
             answered,
             counted,
-            counts,
+            counts: counts.clone(),
             whole_counts: counts,
             longest_syncs,
             shares,
@@ -87,6 +79,7 @@ impl Window {
     }
 }
 
-fn seen(cluster: Option<&Cluster>) -> (usize, Counts) {
-    cluster.map_or_else(Default::default, |cluster| (cluster.nodes.len(), cluster.counts()))
+fn seen(target: &Target) -> (usize, Counts) {
+    let counts = target.counts().unwrap_or_default();
+    (counts.longest_syncs.len(), counts)
 }

@@ -2,6 +2,7 @@
 
 mod machine;
 mod relay;
+mod runtime;
 mod setup;
 mod throttle;
 
@@ -16,6 +17,7 @@ use paxos::storage::{MemoryStorage, Wal, WalOptions};
 use paxos::{Builder, MemoryNetwork, Node, NodeOptions};
 
 pub(crate) use self::machine::Sink;
+pub(crate) use self::runtime::OwnRuntime;
 pub(crate) use self::setup::{CLUSTER, NodeSetup};
 pub(crate) use self::throttle::Throttle;
 use self::throttle::Throttled;
@@ -101,28 +103,7 @@ impl Cluster {
 
     /// Sums the counters of all nodes.
     pub(crate) fn counts(&self) -> Counts {
-        let mut counts = Counts::default();
-        for metrics in self.nodes.iter().map(Node::metrics) {
-            counts.commands += metrics.commands_proposed;
-            counts.batches += metrics.batches_proposed;
-            counts.syncs += metrics.sync.count;
-            counts.sync_nanos += metrics.sync.sum;
-            counts.wire_bytes += metrics.transport.bytes_sent;
-            counts.dropped += metrics.dropped_full
-                + metrics.dropped_down
-                + metrics.dropped_too_large
-                + metrics.transport.dropped_oldest
-                + metrics.transport.dropped_down;
-            counts.held += metrics.frames_held;
-            counts.retransmissions += metrics.core.retransmissions;
-            counts.fetched += metrics.core.values_fetched;
-        }
-        counts
-    }
-
-    /// Returns each node's longest log write with its fsync since it started, in nanoseconds.
-    pub(crate) fn longest_syncs(&self) -> Vec<u64> {
-        self.nodes.iter().map(|node| node.metrics().sync.max).collect()
+        Counts::of(self.nodes.chunks(1))
     }
 
     /// Shuts the nodes down. Fails if one had already stopped.
@@ -179,7 +160,7 @@ fn with_throttle(
 }
 
 /// Counters summed over all nodes.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Counts {
     pub(crate) commands: u64,
     pub(crate) batches: u64,
@@ -195,6 +176,50 @@ pub(crate) struct Counts {
     pub(crate) retransmissions: u64,
     /// Values that a node fetched because it fell behind.
     pub(crate) fetched: u64,
+    pub(crate) frames: u64,
+    pub(crate) udp_sends: u64,
+    pub(crate) elections: u64,
+    /// Each host's longest log write with its fsync since it started, in nanoseconds.
+    pub(crate) longest_syncs: Vec<u64>,
+}
+
+impl Counts {
+    /// Sums the counters of hosts, each given as the nodes of its groups.
+    pub(crate) fn of<'a>(hosts: impl Iterator<Item = &'a [Node<Sink>]>) -> Self {
+        let mut counts = Self { udp_sends: udp_sends().unwrap_or_default(), ..Self::default() };
+        for nodes in hosts {
+            // A host's groups share this histogram.
+            let sync = nodes[0].metrics().sync;
+            counts.syncs += sync.count;
+            counts.sync_nanos += sync.sum;
+            counts.longest_syncs.push(sync.max);
+
+            for metrics in nodes.iter().map(Node::metrics) {
+                counts.commands += metrics.commands_proposed;
+                counts.batches += metrics.batches_proposed;
+                counts.frames += metrics.transport.frames_sent;
+                counts.wire_bytes += metrics.transport.bytes_sent;
+                counts.dropped += metrics.dropped_full
+                    + metrics.dropped_down
+                    + metrics.dropped_too_large
+                    + metrics.transport.dropped_oldest
+                    + metrics.transport.dropped_down;
+                counts.held += metrics.frames_held;
+                counts.retransmissions += metrics.core.retransmissions;
+                counts.fetched += metrics.core.values_fetched;
+                counts.elections += metrics.core.campaigns;
+            }
+        }
+        counts
+    }
+}
+
+/// Returns the number of UDP sends in this network namespace. Linux only.
+fn udp_sends() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/net/snmp").ok()?;
+    let mut lines = text.lines().filter(|line| line.starts_with("Udp:"));
+    let column = lines.next()?.split(' ').position(|name| name == "OutDatagrams")?;
+    lines.next()?.split(' ').nth(column)?.parse().ok()
 }
 
 impl Sub for Counts {
@@ -211,6 +236,10 @@ impl Sub for Counts {
             held: self.held.saturating_sub(earlier.held),
             retransmissions: self.retransmissions.saturating_sub(earlier.retransmissions),
             fetched: self.fetched.saturating_sub(earlier.fetched),
+            frames: self.frames.saturating_sub(earlier.frames),
+            udp_sends: self.udp_sends.saturating_sub(earlier.udp_sends),
+            elections: self.elections.saturating_sub(earlier.elections),
+            longest_syncs: self.longest_syncs,
         }
     }
 }

@@ -4,8 +4,8 @@ use std::error::Error;
 use std::net::{TcpListener, UdpSocket};
 
 use paxos::core::membership::LeaseTerms;
-use paxos::quic::{Carrier, Identity, QuicError, QuicOptions, QuicTransport};
-use paxos::{ClusterId, Format, GroupId, Member, Membership, ReplicaId};
+use paxos::quic::{Carrier, Identity, Limits, QuicError, QuicOptions, QuicTransport};
+use paxos::{ClusterId, Format, GroupId, Member, Membership, ReplicaId, Settings};
 
 use super::{Plan, relay};
 
@@ -27,12 +27,18 @@ pub(crate) struct NodeSetup {
     pub(crate) format: Format,
     pub(crate) identity: Identity,
     listens: Listens,
+    limits: Limits,
 }
 
 impl NodeSetup {
     /// Creates the setups of a plan's voters. Without a carrier, no sockets are bound.
     pub(crate) fn all(plan: &Plan) -> Result<Vec<Self>, Box<dyn Error>> {
-        let (mut voters, mut own) = (Vec::new(), Vec::new());
+        let variables = std::env::vars_os()
+            .filter(|(name, _)| name.to_string_lossy().starts_with("PAXOS_NETWORK_"));
+        let limits = Settings::default().with_vars(variables)?.network;
+
+        let mut voters = Vec::new();
+        let mut own = Vec::new();
         for number in 1..=plan.replicas {
             let (listens, addresses) = listen(plan)?;
             let identity = Identity::generate()?;
@@ -46,16 +52,18 @@ impl NodeSetup {
             membership = membership.with_lease(terms);
         }
         let setup = |(replica, identity, listens)| {
-            let (group, membership) = (GroupId::default(), membership.clone());
+            let group = GroupId::default();
+            let membership = membership.clone();
             let format = Format { cluster: CLUSTER, group, replica, membership };
-            Self { format, identity, listens }
+            Self { format, identity, listens, limits: limits.clone() }
         };
         Ok(own.into_iter().map(setup).collect())
     }
 
     /// Creates the replica's network transport. Returns `None` for memory, and on later calls.
     pub(crate) fn transport(&mut self) -> Result<Option<QuicTransport>, QuicError> {
-        let options = QuicOptions::new(&self.format, self.identity.clone());
+        let options =
+            QuicOptions::new(&self.format, self.identity.clone()).limits(self.limits.clone());
         let options = match std::mem::replace(&mut self.listens, Listens::Nowhere) {
             Listens::Nowhere => return Ok(None),
             Listens::Udp(socket) => options.socket(socket),

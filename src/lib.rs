@@ -172,15 +172,8 @@ mod trace;
 mod wire;
 mod worker;
 
-/// Runs the code in the state machine guide as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/state-machines.md")]
-mod guide {}
-
-/// Runs the code in the page on releases as doctests.
 #[cfg(all(doctest, feature = "service"))]
-#[doc = include_str!("../docs/releases.md")]
-mod releases {}
+mod manual;
 
 pub use async_trait::async_trait;
 pub use paxos_core as core;

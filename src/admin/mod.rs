@@ -1,7 +1,7 @@
 //! The admin endpoint: a Unix socket for inspecting and controlling a running node.
 //!
 //! Open it with [`crate::Node::serve_admin`]. It speaks line-delimited JSON, and `paxosctl` is its
-//! client. docs/admin.md describes the protocol and its compatibility rules.
+//! client. docs/formats/admin.md describes the protocol and its compatibility rules.
 //!
 //! The endpoint never touches the replica, the log or the state machine. It reads the status that
 //! the driver task publishes, and performs only operations that [`crate::Node`] offers.

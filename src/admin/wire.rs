@@ -1,4 +1,4 @@
-//! Admin requests and answers, each encoded as one line of JSON (docs/admin.md).
+//! Admin requests and answers, each encoded as one line of JSON (docs/formats/admin.md).
 //!
 //! # Invariants
 //!

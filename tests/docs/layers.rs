@@ -18,7 +18,7 @@ fn node_modules_import_only_from_lower_layers() {
     for source in all() {
         let Some(path) = source.path.strip_prefix("src/") else { continue };
         let module = path.split(['/', '.']).next().unwrap();
-        if ["bin", "fuzzing", "lib"].contains(&module) || path.ends_with("tests.rs") {
+        if ["bin", "fuzzing", "lib", "manual"].contains(&module) || path.ends_with("tests.rs") {
             continue;
         }
         let own = rank(module).unwrap_or_else(|| panic!("ARCHITECTURE.md lacks {module}"));

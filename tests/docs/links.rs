@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::source::{assert_none, files, root};
 
-fn documents() -> Vec<PathBuf> {
+pub(crate) fn documents() -> Vec<PathBuf> {
     let top = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"];
     let folders = ["docs", "examples", "tools", "mutants", "benches"];
     let nested = folders.into_iter().flat_map(|folder| files(&root().join(folder), "md"));

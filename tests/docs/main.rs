@@ -7,6 +7,7 @@ mod coverage;
 mod floors;
 mod layers;
 mod links;
+mod manual;
 mod patterns;
 mod protocol;
 mod readme;

@@ -1,4 +1,4 @@
-//! The runbook of docs/releases.md for a command that panics on every replica.
+//! The runbook of docs/troubleshooting.md for a command that panics on every replica.
 
 use std::net::UdpSocket;
 use std::path::Path;

@@ -144,7 +144,7 @@ async fn status_and_members_match_the_node() {
     assert_eq!(report.quorums.text, "2 of 3 voters elect and commit");
 }
 
-/// Guarantee O5 (docs/admin.md): a connection's requests are answered in order, with one line each.
+/// Guarantee O5 (docs/formats/admin.md): a connection's requests are answered in order, with one line each.
 #[tokio::test]
 async fn pipelined_requests_are_answered_in_order() {
     let cluster = Cluster::start(1).await;
@@ -510,7 +510,7 @@ async fn replaces_only_a_stale_socket() {
 
 #[test]
 fn documented_example_lines_parse() {
-    let text = include_str!("../../docs/admin.md");
+    let text = include_str!("../../docs/formats/admin.md");
     let requests = text.lines().filter_map(|line| line.strip_prefix("> "));
     let requests: Vec<_> =
         requests.map(|line| Request::from_line(line.as_bytes()).expect(line)).collect();

@@ -1,4 +1,4 @@
-//! Backups and disaster recovery: runs the commands in docs/admin.md verbatim against real
+//! Backups and disaster recovery: runs the commands in docs/low-level-operations.md verbatim against real
 //! processes.
 
 use std::collections::BTreeMap;
@@ -16,9 +16,9 @@ use crate::paxosctl::{PAXOSCTL, ask, complaint, done, everybody, json, paxosctl,
 
 const YES: &str = "--yes-lose-what-only-others-have";
 
-/// Returns the commands in the code block under a heading of docs/admin.md, split into words.
+/// Returns the commands in the code block under a heading of docs/low-level-operations.md, split into words.
 fn documented(heading: &str) -> Vec<Vec<String>> {
-    let document = include_str!("../../docs/admin.md");
+    let document = include_str!("../../docs/low-level-operations.md");
     let (_, section) =
         document.split_once(&format!("\n## {heading}\n")).expect("the heading is there");
     let (_, block) = section.split_once("```sh\n").expect("a block follows");
@@ -160,7 +160,7 @@ fn documented_commands_recover_from_losing_a_majority() {
 /// Follows the backup section: exports the survivor and bootstraps a new cluster from the backup.
 fn three_again(cluster: &mut Cluster, told: &BTreeMap<String, String>) {
     let within = cluster.scratch().to_owned();
-    let commands = documented("Backups");
+    let commands = documented("Restoring a backup");
     let [export, init] = commands.as_slice() else { panic!("{commands:?}") };
     let exported = run(export, &within);
     assert_eq!(exported.status.code(), Some(0), "{exported:?}");

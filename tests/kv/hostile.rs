@@ -1,6 +1,6 @@
 //! Runs a cluster under load while unauthenticated clients and a compromised member attack it.
 //!
-//! docs/security.md gives the command for the long run, and its results.
+//! docs/performance.md gives the command for the long run, and its results.
 #![allow(clippy::cast_precision_loss, reason = "rates are printed with two digits")]
 
 use std::net::SocketAddr;

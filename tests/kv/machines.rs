@@ -6,7 +6,7 @@ use crate::client::{Answer, Client};
 use crate::cluster::{Process, free_base_port, run};
 use crate::examples::{PATIENCE, wait_for};
 
-/// Follows docs/operations.md: create the directories in one place, move them, and start each
+/// Follows docs/low-level-operations.md: create the directories in one place, move them, and start each
 /// replica.
 #[cfg(target_os = "linux")]
 #[test]

@@ -134,7 +134,7 @@ fn a_watch_prints_each_change() {
     assert!(complaint(&child.wait_with_output().unwrap(), 3).contains("ended the connection"));
 }
 
-/// Guarantee O7 (docs/admin.md): a request that got no answer may still have been executed. Closing
+/// Guarantee O7 (docs/formats/admin.md): a request that got no answer may still have been executed. Closing
 /// the connection does not cancel it.
 #[test]
 fn admin_request_takes_effect_after_the_client_disconnects() {

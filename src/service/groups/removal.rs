@@ -105,7 +105,7 @@ impl HostChange<'_> {
         Err(GroupError::Refused(format!(
             "{groups} would have too few replicas, because a group cannot return to a host that it \
              has left; nothing has changed. First add a host, start any that is down, or restart \
-             these hosts with an empty directory, one at a time (docs/groups.md, \"Shrinking a \
+             these hosts with an empty directory, one at a time (docs/membership.md, \"Shrinking a \
              cluster\"): {}",
             numbers(&Vec::from_iter(unusable))
         )))

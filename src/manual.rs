@@ -1,0 +1,27 @@
+//! Compiles the manual's Rust blocks as doctests.
+//!
+//! Most blocks only define a function. They are type-checked, but no code is generated for them.
+
+#[doc = include_str!("../docs/adapters.md")]
+mod adapters {}
+
+#[doc = include_str!("../docs/groups.md")]
+mod groups {}
+
+#[doc = include_str!("../docs/guide.md")]
+mod guide {}
+
+#[doc = include_str!("../docs/low-level.md")]
+mod low_level {}
+
+#[doc = include_str!("../docs/low-level-operations.md")]
+mod low_level_operations {}
+
+#[doc = include_str!("../docs/releases.md")]
+mod releases {}
+
+#[doc = include_str!("../docs/state-machines.md")]
+mod state_machines {}
+
+#[doc = include_str!("../docs/testing-a-service.md")]
+mod testing_a_service {}

@@ -44,7 +44,7 @@ pub(crate) enum ApplyMsg<W> {
     /// Registers the callers of consecutive request numbers, starting with this one.
     Register(u64, Vec<Callers<W>>),
     /// The leader of this ballot may propose these requests; `None` if it certainly did not.
-    Given(Numbers, Option<Ballot>),
+    SentTo(Numbers, Option<Ballot>),
     /// Leaders below this ballot will no longer answer.
     Deposed(Ballot),
     /// These requests were proposed in this slot and no other.
@@ -70,7 +70,7 @@ pub(crate) enum ApplyMsg<W> {
 impl<W> ApplyMsg<W> {
     /// Returns whether the message only records where requests are, and so can wait for a sweep.
     fn is_bookkeeping(&self) -> bool {
-        matches!(self, Self::Register(..) | Self::Given(..) | Self::Proposed(..))
+        matches!(self, Self::Register(..) | Self::SentTo(..) | Self::Proposed(..))
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) enum WorkerEvent {
     Durable(Vec<Durable>, DiskSpace),
     Loaded(LoadTicket, Loaded),
     /// The apply task's reply to [`ApplyMsg::Image`].
-    Given(ImageResult),
+    Image(ImageResult),
     /// A result from the snapshot thread.
     Snapshot(SnapshotEvent),
     /// The state machine now includes this snapshot.
@@ -176,7 +176,7 @@ pub(crate) enum SnapshotJob {
     /// Makes the received snapshot durable.
     Finish(SnapshotMeta),
     /// Abandons the snapshot being received.
-    LetGo,
+    Abandon,
     /// Reads a chunk for a peer.
     Read(Wanted),
     /// Opens a snapshot as a stream for the state machine.

@@ -164,15 +164,15 @@ impl Shared {
 
     /// Fails a request that is not in flight, and releases its admission.
     pub(crate) fn reject<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
-        self.admission.release(waiting.load.lane, 1);
+        self.admission.release(waiting.load.bucket, 1);
         waiting.fail(error, &self.numbering);
     }
 
     /// Fails a request that is in flight, and releases its bytes and its admission.
     pub(crate) fn reject_in_flight<W: Waiter>(&self, callers: Callers<W>, error: &ClientError) {
         for Waiting { load, .. } in callers.iter() {
-            self.admission.land(load.lane, u64::from(load.bytes));
-            self.admission.release(load.lane, 1);
+            self.admission.complete_bytes(load.bucket, u64::from(load.bytes));
+            self.admission.release(load.bucket, 1);
         }
         callers.fail(error, &self.numbering);
     }
@@ -304,7 +304,7 @@ impl Shared {
     pub(crate) fn status(&self) -> NodeStatus {
         let mut status = self.published(|published| NodeStatus {
             replica: published.status.clone(),
-            room: published.room,
+            room: published.disk_space,
             snapshots: published.snapshots.clone(),
             comparison: published.comparison,
             mismatches: published.mismatches.clone(),

@@ -289,7 +289,7 @@ pub(crate) struct Published {
     pub(crate) is_quiescent: bool,
     pub(crate) status: Status,
     pub(crate) progress: Progress,
-    pub(crate) room: DiskSpace,
+    pub(crate) disk_space: DiskSpace,
     pub(crate) snapshots: SnapshotStatus,
     pub(crate) comparison: ComparisonStatus,
     /// The level that each peer announced.
@@ -313,7 +313,7 @@ impl Published {
             is_quiescent: false,
             status,
             progress: Progress::default(),
-            room: DiskSpace::Ample,
+            disk_space: DiskSpace::Ample,
             membership: replica.membership().clone(),
             memberships: replica.memberships(),
             snapshots: SnapshotStatus::default(),

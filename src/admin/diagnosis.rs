@@ -96,7 +96,7 @@ pub(crate) fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> 
 }
 
 fn add_disk_problems(published: &Published, problems: &mut Vec<Problem>) {
-    if published.room == DiskSpace::Full {
+    if published.disk_space == DiskSpace::Full {
         let cause = "the log has no space for commands";
         problems.push(Problem::unready("disk_full", cause, "free space or enlarge the volume"));
     }

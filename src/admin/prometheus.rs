@@ -95,7 +95,8 @@ fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
     page.gauge("groups_led", "Groups that this host leads.", led);
     let leaderless = count(|group| *group.leadership.borrow() == Leadership::Unknown);
     page.gauge("groups_leaderless", "Running groups that know no leader.", leaderless);
-    let is_full = count(|group| group.published(|published| published.room == DiskSpace::Full)) > 0;
+    let is_full =
+        count(|group| group.published(|published| published.disk_space == DiskSpace::Full)) > 0;
     page.gauge("storage_full", "1 while the log has no space for commands.", u8::from(is_full));
 }
 

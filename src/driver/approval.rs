@@ -28,7 +28,7 @@ use crate::wire::payload::Payload;
 const QUESTIONS_MAX: usize = 64;
 const QUESTION_BYTES_MAX: usize = 256 << 10;
 /// A member counts as down after leaving a question unanswered for this many election timeouts.
-const PATIENCE: u32 = 3;
+const ANSWER_TIMEOUTS: u32 = 3;
 
 /// A member's part in one question.
 enum Response {
@@ -68,14 +68,14 @@ pub(super) struct Approvals<W> {
 }
 
 impl<W> Approvals<W> {
-    pub(super) fn new(life: Incarnation, now: Time) -> Self {
+    pub(super) fn new(incarnation: Incarnation, now: Time) -> Self {
         Self {
             held: VecDeque::new(),
             approvers: None,
             generation: NonZeroU32::MIN,
             unresponsive: BTreeSet::new(),
             // An answer to an earlier incarnation must match no question.
-            last_number: u64::from(life.boot()) << 44,
+            last_number: u64::from(incarnation.boot()) << 44,
             started_at: now,
             connected_at: now,
         }
@@ -106,9 +106,11 @@ impl<W> Approvals<W> {
 
 /// Returns the state machine's commands in a request. A retried run was approved before.
 fn commands<W>(request: &mut Request<W>) -> Option<&mut Payload> {
-    match &mut request.asked {
+    match &mut request.kind {
         RequestKind::Command(SessionTag::Run(_), _) | RequestKind::Read(_) => None,
-        RequestKind::Command(_, payload) => Some(payload).filter(|it| !it.bytes.is_empty()),
+        RequestKind::Command(_, payload) => {
+            Some(payload).filter(|payload| !payload.bytes.is_empty())
+        }
     }
 }
 
@@ -212,10 +214,10 @@ impl<W: Waiter> Driver<W> {
                 Err(error) => return Verdict::Reject(Rejection::Codec(error.0)),
             },
         };
-        let suffice =
+        let covers_shapes =
             |known: &[u64]| question.shapes.iter().all(|shape| known.binary_search(shape).is_ok());
         let is_unasked = question.responses.is_empty() && !question.shapes.is_empty();
-        if is_unasked && checker.approval(suffice).is_some() {
+        if is_unasked && checker.approval(covers_shapes).is_some() {
             return Verdict::Pass;
         }
 
@@ -266,11 +268,12 @@ impl<W: Waiter> Driver<W> {
     }
 
     fn remember_approval(&mut self, checker: &Checker, question: &Question, now: Time) {
-        let is_alike = |response: &Response| matches!(response, Response::Approved(id) if *id == checker.release);
-        let mut approvers = self.peers_where(question, is_alike);
+        let is_same_release = |response: &Response| matches!(response, Response::Approved(id) if *id == checker.release);
+        let mut approvers = self.peers_where(question, is_same_release);
         if let Some(earlier) = &self.approvals.approvers {
             approvers.retain(|peer| earlier.contains(peer));
         }
+
         if self.includes_reachable(&approvers, now) {
             self.approvals.approvers = Some(approvers);
             checker.approve(&question.shapes);
@@ -298,7 +301,7 @@ impl<W: Waiter> Driver<W> {
             };
 
             let waited = now.since(*since);
-            if waited >= self.config.election_timeout * PATIENCE {
+            if waited >= self.config.election_timeout * ANSWER_TIMEOUTS {
                 self.approvals.unresponsive.insert(peer);
             }
             // The question is sent once the peer's announcement has arrived.
@@ -316,7 +319,8 @@ impl<W: Waiter> Driver<W> {
 
     fn send_compat(&mut self, checker: &Checker, to: ReplicaId, lane: Lane, frame: CompatFrame) {
         if self.releases.knows(to, COMMAND_CHECKS) {
-            let frame = HostFrame::Compat { origin: self.life, release: checker.release.0, frame };
+            let frame =
+                HostFrame::Compat { origin: self.incarnation, release: checker.release.0, frame };
             // A question is repeated, and the lineage is sent again on the next connection.
             let _ = self.send_frame(to, lane, &frame);
         }
@@ -355,10 +359,15 @@ impl<W: Waiter> Driver<W> {
             CompatFrame::Question { number, payload } => {
                 let objection = checker.check_proposed(&payload, release).err().unwrap_or_default();
                 self.share_lineage(&checker);
+
                 let frame = CompatFrame::Answer { number, objection };
                 self.reply(
                     from,
-                    &HostFrame::Compat { origin: self.life, release: checker.release.0, frame },
+                    &HostFrame::Compat {
+                        origin: self.incarnation,
+                        release: checker.release.0,
+                        frame,
+                    },
                 );
             }
             CompatFrame::Answer { number, objection } => {
@@ -367,7 +376,9 @@ impl<W: Waiter> Driver<W> {
                 } else {
                     Response::Objected(objection)
                 };
-                if let Some(question) = self.approvals.questions().find(|it| it.number == number) {
+                if let Some(question) =
+                    self.approvals.questions().find(|question| question.number == number)
+                {
                     question.responses.insert(from, response);
                 }
             }
@@ -389,6 +400,7 @@ fn objections(question: &Question) -> Option<Incompatibility> {
             objections.insert(objection.as_str());
         }
     }
+
     let what = Vec::from_iter(objections).join("; ");
     (!members.is_empty()).then_some(Incompatibility { what, members })
 }

@@ -79,7 +79,7 @@ struct Check {
 
 impl Auditor {
     /// Returns how long to wait for a peer that does about as much work as a check.
-    pub(super) fn patience(&self, election_timeout: Duration) -> Duration {
+    pub(super) fn peer_timeout(&self, election_timeout: Duration) -> Duration {
         (election_timeout + self.quick_cost.max(self.thorough_cost)) * 10
     }
 
@@ -156,8 +156,8 @@ impl<W: Waiter> Driver<W> {
             }
             AuditEvent::Image(image) => self.repair.offer(image),
             AuditEvent::Repair { slot, source, snapshot_tx } => {
-                let patience = auditor.patience(self.config.election_timeout);
-                self.begin_repair(slot, source, snapshot_tx, patience, now);
+                let peer_timeout = auditor.peer_timeout(self.config.election_timeout);
+                self.begin_repair(slot, source, snapshot_tx, peer_timeout, now);
             }
         }
     }
@@ -176,9 +176,9 @@ impl<W: Waiter> Driver<W> {
 
     fn send_audit(&mut self, to: ReplicaId, slot: Slot, frame: AuditFrame) {
         if to == self.id {
-            self.on_audit_frame(to, self.life, slot, frame);
+            self.on_audit_frame(to, self.incarnation, slot, frame);
         } else if !self.releases.lacks(to, AUDITS) {
-            self.reply(to, &HostFrame::Audit { origin: self.life, slot, frame });
+            self.reply(to, &HostFrame::Audit { origin: self.incarnation, slot, frame });
         }
     }
 
@@ -280,7 +280,7 @@ impl<W: Waiter> Driver<W> {
             auditor.asked.get(&peer) == Some(&incarnation) && !reports.contains_key(&peer)
         };
         if !reports.contains_key(&self.id) || self.audited_peers().any(is_awaited) {
-            if now.since(began) < auditor.patience(self.config.election_timeout) {
+            if now.since(began) < auditor.peer_timeout(self.config.election_timeout) {
                 return;
             }
             auditor.covered = Slot::ZERO;
@@ -322,11 +322,12 @@ impl<W: Waiter> Driver<W> {
         match auditor.step {
             Step::Scheduled(depth, at) if at <= now && !self.repair.is_fetching() => {
                 let asked: BTreeMap<_, _> =
-                    self.audited_peers().chain([(self.id, self.life)]).collect();
+                    self.audited_peers().chain([(self.id, self.incarnation)]).collect();
                 let actions: Vec<_> = asked.keys().map(|id| (*id, Action::Check(depth))).collect();
                 let Some(slot) = self.propose_markers(&asked, Slot::ZERO, &actions, now) else {
                     return;
                 };
+
                 auditor.seen.extend(&asked);
                 auditor.seen.retain(|id, _| self.replica.peers().contains(id));
                 auditor.asked = asked;
@@ -360,7 +361,7 @@ impl<W: Waiter> Driver<W> {
     ) -> Option<Slot> {
         if self.holds_commands()
             || !self.history.is_verified()
-            || self.room == DiskSpace::Full
+            || self.disk_space == DiskSpace::Full
             || self.shared.closing() != Closing::No
         {
             return None;
@@ -371,7 +372,7 @@ impl<W: Waiter> Driver<W> {
 
         let stamp = self.stamp();
         let proposed = self.replica.propose(markers.collect(), stamp.clock, now).ok()?;
-        self.stamped(stamp);
+        self.on_stamp_proposed(stamp);
         self.trace(now, || Event::Proposed { slot: proposed.slot, ballot: proposed.ballot });
         Some(proposed.slot)
     }

@@ -32,7 +32,7 @@ pub(crate) struct ClockWatch {
     warned_skew: Option<Time>,
     warned_ahead: Option<Time>,
     /// Whether the last line logged was a warning.
-    alarmed: bool,
+    is_alarmed: bool,
 }
 
 impl ClockWatch {
@@ -42,21 +42,23 @@ impl ClockWatch {
             sent: BTreeMap::new(),
             warned_skew: None,
             warned_ahead: None,
-            alarmed: false,
+            is_alarmed: false,
         }
     }
 
     fn report(&mut self, replica: ReplicaId, status: ClockStatus, now: Time) {
         let Some(alarm) = status.alarm() else {
-            if core::mem::take(&mut self.alarmed) {
+            if core::mem::take(&mut self.is_alarmed) {
                 tracing::info!(%replica, "the clocks agree again");
             }
             return;
         };
+
         let warned =
             if status.is_skewed() { &mut self.warned_skew } else { &mut self.warned_ahead };
         if warned.is_none_or(|at| now.since(at) >= WARNING_INTERVAL) {
-            (*warned, self.alarmed) = (Some(now), true);
+            *warned = Some(now);
+            self.is_alarmed = true;
             tracing::warn!(%replica, "{alarm}");
         }
     }
@@ -72,7 +74,7 @@ impl<W: Waiter> Driver<W> {
         Sample { clock, at }
     }
 
-    fn votes(&self) -> impl Fn(ReplicaId) -> bool {
+    fn voter_filter(&self) -> impl Fn(ReplicaId) -> bool {
         let membership = self.replica.membership();
         move |id| membership.voter_index(id).is_some()
     }
@@ -80,11 +82,11 @@ impl<W: Waiter> Driver<W> {
     /// Returns the stamp for the next batch.
     pub(super) fn stamp(&mut self) -> Stamp {
         let wall = self.read_clocks();
-        self.clock_watch.time.stamp(wall, self.votes())
+        self.clock_watch.time.stamp(wall, self.voter_filter())
     }
 
     /// Records that a batch with this stamp was proposed.
-    pub(super) fn stamped(&mut self, stamp: Stamp) {
+    pub(super) fn on_stamp_proposed(&mut self, stamp: Stamp) {
         self.clock_watch.time.proposed(stamp);
         if stamp.wall_refused {
             self.shared.meters.clock_readings_refused.add(1);
@@ -103,24 +105,28 @@ impl<W: Waiter> Driver<W> {
 
     /// Sends a reading to a peer that understands it, unless one was sent recently.
     pub(super) fn send_reading(&mut self, to: ReplicaId, now: Time) {
-        let sent = self.clock_watch.sent.get(&to);
-        let recent = sent.is_some_and(|at| now.since(*at) < READING_INTERVAL);
-        if recent || !self.releases.knows(to, CLOCKS) {
+        let sent_at = self.clock_watch.sent.get(&to);
+        let is_recent = sent_at.is_some_and(|at| now.since(*at) < READING_INTERVAL);
+        if is_recent || !self.releases.knows(to, CLOCKS) {
             return;
         }
+
         self.clock_watch.sent.insert(to, now);
         let wall = self.read_clocks();
         let reading = self.clock_watch.time.reading(wall, self.leads);
         // A lost reading is replaced by the next.
-        let _ =
-            self.send_frame(to, Lane::Control, &HostFrame::Clock { origin: self.life, reading });
+        let _ = self.send_frame(
+            to,
+            Lane::Control,
+            &HostFrame::Clock { origin: self.incarnation, reading },
+        );
     }
 
     pub(super) fn on_reading(&mut self, from: ReplicaId, origin: Incarnation, reading: Reading) {
         if self.incarnations.get(&from) == Some(&origin) {
             let now = self.read_clocks().at;
             let from_leader = self.leader.map(Ballot::leader) == Some(from);
-            self.clock_watch.time.hear(from, reading, from_leader, now);
+            self.clock_watch.time.on_reading(from, reading, from_leader, now);
         }
     }
 
@@ -129,7 +135,8 @@ impl<W: Waiter> Driver<W> {
         let wall = self.read_clocks();
         let peers = self.replica.peers();
         self.clock_watch.time.retain(|peer| peers.contains(&peer));
-        let status = self.clock_watch.time.status(wall, self.votes());
+
+        let status = self.clock_watch.time.status(wall, self.voter_filter());
         let seconds = |time: Duration| usize::try_from(time.as_secs()).unwrap_or(usize::MAX);
         self.shared.meters.log_clock_ahead_seconds.set(seconds(status.log_ahead));
         self.shared.meters.clock_skew_seconds.set(seconds(status.skew()));

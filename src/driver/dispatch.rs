@@ -23,7 +23,7 @@ use crate::driver::{Driver, Round};
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::mailbox::{ApplyMsg, SlotDigest};
 use crate::pipeline::queue::{Forwarded, PendingBatch};
-use crate::pipeline::reads::Asker;
+use crate::pipeline::reads::PeerRead;
 use crate::pipeline::waiters::{Numbers, Waiter};
 use crate::wire::frame::{self, HostFrame, Refusal};
 use crate::wire::payload;
@@ -43,9 +43,11 @@ impl<W: Waiter> Driver<W> {
         if self.queue.is_empty() {
             return;
         }
+
         if self.leads {
             self.propose_all(now);
         }
+
         if !self.leads {
             self.refuse_forwarded(Refusal::NotLeader);
             self.forward_all(now);
@@ -56,26 +58,30 @@ impl<W: Waiter> Driver<W> {
         if self.holds_commands() || !self.history.is_verified() {
             return;
         }
-        let mut unsent = 0;
+
+        let mut unsent_bytes = 0;
         while !self.is_quorum_blocked()
             && !self.awaits_fuller_batch()
             && !self.exceeds_memory_share()
             && let Some(mut proposal) = self.queue.next(now)
         {
-            if self.room == DiskSpace::Full {
+            if self.disk_space == DiskSpace::Full {
                 self.refuse_forwards(&mut proposal, Refusal::StorageFull);
                 self.fail(proposal, Rejection::StorageFull);
                 continue;
             }
+
             let commands = core::mem::take(&mut proposal.commands);
             let count =
                 commands.iter().map(|c| payload::count(&c.payload, c.is_group) as u64).sum();
             let stamp = self.stamp();
             match self.replica.propose(commands, stamp.clock, now) {
                 Ok(proposed) => {
-                    self.stamped(stamp);
-                    let (slot, ballot) = (proposed.slot, proposed.ballot);
+                    self.on_stamp_proposed(stamp);
+                    let slot = proposed.slot;
+                    let ballot = proposed.ballot;
                     self.trace(now, || Event::Proposed { slot, ballot });
+
                     let meters = &self.shared.meters;
                     meters.batches_proposed.add(1);
                     meters.commands_proposed.add(count);
@@ -84,6 +90,7 @@ impl<W: Waiter> Driver<W> {
                     self.rounds.push_back(Round::of(&proposal, slot, now));
                     self.register(&mut proposal);
                     self.report_slot(proposal.numbers, proposed.slot, proposed.ballot);
+
                     for forwarded in proposal.forwards {
                         let taken = HostFrame::Taken {
                             origin: forwarded.origin,
@@ -93,7 +100,7 @@ impl<W: Waiter> Driver<W> {
                         };
                         self.reply(forwarded.from, &taken);
                     }
-                    unsent += proposal.bytes;
+                    unsent_bytes += proposal.bytes;
                 }
                 Err(error) => {
                     self.trace(now, || Event::NotProposed { reason: error.reason });
@@ -103,9 +110,10 @@ impl<W: Waiter> Driver<W> {
                     }
                 }
             }
+
             // Send large batches one by one, so that a full lane stops the next.
-            if unsent >= self.config.batch_bytes_max / 2 {
-                unsent = 0;
+            if unsent_bytes >= self.config.batch_bytes_max / 2 {
+                unsent_bytes = 0;
                 self.drain(now);
                 if self.stop.is_some() || !self.leads || !self.history.is_verified() {
                     return;
@@ -133,7 +141,7 @@ impl<W: Waiter> Driver<W> {
             }
             NotProposed::NotLeader { .. } => {
                 self.leads = false;
-                self.hold(proposal);
+                self.requeue(proposal);
                 false
             }
             // Retry later, also for reasons that a newer core may add. During a leadership transfer
@@ -143,14 +151,14 @@ impl<W: Waiter> Driver<W> {
             | NotProposed::Empty
             | NotProposed::Halted
             | _ => {
-                self.hold(proposal);
+                self.requeue(proposal);
                 false
             }
         }
     }
 
     /// Requeues a batch whose commands are already numbered.
-    fn hold(&mut self, mut proposal: PendingBatch<W>) {
+    fn requeue(&mut self, mut proposal: PendingBatch<W>) {
         self.register(&mut proposal);
         self.queue.put_back(proposal);
     }
@@ -158,14 +166,14 @@ impl<W: Waiter> Driver<W> {
     fn register(&mut self, proposal: &mut PendingBatch<W>) {
         if !proposal.waiting.is_empty() {
             let waiting = core::mem::take(&mut proposal.waiting);
-            self.apply.send(ApplyMsg::Register(proposal.numbers.first, waiting));
+            self.apply_tx.send(ApplyMsg::Register(proposal.numbers.first, waiting));
         }
     }
 
     fn report_slot(&mut self, numbers: Numbers, slot: Slot, ballot: Ballot) {
         if numbers.count > 0 {
-            self.apply.send(ApplyMsg::Given(numbers, Some(ballot)));
-            self.apply.send(ApplyMsg::Proposed(numbers, slot));
+            self.apply_tx.send(ApplyMsg::SentTo(numbers, Some(ballot)));
+            self.apply_tx.send(ApplyMsg::Proposed(numbers, slot));
         }
     }
 
@@ -175,6 +183,7 @@ impl<W: Waiter> Driver<W> {
         let Some(target) = self.incarnations.get(&ballot.leader()).copied() else {
             return;
         };
+
         while self.forwarder.has_room(ballot) && !self.backlog.is_blocked(ballot.leader()) {
             let bytes_max = self.command_bytes_max_of(ballot.leader());
             let eighths = self.forwarder.eighths();
@@ -182,9 +191,12 @@ impl<W: Waiter> Driver<W> {
                 return;
             };
             self.register(&mut proposal);
+
             let batch = Batch::new(LogClock::default(), core::mem::take(&mut proposal.commands));
             match self.forward(ballot, target, &batch, &proposal) {
-                Sent::Queued => self.apply.send(ApplyMsg::Given(proposal.numbers, Some(ballot))),
+                Sent::Queued => {
+                    self.apply_tx.send(ApplyMsg::SentTo(proposal.numbers, Some(ballot)));
+                }
                 Sent::TooLarge => {
                     let bytes = batch.encoded_len();
                     let bytes_max = self.shared.command_bytes_max;
@@ -202,9 +214,10 @@ impl<W: Waiter> Driver<W> {
 
     /// Returns the largest command that both this node and the leader accept.
     fn command_bytes_max_of(&self, leader: ReplicaId) -> usize {
-        let theirs = self.peer_configs.batch_bytes_of(leader);
-        let theirs = theirs.map_or(usize::MAX, |bytes| bytes.saturating_sub(BATCH_HEADER_LEN));
-        theirs.min(self.shared.command_bytes_max)
+        let leader_bytes_max = self.peer_configs.batch_bytes_of(leader);
+        let leader_bytes_max =
+            leader_bytes_max.map_or(usize::MAX, |bytes| bytes.saturating_sub(BATCH_HEADER_LEN));
+        leader_bytes_max.min(self.shared.command_bytes_max)
     }
 
     fn forward(
@@ -216,17 +229,17 @@ impl<W: Waiter> Driver<W> {
     ) -> Sent {
         let sequence = self.forwarder.next_sequence();
         let frame =
-            HostFrame::Forward { origin: self.life, target, sequence, batch: batch.clone() };
+            HostFrame::Forward { origin: self.incarnation, target, sequence, batch: batch.clone() };
         let sent = self.send_frame(ballot.leader(), Lane::Log, &frame);
         if sent == Sent::Queued {
             self.shared.meters.forwards_sent.add(1);
-            let carried = ForwardedBatch {
+            let forwarded_batch = ForwardedBatch {
                 batch: batch.clone(),
                 numbers: proposal.numbers,
                 deadline: proposal.deadline,
                 attempts: proposal.attempts,
             };
-            self.forwarder.sent(sequence, ballot, proposal.deadline, carried);
+            self.forwarder.sent(sequence, ballot, proposal.deadline, forwarded_batch);
         }
         sent
     }
@@ -255,15 +268,15 @@ impl<W: Waiter> Driver<W> {
                 self.on_forward(forwarded, target, batch, now);
             }
             Some(HostFrame::Taken { origin, sequence, slot, ballot }) => {
-                if origin == self.life
-                    && let Some(carried) = self.forwarder.answered(from, sequence)
+                if origin == self.incarnation
+                    && let Some(forwarded_batch) = self.forwarder.answered(from, sequence)
                 {
                     self.shared.meters.forwards_taken.add(1);
-                    self.report_slot(carried.numbers, slot, ballot);
+                    self.report_slot(forwarded_batch.numbers, slot, ballot);
                 }
             }
             Some(HostFrame::Announce { origin, features, known, asks }) => {
-                self.on_announced(from, origin, (features, known), asks);
+                self.on_announced(from, origin, features, known, asks);
             }
             Some(HostFrame::Compat { origin, release, frame }) => {
                 self.on_compat_frame(from, origin, release, frame);
@@ -284,25 +297,25 @@ impl<W: Waiter> Driver<W> {
                 self.on_audit_frame(from, origin, slot, frame);
             }
             Some(HostFrame::AskPoint { origin, sequence }) => {
-                self.on_ask_point(Asker { peer: from, origin, sequence }, now);
+                self.on_read_index_request(PeerRead { peer: from, origin, sequence }, now);
             }
             Some(HostFrame::Point { origin, sequence, slot }) => {
-                if origin == self.life {
-                    self.on_point(from, sequence, slot);
+                if origin == self.incarnation {
+                    self.on_read_index(from, sequence, slot);
                 }
             }
             Some(HostFrame::NoPoint { origin, sequence }) => {
-                if origin == self.life {
+                if origin == self.incarnation {
                     let retry_at = now.after(self.backoff(self.reads.refusals()));
                     self.reads.refused(from, sequence, retry_at);
                 }
             }
             Some(HostFrame::Refused { origin, sequence, reason }) => {
-                if origin == self.life
-                    && let Some(carried) = self.forwarder.answered(from, sequence)
+                if origin == self.incarnation
+                    && let Some(forwarded_batch) = self.forwarder.answered(from, sequence)
                 {
                     self.shared.meters.forwards_refused.add(1);
-                    self.on_refused(from, &carried, reason, now);
+                    self.on_refused(from, &forwarded_batch, reason, now);
                 }
             }
         }
@@ -311,21 +324,27 @@ impl<W: Waiter> Driver<W> {
     fn on_forward(&mut self, forwarded: Forwarded, target: Incarnation, batch: Batch, now: Time) {
         self.shared.meters.forwards_received.add(1);
         self.commit_delay.on_peer_request(now);
+
         let Forwarded { from, origin, sequence, .. } = forwarded;
-        let client = (self.client)(from, origin);
-        let honest = batch.commands().iter().all(|c| c.client == client);
-        if target != self.life || !honest || !self.gate.pass(from, origin, sequence) {
+        let client = (self.client_id_of)(from, origin);
+        let is_from_sender = batch.commands().iter().all(|command| command.client == client);
+        if target != self.incarnation
+            || !is_from_sender
+            || !self.replay_window.pass(from, origin, sequence)
+        {
             self.shared.meters.forwards_ignored.add(1);
             return;
         }
+
         // An empty queue takes any frame, or one above the limit would be refused forever.
-        let before = self.queue.forwarded_bytes();
-        let full = before > 0 && before + batch.encoded_len() > self.options.forwarded_bytes_max;
+        let queued_bytes = self.queue.forwarded_bytes();
+        let is_full = queued_bytes > 0
+            && queued_bytes + batch.encoded_len() > self.options.forwarded_bytes_max;
         if !self.leads {
             self.refuse_all(&[forwarded], Refusal::NotLeader);
         } else if batch.encoded_len() > self.config.batch_bytes_max {
             self.refuse_all(&[forwarded], Refusal::TooLarge);
-        } else if full {
+        } else if is_full {
             self.refuse_all(&[forwarded], Refusal::Busy);
         } else {
             self.queue.push_forwarded(forwarded, batch, now);
@@ -333,12 +352,24 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Retries a batch that the leader refused, or fails it if a retry cannot help.
-    fn on_refused(&mut self, by: ReplicaId, carried: &ForwardedBatch, reason: Refusal, now: Time) {
-        let attempts = carried.attempts + 1;
-        let deadline = carried.deadline;
-        self.apply.send(ApplyMsg::Given(carried.numbers, None));
-        let mut proposal =
-            PendingBatch::returned(&carried.batch, carried.numbers, deadline, attempts);
+    fn on_refused(
+        &mut self,
+        leader: ReplicaId,
+        forwarded_batch: &ForwardedBatch,
+        reason: Refusal,
+        now: Time,
+    ) {
+        let attempts = forwarded_batch.attempts + 1;
+        let deadline = forwarded_batch.deadline;
+        self.apply_tx.send(ApplyMsg::SentTo(forwarded_batch.numbers, None));
+
+        let mut proposal = PendingBatch::returned(
+            &forwarded_batch.batch,
+            forwarded_batch.numbers,
+            deadline,
+            attempts,
+        );
+
         match reason {
             Refusal::NotLeader | Refusal::Busy => {
                 proposal.retry_at = now.after(self.backoff(attempts));
@@ -346,7 +377,7 @@ impl<W: Waiter> Driver<W> {
             }
             Refusal::TooLarge => {
                 let bytes = proposal.bytes;
-                let bytes_max = self.command_bytes_max_of(by);
+                let bytes_max = self.command_bytes_max_of(leader);
                 self.fail(proposal, Rejection::TooLarge { bytes, bytes_max });
             }
             Refusal::StorageFull => self.fail(proposal, Rejection::StorageFull),
@@ -359,11 +390,12 @@ impl<W: Waiter> Driver<W> {
         self.backlog.on_down(peer, &self.shared.meters);
         // A slow peer may now be needed for a quorum.
         self.discard_committed_accepts();
-        self.reads.give_up_on(|asked| asked == peer);
+        self.reads.abandon_request_if(|leader| leader == peer);
         self.queue.open_again();
-        for carried in self.forwarder.on_down(peer) {
-            let lost = ClientError::Unknown(Uncertainty::LinkLost);
-            self.apply.send(ApplyMsg::Fail(carried.numbers, lost));
+
+        for forwarded_batch in self.forwarder.on_down(peer) {
+            let error = ClientError::Unknown(Uncertainty::LinkLost);
+            self.apply_tx.send(ApplyMsg::Fail(forwarded_batch.numbers, error));
         }
     }
 
@@ -377,7 +409,7 @@ impl<W: Waiter> Driver<W> {
     fn refuse_forwards(&mut self, proposal: &mut PendingBatch<W>, reason: Refusal) {
         let forwards = proposal.without_forwards();
         for forwarded in &forwards {
-            self.queue.land(forwarded.from, forwarded.bytes);
+            self.queue.complete_bytes(forwarded.from, forwarded.bytes);
         }
         self.refuse_all(&forwards, reason);
     }
@@ -399,13 +431,15 @@ impl<W: Waiter> Driver<W> {
         if self.queue.is_opening(&proposal) {
             return self.fail_opening(&reason);
         }
+
         let error = ClientError::Rejected(reason);
         if proposal.waiting.is_empty() {
             if proposal.numbers.count > 0 {
-                self.apply.send(ApplyMsg::Fail(proposal.numbers, error));
+                self.apply_tx.send(ApplyMsg::Fail(proposal.numbers, error));
             }
             return;
         }
+
         for callers in proposal.waiting {
             self.shared.reject_in_flight(callers, &error);
         }
@@ -427,7 +461,7 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn depose(&mut self, now: Time) {
         if let Some(ballot) = self.failover.take_due(now) {
             self.forwarder.depose(ballot);
-            self.apply.send(ApplyMsg::Deposed(ballot));
+            self.apply_tx.send(ApplyMsg::Deposed(ballot));
         }
     }
 
@@ -436,10 +470,12 @@ impl<W: Waiter> Driver<W> {
         self.forwarder.expire(now);
         let reason = if self.leader.is_some() { Rejection::Busy } else { Rejection::NoLeader };
         self.expire_held(&reason, now);
-        let (late, batches) = self.queue.expire(now);
-        for waiting in late {
+
+        let (expired, batches) = self.queue.expire(now);
+        for waiting in expired {
             self.shared.reject(waiting, ClientError::Rejected(reason.clone()));
         }
+
         for proposal in batches {
             self.fail(proposal, reason.clone());
         }
@@ -449,11 +485,11 @@ impl<W: Waiter> Driver<W> {
     /// Returns an exponential backoff, with jitter in its upper half.
     pub(super) fn backoff(&mut self, attempts: u32) -> Duration {
         let doubled = self.options.backoff_min * (1 << attempts.min(10));
-        let whole = doubled.min(self.options.backoff_max);
+        let delay = doubled.min(self.options.backoff_max);
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
-        let part = (self.random % 1024) as u32;
-        whole / 2 + whole / 2 * part / 1024
+        let jitter = (self.random % 1024) as u32;
+        delay / 2 + delay / 2 * jitter / 1024
     }
 }

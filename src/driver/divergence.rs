@@ -27,7 +27,7 @@ use crate::wire::frame::HostFrame;
 /// log, so a replica that replays it can compare them all.
 const OWN_MAX: usize = 1024;
 /// Number of digests kept per peer, for slots that this node has not reached or has just reached.
-const HEARD_MAX: usize = 64;
+const RECEIVED_MAX: usize = 64;
 const DISPUTED: &str = "state_disputed";
 
 /// The result of comparing one slot.
@@ -47,7 +47,7 @@ pub(crate) struct Comparison {
     /// In slot order.
     own: VecDeque<SlotDigest>,
     /// In arrival order.
-    heard: BTreeMap<ReplicaId, VecDeque<SlotDigest>>,
+    received: BTreeMap<ReplicaId, VecDeque<SlotDigest>>,
     confirmed: Option<Slot>,
     differing: Option<Difference>,
     /// The latest slot at which this node yielded to a peer, until a majority confirms its state.
@@ -55,34 +55,38 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    fn note_own(&mut self, mark: SlotDigest) {
+    fn record_own(&mut self, slot_digest: SlotDigest) {
         debug_assert!(
-            self.own.back().is_none_or(|last| last.slot < mark.slot),
+            self.own.back().is_none_or(|last| last.slot < slot_digest.slot),
             "slots must increase"
         );
+
         if self.own.len() == OWN_MAX {
             self.own.pop_front();
         }
-        self.own.push_back(mark);
+        self.own.push_back(slot_digest);
     }
 
-    fn note_heard(&mut self, from: ReplicaId, mark: SlotDigest) {
-        let heard = self.heard.entry(from).or_default();
-        heard.retain(|known| known.slot != mark.slot);
-        if heard.len() == HEARD_MAX {
-            heard.pop_front();
+    fn record_received(&mut self, from: ReplicaId, slot_digest: SlotDigest) {
+        let received = self.received.entry(from).or_default();
+        received.retain(|known| known.slot != slot_digest.slot);
+        if received.len() == RECEIVED_MAX {
+            received.pop_front();
         }
-        heard.push_back(mark);
+        received.push_back(slot_digest);
     }
 
     fn own(&self, slot: Slot) -> Option<StateDigest> {
-        let place = self.own.binary_search_by_key(&slot, |mark| mark.slot).ok()?;
-        self.own.get(place).map(|mark| mark.digest)
+        let index = self.own.binary_search_by_key(&slot, |slot_digest| slot_digest.slot).ok()?;
+        self.own.get(index).map(|slot_digest| slot_digest.digest)
     }
 
-    fn heard(&self, from: ReplicaId, slot: Slot) -> Option<StateDigest> {
-        let heard = self.heard.get(&from)?;
-        heard.iter().find(|mark| mark.slot == slot).map(|mark| mark.digest)
+    fn received(&self, from: ReplicaId, slot: Slot) -> Option<StateDigest> {
+        let received = self.received.get(&from)?;
+        received
+            .iter()
+            .find(|slot_digest| slot_digest.slot == slot)
+            .map(|slot_digest| slot_digest.digest)
     }
 
     /// Compares this node's digest at `slot` with those of the other members, and records any
@@ -91,19 +95,21 @@ impl Comparison {
         let Some(own) = self.own(slot) else { return Verdict::Open };
         let mut holders: BTreeMap<StateDigest, Vec<ReplicaId>> = BTreeMap::new();
         for &peer in peers {
-            if let Some(theirs) = self.heard(peer, slot) {
+            if let Some(theirs) = self.received(peer, slot) {
                 holders.entry(theirs).or_default().push(peer);
                 if theirs != own {
                     self.differing = Some(Difference { slot, own, peer, theirs });
                 }
             }
         }
+
         let members = peers.len() + 1;
         let agreeing = 1 + holders.remove(&own).map_or(0, |holders| holders.len());
         if agreeing * 2 > members {
             self.confirmed = self.confirmed.max(Some(slot));
             return Verdict::Equal;
         }
+
         let other = holders.into_iter().find(|(_, holders)| holders.len() * 2 > members);
         other.map_or(Verdict::Open, |(digest, holders)| Verdict::Diverged(digest, holders))
     }
@@ -112,13 +118,13 @@ impl Comparison {
     /// majority: the one with the lowest id, if its digest differs.
     fn preferred_peer(&self, id: ReplicaId, slot: Slot, peers: &[ReplicaId]) -> Option<ReplicaId> {
         let own = self.own(slot)?;
-        let heard = peers.iter().filter_map(|peer| Some((*peer, self.heard(*peer, slot)?)));
-        heard.min().filter(|(peer, theirs)| *peer < id && *theirs != own).map(|(peer, _)| peer)
+        let received = peers.iter().filter_map(|peer| Some((*peer, self.received(*peer, slot)?)));
+        received.min().filter(|(peer, theirs)| *peer < id && *theirs != own).map(|(peer, _)| peer)
     }
 
     pub(super) fn status(&self, history: Option<HistoryConflict>) -> ComparisonStatus {
         ComparisonStatus {
-            newest: self.own.back().map(|mark| (mark.slot, mark.digest)),
+            newest: self.own.back().map(|slot_digest| (slot_digest.slot, slot_digest.digest)),
             confirmed: self.confirmed,
             differing: self.differing,
             history,
@@ -129,35 +135,37 @@ impl Comparison {
 impl<W: Waiter> Driver<W> {
     /// Sends a new digest to all peers, and asks for theirs where missing. A lagging peer sends its
     /// own when it reaches the slot.
-    pub(super) fn on_own_digest(&mut self, mark: SlotDigest) {
-        self.comparison.note_own(mark);
-        for place in 0..self.replica.peers().len() {
-            let peer = self.replica.peers()[place];
+    pub(super) fn on_own_digest(&mut self, slot_digest: SlotDigest) {
+        self.comparison.record_own(slot_digest);
+        for index in 0..self.replica.peers().len() {
+            let peer = self.replica.peers()[index];
             if self.releases.knows(peer, DIGESTS) {
-                let asks = self.comparison.heard(peer, mark.slot).is_none();
-                self.send_digest(peer, mark, asks);
+                let asks = self.comparison.received(peer, slot_digest.slot).is_none();
+                self.send_digest(peer, slot_digest, asks);
             }
         }
-        self.compare(mark.slot, None);
+        self.compare(slot_digest.slot, None);
     }
 
     /// Handles a peer's digest.
-    pub(super) fn on_peer_digest(&mut self, from: ReplicaId, mark: SlotDigest, asks: bool) {
+    pub(super) fn on_peer_digest(&mut self, from: ReplicaId, slot_digest: SlotDigest, asks: bool) {
         if !self.replica.peers().contains(&from) {
             return;
         }
-        self.comparison.note_heard(from, mark);
-        let Some(digest) = self.comparison.own(mark.slot) else { return };
+
+        self.comparison.record_received(from, slot_digest);
+        let Some(digest) = self.comparison.own(slot_digest.slot) else { return };
         self.shared.meters.digests_compared.add(1);
+
         if asks {
-            self.send_digest(from, SlotDigest { slot: mark.slot, digest }, false);
+            self.send_digest(from, SlotDigest { slot: slot_digest.slot, digest }, false);
         }
-        self.compare(mark.slot, Some(from));
+        self.compare(slot_digest.slot, Some(from));
     }
 
-    fn send_digest(&mut self, to: ReplicaId, mark: SlotDigest, asks: bool) {
-        let SlotDigest { slot, digest } = mark;
-        let frame = HostFrame::Mark { origin: self.life, slot, digest, asks };
+    fn send_digest(&mut self, to: ReplicaId, slot_digest: SlotDigest, asks: bool) {
+        let SlotDigest { slot, digest } = slot_digest;
+        let frame = HostFrame::Mark { origin: self.incarnation, slot, digest, asks };
         // A lost digest skips one comparison.
         let _ = self.send_frame(to, Lane::Control, &frame);
     }
@@ -193,10 +201,10 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Compares the digests of a slot, and logs or stops on a difference.
-    fn compare(&mut self, slot: Slot, news: Option<ReplicaId>) {
-        let known = self.comparison.differing;
+    fn compare(&mut self, slot: Slot, reporter: Option<ReplicaId>) {
+        let previous = self.comparison.differing;
         let verdict = self.comparison.judge(slot, self.replica.peers());
-        if self.comparison.differing != known
+        if self.comparison.differing != previous
             && let Some(Difference { slot, own, peer, theirs }) = self.comparison.differing
         {
             self.shared.meters.digests_differing.add(1);
@@ -206,15 +214,16 @@ impl<W: Waiter> Driver<W> {
                 "the state of {peer} differs after {slot}: one of the two replicas has diverged"
             );
         }
+
         match verdict {
             Verdict::Open => self.dispute_state(slot),
             Verdict::Equal => {
                 self.confirm_state(slot);
                 let differs = |peer: &ReplicaId| {
-                    let theirs = self.comparison.heard(*peer, slot);
+                    let theirs = self.comparison.received(*peer, slot);
                     theirs.is_some() && theirs != self.comparison.own(slot)
                 };
-                if let Some(peer) = news.filter(differs) {
+                if let Some(peer) = reporter.filter(differs) {
                     tracing::error!(
                         replica = %self.id, %slot, %peer,
                         "{peer} has diverged: a majority has this replica's state"
@@ -235,7 +244,7 @@ mod tests {
 
     use super::*;
 
-    fn mark(slot: u64, digest: u128) -> SlotDigest {
+    fn slot_digest(slot: u64, digest: u128) -> SlotDigest {
         SlotDigest { slot: Slot::new(slot), digest: StateDigest(digest) }
     }
 
@@ -244,11 +253,11 @@ mod tests {
     }
 
     /// Returns the verdict of a member with digest 1, given the digests of peers 2, 3, ...
-    fn verdict(members: u16, heard: &[u128]) -> Verdict {
+    fn verdict(members: u16, received: &[u128]) -> Verdict {
         let mut comparison = Comparison::default();
-        comparison.note_own(mark(8, 1));
-        for (peer, digest) in ids(2..=members).into_iter().zip(heard) {
-            comparison.note_heard(peer, mark(8, *digest));
+        comparison.record_own(slot_digest(8, 1));
+        for (peer, digest) in ids(2..=members).into_iter().zip(received) {
+            comparison.record_received(peer, slot_digest(8, *digest));
         }
         comparison.judge(Slot::new(8), &ids(2..=members))
     }
@@ -266,6 +275,7 @@ mod tests {
         assert_eq!(verdict(3, &[2]), Verdict::Open);
         assert_eq!(verdict(4, &[2, 2]), Verdict::Open);
         assert_eq!(verdict(5, &[2, 2]), Verdict::Open);
+
         // A majority differs from this node, but not with one digest.
         assert_eq!(verdict(3, &[2, 3]), Verdict::Open);
         assert_eq!(verdict(5, &[2, 2, 3, 3]), Verdict::Open);
@@ -280,10 +290,11 @@ mod tests {
     #[test]
     fn h3_nodes_report_and_continue_without_majority() {
         let mut comparison = Comparison::default();
-        comparison.note_own(mark(8, 1));
+        comparison.record_own(slot_digest(8, 1));
         assert_eq!(comparison.status(None).differing, None);
-        comparison.note_heard(ReplicaId::new(2), mark(8, 2));
+        comparison.record_received(ReplicaId::new(2), slot_digest(8, 2));
         assert_eq!(comparison.judge(Slot::new(8), &ids(2..=2)), Verdict::Open);
+
         let differing = comparison.status(None).differing.unwrap();
         assert_eq!((differing.own, differing.theirs), (StateDigest(1), StateDigest(2)));
         assert_eq!((differing.peer, differing.slot), (ReplicaId::new(2), Slot::new(8)));
@@ -293,14 +304,16 @@ mod tests {
     #[test]
     fn only_digests_of_one_slot_are_compared() {
         let mut comparison = Comparison::default();
-        comparison.note_own(mark(8, 1));
-        comparison.note_heard(ReplicaId::new(2), mark(16, 2));
-        comparison.note_heard(ReplicaId::new(3), mark(16, 2));
+        comparison.record_own(slot_digest(8, 1));
+        comparison.record_received(ReplicaId::new(2), slot_digest(16, 2));
+        comparison.record_received(ReplicaId::new(3), slot_digest(16, 2));
+
         for slot in [8, 16] {
             assert_eq!(comparison.judge(Slot::new(slot), &ids(2..=3)), Verdict::Open);
         }
+
         assert_eq!(comparison.status(None).differing, None);
-        comparison.note_own(mark(16, 2));
+        comparison.record_own(slot_digest(16, 2));
         assert_eq!(comparison.judge(Slot::new(16), &ids(2..=3)), Verdict::Equal);
         assert_eq!(comparison.status(None).confirmed, Some(Slot::new(16)));
         assert_eq!(comparison.status(None).newest, Some((Slot::new(16), StateDigest(2))));
@@ -310,14 +323,15 @@ mod tests {
     fn digest_history_is_bounded() {
         let mut comparison = Comparison::default();
         for slot in 1..=5000 {
-            comparison.note_own(mark(slot, 1));
-            comparison.note_heard(ReplicaId::new(2), mark(slot * 3, 1));
-            comparison.note_heard(ReplicaId::new(2), mark(slot * 3, 2));
+            comparison.record_own(slot_digest(slot, 1));
+            comparison.record_received(ReplicaId::new(2), slot_digest(slot * 3, 1));
+            comparison.record_received(ReplicaId::new(2), slot_digest(slot * 3, 2));
         }
+
         assert_eq!(comparison.own.len(), OWN_MAX);
         assert_eq!(comparison.own(Slot::new(5000)), Some(StateDigest(1)));
         assert_eq!(comparison.own(Slot::new(5000 - OWN_MAX as u64)), None);
-        assert_eq!(comparison.heard[&ReplicaId::new(2)].len(), HEARD_MAX);
-        assert_eq!(comparison.heard(ReplicaId::new(2), Slot::new(15_000)), Some(StateDigest(2)));
+        assert_eq!(comparison.received[&ReplicaId::new(2)].len(), RECEIVED_MAX);
+        assert_eq!(comparison.received(ReplicaId::new(2), Slot::new(15_000)), Some(StateDigest(2)));
     }
 }

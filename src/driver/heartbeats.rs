@@ -17,14 +17,14 @@ pub(crate) struct Heartbeats(BTreeMap<ReplicaId, Time>);
 
 impl Heartbeats {
     /// Records a heartbeat and returns its delay beyond `interval`, or `None` for a link's first.
-    pub(super) fn heard(
+    pub(super) fn record(
         &mut self,
         from: ReplicaId,
         interval: Duration,
         now: Time,
     ) -> Option<Duration> {
-        let before = self.0.insert(from, now)?;
-        Some(now.since(before).saturating_sub(interval))
+        let previous = self.0.insert(from, now)?;
+        Some(now.since(previous).saturating_sub(interval))
     }
 
     /// Returns whether a peer has sent no heartbeat for `timeout`, after sending some on its link.
@@ -44,7 +44,7 @@ impl<W: Waiter> Driver<W> {
         let Body::Heartbeat(heartbeat) = &message.body else { return };
         self.progress.on_heartbeat(from, heartbeat);
         self.on_hosted_heartbeat(from, message.origin.incarnation, heartbeat);
-        if let Some(delay) = self.heartbeats.heard(from, self.config.heartbeat_interval, now) {
+        if let Some(delay) = self.heartbeats.record(from, self.config.heartbeat_interval, now) {
             self.shared.meters.heartbeat_delay.record_duration(delay);
             self.send_reading(from, now);
         }
@@ -57,18 +57,20 @@ mod tests {
 
     #[test]
     fn lost_heartbeat_counts_as_delay_and_new_link_resets_timing() {
-        let (one, two) = (ReplicaId::new(1), ReplicaId::new(2));
+        let one = ReplicaId::new(1);
+        let two = ReplicaId::new(2);
         let interval = Duration::from_millis(100);
         let at = |millis: u64| Time::from_nanos(millis * 1_000_000);
         let late = |millis| Some(Duration::from_millis(millis));
         let mut heartbeats = Heartbeats::default();
-        assert_eq!(heartbeats.heard(one, interval, at(0)), None);
-        assert_eq!(heartbeats.heard(two, interval, at(30)), None);
-        assert_eq!(heartbeats.heard(one, interval, at(103)), late(3));
-        assert_eq!(heartbeats.heard(one, interval, at(180)), late(0), "one came early");
-        assert_eq!(heartbeats.heard(one, interval, at(580)), late(300), "three were lost");
+        assert_eq!(heartbeats.record(one, interval, at(0)), None);
+        assert_eq!(heartbeats.record(two, interval, at(30)), None);
+        assert_eq!(heartbeats.record(one, interval, at(103)), late(3));
+        assert_eq!(heartbeats.record(one, interval, at(180)), late(0), "one came early");
+        assert_eq!(heartbeats.record(one, interval, at(580)), late(300), "three were lost");
+
         heartbeats.forget(one);
-        assert_eq!(heartbeats.heard(one, interval, at(2000)), None);
-        assert_eq!(heartbeats.heard(two, interval, at(140)), late(10));
+        assert_eq!(heartbeats.record(one, interval, at(2000)), None);
+        assert_eq!(heartbeats.record(two, interval, at(140)), late(10));
     }
 }

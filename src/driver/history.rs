@@ -17,34 +17,42 @@ impl<W: Waiter> Driver<W> {
     /// Sends the reports that are due and acts on the comparisons. Returns whether this call
     /// verified the history, which releases the requests that were held.
     pub(super) fn check_history(&mut self, now: Time) -> bool {
-        let periodic = self.history.tick(now, self.config.heartbeat_interval / 2)
+        let is_periodic = self.history.tick(now, self.config.heartbeat_interval / 2)
             && !self.is_idle_without_leader();
-        if !periodic && self.history.is_quiet() {
+        if !is_periodic && self.history.is_quiet() {
             return false;
         }
+
         self.history.catch_up();
         self.judge_conflicts();
+
         let verified_now = !self.history.is_verified() && self.has_support();
         if verified_now {
             self.history.set_verified();
         }
+
         let mut unannounced = Vec::new();
         for &peer in self.incarnations.keys() {
             if self.releases.knows(peer, HISTORY) {
-                self.history.tend(peer, periodic);
-            } else if periodic && !self.history.is_verified() && !self.releases.lacks(peer, HISTORY)
+                self.history.tend(peer, is_periodic);
+            } else if is_periodic
+                && !self.history.is_verified()
+                && !self.releases.lacks(peer, HISTORY)
             {
                 unannounced.push(peer);
             }
         }
+
         for peer in unannounced {
             self.announce(peer, true);
         }
+
         for (peer, frame) in self.history.take_frames() {
             if self.releases.knows(peer, HISTORY) {
-                self.reply(peer, &HostFrame::History { origin: self.life, frame });
+                self.reply(peer, &HostFrame::History { origin: self.incarnation, frame });
             }
         }
+
         self.save_checkpoints();
         verified_now
     }
@@ -55,6 +63,7 @@ impl<W: Waiter> Driver<W> {
         if !self.history.has_reached_target() {
             return false;
         }
+
         // An older release cannot be compared with, and must not block the cluster.
         let is_old =
             |peer| self.incarnations.contains_key(&peer) && self.releases.lacks(peer, HISTORY);
@@ -67,6 +76,7 @@ impl<W: Waiter> Driver<W> {
                 return false;
             }
         }
+
         self.replica.memberships().iter().any(|(_, membership)| {
             let voters = membership.voters_where(|id| id == self.id || is_old(id) || supports(id));
             let quorums = membership.quorums();
@@ -86,9 +96,11 @@ impl<W: Waiter> Driver<W> {
                  replica that disagrees with the majority will stop and must be replaced"
             );
         }
+
         let members = self.replica.peers().len() + 1;
         let conflicts = || self.history.conflicts(self.replica.peers());
-        let located = conflicts().filter(|(_, located)| *located).map(|(found, _)| found.slot);
+        let located =
+            conflicts().filter(|(_, located)| *located).map(|(conflict, _)| conflict.slot);
         if let Some(slot) = located.min().filter(|_| conflicts().count() * 2 > members) {
             let peers = conflicts().map(|(conflict, _)| conflict.peer).collect();
             self.stop.get_or_insert(StopReason::HistoryDiverged { slot, peers });
@@ -107,6 +119,7 @@ impl<W: Waiter> Driver<W> {
         if self.may_learn_from(peer) {
             return;
         }
+
         if self.releases.knows(peer, HISTORY) {
             self.history.request_missing_report(peer);
         } else {

@@ -49,15 +49,18 @@ impl<W: Waiter> Driver<W> {
                 Poll::Pending => break,
             }
         }
+
         let mut ready = !intake.events.is_empty();
         ready |= self.hosted.as_ref().is_some_and(|hosted| hosted.has_notice());
         self.shared.driver.register(cx.waker());
         ready |= self.requests.collect(&mut intake.requests, REQUESTS_MAX);
-        ready |= self.done.collect(&mut intake.done, EVENTS_MAX);
+        ready |= self.worker_events.collect(&mut intake.worker_events, EVENTS_MAX);
+
         if self.shared.changed.take_due().is_some() {
             self.shared.take_controls(&mut intake.controls);
             ready = true;
         }
+
         if self.timer.armed.is_some()
             && let Some(mut cx) = self.timer.source.take_due()
             && self.timer.alarm.poll_ring(&mut cx).is_ready()
@@ -72,6 +75,7 @@ impl<W: Waiter> Driver<W> {
         if self.intake.events.is_empty() {
             return;
         }
+
         let mut events = core::mem::take(&mut self.intake.events);
         for event in events.drain(..) {
             match event {
@@ -80,7 +84,9 @@ impl<W: Waiter> Driver<W> {
                         // Keep the remaining space for promises and trims. To the protocol the
                         // message is lost: other replicas vote, and the value is fetched later. A
                         // full node should not take over leadership either.
-                        Ok(ref message) if self.room == DiskSpace::Full && needs_space(message) => {
+                        Ok(ref message)
+                            if self.disk_space == DiskSpace::Full && needs_space(message) =>
+                        {
                             self.shared.meters.dropped_no_room.add(1);
                         }
                         // The core fetches again, from another peer if there is one.
@@ -109,7 +115,7 @@ impl<W: Waiter> Driver<W> {
                     if self.incarnations.insert(peer, incarnation) != Some(incarnation) {
                         self.on_link_lost(peer);
                         self.snapshots.on_down(peer);
-                        self.greet(peer, now);
+                        self.begin_negotiation(peer, now);
                     }
                 }
                 TransportEvent::Down { peer, reason } => {
@@ -131,16 +137,17 @@ impl<W: Waiter> Driver<W> {
         self.intake.events = events;
     }
 
-    pub(super) fn on_done(&mut self, now: Time) {
-        if self.intake.done.is_empty() {
+    pub(super) fn on_worker_events(&mut self, now: Time) {
+        if self.intake.worker_events.is_empty() {
             return;
         }
-        let mut finished = core::mem::take(&mut self.intake.done);
-        for done in finished.drain(..) {
-            match done {
-                WorkerEvent::Durable(proofs, room) => {
-                    self.on_room(room);
-                    if let Some(waited) = self.disk.proved(proofs.len(), now) {
+
+        let mut events = core::mem::take(&mut self.intake.worker_events);
+        for event in events.drain(..) {
+            match event {
+                WorkerEvent::Durable(proofs, disk_space) => {
+                    self.on_disk_space(disk_space);
+                    if let Some(waited) = self.disk.on_durable(proofs.len(), now) {
                         tracing::info!(replica = %self.id, ?waited, "storage has recovered from a stall");
                     }
                     for proof in proofs {
@@ -155,10 +162,10 @@ impl<W: Waiter> Driver<W> {
                         self.replica.handle_loaded(ticket, loaded, now);
                     }
                 }
-                WorkerEvent::Given(given) => self.on_image(given, now),
+                WorkerEvent::Image(image) => self.on_image(image, now),
                 WorkerEvent::Snapshot(event) => self.on_snapshot_event(event, now),
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
-                WorkerEvent::Digest(mark) => self.on_own_digest(mark),
+                WorkerEvent::Digest(slot_digest) => self.on_own_digest(slot_digest),
                 WorkerEvent::Audit(event) => self.on_audit_event(*event, now),
                 WorkerEvent::TrimWanted => self.on_trim_wanted(now),
                 // Every step asks for the permits that it needs.
@@ -169,14 +176,16 @@ impl<W: Waiter> Driver<W> {
                 }
             }
         }
-        finished.clear();
-        self.intake.done = finished;
+
+        events.clear();
+        self.intake.worker_events = events;
     }
 
     pub(super) fn on_controls(&mut self, now: Time) {
         if self.intake.controls.is_empty() {
             return;
         }
+
         for control in core::mem::take(&mut self.intake.controls) {
             match control {
                 #[cfg(all(feature = "service", feature = "sim"))]
@@ -185,9 +194,11 @@ impl<W: Waiter> Driver<W> {
                 Control::Reconfigure(request) => self.queue_change(*request, now),
                 Control::Page(request) => self.serve_page(request, now),
                 Control::Snapshot(request) => self.queue_snapshot(request),
-                Control::Lend(request) => self.lend_snapshot(request),
+                Control::Lend(request) => self.open_newest_snapshot(request),
                 // The caller may have stopped waiting.
-                Control::Trim(through, answer) => drop(answer.send(self.trim_on_request(through))),
+                Control::Trim(through, reply_tx) => {
+                    drop(reply_tx.send(self.trim_on_request(through)));
+                }
             }
         }
     }
@@ -206,15 +217,15 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn on_room(&mut self, room: DiskSpace) {
-        if room != core::mem::replace(&mut self.room, room) {
-            match room {
+    fn on_disk_space(&mut self, disk_space: DiskSpace) {
+        if disk_space != core::mem::replace(&mut self.disk_space, disk_space) {
+            match disk_space {
                 DiskSpace::Full => {
                     tracing::warn!(replica = %self.id, "storage full: commands are refused");
                 }
                 DiskSpace::Ample => {
                     tracing::info!(replica = %self.id, "storage has space again");
-                    self.note_space();
+                    self.reset_transfer_backoff();
                 }
             }
             self.timer.published = None;

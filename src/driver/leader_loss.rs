@@ -22,6 +22,7 @@ impl<W: Waiter> Driver<W> {
             }
             None => tracing::info!(%replica, "no leader is known"),
         }
+
         let former = self.leader.filter(|_| leader.is_none()).map(Ballot::leader);
         self.timer.warn_leaderless = former.map(|former| {
             let is_reachable =

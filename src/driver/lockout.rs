@@ -28,7 +28,7 @@ pub(crate) enum Verdict {
 
 /// The leader's view of its peers.
 #[derive(Debug)]
-pub(crate) struct Reach {
+pub(crate) struct Reachability {
     pub(crate) leader: ReplicaId,
     /// Peers with a recent heartbeat.
     pub(crate) heard: Vec<ReplicaId>,
@@ -38,13 +38,14 @@ pub(crate) struct Reach {
     pub(crate) locked_out: Vec<ReplicaId>,
 }
 
-impl Reach {
+impl Reachability {
     /// Decides whether `next` may be proposed. Returns [`Verdict::Wait`] only if `may_wait`.
     pub(super) fn verdict(&self, next: &Membership, may_wait: bool) -> Verdict {
         let is_quorum = |counts: &dyn Fn(ReplicaId) -> bool| {
             let voters = next.voters_where(counts);
             next.quorums().is_prepare_quorum(voters) && next.quorums().is_accept_quorum(voters)
         };
+
         let heard = |id| id == self.leader || self.heard.contains(&id);
         let just_lost = |id| self.heard.contains(&id) && !self.linked.contains(&id);
         let keeps_key = |id| !self.locked_out.contains(&id);
@@ -52,6 +53,7 @@ impl Reach {
             // The replica refuses this, and knows the more precise reason.
             return Verdict::Propose;
         }
+
         let joining = || next.joining().iter().map(|joining| joining.id);
         if let Some(id) = joining().find(|id| !keeps_key(*id)) {
             return Verdict::Refuse(ReconfigureError::Links(format!(
@@ -59,11 +61,13 @@ impl Reach {
                  valid: check the pin, or change the key after the promotion"
             )));
         }
+
         if !is_quorum(&|id| heard(id) && keeps_key(id)) {
             return Verdict::Refuse(ReconfigureError::Links(self.explain(next)));
         }
-        let holds = is_quorum(&|id| heard(id) && keeps_key(id) && !just_lost(id));
-        if holds && !joining().any(just_lost) {
+
+        let keeps_quorum = is_quorum(&|id| heard(id) && keeps_key(id) && !just_lost(id));
+        if keeps_quorum && !joining().any(just_lost) {
             Verdict::Propose
         } else if may_wait {
             Verdict::Wait
@@ -74,14 +78,14 @@ impl Reach {
 
     fn explain(&self, next: &Membership) -> String {
         let voters = next.voters().iter().map(|member| member.id);
-        let cut: Vec<_> =
+        let locked_out: Vec<_> =
             voters.filter(|id| self.locked_out.contains(id)).map(|id| id.to_string()).collect();
         format!(
             "the change would invalidate the key in use by {}, and the other connected voters are \
              not a quorum; nothing has changed. Check the pin. To rotate a key, pin both the old \
              and the new one, restart the member with the new key (or call set_identity and make \
              it the leader), then remove the old pin",
-            cut.join(" and ")
+            locked_out.join(" and ")
         )
     }
 }
@@ -104,9 +108,9 @@ mod tests {
     }
 
     /// Returns the view of replica 1.
-    fn reach(heard: &[u16], linked: &[u16], locked_out: &[u16]) -> Reach {
+    fn reach(heard: &[u16], linked: &[u16], locked_out: &[u16]) -> Reachability {
         let leader = ReplicaId::new(1);
-        Reach { leader, heard: ids(heard), linked: ids(linked), locked_out: ids(locked_out) }
+        Reachability { leader, heard: ids(heard), linked: ids(linked), locked_out: ids(locked_out) }
     }
 
     fn blames_keys(verdict: &Verdict) -> bool {
@@ -116,9 +120,13 @@ mod tests {
     #[test]
     fn a_minority_may_lose_its_keys_and_a_quorum_may_not() {
         let three = voters(&[1, 2, 3]);
-        for cut in [1, 2, 3] {
-            assert_eq!(reach(&[2, 3], &[2, 3], &[cut]).verdict(&three, true), Verdict::Propose);
+        for locked_out in [1, 2, 3] {
+            assert_eq!(
+                reach(&[2, 3], &[2, 3], &[locked_out]).verdict(&three, true),
+                Verdict::Propose
+            );
         }
+
         assert!(blames_keys(&reach(&[2, 3], &[2, 3], &[2, 3]).verdict(&three, true)));
         assert!(blames_keys(&reach(&[2], &[2], &[2]).verdict(&three, true)));
         assert!(blames_keys(&reach(&[2], &[2], &[1]).verdict(&three, true)));
@@ -136,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_voter_that_is_still_heard_after_its_link_ended_does_not_count() {
-        let (view, next) = (reach(&[2, 3], &[2], &[]), voters(&[1, 3]));
+        let view = reach(&[2, 3], &[2], &[]);
+        let next = voters(&[1, 3]);
         assert_eq!(view.verdict(&next, true), Verdict::Wait);
         let unreachable = ReconfigureError::Refused(Refused::Unreachable);
         assert_eq!(view.verdict(&next, false), Verdict::Refuse(unreachable));

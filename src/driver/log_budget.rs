@@ -26,6 +26,7 @@ impl<W: Waiter> Driver<W> {
         if snapshots.jobs_tx.is_none() || snapshots.pending_trim.is_some() {
             return;
         }
+
         let held = snapshots.newest_held(self.intake.reported);
         let through = held.filter(|held| *held > snapshots.trimmed);
         let through = through.unwrap_or_else(|| self.replica.committed());
@@ -38,6 +39,7 @@ impl<W: Waiter> Driver<W> {
         let snapshots = &mut self.snapshots;
         let Some(PendingTrim { through, grace_until }) = snapshots.pending_trim else { return };
         snapshots.senders.forget_silent(now);
+
         // A peer that downloads a snapshot needs the slots after it, or it would never catch up.
         if through <= snapshots.trimmed || snapshots.senders.lowest().is_some() {
             snapshots.pending_trim = None;
@@ -47,8 +49,8 @@ impl<W: Waiter> Driver<W> {
                 return;
             }
             snapshots.pending_trim = None;
-            if let Err(why) = self.trim_on_request(Some(through)) {
-                tracing::warn!(replica = %self.id, %through, %why, "cannot trim the log");
+            if let Err(error) = self.trim_on_request(Some(through)) {
+                tracing::warn!(replica = %self.id, %through, %error, "cannot trim the log");
             }
         } else if !snapshots.maker.retry.is_due(now) {
             snapshots.pending_trim = None;

@@ -28,13 +28,15 @@ impl<W: Waiter> Driver<W> {
             LogPage::Trimmed { first } => Err(StreamEnd::Trimmed { first }),
             LogPage::Load(ticket, range) => {
                 self.shared.meters.loads.add(1);
-                let (from, through) = (range.from, range.through);
+                let from = range.from;
+                let through = range.through;
                 self.trace(now, || Event::Load { from, through });
                 self.intake.jobs.push(Job::Load(ticket, range));
                 self.pages.0.insert(ticket, request);
                 return;
             }
         };
+
         // The stream may have been dropped.
         let _ = request.answer.send(page);
     }
@@ -45,6 +47,7 @@ impl<W: Waiter> Driver<W> {
         let Some(request) = self.pages.0.remove(&ticket) else {
             return Some(loaded);
         };
+
         let page = if loaded.values.is_empty() {
             Err(StreamEnd::Trimmed { first: loaded.trimmed.max(request.from).next() })
         } else {

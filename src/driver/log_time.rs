@@ -97,16 +97,25 @@ impl LogTime {
     }
 
     /// Records a peer's reading. `from_leader` is whether this node follows that peer.
-    pub(super) fn hear(&mut self, peer: ReplicaId, reading: Reading, from_leader: bool, now: Time) {
+    pub(super) fn on_reading(
+        &mut self,
+        peer: ReplicaId,
+        reading: Reading,
+        from_leader: bool,
+        now: Time,
+    ) {
         let Reading { wall, log, highest, leads } = reading;
-        let (wall, log) = (Sample { clock: wall, at: now }, Sample { clock: log, at: now });
+        let wall = Sample { clock: wall, at: now };
+        let log = Sample { clock: log, at: now };
         // Keep the best estimate before replacing this peer's reading. If the peer has restarted,
         // its new reading lacks the time since the last batch.
         self.anchor = self.best_anchor(now);
         self.peers.insert(peer, PeerClocks { wall, log, highest });
+
         // A stamp that this node has not seen may never be chosen.
         if from_leader && leads && highest == self.highest {
-            (self.anchor, self.anchor_is_live) = (log, true);
+            self.anchor = log;
+            self.anchor_is_live = true;
         }
     }
 
@@ -125,8 +134,8 @@ impl LogTime {
     }
 
     /// Returns the stamp for a new batch. Changes nothing until [`LogTime::proposed`].
-    pub(super) fn stamp(&self, wall: Sample, votes: impl Fn(ReplicaId) -> bool) -> Stamp {
-        let median = self.median(wall, votes);
+    pub(super) fn stamp(&self, wall: Sample, is_voter: impl Fn(ReplicaId) -> bool) -> Stamp {
+        let median = self.median(wall, is_voter);
         let wall_refused = wall.clock > plus(median, TOLERANCE);
         let trusted = if wall_refused { median } else { wall.clock };
         let anchor = self.best_anchor(wall.at);
@@ -141,11 +150,13 @@ impl LogTime {
     /// Records that a batch with this stamp was proposed.
     pub(super) fn proposed(&mut self, stamp: Stamp) {
         self.highest = self.highest.max(stamp.clock);
-        (self.anchor, self.anchor_is_live) = (stamp.anchor, true);
+        self.anchor = stamp.anchor;
+        self.anchor_is_live = true;
     }
 
-    pub(super) fn status(&self, wall: Sample, votes: impl Fn(ReplicaId) -> bool) -> ClockStatus {
-        let (own, median) = (wall.clock.millis(), self.median(wall, votes).millis());
+    pub(super) fn status(&self, wall: Sample, is_voter: impl Fn(ReplicaId) -> bool) -> ClockStatus {
+        let own = wall.clock.millis();
+        let median = self.median(wall, is_voter).millis();
         let log = self.best_anchor(wall.at).log_at(wall.at).millis();
         let skew = i64::try_from(own.abs_diff(median)).unwrap_or(i64::MAX);
         ClockStatus {
@@ -166,16 +177,17 @@ impl LogTime {
     /// Returns the median of this node's wall clock and those of the voters that sent one. Of two
     /// middle values it takes the lower: a stamp that is too low can be corrected later, but one
     /// that is too high cannot.
-    fn median(&self, wall: Sample, votes: impl Fn(ReplicaId) -> bool) -> LogClock {
-        let peers = self.peers.iter().filter(|(peer, _)| votes(**peer));
+    fn median(&self, wall: Sample, is_voter: impl Fn(ReplicaId) -> bool) -> LogClock {
+        let peers = self.peers.iter().filter(|(peer, _)| is_voter(**peer));
         let clocks = peers.map(|(_, peer)| peer.wall.wall_at(wall.at)).chain([wall.clock]);
         // No allocation: this runs for every batch.
         let mut sorted = [LogClock::default(); VOTERS_MAX + 1];
         let mut count = 0;
-        for (place, clock) in sorted.iter_mut().zip(clocks) {
-            *place = clock;
+        for (entry, clock) in sorted.iter_mut().zip(clocks) {
+            *entry = clock;
             count += 1;
         }
+
         sorted[..count].sort_unstable();
         sorted[(count - 1) / 2]
     }

@@ -97,8 +97,8 @@ pub(crate) struct Driver<W> {
     id: ReplicaId,
     group: GroupId,
     /// This node's incarnation.
-    life: Incarnation,
-    client: fn(ReplicaId, Incarnation) -> ClientId,
+    incarnation: Incarnation,
+    client_id_of: fn(ReplicaId, Incarnation) -> ClientId,
     config: Config,
     options: NodeOptions,
     clock: Arc<dyn Clock>,
@@ -110,14 +110,14 @@ pub(crate) struct Driver<W> {
     commit_delay: CommitDelay,
     journal: Journal,
     requests: Inbox<Request<W>>,
-    done: Inbox<WorkerEvent>,
-    apply: ApplySender<W>,
+    worker_events: Inbox<WorkerEvent>,
+    apply_tx: ApplySender<W>,
     approvals: Approvals<W>,
     queue: Queue<W>,
     reads: Reads<W>,
     quorum_reads: QuorumReads<W>,
     forwarder: Forwarder<ForwardedBatch>,
-    gate: ReplayWindow,
+    replay_window: ReplayWindow,
     /// The incarnation of each connected peer.
     incarnations: BTreeMap<ReplicaId, Incarnation>,
     heartbeats: Heartbeats,
@@ -138,7 +138,7 @@ pub(crate) struct Driver<W> {
     peer_configs: PeerConfigs,
     failover: Failover,
     disk: WriteTracker,
-    room: DiskSpace,
+    disk_space: DiskSpace,
     stop: Option<StopReason>,
     /// Slots proposed here and not yet committed.
     rounds: VecDeque<Round>,
@@ -182,7 +182,7 @@ struct Intake<W> {
     events: Vec<TransportEvent>,
     requests: Vec<Request<W>>,
     controls: Vec<Control>,
-    done: Vec<WorkerEvent>,
+    worker_events: Vec<WorkerEvent>,
     jobs: Vec<Job>,
     /// The last slot delivered to the apply task.
     delivered: Slot,
@@ -199,14 +199,14 @@ struct Timer {
     /// The replica's next timeout.
     wake_at: Option<Time>,
     /// The time of the last sweep of the queues.
-    tended: Time,
+    swept_at: Time,
     /// The time when the status was last published. `None` forces it to be published again.
     published: Option<Time>,
     close_by: Option<Time>,
     /// The deadline for warning that there is still no leader.
     warn_leaderless: Option<Time>,
     /// The committed slot that must be durable before shutdown completes.
-    last_record: Option<Slot>,
+    final_committed: Option<Slot>,
 }
 
 impl<W> Intake<W> {
@@ -215,7 +215,7 @@ impl<W> Intake<W> {
             events: Vec::new(),
             requests: Vec::new(),
             controls: Vec::new(),
-            done: Vec::new(),
+            worker_events: Vec::new(),
             jobs: Vec::new(),
             delivered: applied,
             reported: applied,
@@ -231,11 +231,11 @@ impl Timer {
             source,
             armed: None,
             wake_at: None,
-            tended: now,
+            swept_at: now,
             published: None,
             close_by: None,
             warn_leaderless: None,
-            last_record: None,
+            final_committed: None,
         }
     }
 }
@@ -262,6 +262,7 @@ impl<W: Waiter> Driver<W> {
                     ready!(self.poll_intake(cx));
                     self.shared.meters.wakes.add(1);
                     self.stage = Stage::Act;
+
                     if self.more_requests_pending() {
                         // Clients that were answered together tend to send again together. Yielding
                         // lets their tasks run first, so their commands share one batch.
@@ -281,45 +282,50 @@ impl<W: Waiter> Driver<W> {
 
     /// Returns whether the driver has collected some, but not all, of the admitted requests.
     fn more_requests_pending(&self) -> bool {
-        let seen = self.intake.requests.len();
-        seen > 0 && self.shared.waiting() > seen
+        let collected = self.intake.requests.len();
+        collected > 0 && self.shared.waiting() > collected
     }
 
     /// Handles all collected inputs.
     fn step(&mut self, now: Time) {
-        self.look_at_host(now);
+        self.sync_with_host(now);
         self.on_events(now);
-        self.on_done(now);
+        self.on_worker_events(now);
         self.flush_backlog(now);
         self.on_applied(now);
         self.queue.measure(now);
+
         let count = self.intake.requests.len() as u64;
         self.shared.meters.requests.add(count);
         self.screen_requests(now);
         self.take_requests(now);
+
         if self.timer.wake_at.is_some_and(|at| at <= now) {
             self.replica.handle_timeout(now);
         }
+
         self.on_controls(now);
         self.start_transfers(now);
         self.begin_changes(now);
         self.tend_audit(now);
         self.tend_snapshots(now);
         self.retry_announcements(now);
+
         // A commit or a leader change may unblock queued requests.
         while self.stop.is_none() {
             self.dispatch(now);
             self.dispatch_reads(now);
-            let progress = self.drain(now) | self.check_history(now);
-            let reads = !self.reads.is_empty() || !self.quorum_reads.is_empty();
-            let waits = !self.queue.is_empty() || reads;
-            if !progress || !waits {
+            let has_progressed = self.drain(now) | self.check_history(now);
+            let has_reads = !self.reads.is_empty() || !self.quorum_reads.is_empty();
+            let has_requests = !self.queue.is_empty() || has_reads;
+            if !has_progressed || !has_requests {
                 break;
             }
         }
+
         self.flush_commit(now);
         self.settle_transfer(now);
-        self.follow_members();
+        self.update_transport_members();
         self.tend(now);
         self.quiesce_if_idle(now);
         self.publish(now);

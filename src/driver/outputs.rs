@@ -24,7 +24,7 @@ impl<W: Waiter> Driver<W> {
                         sequence: batch.sequence(),
                         writes: batch.writes().to_vec(),
                     });
-                    self.disk.asked(now);
+                    self.disk.on_submit(now);
                     match self.intake.jobs.last_mut() {
                         Some(Job::Persist(batches)) => batches.push(batch),
                         _ => self.intake.jobs.push(Job::Persist(vec![batch])),
@@ -32,7 +32,8 @@ impl<W: Waiter> Driver<W> {
                 }
                 Output::Load { ticket, range } => {
                     self.shared.meters.loads.add(1);
-                    let (from, through) = (range.from, range.through);
+                    let from = range.from;
+                    let through = range.through;
                     self.trace(now, || Event::Load { from, through });
                     self.intake.jobs.push(Job::Load(ticket, range));
                 }
@@ -60,7 +61,7 @@ impl<W: Waiter> Driver<W> {
                     // Submit the pending writes, which must reach the disk despite the halt.
                     // Shutdown waits for the journal thread to finish them.
                     let intake = &mut self.intake;
-                    self.journal.submit(&mut intake.jobs, &mut intake.done);
+                    self.journal.submit(&mut intake.jobs, &mut intake.worker_events);
                 }
                 Output::Idle { wake_at } => {
                     self.timer.wake_at = wake_at;
@@ -68,18 +69,19 @@ impl<W: Waiter> Driver<W> {
                         break;
                     }
                     let intake = &mut self.intake;
-                    self.journal.submit(&mut intake.jobs, &mut intake.done);
-                    if intake.done.is_empty() {
+                    self.journal.submit(&mut intake.jobs, &mut intake.worker_events);
+                    if intake.worker_events.is_empty() {
                         break;
                     }
-                    self.on_done(now);
+                    self.on_worker_events(now);
                 }
             }
         }
+
         // A proposal is no longer in flight once committed, even if it is not yet applied.
-        let ended = self.end_rounds(self.replica.committed(), now);
-        let committed = self.deliver(values);
-        self.refresh(now) || committed || ended
+        let has_ended_rounds = self.end_rounds(self.replica.committed(), now);
+        let has_delivered = self.deliver(values);
+        self.refresh_leader(now) || has_delivered || has_ended_rounds
     }
 
     fn record_committed(&mut self, slot: Slot, value: &Value) {
@@ -94,13 +96,14 @@ impl<W: Waiter> Driver<W> {
         let Some((last, _)) = values.last() else {
             return false;
         };
+
         let last = *last;
         let intake = &self.intake;
         let slots = last.distance_from(self.shared.applied());
         // The replica stalls at these limits, so ask for a wake-up well before.
         let wake = slots * 4 >= u64::from(self.config.apply_slots_max)
             || intake.unreported_bytes * 4 >= self.config.apply_bytes_max;
-        self.apply.send(ApplyMsg::Values { values, wake });
+        self.apply_tx.send(ApplyMsg::Values { values, wake });
         true
     }
 
@@ -112,32 +115,38 @@ impl<W: Waiter> Driver<W> {
             let Some(round) = self.rounds.pop_front() else { break };
             self.shared.meters.round.record_duration(now.since(round.begin));
             for (peer, bytes) in round.forwards {
-                self.queue.land(peer, bytes);
+                self.queue.complete_bytes(peer, bytes);
             }
         }
         self.rounds.len() < before
     }
 
     /// Records the current leader. Returns whether it changed.
-    fn refresh(&mut self, now: Time) -> bool {
-        let (leads, leader) = (self.replica.role() == Role::Leader, self.replica.leader());
+    fn refresh_leader(&mut self, now: Time) -> bool {
+        let leads = self.replica.role() == Role::Leader;
+        let leader = self.replica.leader();
         if (leads, leader) == (self.leads, self.leader) {
             return false;
         }
+
         self.log_leader(leader, leads, now);
-        self.reads.give_up_on(|asked| leader.map(Ballot::leader) != Some(asked));
+        self.reads.abandon_request_if(|peer| leader.map(Ballot::leader) != Some(peer));
         if let Some(ballot) = leader {
             self.failover.on_leader(ballot, now);
             self.queue.cancel_backoff();
         }
+
         if !leads {
             self.rounds.clear();
             self.queue.forget_peers();
-            let askers = self.reads.lost(ReadTicket::MAX);
-            self.refuse_points(askers);
+            let peer_reads = self.reads.lost(ReadTicket::MAX);
+            self.refuse_read_index_requests(peer_reads);
         }
-        (self.leads, self.leader) = (leads, leader);
+
+        self.leads = leads;
+        self.leader = leader;
         self.history.restart(self.replica.committed());
+
         let role = self.replica.role();
         self.trace(now, || Event::Role { role, leader });
         self.timer.published = None;

@@ -31,9 +31,10 @@ impl PeerConfig {
 
     /// Returns the conflicts that this node suffers from or causes.
     fn mismatches(&self, peer: &Self) -> Vec<Mismatch> {
-        let (timeout, interval) = (self.election_timeout, peer.heartbeat_interval);
+        let timeout = self.election_timeout;
+        let interval = peer.heartbeat_interval;
         let above = |own: u64, theirs: u64| (own > theirs).then_some((own, theirs));
-        let found = [
+        let conflicts = [
             (timeout < interval * 3).then_some(Mismatch::Elections { timeout, interval }),
             above(self.message_bytes, peer.frame_bytes)
                 .map(|(sends, takes)| Mismatch::Frames { sends, takes }),
@@ -44,7 +45,7 @@ impl PeerConfig {
             (self.digest_slots != peer.digest_slots)
                 .then_some(Mismatch::Digests { own: self.digest_slots, peer: peer.digest_slots }),
         ];
-        found.into_iter().flatten().collect()
+        conflicts.into_iter().flatten().collect()
     }
 }
 
@@ -52,29 +53,29 @@ impl PeerConfig {
 #[derive(Debug)]
 pub(crate) struct PeerConfigs {
     pub(crate) own: PeerConfig,
-    found: BTreeMap<ReplicaId, Vec<Mismatch>>,
+    conflicts: BTreeMap<ReplicaId, Vec<Mismatch>>,
 }
 
 impl PeerConfigs {
     pub(super) fn new(own: PeerConfig) -> Self {
-        Self { own, found: BTreeMap::new() }
+        Self { own, conflicts: BTreeMap::new() }
     }
 
     /// Forgets a peer that reconnected, as its settings may have changed.
-    pub(super) fn begins(&mut self, peer: ReplicaId) {
-        self.found.remove(&peer);
+    pub(super) fn on_connected(&mut self, peer: ReplicaId) {
+        self.conflicts.remove(&peer);
     }
 
     /// Records a peer's settings and returns the new conflicts.
-    fn record(&mut self, peer: ReplicaId, said: &PeerConfig) -> Vec<Mismatch> {
-        let found = self.own.mismatches(said);
-        let before = self.found.insert(peer, found.clone()).unwrap_or_default();
-        found.into_iter().filter(|mismatch| !before.contains(mismatch)).collect()
+    fn record(&mut self, peer: ReplicaId, peer_config: &PeerConfig) -> Vec<Mismatch> {
+        let conflicts = self.own.mismatches(peer_config);
+        let previous = self.conflicts.insert(peer, conflicts.clone()).unwrap_or_default();
+        conflicts.into_iter().filter(|mismatch| !previous.contains(mismatch)).collect()
     }
 
     /// Returns a peer's batch size limit, if it is lower than this node's.
     pub(super) fn batch_bytes_of(&self, peer: ReplicaId) -> Option<usize> {
-        self.found.get(&peer)?.iter().find_map(|mismatch| match mismatch {
+        self.conflicts.get(&peer)?.iter().find_map(|mismatch| match mismatch {
             Mismatch::Batches { takes, .. } => Some(usize::try_from(*takes).unwrap_or(usize::MAX)),
             Mismatch::Elections { .. }
             | Mismatch::Frames { .. }
@@ -85,13 +86,15 @@ impl PeerConfigs {
 
     /// Returns the lowest batch size limit of any peer, if it is lower than this node's.
     fn lowest_batch_bytes(&self) -> Option<usize> {
-        self.found.keys().filter_map(|peer| self.batch_bytes_of(*peer)).min()
+        self.conflicts.keys().filter_map(|peer| self.batch_bytes_of(*peer)).min()
     }
 
     /// Returns all conflicts with these peers.
     pub(super) fn mismatches(&self, peers: &[ReplicaId]) -> Vec<(ReplicaId, Mismatch)> {
-        let known = self.found.iter().filter(|(peer, _)| peers.contains(peer));
-        known.flat_map(|(peer, found)| found.iter().map(|mismatch| (*peer, *mismatch))).collect()
+        let known = self.conflicts.iter().filter(|(peer, _)| peers.contains(peer));
+        known
+            .flat_map(|(peer, conflicts)| conflicts.iter().map(|mismatch| (*peer, *mismatch)))
+            .collect()
     }
 }
 
@@ -100,7 +103,8 @@ impl<W: Waiter> Driver<W> {
     /// again on the next connection.
     pub(super) fn send_config(&mut self, to: ReplicaId, features: u64) {
         if features & PEER_CONFIG != 0 {
-            let frame = HostFrame::Tunables { origin: self.life, tunables: self.peer_configs.own };
+            let frame =
+                HostFrame::Tunables { origin: self.incarnation, tunables: self.peer_configs.own };
             let _ = self.send_frame(to, Lane::Control, &frame);
         }
     }
@@ -110,12 +114,13 @@ impl<W: Waiter> Driver<W> {
         &mut self,
         from: ReplicaId,
         origin: Incarnation,
-        said: &PeerConfig,
+        peer_config: &PeerConfig,
     ) {
         if self.incarnations.get(&from) != Some(&origin) {
             return;
         }
-        for mismatch in self.peer_configs.record(from, said) {
+
+        for mismatch in self.peer_configs.record(from, peer_config) {
             tracing::warn!(replica = %self.id, peer = %from, "settings conflict with {from}: {mismatch}");
             self.timer.published = None;
         }
@@ -137,19 +142,21 @@ mod tests {
 
     #[test]
     fn reports_only_incompatible_settings_on_affected_node() {
-        let (near, far) = (of(&Config::default()), of(&Config::wan()));
+        let near = of(&Config::default());
+        let far = of(&Config::wan());
         assert_eq!(near.mismatches(&near), []);
         assert_eq!(far.mismatches(&near), [], "a long timeout tolerates fast heartbeats");
-        let (timeout, interval) = (Duration::from_millis(500), Duration::from_millis(500));
+        let timeout = Duration::from_millis(500);
+        let interval = Duration::from_millis(500);
         assert_eq!(near.mismatches(&far), [Mismatch::Elections { timeout, interval }]);
         let third = PeerConfig { heartbeat_interval: timeout / 3, ..near };
         assert_eq!(near.mismatches(&third), [], "three heartbeats fit the timeout");
 
         let small = PeerConfig { frame_bytes: 1 << 20, batch_bytes: 9, window_bytes: 8, ..near };
         assert_eq!(small.mismatches(&near), []);
-        let found = near.mismatches(&small);
+        let conflicts = near.mismatches(&small);
         assert!(matches!(
-            found[..],
+            conflicts[..],
             [
                 Mismatch::Frames { takes: 0x10_0000, .. },
                 Mismatch::Batches { takes: 9, .. },
@@ -169,7 +176,8 @@ mod tests {
         assert_eq!(peer_configs.record(PEER, &far), []);
         assert_eq!(peer_configs.mismatches(&[PEER]).len(), 1);
         assert_eq!(peer_configs.mismatches(&[]), [], "the peer was removed");
-        peer_configs.begins(PEER);
+
+        peer_configs.on_connected(PEER);
         assert_eq!(peer_configs.mismatches(&[PEER]), []);
         assert_eq!(peer_configs.record(PEER, &far).len(), 1);
         assert_eq!(peer_configs.batch_bytes_of(PEER), None);

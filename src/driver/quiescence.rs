@@ -50,23 +50,34 @@ impl Hosted {
     }
 }
 
-fn find(agreements: &mut [(ReplicaId, Agreement)], peer: ReplicaId) -> Option<&mut Agreement> {
+fn find_agreement(
+    agreements: &mut [(ReplicaId, Agreement)],
+    peer: ReplicaId,
+) -> Option<&mut Agreement> {
     agreements.iter_mut().find(|(id, _)| *id == peer).map(|(_, agreement)| agreement)
 }
 
 /// Returns the priority that spreads the leaders of consecutive groups evenly over their voters.
 /// The second choice varies too, so the groups of a host that is down are also spread evenly.
 /// The catalog's `preferred_leader` predicts the first choice.
-fn balanced(base: Priority, group: GroupId, own: ReplicaId, membership: &Membership) -> Priority {
+fn balanced_priority(
+    base: Priority,
+    group: GroupId,
+    own: ReplicaId,
+    membership: &Membership,
+) -> Priority {
     let mut voters: Vec<_> = membership.voters().iter().map(|voter| voter.id).collect();
     voters.sort_unstable();
-    let (mut digits, mut rank) = (group.number(), RANKS - 1);
+
+    let mut digits = group.number();
+    let mut rank = RANKS - 1;
     while rank > 1 && !voters.is_empty() {
         let count = voters.len() as u64;
         if voters.remove((digits % count) as usize) == own {
             break;
         }
-        (digits, rank) = (digits / count, rank - 1);
+        digits /= count;
+        rank -= 1;
     }
     Priority::new(base.number().min(RANKS - 1) * RANKS + rank)
 }
@@ -92,10 +103,11 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Brings the replica up to date with its host. The first thing in every step.
-    pub(super) fn look_at_host(&mut self, now: Time) {
+    pub(super) fn sync_with_host(&mut self, now: Time) {
         let Some(hosted) = self.hosted.as_deref_mut() else { return };
         hosted.ran_timers = self.timer.wake_at.is_none_or(|at| at <= now);
         hosted.sent_heartbeat = false;
+
         let was_quiescent = core::mem::take(&mut hosted.is_quiescent);
         if was_quiescent {
             self.replica.resume(now);
@@ -103,30 +115,40 @@ impl<W: Waiter> Driver<W> {
         } else if !hosted.ran_timers && !hosted.has_notice() {
             return;
         }
-        let (agreements, mut renewals) = (&mut hosted.agreements, Vec::new());
+
+        let agreements = &mut hosted.agreements;
+        let mut renewals = Vec::new();
         let peers = self.replica.peers();
         agreements.retain(|(id, _)| peers.contains(id));
+
         let host = hosted.link.look(peers, |peer, reach| {
-            if find(agreements, peer).is_none() {
+            if find_agreement(agreements, peer).is_none() {
                 agreements.push((peer, Agreement::default()));
             }
-            let renewal = find(agreements, peer).and_then(|agreement| agreement.on_reach(reach));
+            let renewal =
+                find_agreement(agreements, peer).and_then(|agreement| agreement.on_reach(reach));
             renewals.extend(renewal.map(|renewal| (peer, renewal)));
         });
+
         for (peer, (incarnation, at)) in renewals {
             self.replica.renew_heartbeat(peer, incarnation, at, now);
-            if find(agreements, peer).is_some_and(|agreement| agreement.is_complete()) {
+            if find_agreement(agreements, peer).is_some_and(|agreement| agreement.is_complete()) {
                 self.heartbeats.forget(peer);
             }
         }
+
         hosted.memory_bytes = host.memory_bytes;
         self.replica.limit_cache(host.memory_bytes / 2);
+
         let avoids_leading = host.is_draining || self.shared.refuses_requests();
         self.replica.set_priority(match (avoids_leading, hosted.balances_leaders) {
             (true, _) => Priority::new(0),
-            (false, true) => {
-                balanced(self.config.priority, self.group, self.id, self.replica.membership())
-            }
+            (false, true) => balanced_priority(
+                self.config.priority,
+                self.group,
+                self.id,
+                self.replica.membership(),
+            ),
             (false, false) => Priority::new(self.config.priority.number().saturating_add(1)),
         });
     }
@@ -146,13 +168,16 @@ impl<W: Waiter> Driver<W> {
         else {
             unreachable!("only a hosted group's heartbeat is sent this way");
         };
+
         hosted.sent_heartbeat = true;
         if Newest::record(&mut hosted.own, heartbeat) {
             hosted.agreements.iter_mut().for_each(|(_, agreement)| agreement.on_own_change());
         }
-        let (own, is_idle) = (hosted.own.as_ref(), self.replica.is_idle());
+
+        let own = hosted.own.as_ref();
+        let is_idle = self.replica.is_idle();
         let due = self.replica.peers().iter().map(|&peer| {
-            let known = find(&mut hosted.agreements, peer).zip(own);
+            let known = find_agreement(&mut hosted.agreements, peer).zip(own);
             (peer, known.map_or(Due::Heartbeat, |(agreement, own)| agreement.on_due(own, is_idle)))
         });
         for (peer, due) in due.collect::<Vec<_>>() {
@@ -161,8 +186,10 @@ impl<W: Waiter> Driver<W> {
             }
             if let Due::HeartbeatAndOffer(offer) = due {
                 // A lost offer is repeated.
-                let _ =
-                    self.send_host(peer, SwitchFrame::Offer(offer).encode(self.group, self.life));
+                let _ = self.send_host(
+                    peer,
+                    SwitchFrame::Offer(offer).encode(self.group, self.incarnation),
+                );
             }
         }
     }
@@ -174,7 +201,7 @@ impl<W: Waiter> Driver<W> {
         heartbeat: &Heartbeat,
     ) {
         if let Some(hosted) = &mut self.hosted
-            && let Some(agreement) = find(&mut hosted.agreements, from)
+            && let Some(agreement) = find_agreement(&mut hosted.agreements, from)
         {
             agreement.on_heartbeat(incarnation, heartbeat);
         }
@@ -184,10 +211,12 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn on_switch_frame(&mut self, from: ReplicaId, bytes: &[u8]) -> bool {
         let Some(hosted) = self.hosted.as_deref_mut() else { return false };
         let Some((origin, frame)) = SwitchFrame::decode(bytes) else { return false };
-        let Some((agreement, own)) = find(&mut hosted.agreements, from).zip(hosted.own.as_ref())
+        let Some((agreement, own)) =
+            find_agreement(&mut hosted.agreements, from).zip(hosted.own.as_ref())
         else {
             return true;
         };
+
         match frame {
             SwitchFrame::Offer(offer) => {
                 agreement.on_offer((origin, offer), self.replica.newest_heartbeat(from), own);
@@ -205,15 +234,18 @@ impl<W: Waiter> Driver<W> {
         if !hosted.ran_timers || !self.are_heartbeats_settled(hosted) || !self.has_no_work() {
             return;
         }
+
         let is_auditing = self.auditor.as_ref().is_some_and(|auditor| auditor.is_busy(now));
         if is_auditing || self.repair.is_busy() || !self.settle_snapshots(now) {
             return;
         }
+
         let Some(hosted) = self.hosted.as_deref_mut() else { return };
         for (peer, _) in hosted.agreements.iter().filter(|(_, agreement)| agreement.is_gone()) {
             // The peer announces itself when it starts the group or reconnects.
             self.releases.on_down(*peer);
         }
+
         hosted.is_quiescent = true;
         hosted.link.quiesce(self.leader.map(Ballot::leader));
         self.replica.limit_cache(0);
@@ -247,11 +279,12 @@ impl<W: Waiter> Driver<W> {
             || !self.queue.is_empty()
             || !self.reads.is_empty()
             || self.forwarder.unanswered() > 0;
+
         let is_comparing = self.history_conflict().is_some()
             || !self.history.is_verified() && self.leader.is_some();
         !(has_requests || is_comparing)
             && self.backlog.is_empty()
-            && self.room == DiskSpace::Ample
+            && self.disk_space == DiskSpace::Ample
             && self.shared.closing() == Closing::No
             && self.replica.is_idle()
     }
@@ -267,7 +300,8 @@ mod tests {
         let membership = Membership::voters_only(ids).expect("valid voters");
         for up in [&ids[..], &ids[1..], &ids[..2]] {
             let leaders = (0..600).map(GroupId::new).map(|group| {
-                up.iter().max_by_key(|id| balanced(Priority::new(0), group, **id, &membership))
+                up.iter()
+                    .max_by_key(|id| balanced_priority(Priority::new(0), group, **id, &membership))
             });
             let leaders: Vec<_> = leaders.flatten().collect();
             for id in up {
@@ -280,7 +314,8 @@ mod tests {
     fn configured_priority_outranks_balancing() {
         let ids = [1, 2, 3].map(ReplicaId::new);
         let membership = Membership::voters_only(ids).expect("valid voters");
-        let of = |base, id| balanced(Priority::new(base), GroupId::new(0), id, &membership);
+        let of =
+            |base, id| balanced_priority(Priority::new(base), GroupId::new(0), id, &membership);
         assert!(of(0, ids[0]) > of(0, ids[2]) && of(1, ids[2]) > of(0, ids[0]));
         assert!(of(0, ids[2]) > Priority::new(0) && of(255, ids[0]) == Priority::new(255));
     }

@@ -18,7 +18,7 @@ use crate::driver::Driver;
 use crate::error::{ClientError, Rejection};
 use crate::mailbox::ApplyMsg;
 use crate::pipeline::queue::RequestKind;
-use crate::pipeline::reads::{Asker, Settled};
+use crate::pipeline::reads::{PeerRead, Settled};
 use crate::pipeline::waiters::{Waiter, Waiting};
 use crate::request::Consistency;
 use crate::wire::frame::HostFrame;
@@ -29,24 +29,28 @@ impl<W: Waiter> Driver<W> {
         if let Some(number) = self.shared.take_opened() {
             self.queue.session_opened(number);
         }
+
         if self.intake.requests.is_empty() {
             return;
         }
+
         let mut requests = core::mem::take(&mut self.intake.requests);
         let is_refusing = self.shared.refuses_requests();
         for request in requests.drain(..) {
-            let (asked, waiting) = request.into_waiting();
-            match asked {
+            let (kind, waiting) = request.into_waiting();
+            match kind {
                 RequestKind::Command(..) if is_refusing => {
                     self.shared.reject(waiting, ClientError::Rejected(Rejection::Diverged));
                 }
-                RequestKind::Command(stamp, payload) => {
-                    self.queue.push(stamp, payload, waiting, now);
+                RequestKind::Command(tag, payload) => {
+                    self.queue.push(tag, payload, waiting, now);
                 }
                 RequestKind::Read(consistency) => self.take_read(consistency, waiting, now),
             }
         }
+
         self.intake.requests = requests;
+
         // Only the client knows whether an earlier attempt may have been applied, so it decides the
         // final outcome.
         let orphaned = self.queue.take_orphaned();
@@ -57,18 +61,19 @@ impl<W: Waiter> Driver<W> {
 
     fn take_read(&mut self, consistency: Consistency, waiting: Waiting<W>, now: Time) {
         self.shared.meters.reads.add(1);
-        let known = match consistency {
+        let known_point = match consistency {
             Consistency::Quorum => return self.quorum_reads.push(waiting),
             Consistency::Linearizable => None,
             Consistency::AtLeast(slot) => Some(slot),
             Consistency::Stale { lag_max } => self.reads.recent(lag_max, now),
         };
-        match known {
+
+        match known_point {
             // A node whose history is disputed must not answer from its own state.
             Some(_) if !self.history.is_verified() && self.history_conflict().is_some() => {
                 self.shared.reject(waiting, ClientError::Rejected(Rejection::NoQuorum));
             }
-            Some(point) => self.apply.send(ApplyMsg::Read(point, vec![waiting])),
+            Some(point) => self.apply_tx.send(ApplyMsg::Read(point, vec![waiting])),
             None => self.reads.push(waiting),
         }
     }
@@ -79,83 +84,88 @@ impl<W: Waiter> Driver<W> {
             && let Ok(ticket) = self.replica.read_quorum(now)
         {
             self.trace(now, || Event::QuorumReadAsked { ticket: ticket.number() });
-            self.quorum_reads.ticketed(ticket);
+            self.quorum_reads.assign_ticket(ticket);
         }
+
         self.reads.tend(now);
         if !self.history.is_verified() {
             return;
         }
+
         if self.leads {
             if self.reads.wants_ticket()
                 && let Ok(ticket) = self.replica.read(now)
             {
                 self.trace(now, || Event::ReadAsked { ticket: ticket.number() });
-                self.reads.ticketed(ticket, now);
+                self.reads.assign_ticket(ticket, now);
             }
             return;
         }
+
         let leader = self.leader.map(Ballot::leader);
         let Some(leader) = leader.filter(|leader| self.incarnations.contains_key(leader)) else {
             return;
         };
-        if !self.reads.wants_question(now) {
+        if !self.reads.is_request_due(now) {
             return;
         }
-        let sequence = self.reads.question(leader, now);
+
+        let sequence = self.reads.begin_request(leader, now);
         self.shared.meters.read_points_asked.add(1);
-        let question = HostFrame::AskPoint { origin: self.life, sequence };
-        if self.send_frame(leader, Lane::Control, &question) != Sent::Queued {
+
+        let frame = HostFrame::AskPoint { origin: self.incarnation, sequence };
+        if self.send_frame(leader, Lane::Control, &frame) != Sent::Queued {
             let retry_at = now.after(self.backoff(self.reads.refusals()));
             self.reads.refused(leader, sequence, retry_at);
         }
     }
 
     /// Handles a follower's request for a read index.
-    pub(super) fn on_ask_point(&mut self, asker: Asker, now: Time) {
+    pub(super) fn on_read_index_request(&mut self, peer_read: PeerRead, now: Time) {
         self.commit_delay.on_peer_request(now);
         match self.replica.read(now) {
             Ok(ticket) => {
                 self.trace(now, || Event::ReadAsked { ticket: ticket.number() });
-                self.reads.ticketed_for(ticket, asker);
+                self.reads.assign_peer_ticket(ticket, peer_read);
             }
-            Err(_) => self.refuse_points(vec![asker]),
+            Err(_) => self.refuse_read_index_requests(vec![peer_read]),
         }
     }
 
     /// Tells followers to retry with the current leader.
-    pub(super) fn refuse_points(&mut self, askers: Vec<Asker>) {
-        for Asker { peer, origin, sequence } in askers {
+    pub(super) fn refuse_read_index_requests(&mut self, peer_reads: Vec<PeerRead>) {
+        for PeerRead { peer, origin, sequence } in peer_reads {
             self.reply(peer, &HostFrame::NoPoint { origin, sequence });
         }
     }
 
     /// Handles a read index from the leader.
-    pub(super) fn on_point(&mut self, from: ReplicaId, sequence: u64, point: Slot) {
+    pub(super) fn on_read_index(&mut self, from: ReplicaId, sequence: u64, point: Slot) {
         let waiting = self.reads.answered(from, sequence, point);
-        self.send_on(point, waiting);
+        self.deliver_reads(point, waiting);
     }
 
-    fn send_on(&mut self, point: Slot, waiting: Vec<Waiting<W>>) {
+    fn deliver_reads(&mut self, point: Slot, waiting: Vec<Waiting<W>>) {
         if !waiting.is_empty() {
-            self.apply.send(ApplyMsg::Read(point, waiting));
+            self.apply_tx.send(ApplyMsg::Read(point, waiting));
         }
     }
 
     /// Handles a read index from the local replica.
     pub(super) fn on_reads_ready(&mut self, through: ReadTicket, point: Slot, now: Time) {
         self.trace(now, || Event::ReadsReady { through: through.number(), point });
-        let Settled { waiting, askers } = self.reads.ready(through, point);
-        for Asker { peer, origin, sequence } in askers {
+        let Settled { waiting, peer_reads } = self.reads.ready(through, point);
+        for PeerRead { peer, origin, sequence } in peer_reads {
             self.reply(peer, &HostFrame::Point { origin, sequence, slot: point });
         }
-        self.send_on(point, waiting);
+        self.deliver_reads(point, waiting);
     }
 
     /// Refuses followers' read index requests after a loss of leadership.
     pub(super) fn on_reads_lost(&mut self, through: ReadTicket, now: Time) {
         self.trace(now, || Event::ReadsLost { through: through.number() });
-        let askers = self.reads.lost(through);
-        self.refuse_points(askers);
+        let peer_reads = self.reads.lost(through);
+        self.refuse_read_index_requests(peer_reads);
     }
 
     /// Handles the read index of a quorum read.
@@ -163,7 +173,7 @@ impl<W: Waiter> Driver<W> {
         self.trace(now, || Event::QuorumReadsReady { through: through.number(), point });
         let waiting = self.quorum_reads.settle(through);
         if self.history.is_verified() {
-            self.send_on(point, waiting);
+            self.deliver_reads(point, waiting);
         } else {
             // Retry in the next round. Holding the round back instead would hide a missing quorum.
             for read in waiting {

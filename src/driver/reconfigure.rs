@@ -15,7 +15,7 @@ use paxos_core::port::{Format, Transport};
 use paxos_core::replica::Replica;
 
 use crate::driver::Driver;
-use crate::driver::lockout::{Reach, Verdict};
+use crate::driver::lockout::{Reachability, Verdict};
 use crate::error::ReconfigureError;
 use crate::mailbox::{ChangeReply, ReconfigureRequest};
 use crate::pipeline::waiters::Waiter;
@@ -27,7 +27,7 @@ const BUSY_MAX: u32 = 4;
 
 /// A proposed change.
 #[derive(Debug)]
-struct Asked {
+struct ProposedChange {
     membership: Membership,
     slot: Slot,
     /// The first slot for which it is in effect, once it is known to be chosen.
@@ -39,12 +39,12 @@ struct Asked {
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// Requests that wait for space in the window or for a link, with their deadlines.
-    busy: Vec<(ReconfigureRequest, Time)>,
-    asked: Vec<Asked>,
+    queued: Vec<(ReconfigureRequest, Time)>,
+    proposed: Vec<ProposedChange>,
     /// The oldest and newest epoch last passed to the transport.
-    told: Option<(Epoch, Epoch)>,
+    transport_epochs: Option<(Epoch, Epoch)>,
     /// The epoch of the last removal notice passed to the transport.
-    farewell: Option<Epoch>,
+    removal_notice_epoch: Option<Epoch>,
     /// Every id that this node has known as a member. [`Membership::former`] lists only the most
     /// recently removed ones, and none without keys.
     used_ids: BTreeSet<ReplicaId>,
@@ -54,11 +54,13 @@ impl Changes {
     /// Passes the log's members to the transport at startup, unless the configuration has the same
     /// epoch: its addresses and keys may then be newer.
     pub(super) fn begin(replica: &Replica, format: &Format, transport: &mut dyn Transport) -> Self {
-        let (ends, configured) = (replica.epochs(), format.membership.epoch());
+        let epochs = replica.epochs();
+        let configured = format.membership.epoch();
         let used_ids = format.membership.members().map(|member| member.id).collect();
-        if ends == (configured, configured) {
-            return Self { told: Some(ends), used_ids, ..Self::default() };
+        if epochs == (configured, configured) {
+            return Self { transport_epochs: Some(epochs), used_ids, ..Self::default() };
         }
+
         transport.set_members(&replica.members());
         Self { used_ids, ..Self::default() }
     }
@@ -67,32 +69,33 @@ impl Changes {
 impl Changes {
     /// Returns the next deadline.
     pub(super) fn due(&self) -> Option<Time> {
-        self.busy.iter().map(|(_, until)| *until).min()
+        self.queued.iter().map(|(_, deadline)| *deadline).min()
     }
 }
 
 impl<W: Waiter> Driver<W> {
     /// Queues a requested change behind those that wait.
     pub(super) fn queue_change(&mut self, request: ReconfigureRequest, now: Time) {
-        self.changes.busy.push((request, now.after(self.config.election_timeout * BUSY_MAX)));
+        self.changes.queued.push((request, now.after(self.config.election_timeout * BUSY_MAX)));
     }
 
     /// Proposes the queued changes.
     pub(super) fn begin_changes(&mut self, now: Time) {
-        if self.changes.busy.is_empty() {
+        if self.changes.queued.is_empty() {
             return;
         }
-        for (request, until) in core::mem::take(&mut self.changes.busy) {
-            self.begin_change(request, until, now);
+        for (request, deadline) in core::mem::take(&mut self.changes.queued) {
+            self.begin_change(request, deadline, now);
         }
     }
 
-    fn begin_change(&mut self, request: ReconfigureRequest, until: Time, now: Time) {
+    fn begin_change(&mut self, request: ReconfigureRequest, deadline: Time, now: Time) {
         let ReconfigureRequest { change, based_on, answer } = request;
         let newest = self.replica.membership();
         if based_on.is_some_and(|epoch| epoch != newest.epoch()) {
             return reply(answer, Err(ReconfigureError::Superseded));
         }
+
         let proposed = match newest.changed(change.clone()) {
             Err(error) if self.leads => Err(Refused::Change(error)),
             // The replica's error names the leader.
@@ -100,113 +103,126 @@ impl<W: Waiter> Driver<W> {
                 self.replica.reconfigure(change.clone(), now).map(|proposed| (proposed, None))
             }
             Ok(next) => {
-                match self.vet(&next, now < until) {
+                match self.check_change(&next, now < deadline) {
                     Verdict::Propose => {}
                     Verdict::Wait => {
                         return self
                             .changes
-                            .busy
-                            .push((ReconfigureRequest { change, based_on, answer }, until));
+                            .queued
+                            .push((ReconfigureRequest { change, based_on, answer }, deadline));
                     }
                     Verdict::Refuse(error) => return reply(answer, Err(error)),
                 }
+
                 let proposed = self.replica.reconfigure(change.clone(), now);
                 proposed.map(|proposed| (proposed, Some(next)))
             }
         };
+
         match proposed {
             Ok((proposed, Some(membership))) => {
                 let epoch = membership.epoch();
                 tracing::info!(replica = %self.id, %epoch, slot = %proposed.slot, "proposed a membership change");
                 let slot = proposed.slot;
-                self.changes.asked.push(Asked { membership, slot, from: None, answer });
+                self.changes.proposed.push(ProposedChange { membership, slot, from: None, answer });
             }
             Ok((_, None)) => unreachable!("an invalid change is never proposed"),
-            Err(Refused::Busy) if now < until => {
-                self.changes.busy.push((ReconfigureRequest { change, based_on, answer }, until));
+            Err(Refused::Busy) if now < deadline => {
+                self.changes
+                    .queued
+                    .push((ReconfigureRequest { change, based_on, answer }, deadline));
             }
             Err(error) => reply(answer, Err(ReconfigureError::Refused(error))),
         }
     }
 
     /// Runs the leader's checks that need more than the replica knows: retired ids, links and keys.
-    fn vet(&self, next: &Membership, may_wait: bool) -> Verdict {
+    fn check_change(&self, next: &Membership, may_wait: bool) -> Verdict {
         if self.replica.role() != Role::Leader {
             // The replica refuses, and names the leader.
             return Verdict::Propose;
         }
+
         let current = self.replica.membership();
         let was_used = |id: &ReplicaId| {
-            self.changes.used_ids.contains(id) || current.former().iter().any(|left| left.id == *id)
+            self.changes.used_ids.contains(id)
+                || current.former().iter().any(|member| member.id == *id)
         };
+
         let mut added = next.members().map(|member| member.id).filter(|id| !current.contains(*id));
         if let Some(id) = added.find(was_used) {
             let retired = Refused::Change(ChangeError::Retired(id));
             return Verdict::Refuse(ReconfigureError::Refused(retired));
         }
+
         let mut members = self.replica.members();
-        let known = |member: &&Member| !members.contains(member);
-        let new: Vec<_> = next.members().filter(known).cloned().collect();
+        let is_new = |member: &&Member| !members.contains(member);
+        let new: Vec<_> = next.members().filter(is_new).cloned().collect();
         members.retain(|member| new.iter().all(|new| new.id != member.id));
         members.extend(new);
-        if let Err(why) = self.transport.admits(&members) {
-            return Verdict::Refuse(ReconfigureError::Links(why));
+
+        if let Err(error) = self.transport.admits(&members) {
+            return Verdict::Refuse(ReconfigureError::Links(error));
         }
+
         let members: Vec<_> = next.members().cloned().collect();
-        let reach = Reach {
+        let reachability = Reachability {
             leader: self.id,
             heard: self.replica.status().connected_peers,
             linked: self.incarnations.keys().copied().collect(),
             locked_out: self.transport.locked_out_by(&members),
         };
-        reach.verdict(next, may_wait)
+        reachability.verdict(next, may_wait)
     }
 
     /// Updates the transport's members, and the notice that it gives to removed replicas whenever
     /// they reconnect.
-    pub(super) fn follow_members(&mut self) {
-        let ends = self.replica.epochs();
-        if self.changes.told != Some(ends) {
-            self.update_transport(ends);
+    pub(super) fn update_transport_members(&mut self) {
+        let epochs = self.replica.epochs();
+        if self.changes.transport_epochs != Some(epochs) {
+            self.update_transport(epochs);
         }
-        if self.changes.farewell != Some(ends.1)
+
+        if self.changes.removal_notice_epoch != Some(epochs.1)
             && !self.replica.membership().former().is_empty()
             && let Some((former, message)) = self.replica.removal_notice()
         {
             self.transport.set_former(former, &router::frame(&message));
-            self.changes.farewell = Some(ends.1);
+            self.changes.removal_notice_epoch = Some(epochs.1);
         }
     }
 
     /// Answers requests whose change is in effect or has failed. Runs after the status is
     /// published, so that callers find the change there.
     pub(super) fn settle_changes(&mut self) {
-        if self.changes.asked.is_empty() {
+        if self.changes.proposed.is_empty() {
             return;
         }
-        let ends = self.replica.epochs();
+
+        let epochs = self.replica.epochs();
         let memberships = self.replica.memberships();
         let committed = self.replica.committed();
-        for mut asked in core::mem::take(&mut self.changes.asked) {
-            let wanted = asked.membership.epoch();
-            let found = memberships.iter().find(|(_, kept)| kept.epoch() == wanted);
-            if let Some((from, kept)) = found
-                && **kept == asked.membership
+        for mut change in core::mem::take(&mut self.changes.proposed) {
+            let wanted = change.membership.epoch();
+            let found = memberships.iter().find(|(_, membership)| membership.epoch() == wanted);
+            if let Some((from, membership)) = found
+                && **membership == change.membership
             {
-                asked.from = asked.from.or(*from);
+                change.from = change.from.or(*from);
             }
-            let changed = asked.from.map(|from| Changed { epoch: wanted, from });
+
+            let changed = change.from.map(|from| Changed { epoch: wanted, from });
             match changed {
-                Some(changed) if ends.0 >= wanted && changed.from <= committed.next() => {
-                    reply(asked.answer, Ok(changed));
+                Some(changed) if epochs.0 >= wanted && changed.from <= committed.next() => {
+                    reply(change.answer, Ok(changed));
                 }
-                None if ends.1 > wanted && found.is_none() => {
-                    reply(asked.answer, Err(ReconfigureError::Unknown));
+                None if epochs.1 > wanted && found.is_none() => {
+                    reply(change.answer, Err(ReconfigureError::Unknown));
                 }
-                None if found.is_some() || committed >= asked.slot => {
-                    reply(asked.answer, Err(ReconfigureError::Superseded));
+                None if found.is_some() || committed >= change.slot => {
+                    reply(change.answer, Err(ReconfigureError::Superseded));
                 }
-                Some(_) | None => self.changes.asked.push(asked),
+                Some(_) | None => self.changes.proposed.push(change),
             }
         }
     }
@@ -214,27 +230,28 @@ impl<W: Waiter> Driver<W> {
     /// Answers pending requests when the replica halts because it was removed.
     pub(super) fn end_changes(&mut self, halt: &Halt) {
         let Halt::Removed { epoch, .. } = halt else { return };
-        for asked in core::mem::take(&mut self.changes.asked) {
-            let wanted = asked.membership.epoch();
-            let answer = match asked.from {
+        for change in core::mem::take(&mut self.changes.proposed) {
+            let wanted = change.membership.epoch();
+            let answer = match change.from {
                 Some(from) if wanted <= *epoch => Ok(Changed { epoch: wanted, from }),
                 Some(_) | None => Err(ReconfigureError::Unknown),
             };
-            reply(asked.answer, answer);
+            reply(change.answer, answer);
         }
     }
 
-    fn update_transport(&mut self, ends: (Epoch, Epoch)) {
+    fn update_transport(&mut self, epochs: (Epoch, Epoch)) {
         let members = self.replica.members();
-        if self.changes.told.is_some() {
+        if self.changes.transport_epochs.is_some() {
             // The previous membership stays in force until the change completes.
-            let (id, in_force, epoch) = (self.id, ends.0, ends.1);
+            let (in_force, epoch) = epochs;
             let members = members.len();
-            tracing::info!(replica = %id, %in_force, %epoch, members, "the members changed");
+            tracing::info!(replica = %self.id, %in_force, %epoch, members, "the members changed");
         }
+
         self.transport.set_members(&members);
         self.changes.used_ids.extend(members.iter().map(|member| member.id));
-        self.changes.told = Some(ends);
+        self.changes.transport_epochs = Some(epochs);
         self.timer.published = None;
     }
 }

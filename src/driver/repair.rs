@@ -41,7 +41,7 @@ struct Fetch {
     snapshot_tx: RepairSender,
     began: Time,
     ask_at: Time,
-    patience: Duration,
+    peer_timeout: Duration,
     held_bytes: u64,
     progressed_at: Time,
 }
@@ -89,12 +89,13 @@ impl<W: Waiter> Driver<W> {
         slot: Slot,
         source: ReplicaId,
         snapshot_tx: RepairSender,
-        patience: Duration,
+        peer_timeout: Duration,
         now: Time,
     ) {
         if !self.snapshots.receiver.cancel() {
             return;
         }
+
         self.snapshots.deferred = None;
         self.repair.fetch = Some(Box::new(Fetch {
             above: Slot::new(slot.number() - 1),
@@ -103,7 +104,7 @@ impl<W: Waiter> Driver<W> {
             snapshot_tx,
             began: now,
             ask_at: now,
-            patience: patience * (1 << self.repair.abandoned),
+            peer_timeout: peer_timeout * (1 << self.repair.abandoned),
             held_bytes: 0,
             progressed_at: now,
         }));
@@ -155,7 +156,7 @@ impl<W: Waiter> Driver<W> {
         // A source that has restarted may run another release.
         let is_gone = self.incarnations.get(&source).copied() != fetch.incarnation
             || !self.replica.hears(source);
-        let is_stalled = now.since(fetch.progressed_at) >= fetch.patience;
+        let is_stalled = now.since(fetch.progressed_at) >= fetch.peer_timeout;
         if (is_gone || is_stalled) && self.snapshots.receiver.cancel() {
             tracing::warn!(replica = %self.id, %source, "cannot fetch the snapshot for a repair");
             self.snapshots.deferred = None;
@@ -172,6 +173,7 @@ impl<W: Waiter> Driver<W> {
         if !self.leads || !self.shared.is_diverged() {
             return;
         }
+
         let is_slow = |fetch: &Fetch| now.since(fetch.began) >= self.config.election_timeout;
         if self.shared.refuses_requests() || self.repair.fetch.as_deref().is_some_and(is_slow) {
             let successors = core::mem::take(&mut self.repair.successors);

@@ -71,8 +71,8 @@ impl<W: Waiter> Driver<W> {
     fn broadcast(&mut self, message: &Message, now: Time) {
         let frame = router::frame(message);
         let Some(last) = self.replica.peers().len().checked_sub(1) else { return };
-        for place in 0..last {
-            self.send_to(self.replica.peers()[place], Cow::Borrowed(&frame), message, now);
+        for index in 0..last {
+            self.send_to(self.replica.peers()[index], Cow::Borrowed(&frame), message, now);
         }
         self.send_to(self.replica.peers()[last], Cow::Owned(frame), message, now);
     }
@@ -106,9 +106,11 @@ impl<W: Waiter> Driver<W> {
             // They would delay this node's forwarded commands and promises.
             self.backlog.discard_accepts(|_, _| true);
         }
+
         if self.needs_slow_peer(now) {
             self.discard_committed_accepts();
         }
+
         if self.stop.is_none() {
             self.backlog.flush(&mut *self.transport, &self.shared.meters, now);
         }

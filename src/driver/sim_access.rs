@@ -18,7 +18,7 @@ impl<W: Waiter> Driver<W> {
 
     /// Redirects the messages for the apply task to `tap`, and returns the original sender.
     pub(crate) fn tap_applier(&mut self, tap: ApplySender<W>) -> ApplySender<W> {
-        core::mem::replace(&mut self.apply, tap)
+        core::mem::replace(&mut self.apply_tx, tap)
     }
 
     /// Returns the last slot delivered to the apply task.

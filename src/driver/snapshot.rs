@@ -40,12 +40,12 @@ enum Install {
     Done,
 }
 
-/// `image` is `None` if a newer snapshot replaced it. `wanted` says whether the replica still lacks
-/// its slots.
-fn install_plan(image: Option<Image>, wanted: bool) -> Install {
+/// `image` is `None` if a newer snapshot replaced it. `is_needed` says whether the replica still
+/// lacks its slots.
+fn install_plan(image: Option<Image>, is_needed: bool) -> Install {
     match image {
-        Some(image) if wanted => Install::Both(image),
-        None if wanted => Install::Neither,
+        Some(image) if is_needed => Install::Both(image),
+        None if is_needed => Install::Neither,
         Some(_) | None => Install::Done,
     }
 }
@@ -61,6 +61,7 @@ impl<W: Waiter> Driver<W> {
             self.prepare_to_learn_from(from);
             return;
         }
+
         let snapshots = &mut self.snapshots;
         let known = if self.shared.is_diverged() { &[] } else { &snapshots.known[..] };
         let answer = match frame {
@@ -72,24 +73,25 @@ impl<W: Waiter> Driver<W> {
             }
             SnapshotFrame::Offer(meta) => {
                 let replica = &self.replica;
-                let is_fit = snapshots.is_fit(&meta);
+                let is_restorable = snapshots.is_restorable(&meta);
                 let repair_above = self.repair.wanted_above();
-                let is_welcome = |meta: &SnapshotMeta| match replica.accepts_snapshot(meta) {
-                    Ok(()) => is_fit,
+                let is_acceptable = |meta: &SnapshotMeta| match replica.accepts_snapshot(meta) {
+                    Ok(()) => is_restorable,
                     Err(InstallError::Old { .. })
                         if repair_above.is_some_and(|above| meta.slot > above) =>
                     {
-                        is_fit
+                        is_restorable
                     }
-                    Err(why) => {
-                        tracing::debug!(%from, slot = %meta.slot, %why, "ignored a snapshot offer");
+                    Err(error) => {
+                        tracing::debug!(%from, slot = %meta.slot, %error, "ignored a snapshot offer");
                         false
                     }
                 };
+
                 // An offer may come so late that the permit has been returned.
                 let may_receive = snapshots.receive_permit.as_ref().is_none_or(Permit::is_held);
                 if snapshots.jobs_tx.is_some() && may_receive {
-                    snapshots.receiver.offered(from, meta, is_welcome, now);
+                    snapshots.receiver.offered(from, meta, is_acceptable, now);
                 }
                 None
             }
@@ -107,6 +109,7 @@ impl<W: Waiter> Driver<W> {
                 None
             }
         };
+
         if let Some(answer) = answer {
             if let SnapshotFrame::Offer(meta) = &answer {
                 self.offer_checkpoint(from, meta);
@@ -131,6 +134,7 @@ impl<W: Waiter> Driver<W> {
             // The replica asks again.
             return;
         }
+
         if self.snapshots.jobs_tx.is_some() {
             self.snapshots.fetch(from, above, now);
         } else {
@@ -142,14 +146,16 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Handles the apply task's reply to a request for an image.
-    pub(super) fn on_image(&mut self, given: ImageResult, now: Time) {
-        match given {
+    pub(super) fn on_image(&mut self, result: ImageResult, now: Time) {
+        match result {
             ImageResult::Image(head, image) => {
-                let (slot, clock) = (head.slot, head.clock);
+                let slot = head.slot;
+                let clock = head.clock;
                 let Some(governs) = self.replica.memberships_above(slot) else {
-                    let what = format!("the membership after {slot} is not known yet");
-                    return self.finish_snapshot(&Err(MakeSnapshotError::Failed(what)), now);
+                    let reason = format!("the membership after {slot} is not known yet");
+                    return self.finish_snapshot(&Err(MakeSnapshotError::Failed(reason)), now);
                 };
+
                 let meta = SnapshotMeta {
                     group: self.group,
                     slot,
@@ -164,12 +170,12 @@ impl<W: Waiter> Driver<W> {
             ImageResult::Unchanged => {
                 // A snapshot found damaged in the meantime does not count.
                 let newest =
-                    self.snapshots.newest().filter(|meta| meta.slot >= self.snapshots.lacks);
+                    self.snapshots.newest().filter(|meta| meta.slot >= self.snapshots.lost_slot);
                 let newest = newest.map(SnapshotInfo::of);
                 self.finish_snapshot(&newest.ok_or(MakeSnapshotError::Nothing), now);
             }
-            ImageResult::Nothing(why) => {
-                self.finish_snapshot(&Err(MakeSnapshotError::Failed(why)), now);
+            ImageResult::Nothing(error) => {
+                self.finish_snapshot(&Err(MakeSnapshotError::Failed(error)), now);
             }
         }
     }
@@ -187,12 +193,12 @@ impl<W: Waiter> Driver<W> {
                 let info = SnapshotInfo::of(&meta);
                 self.replica.handle_snapshot(&meta);
                 self.trace(now, || Event::SnapshotKept { slot: info.slot });
-                self.snapshots.learn(meta);
+                self.snapshots.insert_known(meta);
                 self.finish_snapshot(&Ok(info), now);
                 self.trim_and_prune(now);
             }
-            SnapshotEvent::Made(Err(why)) => {
-                self.finish_snapshot(&Err(MakeSnapshotError::Failed(why)), now);
+            SnapshotEvent::Made(Err(error)) => {
+                self.finish_snapshot(&Err(MakeSnapshotError::Failed(error)), now);
             }
             SnapshotEvent::Began(name, held) => self.snapshots.receiver.began(name, held, now),
             SnapshotEvent::Written(name, held) => self.snapshots.receiver.written(name, held, now),
@@ -205,26 +211,27 @@ impl<W: Waiter> Driver<W> {
                     let slot = meta.slot;
                     tracing::warn!(replica = %self.id, %slot, %error, "cannot receive a snapshot");
                 }
+
                 let name = Name::of(&meta);
                 self.snapshots.receiver.finished(name, result.is_ok(), now);
                 if result.is_ok() {
                     self.replica.handle_snapshot(&meta);
                     self.shared.meters.snapshots_received.add(1);
                     self.trace(now, || Event::SnapshotKept { slot: meta.slot });
-                    self.snapshots.learn(meta);
+                    self.snapshots.insert_known(meta);
                 }
             }
-            SnapshotEvent::Read(wanted, read) => {
+            SnapshotEvent::Read(request, read) => {
                 if let Err(error) = &read {
-                    let slot = wanted.meta.slot;
+                    let slot = request.meta.slot;
                     tracing::warn!(replica = %self.id, %slot, %error, "cannot read a snapshot; making a new one");
-                    self.snapshots.is_damaged(&wanted.meta, now);
+                    self.snapshots.mark_damaged(&request.meta, now);
                 }
-                self.snapshots.senders.was_read(&wanted, read.ok().flatten());
+                self.snapshots.senders.was_read(&request, read.ok().flatten());
             }
             SnapshotEvent::Opened(meta, opened) => self.on_opened(meta, opened, now),
             SnapshotEvent::Removed(Ok(known)) => {
-                self.snapshots.relearn(known);
+                self.snapshots.replace_known(known);
             }
             SnapshotEvent::Removed(Err(error)) => {
                 tracing::warn!(replica = %self.id, %error, "cannot remove old snapshots");
@@ -241,10 +248,11 @@ impl<W: Waiter> Driver<W> {
         if self.repair.is_fetching() {
             return self.finish_repair(meta, opened.ok().flatten());
         }
+
         // The missing slots may have arrived from a peer's log in the meantime.
-        let wanted = self.replica.accepts_snapshot(&meta).is_ok();
-        match opened.map(|image| install_plan(image, wanted)) {
-            Ok(Install::Both(image)) => self.apply.send(ApplyMsg::Restore(meta, image)),
+        let is_needed = self.replica.accepts_snapshot(&meta).is_ok();
+        match opened.map(|image| install_plan(image, is_needed)) {
+            Ok(Install::Both(image)) => self.apply_tx.send(ApplyMsg::Restore(meta, image)),
             Ok(Install::Neither) => self.snapshots.receiver.restored(),
             Ok(Install::Done) => self.on_restored(&meta, now),
             Err(error) => {
@@ -269,8 +277,9 @@ impl<W: Waiter> Driver<W> {
                 self.end_rounds(slot, now);
             }
             Err(InstallError::Old { .. } | InstallError::Halted) => {}
-            Err(why) => tracing::warn!(replica = %self.id, %why, "cannot install a snapshot"),
+            Err(error) => tracing::warn!(replica = %self.id, %error, "cannot install a snapshot"),
         }
+
         self.snapshots.receiver.restored();
         self.trim_and_prune(now);
     }
@@ -281,6 +290,7 @@ impl<W: Waiter> Driver<W> {
         if self.snapshots.jobs_tx.is_none() {
             return;
         }
+
         let committed = self.repair.wanted_above().unwrap_or(self.replica.committed());
         let applied = self.shared.applied();
         if let Some((from, above)) = self.snapshots.deferred.take()
@@ -288,9 +298,10 @@ impl<W: Waiter> Driver<W> {
         {
             self.snapshots.fetch(from, above, now);
         }
+
         self.snapshots.receiver.tend(committed, applied, now);
-        for act in self.snapshots.receiver.take_acts() {
-            match act {
+        for action in self.snapshots.receiver.take_acts() {
+            match action {
                 // A lost request is retried.
                 Act::Send(to, frame) => drop(self.send_snapshot(to, &frame)),
                 Act::Hold(meta) => self.submit_snapshot_job(SnapshotJob::Hold(meta)),
@@ -299,34 +310,40 @@ impl<W: Waiter> Driver<W> {
                     self.checkpoint_received(&meta);
                     self.submit_snapshot_job(SnapshotJob::Finish(meta));
                 }
-                Act::LetGo => self.submit_snapshot_job(SnapshotJob::LetGo),
+                Act::Abandon => self.submit_snapshot_job(SnapshotJob::Abandon),
                 Act::Restore(meta) => self.submit_snapshot_job(SnapshotJob::Open(meta)),
             }
         }
+
         while let Some(wanted) = self.snapshots.senders.next(now) {
             self.submit_snapshot_job(SnapshotJob::Read(wanted));
         }
+
         self.flush_snapshot_chunks();
         self.advance_pending_trim(now);
         self.snapshots.settle_permits(now);
-        if now.since(self.snapshots.looked_at) >= self.config.election_timeout {
+
+        if now.since(self.snapshots.checked_at) >= self.config.election_timeout {
             self.trim_and_prune(now);
         }
     }
 
     /// Sends the chunks read for peers, until their lanes are full.
     fn flush_snapshot_chunks(&mut self) {
-        let (group, transport, meters) = (self.group, &mut self.transport, &self.shared.meters);
+        let group = self.group;
+        let transport = &mut self.transport;
+        let meters = &self.shared.meters;
         self.snapshots.senders.flush(|to, frame| {
-            let chunk =
+            let chunk_bytes =
                 if let SnapshotFrame::Chunk { bytes, .. } = frame { bytes.len() } else { 0 };
-            let (lane, channel) = (Lane::Bulk, Channel::Snapshot);
+            let lane = Lane::Bulk;
+            let channel = Channel::Snapshot;
             let chunks = frame::encode(group, frame);
             match transport.send(to, Frame { lane, key: None, channel, chunks }) {
                 // Kept until the lane has room.
                 Sent::Full => false,
                 Sent::Queued => {
-                    meters.snapshot_bytes_sent.add(chunk as u64);
+                    meters.snapshot_bytes_sent.add(chunk_bytes as u64);
                     true
                 }
                 // The peer asks again.
@@ -350,7 +367,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Opens the newest snapshot for a backup.
-    pub(super) fn lend_snapshot(&mut self, request: OpenRequest) {
+    pub(super) fn open_newest_snapshot(&mut self, request: OpenRequest) {
         match self.snapshots.newest().cloned() {
             Some(_) if self.shared.is_diverged() => {
                 drop(request.send(Err(Rejection::Diverged.to_string())));
@@ -366,6 +383,7 @@ impl<W: Waiter> Driver<W> {
         if self.snapshots.jobs_tx.is_none() {
             return Err(TrimLogError::NotSupported);
         }
+
         // A peer's snapshot counts only once the state machine has restored it.
         let snapshot = self.snapshots.newest_held(self.intake.reported).unwrap_or(Slot::ZERO);
         let asked = through.unwrap_or(snapshot);
@@ -373,6 +391,7 @@ impl<W: Waiter> Driver<W> {
         if asked > snapshot || self.replica.trim(asked).is_err() {
             return Err(refused);
         }
+
         if asked > self.snapshots.trimmed {
             tracing::info!(replica = %self.id, through = %asked, "trimmed the log on request");
             self.snapshots.trimmed = asked;
@@ -387,15 +406,17 @@ impl<W: Waiter> Driver<W> {
         if snapshots.jobs_tx.is_none() || snapshots.maker.since.is_some() {
             return;
         }
-        let is_asked_for =
+
+        let is_requested =
             !snapshots.maker.next.is_empty() && applied >= snapshots.maker.next_includes;
-        if !is_asked_for && !snapshots.is_due(applied, &self.options, now) {
+        if !is_requested && !snapshots.is_due(applied, &self.options, now) {
             return;
         }
         if !snapshots.may_make(now) {
             return;
         }
-        if is_asked_for {
+
+        if is_requested {
             snapshots.maker.requests = core::mem::take(&mut snapshots.maker.next);
         }
         self.begin_snapshot(now);
@@ -406,28 +427,32 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn begin_snapshot(&mut self, now: Time) {
         self.snapshots.maker.since = Some(now);
         let above = self.snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
-        self.apply.send(ApplyMsg::Image { above });
+        self.apply_tx.send(ApplyMsg::Image { above });
     }
 
     /// Records the outcome of making a snapshot and answers the requests for it.
-    fn finish_snapshot(&mut self, made: &Result<SnapshotInfo, MakeSnapshotError>, now: Time) {
+    fn finish_snapshot(&mut self, result: &Result<SnapshotInfo, MakeSnapshotError>, now: Time) {
         self.snapshots.make_permit.iter_mut().for_each(Permit::release);
         let maker = &mut self.snapshots.maker;
         let began = maker.since.take().unwrap_or(now);
-        match made {
+        match result {
             Ok(info) => {
-                (maker.took, maker.last_at, maker.failed) = (now.since(began), now, None);
+                maker.took = now.since(began);
+                maker.last_at = now;
+                maker.failed = None;
                 maker.retry.succeeded();
                 self.shared.problems.clear(SNAPSHOT_FAILED);
                 self.shared.meters.snapshots_made.add(1);
-                let (took, SnapshotInfo { slot, bytes, .. }) = (maker.took, info);
+                let took = maker.took;
+                let SnapshotInfo { slot, bytes, .. } = info;
                 tracing::info!(replica = %self.id, %slot, bytes, ?took, "made a snapshot");
             }
-            Err(why) => {
-                let again_in = maker.retry.failed(now);
-                maker.failed = Some(why.to_string());
-                tracing::warn!(replica = %self.id, %why, ?again_in, "cannot make a snapshot");
-                if let MakeSnapshotError::Failed(cause) = why {
+            Err(error) => {
+                let retry_in = maker.retry.failed(now);
+                maker.failed = Some(error.to_string());
+                tracing::warn!(replica = %self.id, %error, again_in = ?retry_in, "cannot make a snapshot");
+
+                if let MakeSnapshotError::Failed(cause) = error {
                     self.shared.problems.report(Problem::warning(
                         SNAPSHOT_FAILED,
                         format!(
@@ -438,10 +463,11 @@ impl<W: Waiter> Driver<W> {
                 }
             }
         }
+
         let requests: Vec<SnapshotRequest> = core::mem::take(&mut maker.requests);
         for request in requests {
             // The caller may have stopped waiting.
-            let _ = request.send(made.clone());
+            let _ = request.send(result.clone());
         }
         self.timer.published = None;
     }
@@ -450,25 +476,31 @@ impl<W: Waiter> Driver<W> {
     /// that connected peers still need.
     fn trim_and_prune(&mut self, now: Time) {
         let snapshots = &mut self.snapshots;
-        snapshots.looked_at = now;
+        snapshots.checked_at = now;
         let Some(newest) = snapshots.newest_held(self.intake.reported) else { return };
         snapshots.senders.forget_silent(now);
+
         let below = snapshots.senders.lowest().map_or(newest, |slot| slot.min(newest));
         if snapshots.known.first().is_some_and(|meta| meta.slot < below) {
             self.submit_snapshot_job(SnapshotJob::Remove(below));
         }
-        let lacking = self.replica.peer_prefixes().map(|(_, prefix)| prefix).min();
-        let through = self.snapshots.trimmable(self.intake.reported, lacking, &self.options);
+
+        let lowest_peer_prefix = self.replica.peer_prefixes().map(|(_, prefix)| prefix).min();
+        let through =
+            self.snapshots.trimmable(self.intake.reported, lowest_peer_prefix, &self.options);
         if through <= self.snapshots.trimmed {
             return;
         }
+
         match self.replica.trim(through) {
             Ok(()) => {
                 tracing::debug!(replica = %self.id, %through, "trimmed the log");
                 self.snapshots.trimmed = through;
                 self.snapshots.log.forget(through);
             }
-            Err(why) => tracing::warn!(replica = %self.id, %through, %why, "cannot trim the log"),
+            Err(error) => {
+                tracing::warn!(replica = %self.id, %through, %error, "cannot trim the log");
+            }
         }
     }
 
@@ -491,6 +523,7 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn snapshots_wake_at(&self, now: Time) -> Option<Time> {
         let snapshots = &self.snapshots;
         snapshots.jobs_tx.as_ref()?;
+
         let newest = snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
         let interval = self
             .options
@@ -499,15 +532,16 @@ impl<W: Waiter> Driver<W> {
         let due = interval.map(|interval| {
             snapshots.maker.last_at.after(interval).max(snapshots.maker.retry.at())
         });
-        let look = (!self.is_quiescent()
+        let check = (!self.is_quiescent()
             && (snapshots.trimmed < newest || snapshots.known.len() > 1))
-            .then(|| snapshots.looked_at.after(self.config.election_timeout));
+            .then(|| snapshots.checked_at.after(self.config.election_timeout));
+
         // The apply task does not wake the driver for every slot, so poll.
         let is_in_line = snapshots.make_permit.as_ref().is_some_and(Permit::is_waiting);
         let trim = snapshots.pending_trim.filter(|_| !is_in_line);
         let trim = trim.map(|_| now.after(self.config.heartbeat_interval));
         let permits = snapshots.make_permit.iter().chain(&snapshots.receive_permit);
-        let times = [due, look, trim, snapshots.senders.wake_at(), snapshots.receiver.wake_at()];
+        let times = [due, check, trim, snapshots.senders.wake_at(), snapshots.receiver.wake_at()];
         // A past deadline is handled in the next step anyway.
         times.into_iter().chain(permits.map(Permit::wake_at)).flatten().filter(|at| *at > now).min()
     }

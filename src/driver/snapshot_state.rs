@@ -32,7 +32,7 @@ const DAMAGE_MEMORY: Duration = Duration::from_secs(600);
 /// Minimum number of chunks per timeout, however low the rate limit. Otherwise a slow peer would
 /// look dead, and chunks in flight would be requested again. The rate drops to a quarter while the
 /// state machine has slots to apply.
-const CHUNKS_PER_PATIENCE: u128 = 8;
+const CHUNKS_PER_TIMEOUT: u128 = 8;
 
 /// The state of making a snapshot.
 #[derive(Debug)]
@@ -69,10 +69,15 @@ impl Maker {
 }
 
 /// Returns the chunk size for a rate limit that `shares` peers share.
-fn paced(chunk_bytes: usize, bytes_per_second: u64, shares: usize, patience: Duration) -> usize {
-    let in_patience =
-        u128::from(bytes_per_second).saturating_mul(patience.as_nanos()) / 1_000_000_000;
-    let share = in_patience / CHUNKS_PER_PATIENCE / shares.max(1) as u128;
+fn paced_chunk_bytes(
+    chunk_bytes: usize,
+    bytes_per_second: u64,
+    shares: usize,
+    timeout: Duration,
+) -> usize {
+    let bytes_per_timeout =
+        u128::from(bytes_per_second).saturating_mul(timeout.as_nanos()) / 1_000_000_000;
+    let share = bytes_per_timeout / CHUNKS_PER_TIMEOUT / shares.max(1) as u128;
     usize::try_from(share).unwrap_or(usize::MAX).clamp(1, chunk_bytes)
 }
 
@@ -82,7 +87,7 @@ pub(super) struct Snapshots {
     /// Durable snapshots, oldest first.
     pub(super) known: Vec<SnapshotMeta>,
     /// Snapshots that could not be restored at startup.
-    pub(super) unfit: Vec<Name>,
+    pub(super) unrestorable: Vec<Name>,
     /// Snapshots that could not be read since, and that the store still lists.
     pub(super) damaged: Vec<Name>,
     /// When a snapshot was last found to be unreadable.
@@ -93,11 +98,11 @@ pub(super) struct Snapshots {
     pub(super) log: LogBytes,
     pub(super) trimmed: Slot,
     /// The last applied slot that the log lost to damage.
-    pub(super) lacks: Slot,
+    pub(super) lost_slot: Slot,
     /// The applied slot when the transfer of a peer's snapshot began.
-    pub(super) held_back: Option<Slot>,
+    pub(super) applied_at_receive_start: Option<Slot>,
     /// The time of the last check for slots to trim and snapshots to remove.
-    pub(super) looked_at: Time,
+    pub(super) checked_at: Time,
     /// The trim that the host asked for, until it is done.
     pub(super) pending_trim: Option<PendingTrim>,
     /// The host's limits on snapshots in progress. A plain node has none.
@@ -109,34 +114,53 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub(super) fn new(
-        start: SnapshotInit,
+        init: SnapshotInit,
         options: &NodeOptions,
-        patience: Duration,
+        timeout: Duration,
         now: Time,
     ) -> Self {
-        let SnapshotInit { jobs_tx, known, unfit, unfinished, weights, trimmed, lacks, .. } = start;
-        let frame_bytes_max = start.frame_bytes_max;
-        let most = frame_bytes_max.saturating_sub(CHUNK_HEAD_LEN).max(1);
-        let chunk_bytes = options.snapshot_chunk_bytes.min(most);
+        let SnapshotInit {
+            jobs_tx,
+            known,
+            unrestorable,
+            unfinished,
+            weights,
+            trimmed,
+            lost_slot,
+            ..
+        } = init;
+
+        let frame_bytes_max = init.frame_bytes_max;
+        let chunk_bytes_max = frame_bytes_max.saturating_sub(CHUNK_HEAD_LEN).max(1);
+        let chunk_bytes = options.snapshot_chunk_bytes.min(chunk_bytes_max);
         let rate = |shared: &Option<SharedRate>, own: u64| {
             shared.as_ref().map_or(own, |shared| shared.bytes_per_second().min(own))
         };
-        let receive = rate(&start.receive_rate, options.snapshot_receive_bytes_per_second);
-        let mut receiver =
-            Receiver::new(paced(chunk_bytes, receive, 1, patience), receive, patience);
+        let receive_rate = rate(&init.receive_rate, options.snapshot_receive_bytes_per_second);
+        let mut receiver = Receiver::new(
+            paced_chunk_bytes(chunk_bytes, receive_rate, 1, timeout),
+            receive_rate,
+            timeout,
+        );
         if let Some(unfinished) = &unfinished {
             receiver.holds(unfinished);
         }
-        receiver.share_rate(start.receive_rate);
-        let send = rate(&start.send_rate, options.snapshot_send_bytes_per_second);
+
+        receiver.share_rate(init.receive_rate);
+        let send_rate = rate(&init.send_rate, options.snapshot_send_bytes_per_second);
         let peers = options.snapshot_senders_max;
-        let mut senders =
-            Senders::new(peers, paced(chunk_bytes, send, peers, patience), send, patience);
-        senders.share_rate(start.send_rate);
+        let mut senders = Senders::new(
+            peers,
+            paced_chunk_bytes(chunk_bytes, send_rate, peers, timeout),
+            send_rate,
+            timeout,
+        );
+
+        senders.share_rate(init.send_rate);
         Self {
             jobs_tx,
             known,
-            unfit,
+            unrestorable,
             damaged: Vec::new(),
             damaged_at: None,
             maker: Maker::new(now),
@@ -144,12 +168,12 @@ impl Snapshots {
             receiver,
             log: LogBytes::recalled(&weights),
             trimmed,
-            lacks,
-            held_back: None,
-            looked_at: now,
+            lost_slot,
+            applied_at_receive_start: None,
+            checked_at: now,
             pending_trim: None,
-            make_permit: start.make_permit,
-            receive_permit: start.receive_permit,
+            make_permit: init.make_permit,
+            receive_permit: init.receive_permit,
             deferred: None,
         }
     }
@@ -191,41 +215,42 @@ impl Snapshots {
     }
 
     /// Returns whether the snapshot is not known to be unrestorable.
-    pub(super) fn is_fit(&self, meta: &SnapshotMeta) -> bool {
-        !self.unfit.contains(&Name::of(meta))
+    pub(super) fn is_restorable(&self, meta: &SnapshotMeta) -> bool {
+        !self.unrestorable.contains(&Name::of(meta))
     }
 
     /// Replaces the list of snapshots with the store's.
-    pub(super) fn relearn(&mut self, mut kept: Vec<SnapshotMeta>) {
-        self.damaged.retain(|name| kept.iter().any(|meta| Name::of(meta) == *name));
-        kept.retain(|meta| self.is_fit(meta) && !self.damaged.contains(&Name::of(meta)));
+    pub(super) fn replace_known(&mut self, mut stored: Vec<SnapshotMeta>) {
+        self.damaged.retain(|name| stored.iter().any(|meta| Name::of(meta) == *name));
+        stored.retain(|meta| self.is_restorable(meta) && !self.damaged.contains(&Name::of(meta)));
         // Keep a snapshot that finished after the store made its list.
-        let newest = core::mem::replace(&mut self.known, kept).pop();
+        let newest = core::mem::replace(&mut self.known, stored).pop();
         if let Some(meta) = newest {
-            self.learn(meta);
+            self.insert_known(meta);
         }
     }
 
     /// Stops offering an unreadable snapshot, and schedules a replacement: at once, because a peer
     /// is waiting for it, unless the disk keeps damaging snapshots.
-    pub(super) fn is_damaged(&mut self, meta: &SnapshotMeta, now: Time) {
+    pub(super) fn mark_damaged(&mut self, meta: &SnapshotMeta, now: Time) {
         self.known.retain(|known| known != meta);
         self.damaged.push(Name::of(meta));
-        self.lacks = self.lacks.max(meta.slot);
+        self.lost_slot = self.lost_slot.max(meta.slot);
         if self.damaged_at.replace(now).is_some_and(|last| now.since(last) < DAMAGE_MEMORY) {
             self.maker.retry.failed(now);
         }
     }
 
     /// Records a durable snapshot.
-    pub(super) fn learn(&mut self, meta: SnapshotMeta) {
+    pub(super) fn insert_known(&mut self, meta: SnapshotMeta) {
         let name = Name::of(&meta);
         self.damaged.retain(|damaged| *damaged != name);
-        let place = self.known.partition_point(|known| known.slot < meta.slot);
-        match self.known.get_mut(place) {
+
+        let index = self.known.partition_point(|known| known.slot < meta.slot);
+        match self.known.get_mut(index) {
             // The store keeps the later of two snapshots of one slot.
             Some(known) if known.slot == meta.slot => *known = meta,
-            Some(_) | None => self.known.insert(place, meta),
+            Some(_) | None => self.known.insert(index, meta),
         }
     }
 
@@ -252,32 +277,35 @@ impl Snapshots {
         if applied <= slot || !self.maker.retry.is_due(now) {
             return false;
         }
-        let gives = self.senders.lowest().is_some();
+
+        let is_sending = self.senders.lowest().is_some();
         let has_grown_since = |log: &LogBytes, slot: Slot| {
-            let many = !gives && applied.distance_from(slot) >= options.snapshot_slots;
-            log.above(slot) >= bytes || many
+            let has_enough_slots =
+                !is_sending && applied.distance_from(slot) >= options.snapshot_slots;
+            log.above(slot) >= bytes || has_enough_slots
         };
         if self.receiver.status().is_some() {
-            let since = *self.held_back.get_or_insert(applied);
+            let since = *self.applied_at_receive_start.get_or_insert(applied);
             return has_grown_since(&self.log, since);
         }
-        self.held_back = None;
-        slot < self.lacks
+
+        self.applied_at_receive_start = None;
+        slot < self.lost_slot
             || has_grown_since(&self.log, slot)
             || options
                 .snapshot_interval
-                .is_some_and(|interval| !gives && now.since(self.maker.last_at) >= interval)
+                .is_some_and(|interval| !is_sending && now.since(self.maker.last_at) >= interval)
     }
 
-    /// Returns the last slot that may be trimmed. `lacking` is the lowest committed slot of a
-    /// connected peer.
+    /// Returns the last slot that may be trimmed. `lowest_peer_prefix` is the lowest committed slot
+    /// of a connected peer.
     ///
     /// The tail and the slots that peers need are kept, up to the reserve. For peers the reserve
     /// rises to the snapshot's size; otherwise each slow transfer would be followed by another.
     pub(super) fn trimmable(
         &self,
         applied: Slot,
-        lacking: Option<Slot>,
+        lowest_peer_prefix: Option<Slot>,
         options: &NodeOptions,
     ) -> Slot {
         let held = self.known.iter().rfind(|meta| meta.slot <= applied);
@@ -286,7 +314,10 @@ impl Snapshots {
         let tail = Slot::new(applied.number().saturating_sub(options.trim_tail_slots));
         let tail = tail.max(self.log.within(reserve));
         let needed = |prefix: Slot| prefix.max(self.log.within(reserve.max(newest.bytes)));
-        lacking.map(needed).map_or(tail, |lacking| lacking.min(tail)).min(newest.slot)
+        lowest_peer_prefix
+            .map(needed)
+            .map_or(tail, |lowest_peer_prefix| lowest_peer_prefix.min(tail))
+            .min(newest.slot)
     }
 
     /// Returns the snapshots in the store, oldest first.
@@ -314,13 +345,13 @@ pub(crate) struct SnapshotInit {
     /// Restorable snapshots, oldest first.
     pub(crate) known: Vec<SnapshotMeta>,
     /// Stored snapshots that could not be restored.
-    pub(crate) unfit: Vec<Name>,
+    pub(crate) unrestorable: Vec<Name>,
     pub(crate) unfinished: Option<SnapshotMeta>,
     /// Cumulative log bytes by slot, for the slots that will not be replayed.
     pub(crate) weights: Vec<(Slot, u64)>,
     pub(crate) trimmed: Slot,
     /// The last applied slot that the log lost to damage.
-    pub(crate) lacks: Slot,
+    pub(crate) lost_slot: Slot,
     pub(crate) frame_bytes_max: usize,
     pub(crate) checkpoints: crate::history::Checkpoints,
     /// The rate limits that all groups of a host share.
@@ -352,45 +383,56 @@ mod tests {
             trim_reserve_bytes: 50 << 20,
             ..NodeOptions::default()
         };
-        let patience = Duration::from_secs(1);
-        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
+
+        let timeout = Duration::from_secs(1);
+        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, timeout, at(0));
         for slot in 1..=100 {
             snapshots.count_delivered(Slot::new(slot), 1 << 20);
         }
-        let trimmable = |snapshots: &Snapshots, applied, lacking: Option<u64>| {
-            snapshots.trimmable(Slot::new(applied), lacking.map(Slot::new), &options).number()
+
+        let trimmable = |snapshots: &Snapshots, applied, lowest_peer_prefix: Option<u64>| {
+            snapshots
+                .trimmable(Slot::new(applied), lowest_peer_prefix.map(Slot::new), &options)
+                .number()
         };
         assert_eq!(trimmable(&snapshots, 100, None), 0, "no snapshot includes it");
-        snapshots.learn(meta(95, 10));
+
+        snapshots.insert_known(meta(95, 10));
         assert_eq!(trimmable(&snapshots, 100, None), 90, "the tail stays");
         assert_eq!(trimmable(&snapshots, 100, Some(70)), 70, "a peer lacks the rest");
         assert_eq!(trimmable(&snapshots, 100, Some(20)), 50, "a peer lacks more than the reserve");
         assert_eq!(trimmable(&snapshots, 60, None), 0, "slot 95 is not applied yet");
-        snapshots.learn(meta(30, 10));
+
+        snapshots.insert_known(meta(30, 10));
         assert_eq!(trimmable(&snapshots, 60, None), 30, "slot 30 is applied");
         assert_eq!(snapshots.newest().unwrap().slot, Slot::new(95));
-        snapshots.learn(meta(95, 20));
+        snapshots.insert_known(meta(95, 20));
+
         let of = |meta: &SnapshotMeta| (meta.slot.number(), meta.bytes);
         let known: Vec<_> = snapshots.known.iter().map(of).collect();
         assert_eq!(known, [(30, 10), (95, 20)], "the new image replaces the old one");
+
         // For a 60 MiB image, 60 MiB of log is kept for a lagging peer.
-        snapshots.learn(meta(95, 60 << 20));
+        snapshots.insert_known(meta(95, 60 << 20));
         assert_eq!(trimmable(&snapshots, 100, Some(20)), 40, "sending the image would cost more");
         assert_eq!(trimmable(&snapshots, 100, Some(95)), 90, "no peer needs older slots");
+
         let wide = NodeOptions { trim_tail_slots: 90, ..options.clone() };
         let through = snapshots.trimmable(Slot::new(100), Some(Slot::new(95)), &wide);
         assert_eq!(through, Slot::new(50), "the tail is within the reserve");
-        let mut early = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
-        early.learn(meta(30, 10));
+
+        let mut early = Snapshots::new(SnapshotInit::default(), &options, timeout, at(0));
+        early.insert_known(meta(30, 10));
         assert_eq!(trimmable(&early, 100, None), 30, "no snapshot covers later slots");
+
         let weights = (1..=30).map(|slot| (Slot::new(slot), slot << 21)).collect();
         let mut again = Snapshots::new(
             SnapshotInit { weights, ..SnapshotInit::default() },
             &options,
-            patience,
+            timeout,
             at(0),
         );
-        again.learn(meta(30, 10));
+        again.insert_known(meta(30, 10));
         assert_eq!(trimmable(&again, 30, Some(2)), 5, "the log exceeded the reserve at startup");
     }
 
@@ -399,26 +441,31 @@ mod tests {
     #[test]
     fn download_limits_new_snapshots_and_damaged_one_is_replaced() {
         let options = NodeOptions { snapshot_slots: 10, ..NodeOptions::default() };
-        let patience = Duration::from_secs(1);
-        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, patience, at(0));
-        snapshots.learn(meta(5, 100));
+        let timeout = Duration::from_secs(1);
+        let mut snapshots = Snapshots::new(SnapshotInit::default(), &options, timeout, at(0));
+        snapshots.insert_known(meta(5, 100));
         snapshots.count_delivered(Slot::new(20), 1000);
+
         let applied = Slot::new(20);
         assert!(snapshots.is_due(applied, &options, at(1)));
-        let (peer, known) = (ReplicaId::new(2), snapshots.known.clone());
+
+        let peer = ReplicaId::new(2);
+        let known = snapshots.known.clone();
         snapshots.senders.ask(peer, Slot::ZERO, None, &known, at(1));
         assert!(!snapshots.is_due(applied, &options, at(1)), "the log is short");
-        snapshots.is_damaged(&known[0], at(1));
-        snapshots.relearn(known.clone());
+
+        snapshots.mark_damaged(&known[0], at(1));
+        snapshots.replace_known(known.clone());
         assert_eq!(snapshots.newest(), None, "the store still lists it");
+
         let unlimited = NodeOptions { snapshot_slots: u64::MAX, ..NodeOptions::default() };
         assert!(snapshots.is_due(applied, &unlimited, at(1)), "the first is replaced at once");
-        snapshots.is_damaged(&known[0], at(1));
+        snapshots.mark_damaged(&known[0], at(1));
         assert!(
             !snapshots.is_due(applied, &options, at(1))
                 && snapshots.is_due(applied, &options, at(99))
         );
-        snapshots.learn(meta(5, 100));
+        snapshots.insert_known(meta(5, 100));
         assert_eq!(snapshots.newest(), known.first(), "the snapshot was retaken");
     }
 
@@ -426,23 +473,27 @@ mod tests {
     /// would restart forever.
     #[test]
     fn rate_limited_peer_is_not_considered_idle() {
-        let patience = Duration::from_secs(1);
+        let timeout = Duration::from_secs(1);
         let chunk = 256 << 10;
-        assert_eq!(paced(chunk, 64 << 20, 2, patience), chunk);
-        assert_eq!(paced(chunk, u64::MAX, 1, Duration::MAX), chunk);
-        assert_eq!(paced(chunk, 1, 3, patience), 1);
+        assert_eq!(paced_chunk_bytes(chunk, 64 << 20, 2, timeout), chunk);
+        assert_eq!(paced_chunk_bytes(chunk, u64::MAX, 1, Duration::MAX), chunk);
+        assert_eq!(paced_chunk_bytes(chunk, 1, 3, timeout), 1);
+
         let options = NodeOptions {
             snapshot_receive_bytes_per_second: 8_000,
             snapshot_send_bytes_per_second: 32_000,
             ..NodeOptions::default()
         };
-        let start = SnapshotInit { frame_bytes_max: 1 << 20, ..SnapshotInit::default() };
-        let mut slow = Snapshots::new(start, &options, patience, at(0));
-        let (one, known) = (ReplicaId::new(1), meta(9, 1 << 20));
-        slow.learn(known.clone());
+
+        let init = SnapshotInit { frame_bytes_max: 1 << 20, ..SnapshotInit::default() };
+        let mut slow = Snapshots::new(init, &options, timeout, at(0));
+        let one = ReplicaId::new(1);
+        let known = meta(9, 1 << 20);
+        slow.insert_known(known.clone());
         slow.receiver.wanted(one, Slot::ZERO, at(0));
         slow.receiver.offered(one, known.clone(), |_| true, at(0));
         slow.receiver.began(Name::of(&known), 0, at(0));
+
         let acts = slow.receiver.take_acts();
         let name = Name::of(&known);
         let asked = |act: &receive::Act| {
@@ -451,12 +502,14 @@ mod tests {
             };
             Some(*len)
         };
+
         assert_eq!(
             acts.iter().filter_map(asked).collect::<Vec<_>>(),
             [1_000],
             "an eighth of a second"
         );
         slow.senders.read(one, name, (0, 1 << 20), &slow.known, at(0));
+
         let read = slow.senders.next(at(0)).unwrap();
         assert_eq!(read.len, 2_000, "1/8 s at half the rate");
     }
@@ -467,8 +520,9 @@ mod tests {
         let options = NodeOptions { trim_tail_slots: 0, ..NodeOptions::default() };
         let mut snapshots =
             Snapshots::new(SnapshotInit::default(), &options, Duration::from_secs(1), at(0));
-        snapshots.learn(meta(30, 10));
-        snapshots.learn(meta(95, 10));
+        snapshots.insert_known(meta(30, 10));
+        snapshots.insert_known(meta(95, 10));
+
         let trimmable = |snapshots: &Snapshots, applied| {
             snapshots.trimmable(Slot::new(applied), None, &options).number()
         };
@@ -479,18 +533,21 @@ mod tests {
 
     #[test]
     fn snapshot_that_failed_to_restore_stays_unlisted() {
-        let unfit = vec![Name::of(&meta(50, 10))];
-        let start = SnapshotInit { unfit, known: vec![meta(30, 10)], ..SnapshotInit::default() };
+        let unrestorable = vec![Name::of(&meta(50, 10))];
+        let init =
+            SnapshotInit { unrestorable, known: vec![meta(30, 10)], ..SnapshotInit::default() };
         let options = NodeOptions::default();
-        let mut snapshots = Snapshots::new(start, &options, Duration::from_secs(1), at(0));
-        assert!(!snapshots.is_fit(&meta(50, 10)) && snapshots.is_fit(&meta(51, 10)));
+        let mut snapshots = Snapshots::new(init, &options, Duration::from_secs(1), at(0));
+        assert!(!snapshots.is_restorable(&meta(50, 10)) && snapshots.is_restorable(&meta(51, 10)));
+
         let slots = |snapshots: &Snapshots| {
             snapshots.known.iter().map(|meta| meta.slot.number()).collect::<Vec<_>>()
         };
-        snapshots.relearn(vec![meta(30, 10), meta(50, 10)]);
+        snapshots.replace_known(vec![meta(30, 10), meta(50, 10)]);
         assert_eq!(slots(&snapshots), [30]);
-        snapshots.learn(meta(60, 10));
-        snapshots.relearn(vec![meta(50, 10)]);
+
+        snapshots.insert_known(meta(60, 10));
+        snapshots.replace_known(vec![meta(50, 10)]);
         assert_eq!(slots(&snapshots), [60], "the newer snapshot is kept");
     }
 
@@ -502,6 +559,7 @@ mod tests {
             snapshot_interval: None,
             ..NodeOptions::default()
         };
+
         let by_bytes = NodeOptions { snapshot_log_bytes: 1 << 20, ..never.clone() };
         let by_slots = NodeOptions { snapshot_slots: 10, ..never.clone() };
         let interval = Some(Duration::from_secs(60));
@@ -514,34 +572,43 @@ mod tests {
         };
         assert_eq!(due(&mut snapshots, 0, 100), [false; 4], "nothing is applied yet");
         assert_eq!(due(&mut snapshots, 9, 59), [false; 4]);
+
         snapshots.count_delivered(Slot::new(9), 1 << 20);
         assert_eq!(due(&mut snapshots, 9, 59), [false, true, false, false]);
         assert_eq!(due(&mut snapshots, 10, 60), [false, true, true, true]);
-        snapshots.learn(meta(9, 3 << 20));
+
+        snapshots.insert_known(meta(9, 3 << 20));
         snapshots.maker.last_at = at(60);
         assert_eq!(due(&mut snapshots, 9, 300), [false; 4], "the snapshot is current");
         snapshots.count_delivered(Slot::new(10), 2 << 20);
         assert_eq!(due(&mut snapshots, 10, 61), [false; 4], "the log grew by less than the image");
+
         snapshots.count_delivered(Slot::new(11), 1 << 20);
         assert_eq!(due(&mut snapshots, 11, 61), [false, true, false, false]);
-        snapshots.lacks = Slot::new(9);
+        snapshots.lost_slot = Slot::new(9);
+
         let by_bytes_alone = [false, true, false, false];
         assert_eq!(
             due(&mut snapshots, 11, 61),
             by_bytes_alone,
             "the newest snapshot covers the lost slots"
         );
-        snapshots.lacks = Slot::new(10);
+        snapshots.lost_slot = Slot::new(10);
         assert_eq!(due(&mut snapshots, 11, 61), [true; 4], "peers need a snapshot for slot 10");
+
         snapshots.maker.retry.failed(at(52));
         assert_eq!(due(&mut snapshots, 11, 61), [false; 4], "an attempt has just failed");
         assert_eq!(due(&mut snapshots, 11, 300), [true; 4]);
-        let (peer, later) = (ReplicaId::new(2), meta(90, 10));
+
+        let peer = ReplicaId::new(2);
+        let later = meta(90, 10);
         snapshots.receiver.wanted(peer, Slot::new(11), at(300));
         assert_eq!(due(&mut snapshots, 11, 300), [true; 4], "no peer has offered one yet");
+
         snapshots.receiver.offered(peer, later, |_| true, at(300));
         assert_eq!(due(&mut snapshots, 11, 300), [false; 4], "a newer one is being received");
         snapshots.count_delivered(Slot::new(20), 4 << 20);
+
         let by_bytes_alone = [false, true, false, false];
         assert_eq!(
             due(&mut snapshots, 20, 300),

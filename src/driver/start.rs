@@ -47,7 +47,7 @@ pub(crate) struct DriverParts<W> {
     pub(crate) replica: Replica,
     pub(crate) history: HistoryCheck,
     /// The slot of the snapshot that the node restored, or zero.
-    pub(crate) reached: Slot,
+    pub(crate) snapshot_slot: Slot,
     pub(crate) config: Config,
     pub(crate) options: NodeOptions,
     pub(crate) clock: Arc<dyn Clock>,
@@ -56,24 +56,28 @@ pub(crate) struct DriverParts<W> {
     pub(crate) journal: Journal,
     pub(crate) snapshots: SnapshotInit,
     pub(crate) requests: mpsc::UnboundedReceiver<Request<W>>,
-    pub(crate) done: mpsc::UnboundedReceiver<WorkerEvent>,
-    pub(crate) apply: ApplySender<W>,
+    pub(crate) worker_events: mpsc::UnboundedReceiver<WorkerEvent>,
+    pub(crate) apply_tx: ApplySender<W>,
 }
 
 impl<W: Waiter> Driver<W> {
     /// Builds the driver and starts its transport.
     pub(crate) fn new(parts: DriverParts<W>, now: Time) -> Self {
-        let DriverParts { format, replica, history, reached, config, options, clock, .. } = parts;
+        let DriverParts { format, replica, history, snapshot_slot, config, options, clock, .. } =
+            parts;
         let DriverParts { shared, mut transport, journal, mut snapshots, .. } = parts;
-        let DriverParts { requests, done, apply, .. } = parts;
-        let (life, patience) = (replica.incarnation(), config.election_timeout);
-        let client = client_id(format.replica, life);
-        let session = OwnSession::new(client, options.session_ttl, patience, &shared.numbering);
+        let DriverParts { requests, worker_events, apply_tx, .. } = parts;
+        let incarnation = replica.incarnation();
+        let election_timeout = config.election_timeout;
+        let client = client_id(format.replica, incarnation);
+        let session =
+            OwnSession::new(client, options.session_ttl, election_timeout, &shared.numbering);
+
         Self {
             id: format.replica,
             group: format.group,
-            life,
-            client: client_id,
+            incarnation,
+            client_id_of: client_id,
             changes: open_links(&mut *transport, &replica, &format, &mut snapshots),
             queue: Queue::new(
                 client,
@@ -81,12 +85,12 @@ impl<W: Waiter> Driver<W> {
                 session,
                 Arc::clone(&shared.admission),
             ),
-            approvals: Approvals::new(life, now),
-            reads: Reads::new(patience),
+            approvals: Approvals::new(incarnation, now),
+            reads: Reads::new(election_timeout),
             quorum_reads: QuorumReads::new(),
             forwarder: Forwarder::new(options.forwards_max),
-            failover: Failover::new(patience),
-            snapshots: Snapshots::new(snapshots, &options, patience, now),
+            failover: Failover::new(election_timeout),
+            snapshots: Snapshots::new(snapshots, &options, election_timeout, now),
             peer_configs: PeerConfigs::new(PeerConfig::of(
                 &config,
                 &options,
@@ -100,9 +104,9 @@ impl<W: Waiter> Driver<W> {
             transport,
             journal,
             requests: Inbox { receiver: requests, source: Source::new(&shared.driver) },
-            done: Inbox { receiver: done, source: Source::new(&shared.driver) },
-            apply,
-            gate: ReplayWindow::default(),
+            worker_events: Inbox { receiver: worker_events, source: Source::new(&shared.driver) },
+            apply_tx,
+            replay_window: ReplayWindow::default(),
             incarnations: BTreeMap::new(),
             heartbeats: Heartbeats::default(),
             progress: ProgressTracker::default(),
@@ -116,10 +120,10 @@ impl<W: Waiter> Driver<W> {
             history,
             releases: Releases::default(),
             disk: WriteTracker::default(),
-            room: DiskSpace::Ample,
+            disk_space: DiskSpace::Ample,
             stop: None,
             rounds: VecDeque::new(),
-            intake: Intake::new(reached),
+            intake: Intake::new(snapshot_slot),
             timer: Timer::new(clock.alarm(), Source::new(&shared.driver), now),
             stage: Stage::Act,
             hosted: None,
@@ -142,18 +146,18 @@ fn open_links(
     transport: &mut dyn Transport,
     replica: &Replica,
     format: &Format,
-    shelf: &mut SnapshotInit,
+    snapshots: &mut SnapshotInit,
 ) -> Changes {
     let changes = Changes::begin(replica, format, transport);
     transport.start(replica.incarnation());
-    shelf.frame_bytes_max = transport.frame_bytes_max();
+    snapshots.frame_bytes_max = transport.frame_bytes_max();
     changes
 }
 
 /// Returns the client id of a node's incarnation: the replica id, the nonce that tells copies of a
 /// directory apart, and the low half of the boot counter.
-pub(crate) fn client_id(replica: ReplicaId, life: Incarnation) -> ClientId {
+pub(crate) fn client_id(replica: ReplicaId, incarnation: Incarnation) -> ClientId {
     let replica = u64::from(replica.number()) << 48;
-    let nonce = u64::from(life.nonce()) << 16;
-    ClientId::new(replica | nonce | u64::from(life.boot() & 0xffff))
+    let nonce = u64::from(incarnation.nonce()) << 16;
+    ClientId::new(replica | nonce | u64::from(incarnation.boot() & 0xffff))
 }

@@ -80,10 +80,12 @@ impl Supervisor {
             drop(driver);
             (reason, Some(released))
         };
+
         let (reason, released) = AssertUnwindSafe(driving)
             .catch_unwind()
             .await
             .unwrap_or_else(|panic| (StopReason::Panicked(panic_message(panic.as_ref())), None));
+
         // A host that closes its transport logs the cause once, for all its groups.
         let is_host_stopping = self.is_hosted && matches!(reason, StopReason::Transport);
         if matches!(reason, StopReason::Shutdown) || is_host_stopping {
@@ -93,10 +95,12 @@ impl Supervisor {
         } else {
             tracing::error!(%replica, %reason, "stopping");
         }
+
         self.reason = Some(reason);
         self.withdraw();
-        let threads = self.threads.iter_mut().map(|(thread, end)| async move {
-            if timeout(END_TIMEOUT, end).await.is_err() {
+
+        let threads = self.threads.iter_mut().map(|(thread, ended_rx)| async move {
+            if timeout(END_TIMEOUT, ended_rx).await.is_err() {
                 tracing::warn!(%replica, thread, "a thread is stuck in a storage call");
             }
         });
@@ -105,6 +109,7 @@ impl Supervisor {
             end_applier(replica, applier),
             join_all(threads)
         );
+
         self.threads.clear();
         tracing::info!(%replica, "stopped");
     }
@@ -119,26 +124,35 @@ impl Supervisor {
             if status.role != Role::Observer {
                 status.role = Role::Follower;
             }
-            (status.leader, status.lease_until, status.transferring) = (None, None, None);
+
+            status.leader = None;
+            status.lease_until = None;
+            status.transferring = None;
             status.connectivity = Connectivity::Partial;
             status.connected_peers.clear();
             status.flows.clear();
         });
+
         shared.leadership.send_replace(Leadership::Unknown);
-        shared.events.send_modify(|state| (state.leader, state.is_leader) = (None, false));
+        shared.events.send_modify(|state| {
+            state.leader = None;
+            state.is_leader = false;
+        });
     }
 
     /// Makes [`crate::Node::stopped`] wait for the threads, which hold the directory's lock.
     fn wait_without_runtime(&mut self) {
-        let (mut threads, guard) = (core::mem::take(&mut self.threads), self.shared.delay_end());
+        let mut threads = core::mem::take(&mut self.threads);
+        let guard = self.shared.delay_end();
         let wait = move || {
-            let begin = Instant::now();
-            while !threads.is_empty() && begin.elapsed() < END_TIMEOUT {
+            let started_at = Instant::now();
+            while !threads.is_empty() && started_at.elapsed() < END_TIMEOUT {
                 std::thread::sleep(POLL_INTERVAL);
-                threads.retain_mut(|(_, end)| end.try_recv() == Err(TryRecvError::Empty));
+                threads.retain_mut(|(_, ended_rx)| ended_rx.try_recv() == Err(TryRecvError::Empty));
             }
             drop(guard);
         };
+
         // If no thread can be started, the others still end; they are just not waited for.
         let _ = std::thread::Builder::new().name("paxos-stop".to_owned()).spawn(wait);
     }
@@ -156,6 +170,7 @@ impl Drop for Supervisor {
             tracing::warn!(replica = %self.replica, %reason, "stopped");
             reason
         });
+
         if !self.threads.is_empty() {
             self.wait_without_runtime();
         }

@@ -23,37 +23,37 @@ use crate::shared::Closing;
 const FULL_WAIT: u32 = 4;
 const DOUBLINGS_MAX: u32 = 6;
 
-type Answer = oneshot::Sender<Result<Ballot, TransferError>>;
+type ReplySender = oneshot::Sender<Result<Ballot, TransferError>>;
 
 /// The state of leadership transfers.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    asked: Option<Asked>,
+    pending: Option<PendingTransfer>,
     /// The deadline for a successor during shutdown; `None` before shutdown begins.
     close_by: Option<Time>,
     /// A successor has been seen.
-    succeeded: bool,
-    /// The number of transfers attempted because of a full disk; `full_at` is when the next is
-    /// allowed.
-    full: u32,
-    full_at: Time,
+    has_successor: bool,
+    /// The number of transfers attempted because of a full disk; `full_disk_retry_at` is when the
+    /// next is allowed.
+    full_disk_attempts: u32,
+    full_disk_retry_at: Time,
 }
 
 /// A requested transfer in progress.
 #[derive(Debug)]
-struct Asked {
+struct PendingTransfer {
     to: ReplicaId,
     /// This node's ballot when the transfer began.
     ballot: Ballot,
     /// When to give up waiting for a new leader.
     deadline: Time,
-    answer: Answer,
+    answer: ReplySender,
 }
 
 impl Transfers {
     pub(super) fn due(&self) -> Option<Time> {
-        let asked = self.asked.as_ref().map(|asked| asked.deadline);
-        asked.into_iter().chain(self.close_by).min()
+        let pending = self.pending.as_ref().map(|pending| pending.deadline);
+        pending.into_iter().chain(self.close_by).min()
     }
 }
 
@@ -62,7 +62,10 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn start_transfers(&mut self, now: Time) {
         if self.shared.closing() == Closing::Graceful && self.transfers.close_by.is_none() {
             self.begin_shutdown_transfer(now);
-        } else if self.leads && self.room == DiskSpace::Full && self.transfers.full_at <= now {
+        } else if self.leads
+            && self.disk_space == DiskSpace::Full
+            && self.transfers.full_disk_retry_at <= now
+        {
             self.transfer_from_full_disk(now);
         }
     }
@@ -72,16 +75,17 @@ impl<W: Waiter> Driver<W> {
         let Some(to) = to.or_else(|| self.replica.transfer_candidates().first().copied()) else {
             return reply(answer, Err(self.no_target_error()));
         };
+
         let ballot = self.replica.leader();
         match (self.replica.transfer(to, now), ballot) {
             (Ok(()), Some(ballot)) => {
                 tracing::info!(replica = %self.id, %to, %ballot, "transferring leadership");
                 let deadline = now.after(self.config.election_timeout * 3);
-                if let Some(before) = self.transfers.asked.take() {
+                if let Some(previous) = self.transfers.pending.take() {
                     // A new transfer can start only after the previous one was aborted.
-                    reply(before.answer, Err(TransferError::GivenUp));
+                    reply(previous.answer, Err(TransferError::GivenUp));
                 }
-                self.transfers.asked = Some(Asked { to, ballot, deadline, answer });
+                self.transfers.pending = Some(PendingTransfer { to, ballot, deadline, answer });
             }
             (Ok(()), None) => unreachable!("a leader has a ballot"),
             (Err(error), _) => reply(answer, Err(TransferError::Refused(error))),
@@ -100,29 +104,31 @@ impl<W: Waiter> Driver<W> {
     /// Transfers leadership away from a full disk. Attempts rotate through the voters, because a
     /// target whose disk is also full does not take over.
     fn transfer_from_full_disk(&mut self, now: Time) {
-        let heirs = self.replica.transfer_candidates();
-        if heirs.is_empty() || self.replica.transferring().is_some() {
+        let candidates = self.replica.transfer_candidates();
+        if candidates.is_empty() || self.replica.transferring().is_some() {
             return;
         }
-        let to = heirs[self.transfers.full as usize % heirs.len()];
+
+        let to = candidates[self.transfers.full_disk_attempts as usize % candidates.len()];
         if self.replica.transfer(to, now).is_ok() {
             tracing::warn!(replica = %self.id, %to, "transferring leadership: the disk is full");
-            let doublings = self.transfers.full.min(DOUBLINGS_MAX);
+            let doublings = self.transfers.full_disk_attempts.min(DOUBLINGS_MAX);
             let wait = self.config.election_timeout * FULL_WAIT * (1 << doublings);
-            self.transfers.full_at = now.after(wait);
-            self.transfers.full = self.transfers.full.saturating_add(1);
+            self.transfers.full_disk_retry_at = now.after(wait);
+            self.transfers.full_disk_attempts = self.transfers.full_disk_attempts.saturating_add(1);
         }
     }
 
     /// Resets the backoff once the disk has space again.
-    pub(super) fn note_space(&mut self) {
-        (self.transfers.full, self.transfers.full_at) = (0, Time::ZERO);
+    pub(super) fn reset_transfer_backoff(&mut self) {
+        self.transfers.full_disk_attempts = 0;
+        self.transfers.full_disk_retry_at = Time::ZERO;
     }
 
     /// Returns whether to hold commands rather than reject them, since the next leader may have
     /// space.
     pub(super) fn holds_commands(&self) -> bool {
-        self.room == DiskSpace::Full && self.replica.transferring().is_some()
+        self.disk_space == DiskSpace::Full && self.replica.transferring().is_some()
     }
 
     /// Starts the transfer that precedes a shutdown.
@@ -146,20 +152,23 @@ impl<W: Waiter> Driver<W> {
         let Some(close_by) = self.transfers.close_by else {
             return true;
         };
-        if !self.leads && self.leader.is_some() && !self.transfers.succeeded {
-            self.transfers.succeeded = true;
+
+        if !self.leads && self.leader.is_some() && !self.transfers.has_successor {
+            self.transfers.has_successor = true;
             let linger = now.after(self.config.heartbeat_interval);
             self.transfers.close_by = Some(close_by.min(linger));
         }
-        let leads_on = self.leads && self.replica.transferring().is_none();
-        now < close_by && !leads_on
+
+        let still_leads = self.leads && self.replica.transferring().is_none();
+        now < close_by && !still_leads
     }
 
     /// Answers a transfer request once its outcome is known.
     pub(super) fn settle_transfer(&mut self, now: Time) {
-        let Some(Asked { to, ballot, deadline, .. }) = &self.transfers.asked else {
+        let Some(PendingTransfer { to, ballot, deadline, .. }) = &self.transfers.pending else {
             return;
         };
+
         let outcome = match self.replica.leader().filter(|leader| leader >= ballot) {
             Some(leader) if leader == *ballot => {
                 let in_flight = self.replica.transferring().is_some();
@@ -169,10 +178,11 @@ impl<W: Waiter> Driver<W> {
             Some(leader) => Some(Err(TransferError::OtherLeads(leader))),
             None => (*deadline <= now).then_some(Err(TransferError::NoLeader)),
         };
+
         if let Some(result) = outcome
-            && let Some(asked) = self.transfers.asked.take()
+            && let Some(pending) = self.transfers.pending.take()
         {
-            reply(asked.answer, result);
+            reply(pending.answer, result);
         }
     }
 
@@ -182,7 +192,7 @@ impl<W: Waiter> Driver<W> {
     }
 }
 
-fn reply(answer: Answer, result: Result<Ballot, TransferError>) {
+fn reply(answer: ReplySender, result: Result<Ballot, TransferError>) {
     // The caller may have stopped waiting.
     let _ = answer.send(result);
 }

@@ -34,7 +34,7 @@ pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.
 pub(crate) const AUDITS: u64 = 1 << 6;
 /// The backoff between announcements grows to this many election timeouts.
-const PAUSE_MAX: u32 = 64;
+const BACKOFF_MAX: u32 = 64;
 
 /// A peer's features and log level.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -45,16 +45,16 @@ struct Announcement {
 
 /// The next retry for a peer that has not announced itself.
 #[derive(Clone, Copy, Debug)]
-struct Question {
+struct Retry {
     at: Time,
-    pause: Duration,
+    backoff: Duration,
 }
 
 /// The announcements of the peers' current incarnations.
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
-    said: BTreeMap<ReplicaId, Announcement>,
-    questions: BTreeMap<ReplicaId, Question>,
+    announcements: BTreeMap<ReplicaId, Announcement>,
+    retries: BTreeMap<ReplicaId, Retry>,
     /// Peers that did not answer the first question in time.
     silent: BTreeSet<ReplicaId>,
 }
@@ -62,44 +62,52 @@ pub(crate) struct Releases {
 impl Releases {
     /// Returns whether the peer announced this feature.
     pub(super) fn knows(&self, peer: ReplicaId, feature: u64) -> bool {
-        self.said.get(&peer).is_some_and(|said| said.features & feature == feature)
+        self.announcements
+            .get(&peer)
+            .is_some_and(|announcement| announcement.features & feature == feature)
     }
 
     /// Returns whether the peer has announced features without this one, or is too old to announce
     /// any.
     pub(super) fn lacks(&self, peer: ReplicaId, feature: u64) -> bool {
-        (self.said.contains_key(&peer) || self.silent.contains(&peer)) && !self.knows(peer, feature)
+        (self.announcements.contains_key(&peer) || self.silent.contains(&peer))
+            && !self.knows(peer, feature)
     }
 
     /// Returns whether the peer has announced features without this one.
     pub(super) fn omits(&self, peer: ReplicaId, feature: u64) -> bool {
-        self.said.contains_key(&peer) && !self.knows(peer, feature)
+        self.announcements.contains_key(&peer) && !self.knows(peer, feature)
     }
 
     /// Returns the log level that each peer announced, if any.
     pub(super) fn levels(&self, peers: &[ReplicaId]) -> Vec<(ReplicaId, Option<Level>)> {
-        peers.iter().map(|peer| (*peer, self.said.get(peer).map(|said| said.known))).collect()
+        peers
+            .iter()
+            .map(|peer| {
+                (*peer, self.announcements.get(peer).map(|announcement| announcement.known))
+            })
+            .collect()
     }
 
     /// Forgets the announcement of a peer that reconnected, as it may run another release.
-    fn begins(&mut self, peer: ReplicaId, question: Question) {
-        self.said.remove(&peer);
+    fn on_connected(&mut self, peer: ReplicaId, retry: Retry) {
+        self.announcements.remove(&peer);
         self.silent.remove(&peer);
-        self.questions.insert(peer, question);
+        self.retries.insert(peer, retry);
     }
 
-    fn record(&mut self, peer: ReplicaId, said: Announcement) -> bool {
-        self.questions.remove(&peer);
-        self.said.insert(peer, said) != Some(said)
+    fn record(&mut self, peer: ReplicaId, announcement: Announcement) -> bool {
+        self.retries.remove(&peer);
+        self.announcements.insert(peer, announcement) != Some(announcement)
     }
 
     /// Returns the peers to ask again now, and doubles their backoff.
-    fn due(&mut self, now: Time, pause_max: Duration) -> Vec<ReplicaId> {
+    fn due(&mut self, now: Time, backoff_max: Duration) -> Vec<ReplicaId> {
         let mut due = Vec::new();
-        for (peer, question) in &mut self.questions {
-            if question.at <= now {
-                question.pause = (question.pause * 2).min(pause_max);
-                question.at = now.after(question.pause);
+        for (peer, retry) in &mut self.retries {
+            if retry.at <= now {
+                retry.backoff = (retry.backoff * 2).min(backoff_max);
+                retry.at = now.after(retry.backoff);
                 self.silent.insert(*peer);
                 due.push(*peer);
             }
@@ -109,20 +117,20 @@ impl Releases {
 
     /// Stops asking a disconnected peer. Its announcement stays valid until it reconnects.
     pub(super) fn on_down(&mut self, peer: ReplicaId) {
-        self.questions.remove(&peer);
+        self.retries.remove(&peer);
     }
 
     pub(super) fn wake_at(&self) -> Option<Time> {
-        self.questions.values().map(|question| question.at).min()
+        self.retries.values().map(|retry| retry.at).min()
     }
 }
 
 impl<W: Waiter> Driver<W> {
     /// Starts the negotiation with a newly connected peer.
-    pub(super) fn greet(&mut self, peer: ReplicaId, now: Time) {
-        let pause = self.config.election_timeout;
-        self.releases.begins(peer, Question { at: now.after(pause), pause });
-        self.peer_configs.begins(peer);
+    pub(super) fn begin_negotiation(&mut self, peer: ReplicaId, now: Time) {
+        let backoff = self.config.election_timeout;
+        self.releases.on_connected(peer, Retry { at: now.after(backoff), backoff });
+        self.peer_configs.on_connected(peer);
         self.history.forget(peer);
         self.approvals.forget(peer, now);
         self.announce(peer, true);
@@ -130,10 +138,11 @@ impl<W: Waiter> Driver<W> {
 
     /// Repeats the request to peers that have not answered.
     pub(super) fn retry_announcements(&mut self, now: Time) {
-        if self.releases.questions.is_empty() {
+        if self.releases.retries.is_empty() {
             return;
         }
-        for peer in self.releases.due(now, self.config.election_timeout * PAUSE_MAX) {
+
+        for peer in self.releases.due(now, self.config.election_timeout * BACKOFF_MAX) {
             if self.hosted.as_ref().is_some_and(|hosted| hosted.is_host(peer)) {
                 // It has not started this group yet.
                 self.releases.silent.remove(&peer);
@@ -147,7 +156,7 @@ impl<W: Waiter> Driver<W> {
         let features = FEATURES | if self.hosted.is_some() { MULTI_GROUP } else { 0 };
         let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
         let features = features | if self.auditor.is_some() { AUDITS } else { 0 };
-        let frame = HostFrame::Announce { origin: self.life, features, known, asks };
+        let frame = HostFrame::Announce { origin: self.incarnation, features, known, asks };
         // A lost request is retried.
         let _ = self.send_frame(to, Lane::Control, &frame);
     }
@@ -157,20 +166,24 @@ impl<W: Waiter> Driver<W> {
         &mut self,
         from: ReplicaId,
         origin: Incarnation,
-        (features, known): (u64, Level),
+        features: u64,
+        known: Level,
         asks: bool,
     ) {
         // Ignore an earlier incarnation: the current one may run another release.
         if self.incarnations.get(&from) != Some(&origin) {
             return;
         }
+
         if self.releases.record(from, Announcement { features, known }) {
             tracing::debug!(replica = %self.id, %from, features, %known, "peer announced its features");
             self.timer.published = None;
         }
+
         if asks {
             self.announce(from, false);
         }
+
         self.send_lineage(from);
         self.send_config(from, features);
         self.begin_readings(from);
@@ -196,17 +209,18 @@ mod tests {
     fn u5_announcement_lasts_for_peer_incarnation() {
         let mut releases = Releases::default();
         let second = Duration::from_secs(1);
-        let question = || Question { at: Time::ZERO.after(second), pause: second };
-        let said = Announcement { features: DIGESTS, known: level(0, 3) };
-        releases.begins(PEER, question());
+        let retry = || Retry { at: Time::ZERO.after(second), backoff: second };
+        let announcement = Announcement { features: DIGESTS, known: level(0, 3) };
+        releases.on_connected(PEER, retry());
         assert!(!releases.knows(PEER, DIGESTS));
         assert_eq!(releases.levels(&[PEER]), [(PEER, None)]);
-        assert!(releases.record(PEER, said));
-        assert!(!releases.record(PEER, said), "the announcement is unchanged");
+        assert!(releases.record(PEER, announcement));
+        assert!(!releases.record(PEER, announcement), "the announcement is unchanged");
         assert!(releases.knows(PEER, DIGESTS) && !releases.knows(PEER, 2));
+
         releases.on_down(PEER);
         assert_eq!(releases.levels(&[PEER]), [(PEER, Some(level(0, 3)))]);
-        releases.begins(PEER, question());
+        releases.on_connected(PEER, retry());
         assert!(!releases.knows(PEER, DIGESTS), "the peer may have changed release");
         assert_eq!(releases.levels(&[PEER]), [(PEER, None)]);
     }
@@ -214,8 +228,10 @@ mod tests {
     #[test]
     fn silent_peer_is_polled_with_backoff() {
         let mut releases = Releases::default();
-        let (second, most) = (Duration::from_secs(1), Duration::from_secs(64));
-        releases.begins(PEER, Question { at: Time::ZERO.after(second), pause: second });
+        let second = Duration::from_secs(1);
+        let most = Duration::from_secs(64);
+        releases.on_connected(PEER, Retry { at: Time::ZERO.after(second), backoff: second });
+
         let mut asked = Vec::new();
         for now in 0..400 {
             let now_at = Time::ZERO.after(Duration::from_secs(now));
@@ -223,6 +239,7 @@ mod tests {
                 asked.push(now);
             }
         }
+
         assert_eq!(asked, [1, 3, 7, 15, 31, 63, 127, 191, 255, 319, 383]);
         releases.on_down(PEER);
         assert_eq!(releases.wake_at(), None);

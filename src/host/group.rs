@@ -109,23 +109,24 @@ impl<M: StateMachine> GroupBuilder<M> {
         let Resources { store, switch, clock, meters, config, .. } = host.resources();
         options.check(config)?;
         switch.admit(group).await.map_err(|_| HostError::Stopped)?;
-        let (done_sender, done) = mpsc::unbounded_channel();
-        let recovery = store.attach(group, done_sender.clone()).await?;
+        let (events_tx, events_rx) = mpsc::unbounded_channel();
+        let recovery = store.attach(group, events_tx.clone()).await?;
         let prepared = prepare(recovery, &mut machine, |snapshots, _, init| {
-            Ok(store.start_snapshots(snapshots, group, done_sender.clone(), init))
+            Ok(store.start_snapshots(snapshots, group, events_tx.clone(), init))
         });
-        let Prepared { journal, recovered, shelf, kept, ends } = prepared.await?;
+        let Prepared { journal, recovered, snapshot_init, session_state, workers } =
+            prepared.await?;
         let members = recovered.format.membership.members().map(|member| member.id);
         let (port, link) = switch.connect(group, members);
         let environment = Environment {
             clock: Arc::clone(clock),
             transport: Box::new(port),
             journal,
-            shelf,
-            kept,
+            snapshot_init,
+            session_state,
             meters: Arc::new(meters.sharing_histograms()),
-            done_sender,
-            done,
+            events_tx,
+            events_rx,
             recovered,
         };
         let mut config = config.clone();
@@ -140,7 +141,7 @@ impl<M: StateMachine> GroupBuilder<M> {
         }
         host.register(node.place, Arc::clone(&shared));
         let applying = isolated(applier.run().in_current_span(), host.slow_threads());
-        let mut supervisor = Supervisor::new(host.id(), shared, ends);
+        let mut supervisor = Supervisor::new(host.id(), shared, workers);
         // Removal from group 0 is removal from the cluster.
         supervisor.set_hosted(group != GroupId::default());
         tokio::spawn(supervisor.run(driver, tokio::spawn(applying)).in_current_span());

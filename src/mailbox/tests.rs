@@ -55,7 +55,8 @@ fn callers_are_released_when_the_apply_task_has_ended() {
     let (sender, receiver) = apply_queue();
     let register = || {
         let (waiter, outcome) = oneshot::channel::<()>();
-        let waiting = Waiting { waiter, deadline: Time::ZERO, load: Load::default(), place: None };
+        let waiting =
+            Waiting { waiter, deadline: Time::ZERO, load: Load::default(), position: None };
         sender.send(ApplyMsg::Register(1, vec![Callers::One(waiting)]));
         outcome
     };

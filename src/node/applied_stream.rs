@@ -55,7 +55,7 @@ pub struct AppliedStream<C> {
     events: watch::Receiver<NodeEventState>,
     next: Slot,
     page: VecDeque<Value>,
-    ordered: Option<oneshot::Receiver<Page>>,
+    page_rx: Option<oneshot::Receiver<Page>>,
 }
 
 impl<C> fmt::Debug for AppliedStream<C> {
@@ -69,9 +69,10 @@ impl<C: 'static> AppliedStream<C> {
     where
         C: Send,
     {
-        let (events, next) = (shared.events.subscribe(), from.max(Slot::FIRST));
+        let events = shared.events.subscribe();
+        let next = from.max(Slot::FIRST);
         let decode_command = replay::decode;
-        Self { shared, codec, decode_command, events, next, page: VecDeque::new(), ordered: None }
+        Self { shared, codec, decode_command, events, next, page: VecDeque::new(), page_rx: None }
     }
 
     /// Waits for the next applied slot.
@@ -96,7 +97,7 @@ impl<C: 'static> AppliedStream<C> {
     /// Waits for the next applied slot and returns it undecoded. Cancel safe.
     pub(super) async fn next_value(&mut self) -> Result<(Slot, Value), StreamEnd> {
         while self.page.is_empty() {
-            self.turn_page().await?;
+            self.load_page().await?;
         }
         let value = self.page.pop_front().expect("the page is not empty");
         let slot = self.next;
@@ -114,9 +115,10 @@ impl<C: 'static> AppliedStream<C> {
         })
     }
 
-    async fn turn_page(&mut self) -> Result<(), StreamEnd> {
-        if self.ordered.is_none() {
-            let (next, mut stopped) = (self.next, self.shared.stopped.subscribe());
+    async fn load_page(&mut self) -> Result<(), StreamEnd> {
+        if self.page_rx.is_none() {
+            let next = self.next;
+            let mut stopped = self.shared.stopped.subscribe();
             tokio::select! {
                 biased;
                 _ = self.events.wait_for(|state| state.applied >= next) => {}
@@ -124,16 +126,18 @@ impl<C: 'static> AppliedStream<C> {
             }
             let (answer, page) = oneshot::channel();
             self.shared.request(Control::Page(PageRequest { from: next, answer }));
-            self.ordered = Some(page);
+            self.page_rx = Some(page);
         }
-        let Some(page) = &mut self.ordered else { unreachable!("the page was requested") };
+
+        let Some(page) = &mut self.page_rx else { unreachable!("the page was requested") };
         let mut stopped = self.shared.stopped.subscribe();
         let page = tokio::select! {
             biased;
             page = page => page.unwrap_or(Err(StreamEnd::Stopped)),
             _ = stopped.wait_for(Option::is_some) => Err(StreamEnd::Stopped),
         };
-        self.ordered = None;
+
+        self.page_rx = None;
         self.page = page?.into();
         Ok(())
     }
@@ -148,15 +152,18 @@ impl<C: 'static> AppliedStream<C> {
         let Value::Batch(batch) = value else {
             return Ok(AppliedSlot::Skipped(slot));
         };
-        let told = |kind| matches!(kind, CommandKind::Apply | CommandKind::InSession { .. });
+
+        let is_for_machine =
+            |kind| matches!(kind, CommandKind::Apply | CommandKind::InSession { .. });
         let applied = batch.commands().iter().enumerate().filter(|(position, command)| {
-            told(command.kind) && omitted.binary_search(position).is_err()
+            is_for_machine(command.kind) && omitted.binary_search(position).is_err()
         });
         let mut commands = Vec::new();
         for (_, command) in applied {
             (self.decode_command)(&*self.codec, command, &mut commands)
                 .map_err(|error| StreamEnd::Undecodable { slot, what: error.to_string() })?;
         }
+
         if commands.is_empty() {
             return Ok(AppliedSlot::Skipped(slot));
         }

@@ -30,14 +30,14 @@ use crate::machine::{SnapshotError, StateMachine};
 use crate::mailbox::{Image, WorkerEvent, apply_queue};
 use crate::metrics::Meters;
 use crate::node::machine_checks::{check_applied, implements_restore, last_stored};
-use crate::node::{Node, Place as Home};
+use crate::node::{Node, Place};
 use crate::options::NodeOptions;
 use crate::shared::Shared;
 use crate::snapshot::frame::Name;
-use crate::snapshot::image::{self, Place};
+use crate::snapshot::image::{self, ReadMode};
 use crate::snapshot::rate_limit::RateLimiter;
 use crate::status::Published;
-use crate::worker::apply::{Applier, ReplyTo, recall};
+use crate::worker::apply::{Applier, ReplyTo, restore_image};
 use crate::worker::dedup::SessionState;
 use crate::worker::journal::{Journal, Recovery};
 use crate::worker::{log_codec, snapshot};
@@ -146,42 +146,47 @@ impl<M: StateMachine> Builder<M> {
         let storage = self.storage.ok_or(StartError::Missing("storage"))?;
         let transport = self.transport.ok_or(StartError::Missing("transport"))?;
         let meters = Arc::new(Meters::new());
-        let (done_sender, done) = mpsc::unbounded_channel();
+        let (events_tx, events_rx) = mpsc::unbounded_channel();
         let clock = Arc::new(SystemClock::start());
         let nonce = clock.seed() as u32;
         let recovery =
-            Journal::start(storage, nonce, Arc::clone(&meters), done_sender.clone()).await?;
+            Journal::start(storage, nonce, Arc::clone(&meters), events_tx.clone()).await?;
         if let [recovered] = &recovery.groups[..] {
             check_transport(transport.as_ref(), recovered.format.replica, &self.config)?;
         }
-        let pace = RateLimiter::new(self.options.snapshot_write_bytes_per_second);
-        let prepared = prepare(recovery, &mut machine, |store, group, shelf| {
+
+        let rate_limiter = RateLimiter::new(self.options.snapshot_write_bytes_per_second);
+        let prepared = prepare(recovery, &mut machine, |store, group, snapshot_init| {
             let (jobs_tx, end) =
-                snapshot::start(store, group, (pace, clock.clone()), done_sender.clone())?;
-            shelf.jobs_tx = Some(jobs_tx);
+                snapshot::start(store, group, rate_limiter, clock.clone(), events_tx.clone())?;
+            snapshot_init.jobs_tx = Some(jobs_tx);
             Ok(end)
         });
-        let Prepared { journal, recovered, shelf, kept, ends } = prepared.await?;
+
+        let Prepared { journal, recovered, snapshot_init, session_state, workers } =
+            prepared.await?;
         let replica = recovered.format.replica;
         let environment = Environment {
             clock,
             transport,
             journal,
-            shelf,
-            kept,
+            snapshot_init,
+            session_state,
             meters,
-            done_sender,
-            done,
+            events_tx,
+            events_rx,
             recovered,
         };
+
         let Parts { node, mut driver, mut applier, shared } =
             assemble(environment, machine, self.codec, self.config, self.options)?;
         driver.set_commit_delay(self.commit_delay);
         if self.audit_dir.is_some_and(|dir| applier.enable_audits(&dir, node.place.group)) {
             driver.enable_audits(Budget::default());
         }
+
         let applier = tokio::spawn(applier.run());
-        tokio::spawn(Supervisor::new(replica, shared, ends).run(driver, applier));
+        tokio::spawn(Supervisor::new(replica, shared, workers).run(driver, applier));
         Ok(node)
     }
 }
@@ -195,7 +200,8 @@ pub(crate) fn check_transport(
     if transport.replica() != storage {
         return Err(StartError::Replicas { storage, transport: transport.replica() });
     }
-    let (carried, needed) = (transport.frame_bytes_max(), config.message_bytes_max());
+    let carried = transport.frame_bytes_max();
+    let needed = config.message_bytes_max();
     if needed > carried { Err(StartError::Frames { carried, needed }) } else { Ok(()) }
 }
 
@@ -203,10 +209,10 @@ pub(crate) fn check_transport(
 pub(crate) struct Prepared {
     pub(crate) journal: Journal,
     pub(crate) recovered: Recovered,
-    pub(crate) shelf: SnapshotInit,
-    pub(crate) kept: SessionState,
+    pub(crate) snapshot_init: SnapshotInit,
+    pub(crate) session_state: SessionState,
     /// The name of each worker, and a channel that resolves when it has finished.
-    pub(crate) ends: Vec<(&'static str, oneshot::Receiver<()>)>,
+    pub(crate) workers: Vec<(&'static str, oneshot::Receiver<()>)>,
 }
 
 /// Restores the state machine of the one recovered group, and calls `start_snapshots` if both the
@@ -222,16 +228,24 @@ pub(crate) async fn prepare<M: StateMachine>(
 ) -> Result<Prepared, StartError> {
     let Recovery { journal, groups, snapshots, weights, end } = recovery;
     let mut recovered = one_group(groups)?;
-    let mut ends: Vec<_> = end.into_iter().map(|end| ("journal", end)).collect();
-    let (bounds, stored) = (Bounds::default(), last_stored(&recovered));
-    let Restored { kept, mut shelf, store } =
-        restore_at_startup(snapshots, &mut recovered, machine, bounds, Place::Aside).await?;
-    check_applied(machine, stored)?;
-    let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
+    let mut workers: Vec<_> = end.into_iter().map(|end| ("journal", end)).collect();
+    let bounds = Bounds::default();
+    let last_slot = last_stored(&recovered);
+    let Restored { session_state, mut snapshot_init, store } =
+        restore_at_startup(snapshots, &mut recovered, machine, bounds, ReadMode::BlockingPool)
+            .await?;
+    check_applied(machine, last_slot)?;
+
+    let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
     // Later slots are counted when they are replayed.
-    shelf.weights = weights.into_iter().filter(|(slot, _)| *slot <= reached).collect();
+    snapshot_init.weights =
+        weights.into_iter().filter(|(slot, _)| *slot <= snapshot_slot).collect();
+
     if let Some(store) = store {
-        ends.push(("snapshots", start_snapshots(store, recovered.format.group, &mut shelf)?));
+        workers.push((
+            "snapshots",
+            start_snapshots(store, recovered.format.group, &mut snapshot_init)?,
+        ));
     } else {
         tracing::info!(
             replica = %recovered.format.replica,
@@ -239,7 +253,7 @@ pub(crate) async fn prepare<M: StateMachine>(
              the log is never trimmed"
         );
     }
-    Ok(Prepared { journal, recovered, shelf, kept, ends })
+    Ok(Prepared { journal, recovered, snapshot_init, session_state, workers })
 }
 
 /// The parts of a node that differ between production and the simulator.
@@ -247,20 +261,20 @@ pub(crate) struct Environment {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) journal: Journal,
-    pub(crate) shelf: SnapshotInit,
+    pub(crate) snapshot_init: SnapshotInit,
     /// From the newest snapshot, or empty.
-    pub(crate) kept: SessionState,
+    pub(crate) session_state: SessionState,
     pub(crate) meters: Arc<Meters>,
     /// The channel from the workers to the driver.
-    pub(crate) done_sender: mpsc::UnboundedSender<WorkerEvent>,
-    pub(crate) done: mpsc::UnboundedReceiver<WorkerEvent>,
+    pub(crate) events_tx: mpsc::UnboundedSender<WorkerEvent>,
+    pub(crate) events_rx: mpsc::UnboundedReceiver<WorkerEvent>,
     pub(crate) recovered: Recovered,
 }
 
 /// The state after restoring a snapshot at startup.
 pub(crate) struct Restored {
-    pub(crate) kept: SessionState,
-    pub(crate) shelf: SnapshotInit,
+    pub(crate) session_state: SessionState,
+    pub(crate) snapshot_init: SnapshotInit,
     /// The snapshot store, if both the state machine and the storage support snapshots.
     pub(crate) store: Option<Box<dyn SnapshotStore>>,
 }
@@ -272,61 +286,68 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     recovered: &mut Recovered,
     machine: &mut M,
     bounds: Bounds,
-    place: Place,
+    read_mode: ReadMode,
 ) -> Result<Restored, StartError> {
     let mut restored = Restored {
-        kept: SessionState { table: SessionTable::new(bounds), level: Level::default() },
-        shelf: SnapshotInit { trimmed: recovered.trimmed, ..SnapshotInit::default() },
+        session_state: SessionState { table: SessionTable::new(bounds), level: Level::default() },
+        snapshot_init: SnapshotInit { trimmed: recovered.trimmed, ..SnapshotInit::default() },
         store: None,
     };
     let Some(mut store) = store else { return Ok(restored) };
+
     let group = recovered.format.group;
-    restored.shelf.known = store.list(group).map_err(StartError::Storage)?;
-    restored.shelf.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
-    restored.shelf.checkpoints = Checkpoints::load(store.as_mut(), group);
-    let (replica, trimmed) = (recovered.format.replica, recovered.trimmed);
+    restored.snapshot_init.known = store.list(group).map_err(StartError::Storage)?;
+    restored.snapshot_init.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
+    restored.snapshot_init.checkpoints = Checkpoints::load(store.as_mut(), group);
+
+    let replica = recovered.format.replica;
+    let trimmed = recovered.trimmed;
     let mut included = machine.applied();
-    let mut first = None;
+    let mut first_failure = None;
     let can_restore = implements_restore(machine);
+
     while let Some(meta) = recovered.snapshot.take() {
         let slot = meta.slot;
-        match restore(store.as_mut(), &meta, machine, (included, bounds), place).await? {
-            Ok(kept) => {
+        match restore(store.as_mut(), &meta, machine, included, bounds, read_mode).await? {
+            Ok(session_state) => {
                 tracing::info!(%replica, %slot, "restored a snapshot");
-                restored.kept = kept;
+                restored.session_state = session_state;
                 recovered.snapshot = Some(meta);
                 break;
             }
             // The snapshot is intact, and replaying from an older one would stop at the same level.
-            Err(why @ SnapshotError::Level { .. }) => {
-                return Err(StartError::Restore { slot, trimmed, why });
+            Err(error @ SnapshotError::Level { .. }) => {
+                return Err(StartError::Restore { slot, trimmed, why: error });
             }
-            Err(why) => {
-                tracing::error!(%replica, %slot, %why, "a snapshot cannot be restored");
-                restored.shelf.unfit.push(Name::of(&meta));
-                let known = &mut restored.shelf.known;
+            Err(error) => {
+                tracing::error!(%replica, %slot, %error, "a snapshot cannot be restored");
+                restored.snapshot_init.unrestorable.push(Name::of(&meta));
+                let known = &mut restored.snapshot_init.known;
                 known.retain(|known| known.slot < slot);
-                let (newest, why) = first.take().unwrap_or((slot, why));
+
+                let (newest, error) = first_failure.take().unwrap_or((slot, error));
                 // The failed attempt may have changed the state, so the older snapshot must replace
                 // it.
                 if slot > included && can_restore {
                     included = Slot::ZERO;
                 }
+
                 let Some(older) = known.last().filter(|older| older.slot >= trimmed) else {
                     if trimmed == Slot::ZERO && !can_restore {
                         // The state is untouched and the log is complete: replay it.
                         break;
                     }
-                    return Err(StartError::Restore { slot: newest, trimmed, why });
+                    return Err(StartError::Restore { slot: newest, trimmed, why: error });
                 };
                 recovered.snapshot = Some(older.clone());
-                first = Some((newest, why));
+                first_failure = Some((newest, error));
             }
         }
     }
+
     // Applied slots that the log lost can reach peers only through a new snapshot.
     let lost = recovered.lost.iter().rfind(|slot| **slot <= included);
-    restored.shelf.lacks = lost.copied().unwrap_or_default();
+    restored.snapshot_init.lost_slot = lost.copied().unwrap_or_default();
     restored.store = supports_snapshots(machine, can_restore, replica).await.then_some(store);
     Ok(restored)
 }
@@ -354,15 +375,16 @@ async fn restore<M: StateMachine>(
     store: &mut dyn SnapshotStore,
     meta: &SnapshotMeta,
     machine: &mut M,
-    (included, bounds): (Slot, Bounds),
-    place: Place,
+    included: Slot,
+    bounds: Bounds,
+    read_mode: ReadMode,
 ) -> Result<Result<SessionState, SnapshotError>, StartError> {
     let Some(reader) = store.open(meta).map_err(StartError::Storage)? else {
         let gone = std::io::Error::new(std::io::ErrorKind::NotFound, "its image is gone");
         return Ok(Err(SnapshotError::Io(gone)));
     };
-    let image = Image(image::stream(reader, meta, place));
-    Ok(recall(machine, included, meta, image, bounds).await)
+    let image = Image(image::stream(reader, meta, read_mode));
+    Ok(restore_image(machine, included, meta, image, bounds).await)
 }
 
 /// An assembled node. The caller must poll the driver and the applier.
@@ -381,46 +403,59 @@ pub(crate) fn assemble<M: StateMachine>(
     config: Config,
     options: NodeOptions,
 ) -> Result<Parts<M>, StartError> {
-    let Environment { clock, transport, journal, mut shelf, kept, meters, .. } = environment;
-    let Environment { done_sender, done, recovered, .. } = environment;
-    let (format, life, now) = (recovered.format.clone(), recovered.incarnation, clock.now());
+    let Environment { clock, transport, journal, mut snapshot_init, session_state, meters, .. } =
+        environment;
+    let Environment { events_tx, events_rx, recovered, .. } = environment;
+    let format = recovered.format.clone();
+    let incarnation = recovered.incarnation;
+    let now = clock.now();
     // The session table is rebuilt from the newest snapshot and the log after it.
-    let reached = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
+    let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
     let (replica, mut history) =
-        recover(&config, recovered, &mut shelf, reached, clock.seed(), now)?;
-    announce(&format, life, machine.applied());
-    trace_start(&options, &replica, reached, now);
+        recover(&config, recovered, &mut snapshot_init, snapshot_slot, clock.seed(), now)?;
+    log_start(&format, incarnation, machine.applied());
+    trace_start(&options, &replica, snapshot_slot, now);
+
     let published = Published::first(&replica, transport.counters());
-    let (known, time) = (Level::known(machine.level()), Arc::clone(&clock));
-    let shared = Shared::new(&options, &config, time, meters, published, known);
+    let known = Level::known(machine.level());
+    let shared = Shared::new(&options, &config, Arc::clone(&clock), meters, published, known);
     if let Some(inspector) = codec.inspector() {
         let checker = Checker::new(inspector.schema, known.machine, history.attachment());
         history.attach(&checker.lineage());
         shared.checker.get_or_init(|| Arc::new(checker));
     }
-    let client = client_id(format.replica, life);
-    let (requests_sender, requests) = mpsc::unbounded_channel();
-    let (apply, items) = apply_queue();
+
+    let client = client_id(format.replica, incarnation);
+    let (requests_tx, requests) = mpsc::unbounded_channel();
+    let (apply_tx, apply_rx) = apply_queue();
     let log_codec = log_codec::checked(&codec, &shared);
-    let applier =
-        Applier::new(machine, kept, log_codec, client, items, done_sender, Arc::clone(&shared));
+    let applier = Applier::new(
+        machine,
+        session_state,
+        log_codec,
+        client,
+        apply_rx,
+        events_tx,
+        Arc::clone(&shared),
+    );
+
     let timeout = options.request_timeout;
-    let node = Node::new(Home::of(&format), Arc::clone(&shared), timeout, codec, requests_sender);
+    let node = Node::new(Place::of(&format), Arc::clone(&shared), timeout, codec, requests_tx);
     let parts = DriverParts {
         format,
         replica,
         history,
-        reached,
+        snapshot_slot,
         config,
         options,
         clock,
         shared: Arc::clone(&shared),
         transport,
         journal,
-        snapshots: shelf,
+        snapshots: snapshot_init,
         requests,
-        done,
-        apply,
+        worker_events: events_rx,
+        apply_tx,
     };
     let driver = Driver::new(parts, now);
     Ok(Parts { node, driver, applier, shared })
@@ -438,27 +473,28 @@ impl<M: StateMachine> Builder<M> {
 fn recover(
     config: &Config,
     recovered: Recovered,
-    shelf: &mut SnapshotInit,
-    reached: Slot,
+    snapshot_init: &mut SnapshotInit,
+    snapshot_slot: Slot,
     seed: u64,
     now: Time,
 ) -> Result<(Replica, HistoryCheck), StartError> {
-    let checkpoints = core::mem::take(&mut shelf.checkpoints);
+    let checkpoints = core::mem::take(&mut snapshot_init.checkpoints);
     let history = HistoryCheck::new(checkpoints, recovered.snapshot.as_ref(), recovered.committed);
-    let replica = Replica::recover(config.clone(), recovered, reached, seed, now);
+    let replica = Replica::recover(config.clone(), recovered, snapshot_slot, seed, now);
     Ok((replica.map_err(StartError::Recover)?, history))
 }
 
 /// Reports the start to the trace sink.
-fn trace_start(options: &NodeOptions, replica: &Replica, reached: Slot, now: Time) {
-    let started = Event::Started { incarnation: replica.incarnation(), applied: reached };
+fn trace_start(options: &NodeOptions, replica: &Replica, snapshot_slot: Slot, now: Time) {
+    let started = Event::Started { incarnation: replica.incarnation(), applied: snapshot_slot };
     options.trace.iter().for_each(|sink| sink.event(now, replica.status().replica, &started));
 }
 
 /// Logs the start, and warns about an even number of voters.
-fn announce(format: &Format, life: Incarnation, includes: Slot) {
-    tracing::info!(replica = %format.replica, %life, %includes, "starting");
-    let (voters, rule) = (format.membership.voters().len(), format.membership.quorums().rule());
+fn log_start(format: &Format, incarnation: Incarnation, includes: Slot) {
+    tracing::info!(replica = %format.replica, life = %incarnation, %includes, "starting");
+    let voters = format.membership.voters().len();
+    let rule = format.membership.quorums().rule();
     if voters.is_multiple_of(2) && *rule == QuorumRule::Majority {
         tracing::warn!(voters, "{voters} voters survive no more failures than {}", voters - 1);
     }

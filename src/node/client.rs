@@ -20,14 +20,14 @@ use tokio::sync::{mpsc, oneshot};
 use crate::codec::CommandCodec;
 use crate::error::{ClientError, RaiseError, Rejection, Uncertainty};
 use crate::machine::StateMachine;
-use crate::node::raise::target;
+use crate::node::raise::target_level;
 use crate::pipeline::admission::ClientBucket;
 use crate::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::pipeline::run::Retry;
 use crate::request::{Applied, Consistency, Delivery, SessionRequest};
 use crate::shared::{Closing, Shared};
 use crate::wire::payload::{self, Payload};
-use crate::worker::apply::{Failed, Replied, ReplyTo};
+use crate::worker::apply::{Failed, ReplySender, ReplyTo};
 
 /// Sends commands and queries to a local [`crate::Node`]. Cheap to clone and safe to share.
 ///
@@ -63,7 +63,7 @@ pub struct Client<M: StateMachine> {
     requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
     timeout: Duration,
     /// Shared by clones, which therefore share one fair share.
-    lane: ClientBucket,
+    bucket: ClientBucket,
 }
 
 impl<M: StateMachine> Clone for Client<M> {
@@ -73,7 +73,7 @@ impl<M: StateMachine> Clone for Client<M> {
             codec: Arc::clone(&self.codec),
             requests: self.requests.clone(),
             timeout: self.timeout,
-            lane: self.lane,
+            bucket: self.bucket,
         }
     }
 }
@@ -91,13 +91,13 @@ impl<M: StateMachine> Client<M> {
         requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
         timeout: Duration,
     ) -> Self {
-        let lane = shared.next_bucket();
-        Self { shared, codec, requests, timeout, lane }
+        let bucket = shared.next_bucket();
+        Self { shared, codec, requests, timeout, bucket }
     }
 
     /// Returns a client of the same node with its own fair share.
     pub(crate) fn another(&self) -> Self {
-        Self { lane: self.shared.next_bucket(), ..self.clone() }
+        Self { bucket: self.shared.next_bucket(), ..self.clone() }
     }
 
     /// Sets this client's request timeout. A timeout is reported at most 100 ms late.
@@ -185,6 +185,7 @@ impl<M: StateMachine> Client<M> {
         self.wait_for_level().await?;
         let payload = self.encode(&command)?;
         drop(command);
+
         let deadline = self.deadline();
         match delivery {
             Delivery::ExactlyOnce => self.execute_once(payload, deadline, ReplyTo::Command).await,
@@ -261,26 +262,26 @@ impl<M: StateMachine> Client<M> {
         &self,
         name: Option<SessionRequest>,
         payload: Payload,
-        waits: fn(Replied<T>) -> ReplyTo<M>,
+        make_waiter: fn(ReplySender<T>) -> ReplyTo<M>,
     ) -> Result<Applied<T>, ClientError> {
-        let stamp = match name {
+        let tag = match name {
             None => SessionTag::Single,
             Some(SessionRequest { session, request, acknowledged_below }) => {
                 let kind = CommandKind::InSession { session, request };
-                SessionTag::Given(Box::new((kind, acknowledged_below)))
+                SessionTag::Explicit(Box::new((kind, acknowledged_below)))
             }
         };
-        self.send_once(stamp, payload, self.deadline(), waits).await
+        self.send_once(tag, payload, self.deadline(), make_waiter).await
     }
 
     /// Replicates a control command, which the state machine does not see.
     pub(crate) async fn arrange(&self, kind: CommandKind) -> Result<Slot, ClientError> {
-        let (answer, slot) = oneshot::channel();
-        let stamp = SessionTag::Given(Box::new((kind, RequestNumber::default())));
-        let asked = RequestKind::Command(stamp, Payload::default());
-        self.ask(asked, self.deadline(), ReplyTo::Session(answer), Attempt::First)?;
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let tag = SessionTag::Explicit(Box::new((kind, RequestNumber::default())));
+        let request_kind = RequestKind::Command(tag, Payload::default());
+        self.enqueue(request_kind, self.deadline(), ReplyTo::Session(reply_tx), Attempt::First)?;
         // The node stopped while it held the request.
-        slot.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
+        reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
     }
 
     fn encode(&self, command: &M::Command) -> Result<Payload, ClientError> {
@@ -318,7 +319,8 @@ impl<M: StateMachine> Client<M> {
 
     /// Checks that the log's level allows this command. Rule U3.
     pub(crate) fn admit(&self, command: &M::Command) -> Result<(), ClientError> {
-        let (needed, raised) = (M::level_of(command), self.shared.level().machine);
+        let needed = M::level_of(command);
+        let raised = self.shared.level().machine;
         if needed > raised {
             return Err(ClientError::Rejected(Rejection::Level { needed, raised }));
         }
@@ -328,9 +330,9 @@ impl<M: StateMachine> Client<M> {
     /// Implements [`crate::Node::raise_level`]. Rule U1.
     pub(crate) async fn raise(&self, level: u32) -> Result<Level, RaiseError> {
         let peers = self.shared.published(|published| published.levels.clone());
-        let level = target(level, self.shared.known, peers)?;
-        let arranged = self.arrange(CommandKind::Raise { level }).await;
-        arranged.map_err(RaiseError::Client)?;
+        let level = target_level(level, self.shared.known, peers)?;
+        let result = self.arrange(CommandKind::Raise { level }).await;
+        result.map_err(RaiseError::Client)?;
         Ok(self.shared.level())
     }
 
@@ -348,38 +350,44 @@ impl<M: StateMachine> Client<M> {
         &self,
         payload: Payload,
         deadline: Time,
-        waits: fn(Replied<T>) -> ReplyTo<M>,
+        make_waiter: fn(ReplySender<T>) -> ReplyTo<M>,
     ) -> Result<Applied<T>, ClientError> {
-        let spare = RetryPayload::of(&payload);
+        let retry_payload = RetryPayload::of(&payload);
         let mut payload = Some(payload);
-        let (mut retry, mut lost) = (None::<Retry>, None);
+        let mut retry = None::<Retry>;
+        let mut lost_session = None;
         let mut attempt = Attempt::First;
+
         loop {
-            let stamp = match &retry {
+            let tag = match &retry {
                 Some(Retry::Alone(ticket)) => {
-                    SessionTag::Own(ticket.place, ticket.acknowledged_below())
+                    SessionTag::Own(ticket.position, ticket.acknowledged_below())
                 }
                 Some(Retry::InRun(member)) => SessionTag::Run(member.clone()),
-                None => SessionTag::Next { lost },
+                None => SessionTag::Next { lost: lost_session },
             };
-            let payload = payload.take().unwrap_or_else(|| spare.payload());
-            let failed = match self.send(stamp, payload, (deadline, attempt), waits).await {
+
+            let payload = payload.take().unwrap_or_else(|| retry_payload.payload());
+            let failed = match self.send(tag, payload, deadline, attempt, make_waiter).await {
                 Ok(applied) => return Ok(applied),
                 Err(failed) => failed,
             };
             retry = failed.retry.or(retry);
-            let late = || self.shared.clock.now() >= deadline;
-            match attempt.judge(Err(failed.error)) {
+
+            let is_late = || self.shared.clock.now() >= deadline;
+            match attempt.next_step(Err(failed.error)) {
                 Next::Done(outcome) => return outcome,
                 // Without its number a retry would be a different request.
-                Next::Again(why) if late() || retry.is_none() => {
-                    return Err(ClientError::Unknown(why));
+                Next::Retry(reason) if is_late() || retry.is_none() => {
+                    return Err(ClientError::Unknown(reason));
                 }
-                Next::Again(why) => attempt = Attempt::After(why),
-                Next::Anew if late() => {
+                Next::Retry(reason) => attempt = Attempt::After(reason),
+                Next::RetryInNewSession if is_late() => {
                     return Err(ClientError::Rejected(Rejection::SessionUnknown));
                 }
-                Next::Anew => lost = retry.take().map(|retry| retry.ticket().place.session),
+                Next::RetryInNewSession => {
+                    lost_session = retry.take().map(|retry| retry.ticket().position.session);
+                }
             }
             self.shared.meters.requests_again.add(1);
         }
@@ -388,12 +396,12 @@ impl<M: StateMachine> Client<M> {
     /// Sends a command once, outside the node's session.
     async fn send_once<T>(
         &self,
-        stamp: SessionTag,
+        tag: SessionTag,
         payload: Payload,
         deadline: Time,
-        waits: fn(Replied<T>) -> ReplyTo<M>,
+        make_waiter: fn(ReplySender<T>) -> ReplyTo<M>,
     ) -> Result<Applied<T>, ClientError> {
-        let outcome = self.send(stamp, payload, (deadline, Attempt::First), waits).await;
+        let outcome = self.send(tag, payload, deadline, Attempt::First, make_waiter).await;
         outcome.map_err(|failed| failed.error)
     }
 
@@ -401,15 +409,16 @@ impl<M: StateMachine> Client<M> {
     /// which keeps those of all callers small.
     fn send<T>(
         &self,
-        stamp: SessionTag,
+        tag: SessionTag,
         payload: Payload,
-        when: (Time, Attempt),
-        waits: fn(Replied<T>) -> ReplyTo<M>,
+        deadline: Time,
+        attempt: Attempt,
+        make_waiter: fn(ReplySender<T>) -> ReplyTo<M>,
     ) -> impl Future<Output = Result<Applied<T>, Failed>> + use<M, T> {
-        let (answer, reply) = oneshot::channel();
+        let (reply_tx, reply) = oneshot::channel();
         // The node stopped while it held the request.
         let stopped = |_| Err(ClientError::Unknown(Uncertainty::Stopped).into());
-        match self.submit(stamp, payload, when, waits(answer)) {
+        match self.submit(tag, payload, deadline, attempt, make_waiter(reply_tx)) {
             Ok(()) => Either::Left(reply.map(move |reply| reply.unwrap_or_else(stopped))),
             Err(error) => Either::Right(ready(Err(error.into()))),
         }
@@ -417,17 +426,18 @@ impl<M: StateMachine> Client<M> {
 
     fn submit(
         &self,
-        stamp: SessionTag,
+        tag: SessionTag,
         payload: Payload,
-        (deadline, attempt): (Time, Attempt),
+        deadline: Time,
+        attempt: Attempt,
         waiter: ReplyTo<M>,
     ) -> Result<(), ClientError> {
-        let bytes = payload::weight(&payload) + stamp.encoded_len();
+        let bytes = payload::weight(&payload) + tag.encoded_len();
         let bytes_max = self.shared.command_bytes_max;
         if bytes > bytes_max {
             return Err(ClientError::Rejected(Rejection::TooLarge { bytes, bytes_max }));
         }
-        self.ask(RequestKind::Command(stamp, payload), deadline, waiter, attempt)
+        self.enqueue(RequestKind::Command(tag, payload), deadline, waiter, attempt)
     }
 
     /// Runs a linearizable query, which sees every command acknowledged before this call.
@@ -451,25 +461,25 @@ impl<M: StateMachine> Client<M> {
         consistency: Consistency,
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
-        let (answer, reply) = oneshot::channel();
-        let waiter = ReplyTo::Query(Box::new((query, answer)));
-        self.ask(RequestKind::Read(consistency), self.deadline(), waiter, Attempt::First)?;
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let waiter = ReplyTo::Query(Box::new((query, reply_tx)));
+        self.enqueue(RequestKind::Read(consistency), self.deadline(), waiter, Attempt::First)?;
         // The node stopped while it held the request.
-        reply.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
+        reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
     }
 
     /// Waits until this node has applied every command acknowledged before this call.
     #[cfg(feature = "service")]
     pub(crate) async fn barrier(&self) -> Result<Slot, ClientError> {
-        let (answer, slot) = oneshot::channel();
-        let asked = RequestKind::Read(Consistency::Linearizable);
-        self.ask(asked, self.deadline(), ReplyTo::Session(answer), Attempt::First)?;
-        slot.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let request_kind = RequestKind::Read(Consistency::Linearizable);
+        self.enqueue(request_kind, self.deadline(), ReplyTo::Session(reply_tx), Attempt::First)?;
+        reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
     }
 
-    fn ask(
+    fn enqueue(
         &self,
-        asked: RequestKind,
+        kind: RequestKind,
         deadline: Time,
         waiter: ReplyTo<M>,
         attempt: Attempt,
@@ -478,36 +488,39 @@ impl<M: StateMachine> Client<M> {
         if self.shared.closing() != Closing::No {
             return Err(stopped);
         }
+
         match attempt {
-            Attempt::After(_) => self.shared.admission.admit_again(self.lane),
+            Attempt::After(_) => self.shared.admission.admit_retry(self.bucket),
             Attempt::First => {
-                if !self.shared.admission.admit(self.lane) {
+                if !self.shared.admission.admit(self.bucket) {
                     self.shared.meters.requests_busy.add(1);
                     return Err(ClientError::Rejected(Rejection::Busy));
                 }
             }
         }
-        let request = Request { asked, deadline, waiter, lane: self.lane };
+
+        let request = Request { kind, deadline, waiter, bucket: self.bucket };
         self.requests.send(request).map_err(|_| stopped)
     }
 }
 
 /// Payloads up to this size are copied for retries. Sharing them would make every task on the path
 /// write to the same reference count.
-const SPARE_LEN: usize = 64;
+const COPIED_LEN_MAX: usize = 64;
 
 /// A payload kept for a retry.
 enum RetryPayload {
-    Copied(u8, [u8; SPARE_LEN]),
+    Copied(u8, [u8; COPIED_LEN_MAX]),
     Shared(Payload),
 }
 
 impl RetryPayload {
     fn of(payload: &Payload) -> Self {
-        let (mut copy, bytes) = ([0; SPARE_LEN], &payload.bytes);
+        let mut copy = [0; COPIED_LEN_MAX];
+        let bytes = &payload.bytes;
         match (copy.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
-            (Some(place), Ok(len)) if !payload.is_group => {
-                place.copy_from_slice(bytes);
+            (Some(prefix), Ok(len)) if !payload.is_group => {
+                prefix.copy_from_slice(bytes);
                 Self::Copied(len, copy)
             }
             _ => Self::Shared(payload.clone()),
@@ -539,33 +552,35 @@ enum Next<T> {
     /// Return this outcome.
     Done(Result<T, ClientError>),
     /// Retry unchanged: the outcome is unknown, for this reason.
-    Again(Uncertainty),
+    Retry(Uncertainty),
     /// Retry in a new session: the command was certainly not applied.
-    Anew,
+    RetryInNewSession,
 }
 
 impl Attempt {
     /// Decides the next step from this attempt's outcome and the earlier ones.
-    fn judge<T>(self, outcome: Result<T, ClientError>) -> Next<T> {
+    fn next_step<T>(self, outcome: Result<T, ClientError>) -> Next<T> {
         match (outcome, self) {
-            (Err(ClientError::Unknown(why)), _) => match why {
+            (Err(ClientError::Unknown(reason)), _) => match reason {
                 Uncertainty::LeaderChanged | Uncertainty::LinkLost | Uncertainty::Skipped => {
-                    Next::Again(why)
+                    Next::Retry(reason)
                 }
                 Uncertainty::Timeout | Uncertainty::Stopped | Uncertainty::SessionLost => {
-                    Next::Done(Err(ClientError::Unknown(why)))
+                    Next::Done(Err(ClientError::Unknown(reason)))
                 }
             },
-            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::First) => Next::Anew,
+            (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::First) => {
+                Next::RetryInNewSession
+            }
             (Err(ClientError::Rejected(Rejection::SessionUnknown)), Self::After(_)) => {
                 Next::Done(Err(ClientError::Unknown(Uncertainty::SessionLost)))
             }
             // This attempt was not applied, but an earlier one may have been.
-            (Err(ClientError::Rejected(Rejection::Superseded)), Self::After(why)) => {
-                Next::Again(why)
+            (Err(ClientError::Rejected(Rejection::Superseded)), Self::After(reason)) => {
+                Next::Retry(reason)
             }
-            (Err(ClientError::Rejected(_)), Self::After(why)) => {
-                Next::Done(Err(ClientError::Unknown(why)))
+            (Err(ClientError::Rejected(_)), Self::After(reason)) => {
+                Next::Done(Err(ClientError::Unknown(reason)))
             }
             (outcome, _) => Next::Done(outcome),
         }
@@ -581,15 +596,19 @@ mod tests {
 
     #[test]
     fn retry_payload_is_preserved_at_any_length() {
-        for len in [0, 1, SPARE_LEN - 1, SPARE_LEN, SPARE_LEN + 1, 300, 1000] {
+        for len in [0, 1, COPIED_LEN_MAX - 1, COPIED_LEN_MAX, COPIED_LEN_MAX + 1, 300, 1000] {
             for is_group in [false, true] {
                 let bytes = (0..len).map(|byte| byte as u8).collect();
                 let payload = Payload::new(bytes, is_group);
-                let spare = RetryPayload::of(&payload);
-                assert_eq!((spare.payload(), spare.payload()), (payload.clone(), payload));
+                let retry_payload = RetryPayload::of(&payload);
                 assert_eq!(
-                    matches!(spare, RetryPayload::Copied(..)),
-                    len <= SPARE_LEN && !is_group
+                    (retry_payload.payload(), retry_payload.payload()),
+                    (payload.clone(), payload)
+                );
+
+                assert_eq!(
+                    matches!(retry_payload, RetryPayload::Copied(..)),
+                    len <= COPIED_LEN_MAX && !is_group
                 );
             }
         }
@@ -609,20 +628,26 @@ mod tests {
             Rejection::StaleRequest,
             Rejection::SessionUnknown,
         ];
-        for why in REASONS {
+
+        for reason in REASONS {
             for rejection in &rejections {
                 let outcome: Result<u64, _> = Err(ClientError::Rejected(rejection.clone()));
                 let told = Err(ClientError::Rejected(rejection.clone()));
-                let lost = Err(ClientError::Unknown(Uncertainty::SessionLost));
+                let lost_session = Err(ClientError::Unknown(Uncertainty::SessionLost));
                 let (first, later) = if *rejection == Rejection::SessionUnknown {
-                    (Next::Anew, Next::Done(lost))
+                    (Next::RetryInNewSession, Next::Done(lost_session))
                 } else if *rejection == Rejection::Superseded {
-                    (Next::Done(told), Next::Again(why))
+                    (Next::Done(told), Next::Retry(reason))
                 } else {
-                    (Next::Done(told), Next::Done(Err(ClientError::Unknown(why))))
+                    (Next::Done(told), Next::Done(Err(ClientError::Unknown(reason))))
                 };
-                assert_eq!(Attempt::First.judge(outcome.clone()), first, "{rejection}");
-                assert_eq!(Attempt::After(why).judge(outcome), later, "{rejection} after {why}");
+
+                assert_eq!(Attempt::First.next_step(outcome.clone()), first, "{rejection}");
+                assert_eq!(
+                    Attempt::After(reason).next_step(outcome),
+                    later,
+                    "{rejection} after {reason}"
+                );
             }
         }
     }
@@ -631,10 +656,11 @@ mod tests {
     #[test]
     fn retries_lost_requests_but_not_final_outcomes() {
         for attempt in [Attempt::First, Attempt::After(Uncertainty::LinkLost)] {
-            for why in REASONS {
-                let outcome: Result<u64, _> = Err(ClientError::Unknown(why));
-                assert_eq!(attempt.judge(outcome), Next::Again(why));
+            for reason in REASONS {
+                let outcome: Result<u64, _> = Err(ClientError::Unknown(reason));
+                assert_eq!(attempt.next_step(outcome), Next::Retry(reason));
             }
+
             let slot = Slot::new(7);
             let ends = [
                 Ok(1),
@@ -643,8 +669,9 @@ mod tests {
                 Err(ClientError::Unknown(Uncertainty::Stopped)),
                 Err(ClientError::Unknown(Uncertainty::SessionLost)),
             ];
+
             for outcome in ends {
-                assert_eq!(attempt.judge(outcome.clone()), Next::Done(outcome));
+                assert_eq!(attempt.next_step(outcome.clone()), Next::Done(outcome));
             }
         }
     }

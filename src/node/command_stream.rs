@@ -88,7 +88,8 @@ impl<M: StateMachine> Node<M> {
     /// is in a snapshot that this node restored, at startup or from a peer. The consumer must then
     /// catch up from the state, and continue with the slot after it.
     pub fn commands_from(&self, slot: Slot) -> CommandStream<M::Command> {
-        let (shared, slots) = (self.shared(), self.applied_from(slot));
+        let shared = self.shared();
+        let slots = self.applied_from(slot);
         CommandStream { shared, slots, ready: VecDeque::new(), ended: None }
     }
 }
@@ -133,6 +134,7 @@ impl<C: 'static> CommandStream<C> {
         if self.slots.position() < first {
             return Err(StreamEnd::Trimmed { first });
         }
+
         let (slot, value) = self.slots.next_value().await?;
         let omitted = self.shared.unapplied.positions(slot)?;
         if let AppliedSlot::Batch(batch) = self.slots.decode(slot, &value, &omitted)? {

@@ -46,22 +46,22 @@ pub(crate) async fn transfer(
 
 /// Requests a snapshot and waits until it is durable.
 pub(crate) async fn make(shared: &Shared) -> Result<SnapshotInfo, MakeSnapshotError> {
-    let (order, made) = oneshot::channel();
-    shared.request(Control::Snapshot(order));
-    shared.unless_stopped(made).await.unwrap_or(Err(MakeSnapshotError::Stopped))
+    let (reply_tx, reply_rx) = oneshot::channel();
+    shared.request(Control::Snapshot(reply_tx));
+    shared.unless_stopped(reply_rx).await.unwrap_or(Err(MakeSnapshotError::Stopped))
 }
 
 /// Requests a log trim and returns the last trimmed slot.
 pub(crate) async fn trim(shared: &Shared, through: Option<Slot>) -> Result<Slot, TrimLogError> {
-    let (order, trimmed) = oneshot::channel();
-    shared.request(Control::Trim(through, order));
-    shared.unless_stopped(trimmed).await.unwrap_or(Err(TrimLogError::Stopped))
+    let (reply_tx, reply_rx) = oneshot::channel();
+    shared.request(Control::Trim(through, reply_tx));
+    shared.unless_stopped(reply_rx).await.unwrap_or(Err(TrimLogError::Stopped))
 }
 
 /// Opens the newest snapshot for reading.
 pub(crate) async fn lend(shared: &Shared) -> Result<OpenSnapshot, MakeSnapshotError> {
-    let (order, lent) = oneshot::channel();
-    shared.request(Control::Lend(order));
-    let lent = shared.unless_stopped(lent).await.ok_or(MakeSnapshotError::Stopped)?;
-    lent.map_err(MakeSnapshotError::Failed)
+    let (reply_tx, reply_rx) = oneshot::channel();
+    shared.request(Control::Lend(reply_tx));
+    let opened = shared.unless_stopped(reply_rx).await.ok_or(MakeSnapshotError::Stopped)?;
+    opened.map_err(MakeSnapshotError::Failed)
 }

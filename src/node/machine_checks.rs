@@ -59,10 +59,12 @@ mod tests {
     fn every_kind_of_record_counts_as_stored() {
         let replica = ReplicaId::new(1);
         let membership = Membership::voters_only([replica]).unwrap();
-        let (cluster, group) = (ClusterId::new(1), GroupId::default());
+        let cluster = ClusterId::new(1);
+        let group = GroupId::default();
         let format = Format { cluster, group, replica, membership };
         let empty = Recovered::formatted(format, Incarnation::new(1, 1));
         assert_eq!(last_stored(&empty), Slot::ZERO);
+
         let base = || Recovered { committed: Slot::new(3), ..empty.clone() };
         let slot = Slot::new(9);
         let vote = RecoveredVote { slot, ballot: Ballot::above(None, replica), value: Value::Noop };
@@ -74,6 +76,7 @@ mod tests {
             Recovered { chosen: vec![(slot, Value::Noop)], ..base() },
             Recovered { lost: vec![Slot::new(2), slot], ..base() },
         ];
+
         for recovered in cases {
             assert_eq!(last_stored(&recovered), slot, "{recovered:?}");
         }

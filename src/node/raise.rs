@@ -7,7 +7,7 @@ use crate::error::RaiseError;
 
 /// Returns the level to raise the log to: `wanted` for the state machine, and for the library the
 /// highest that all members support. Rule U1.
-pub(crate) fn target(
+pub(crate) fn target_level(
     wanted: u32,
     own: Level,
     peers: Vec<(ReplicaId, Option<Level>)>,
@@ -15,6 +15,7 @@ pub(crate) fn target(
     if wanted > own.machine {
         return Err(RaiseError::NotKnown { known: own.machine });
     }
+
     let mut library = own.library;
     let mut lacking = Vec::new();
     for (peer, known) in peers {
@@ -23,6 +24,7 @@ pub(crate) fn target(
             Some(_) | None => lacking.push((peer, known)),
         }
     }
+
     if lacking.is_empty() {
         Ok(Level { library, machine: wanted })
     } else {
@@ -51,16 +53,22 @@ mod tests {
             [2, 3].map(ReplicaId::new).into_iter().zip(known).collect::<Vec<_>>()
         };
         let own = level(4, 7);
-        let of = |wanted, known| target(wanted, own, peers(known));
+        let of = |wanted, known| target_level(wanted, own, peers(known));
         assert_eq!(of(7, [Some(level(4, 7)), Some(level(5, 9))]), Ok(level(4, 7)));
         assert_eq!(of(6, [Some(level(3, 7)), Some(level(5, 6))]), Ok(level(3, 6)));
         assert_eq!(of(8, [Some(level(9, 9)); 2]), Err(RaiseError::NotKnown { known: 7 }));
+
         let old = Some(level(4, 6));
         let lacking = RaiseError::Members(vec![(PEER, old)]);
         assert_eq!(of(7, [old, Some(level(4, 7))]), Err(lacking));
+
         let unheard = RaiseError::Members(vec![(PEER, None)]);
         assert!(unheard.to_string().contains("has not announced"), "{unheard}");
         assert_eq!(of(1, [None, Some(level(4, 7))]), Err(unheard));
-        assert_eq!(target(3, own, Vec::new()), Ok(level(4, 3)), "a single member needs no peers");
+        assert_eq!(
+            target_level(3, own, Vec::new()),
+            Ok(level(4, 3)),
+            "a single member needs no peers"
+        );
     }
 }

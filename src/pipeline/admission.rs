@@ -13,7 +13,7 @@
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// The number of buckets. Clients whose numbers differ by a multiple of it share one.
-pub(crate) const LANES: usize = 256;
+pub(crate) const BUCKETS: usize = 256;
 
 /// A client may hold this many times the free permits, so at most eight ninths of all.
 const SHARE: usize = 8;
@@ -24,7 +24,7 @@ pub(crate) struct ClientBucket(u8);
 
 impl ClientBucket {
     pub(crate) fn of(number: u64) -> Self {
-        Self((number % LANES as u64) as u8)
+        Self((number % BUCKETS as u64) as u8)
     }
 
     pub(crate) fn index(self) -> usize {
@@ -35,7 +35,7 @@ impl ClientBucket {
 /// A request's bucket and its size in the log, which is zero for a read.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Load {
-    pub(crate) lane: ClientBucket,
+    pub(crate) bucket: ClientBucket,
     pub(crate) bytes: u32,
 }
 
@@ -44,48 +44,48 @@ struct Account {
     /// Requests admitted and not yet answered.
     held: AtomicUsize,
     /// Total bytes of commands that are no longer in flight.
-    landed: AtomicU64,
+    completed_bytes: AtomicU64,
 }
 
 /// The permits and completed bytes of all buckets.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    places: usize,
+    permits: usize,
     held: AtomicUsize,
     accounts: Vec<Account>,
-    awaited: AtomicBool,
+    is_awaited: AtomicBool,
 }
 
 impl Admission {
-    /// Allows `places` pending requests.
-    pub(crate) fn new(places: usize) -> Self {
-        let accounts = (0..LANES).map(|_| Account::default()).collect();
-        Self { places, held: AtomicUsize::new(0), accounts, awaited: AtomicBool::new(false) }
+    /// Allows `permits` pending requests.
+    pub(crate) fn new(permits: usize) -> Self {
+        let accounts = (0..BUCKETS).map(|_| Account::default()).collect();
+        Self { permits, held: AtomicUsize::new(0), accounts, is_awaited: AtomicBool::new(false) }
     }
 
     /// Takes a permit, if the client's share allows it.
-    pub(crate) fn admit(&self, lane: ClientBucket) -> bool {
+    pub(crate) fn admit(&self, bucket: ClientBucket) -> bool {
         let held = self.held.fetch_add(1, Ordering::Relaxed);
-        let own = self.accounts[lane.index()].held.fetch_add(1, Ordering::Relaxed);
-        let free = self.places.saturating_sub(held);
+        let own = self.accounts[bucket.index()].held.fetch_add(1, Ordering::Relaxed);
+        let free = self.permits.saturating_sub(held);
         let admitted = own < free.saturating_mul(SHARE);
         if !admitted {
-            self.release(lane, 1);
+            self.release(bucket, 1);
         }
         admitted
     }
 
     /// Takes a permit for a retry, even above the limit, so that an admitted request is not refused
     /// halfway.
-    pub(crate) fn admit_again(&self, lane: ClientBucket) {
+    pub(crate) fn admit_retry(&self, bucket: ClientBucket) {
         self.held.fetch_add(1, Ordering::Relaxed);
-        self.accounts[lane.index()].held.fetch_add(1, Ordering::Relaxed);
+        self.accounts[bucket.index()].held.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns permits.
-    pub(crate) fn release(&self, lane: ClientBucket, count: usize) {
+    pub(crate) fn release(&self, bucket: ClientBucket, count: usize) {
         self.held.fetch_sub(count, Ordering::Relaxed);
-        self.accounts[lane.index()].held.fetch_sub(count, Ordering::Relaxed);
+        self.accounts[bucket.index()].held.fetch_sub(count, Ordering::Relaxed);
     }
 
     /// Returns the number of permits held.
@@ -94,23 +94,23 @@ impl Admission {
     }
 
     /// Counts in-flight bytes as completed.
-    pub(crate) fn land(&self, lane: ClientBucket, bytes: u64) {
-        self.accounts[lane.index()].landed.fetch_add(bytes, Ordering::SeqCst);
+    pub(crate) fn complete_bytes(&self, bucket: ClientBucket, bytes: u64) {
+        self.accounts[bucket.index()].completed_bytes.fetch_add(bytes, Ordering::SeqCst);
     }
 
     /// Returns a bucket's total of completed bytes.
-    pub(crate) fn landed(&self, lane: usize) -> u64 {
-        self.accounts[lane].landed.load(Ordering::SeqCst)
+    pub(crate) fn completed_bytes(&self, bucket: usize) -> u64 {
+        self.accounts[bucket].completed_bytes.load(Ordering::SeqCst)
     }
 
     /// Asks to be told of the next completion. The caller must check once more afterwards.
     pub(crate) fn wait(&self) {
-        self.awaited.store(true, Ordering::SeqCst);
+        self.is_awaited.store(true, Ordering::SeqCst);
     }
 
     /// Returns and clears the flag set by [`Admission::wait`].
     pub(crate) fn take_awaited(&self) -> bool {
-        self.awaited.load(Ordering::SeqCst) && self.awaited.swap(false, Ordering::SeqCst)
+        self.is_awaited.load(Ordering::SeqCst) && self.is_awaited.swap(false, Ordering::SeqCst)
     }
 }
 
@@ -128,13 +128,15 @@ impl Tally {
 
     /// Adds a completed request.
     pub(crate) fn add(&mut self, load: Load) {
-        if self.buckets.len() <= load.lane.index() {
-            self.buckets.resize(load.lane.index() + 1, (0, 0));
+        if self.buckets.len() <= load.bucket.index() {
+            self.buckets.resize(load.bucket.index() + 1, (0, 0));
         }
-        let (count, bytes) = &mut self.buckets[load.lane.index()];
+
+        let (count, bytes) = &mut self.buckets[load.bucket.index()];
         if *count == 0 {
-            self.touched.push(load.lane);
+            self.touched.push(load.bucket);
         }
+
         *count += 1;
         *bytes += u64::from(load.bytes);
     }
@@ -144,10 +146,11 @@ impl Tally {
         if self.touched.is_empty() {
             return false;
         }
-        for lane in self.touched.drain(..) {
-            let (count, bytes) = core::mem::take(&mut self.buckets[lane.index()]);
-            admission.release(lane, count as usize);
-            admission.land(lane, bytes);
+
+        for bucket in self.touched.drain(..) {
+            let (count, bytes) = core::mem::take(&mut self.buckets[bucket.index()]);
+            admission.release(bucket, count as usize);
+            admission.complete_bytes(bucket, bytes);
         }
         admission.take_awaited()
     }
@@ -155,7 +158,7 @@ impl Tally {
     /// Returns the number of completions not yet applied.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.touched.iter().map(|lane| self.buckets[lane.index()].0 as usize).sum()
+        self.touched.iter().map(|bucket| self.buckets[bucket.index()].0 as usize).sum()
     }
 }
 
@@ -173,12 +176,15 @@ mod tests {
         let alone = admitted(&admission, 1);
         assert_eq!(alone, 800);
         assert!(!admission.admit(ClientBucket::of(1)));
+
         // A newcomer finds permits, and leaves some for later clients.
         let second = admitted(&admission, 2);
         assert_eq!(second, 89);
+
         for number in 3..7 {
             assert!(admission.admit(ClientBucket::of(number)), "a permit for client {number}");
         }
+
         assert_eq!(admission.held(), alone + second + 4);
         admission.release(ClientBucket::of(1), alone);
         admission.release(ClientBucket::of(2), second);
@@ -188,12 +194,12 @@ mod tests {
 
     #[test]
     fn small_request_limit_is_fully_usable_and_enforced() {
-        for places in 1..9 {
-            let admission = Admission::new(places);
-            assert_eq!(admitted(&admission, 1), places);
+        for permits in 1..9 {
+            let admission = Admission::new(permits);
+            assert_eq!(admitted(&admission, 1), permits);
             assert!(!admission.admit(ClientBucket::of(2)));
-            admission.admit_again(ClientBucket::of(1));
-            assert_eq!(admission.held(), places + 1);
+            admission.admit_retry(ClientBucket::of(1));
+            assert_eq!(admission.held(), permits + 1);
             admission.release(ClientBucket::of(1), 1);
             assert!(!admission.admit(ClientBucket::of(1)));
         }
@@ -205,15 +211,21 @@ mod tests {
         let mut tally = Tally::new();
         for number in [3, 4, 3] {
             assert!(admission.admit(ClientBucket::of(number)));
-            tally.add(Load { lane: ClientBucket::of(number), bytes: 10 });
+            tally.add(Load { bucket: ClientBucket::of(number), bytes: 10 });
         }
-        assert_eq!((tally.len(), admission.held(), admission.landed(3)), (3, 3, 0));
+
+        assert_eq!((tally.len(), admission.held(), admission.completed_bytes(3)), (3, 3, 0));
         assert!(!tally.settle(&admission), "no client is waiting");
-        assert_eq!((admission.held(), admission.landed(3), admission.landed(4)), (0, 20, 10));
+        assert_eq!(
+            (admission.held(), admission.completed_bytes(3), admission.completed_bytes(4)),
+            (0, 20, 10)
+        );
+
         admission.wait();
         assert!(!tally.settle(&admission), "no command completed");
         assert!(admission.admit(ClientBucket::of(5)));
-        tally.add(Load { lane: ClientBucket::of(5), bytes: 1 });
+
+        tally.add(Load { bucket: ClientBucket::of(5), bytes: 1 });
         assert!(tally.settle(&admission));
         assert!(!admission.take_awaited());
     }

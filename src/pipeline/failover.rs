@@ -63,9 +63,11 @@ mod tests {
         failover.on_leader(ballot(2), at(1));
         failover.on_leader(ballot(1), at(2));
         assert_eq!(failover.take_due(at(100)), None);
+
         failover.on_leader(ballot(3), at(100));
         assert_eq!(failover.due(), Some(at(110)));
         assert_eq!(failover.take_due(at(109)), None);
+
         // A further change is covered without extending the deadline.
         failover.on_leader(ballot(4), at(105));
         assert_eq!(failover.take_due(at(110)), Some(ballot(4)));

@@ -1,5 +1,5 @@
 //! A round-robin queue over a fixed number of buckets (`McKenney`, "Stochastic Fairness Queueing").
-//! Owners whose numbers differ by a multiple of [`LANES`] share a bucket.
+//! Owners whose numbers differ by a multiple of [`BUCKETS`] share a bucket.
 //!
 //! # Invariants
 //!
@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use crate::pipeline::admission::LANES;
+use crate::pipeline::admission::BUCKETS;
 
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
@@ -38,14 +38,16 @@ impl<T> FairQueue<T> {
 
     /// Appends an item to its owner's bucket.
     pub(crate) fn push(&mut self, owner: u64, item: T) {
-        let lane = (owner % LANES as u64) as usize;
-        if self.buckets.len() <= lane {
-            self.buckets.resize_with(lane + 1, VecDeque::new);
+        let bucket = (owner % BUCKETS as u64) as usize;
+        if self.buckets.len() <= bucket {
+            self.buckets.resize_with(bucket + 1, VecDeque::new);
         }
-        if self.buckets[lane].is_empty() {
-            self.turns.push_back(lane);
+
+        if self.buckets[bucket].is_empty() {
+            self.turns.push_back(bucket);
         }
-        self.buckets[lane].push_back(item);
+
+        self.buckets[bucket].push_back(item);
         self.len += 1;
     }
 
@@ -71,8 +73,8 @@ impl<T> FairQueue<T> {
 
     /// Resumes the paused buckets, ahead of the others.
     pub(crate) fn resume_all(&mut self) {
-        while let Some(lane) = self.paused.pop() {
-            self.turns.push_front(lane);
+        while let Some(bucket) = self.paused.pop() {
+            self.turns.push_front(bucket);
         }
     }
 
@@ -83,36 +85,39 @@ impl<T> FairQueue<T> {
 
     /// Removes the next item and passes the turn on.
     pub(crate) fn pop(&mut self) -> Option<T> {
-        let lane = *self.turns.front()?;
-        let item = self.buckets[lane].pop_front()?;
+        let bucket = *self.turns.front()?;
+        let item = self.buckets[bucket].pop_front()?;
         self.len -= 1;
-        let done = self.buckets[lane].is_empty();
-        if done || self.turns.len() > 1 {
+
+        let is_drained = self.buckets[bucket].is_empty();
+        if is_drained || self.turns.len() > 1 {
             self.turns.pop_front();
-            if !done {
-                self.turns.push_back(lane);
+            if !is_drained {
+                self.turns.push_back(bucket);
             }
         }
         Some(item)
     }
 
     /// Removes the items that match.
-    pub(crate) fn take_if(&mut self, is: impl Fn(&T) -> bool) -> Vec<T> {
+    pub(crate) fn take_if(&mut self, is_selected: impl Fn(&T) -> bool) -> Vec<T> {
         self.resume_all();
         let mut taken = Vec::new();
         if self.is_empty() {
             return taken;
         }
-        for lane in &mut self.buckets {
-            if lane.iter().any(&is) {
-                let (some, left) = core::mem::take(lane).into_iter().partition(&is);
-                *lane = left;
-                let some: VecDeque<T> = some;
-                taken.extend(some);
+
+        for bucket in &mut self.buckets {
+            if bucket.iter().any(&is_selected) {
+                let (matching, rest) = core::mem::take(bucket).into_iter().partition(&is_selected);
+                *bucket = rest;
+                let matching: VecDeque<T> = matching;
+                taken.extend(matching);
             }
         }
+
         let buckets = &self.buckets;
-        self.turns.retain(|lane| !buckets[*lane].is_empty());
+        self.turns.retain(|bucket| !buckets[*bucket].is_empty());
         self.len -= taken.len();
         taken
     }
@@ -137,11 +142,13 @@ mod tests {
         for item in [10, 11, 12, 13] {
             fair.push(1, item);
         }
+
         fair.push(2, 20);
         fair.push(3, 30);
         fair.push(2, 21);
         assert_eq!((fair.len(), fair.front()), (7, Some(&10)));
         assert_eq!(fair.pop(), Some(10));
+
         // A newcomer waits for one turn of each other owner.
         fair.push(4, 40);
         assert_eq!(drain(&mut fair), [20, 30, 11, 40, 21, 12, 13]);
@@ -154,10 +161,12 @@ mod tests {
         for (owner, item) in [(1, 1), (2, 2), (1, 3), (3, 4), (2, 6)] {
             fair.push(owner, item);
         }
+
         assert_eq!(fair.take_if(|item| item % 2 == 0), [2, 6, 4]);
         assert_eq!(fair.len(), 2);
         fair.push(2, 8);
         assert_eq!(drain(&mut fair), [1, 8, 3]);
+
         fair.push(7, 1);
         assert_eq!(fair.take_all(), [1]);
         assert!(fair.is_empty() && fair.pop().is_none());
@@ -169,14 +178,17 @@ mod tests {
         for (owner, item) in [(1, 10), (2, 20), (3, 30), (1, 11), (2, 21)] {
             fair.push(owner, item);
         }
+
         assert_eq!(fair.turn(), Some(1));
         fair.pause();
         assert_eq!((fair.pop(), fair.turn()), (Some(20), Some(3)));
         fair.pause();
         assert_eq!((fair.paused(), fair.len()), (&[1, 3][..], 4));
+
         // An item pushed to a paused bucket is not lost.
         fair.push(3, 31);
         assert_eq!((fair.pop(), fair.pop()), (Some(21), None));
+
         fair.resume_all();
         assert_eq!(drain(&mut fair), [10, 30, 11, 31]);
         assert!(fair.is_empty() && fair.paused().is_empty());
@@ -185,7 +197,7 @@ mod tests {
     #[test]
     fn distant_owner_ids_share_a_turn() {
         let mut fair = FairQueue::new();
-        for (owner, item) in [(1, 1), (1 + LANES as u64, 2), (2, 3)] {
+        for (owner, item) in [(1, 1), (1 + BUCKETS as u64, 2), (2, 3)] {
             fair.push(owner, item);
         }
         assert_eq!(drain(&mut fair), [1, 3, 2]);

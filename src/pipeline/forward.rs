@@ -107,7 +107,7 @@ pub(crate) struct ReplayWindow {
 
 #[derive(Debug)]
 struct Window {
-    life: Incarnation,
+    incarnation: Incarnation,
     highest: u64,
     /// A ring of one bit per frame number.
     seen: [u64; WORDS],
@@ -115,14 +115,20 @@ struct Window {
 
 impl ReplayWindow {
     /// Returns whether the frame is new. Only a new frame may be proposed or refused.
-    pub(crate) fn pass(&mut self, from: ReplicaId, life: Incarnation, sequence: u64) -> bool {
-        let fresh = Window { life, highest: 0, seen: [0; WORDS] };
+    pub(crate) fn pass(
+        &mut self,
+        from: ReplicaId,
+        incarnation: Incarnation,
+        sequence: u64,
+    ) -> bool {
+        let fresh = Window { incarnation, highest: 0, seen: [0; WORDS] };
         let window = self.windows.entry(from).or_insert(fresh);
-        if life < window.life || sequence == 0 {
+        if incarnation < window.incarnation || sequence == 0 {
             return false;
         }
-        if life > window.life {
-            *window = Window { life, highest: 0, seen: [0; WORDS] };
+
+        if incarnation > window.incarnation {
+            *window = Window { incarnation, highest: 0, seen: [0; WORDS] };
         }
         window.pass(sequence)
     }
@@ -139,13 +145,16 @@ impl Window {
                     self.set(skipped, false);
                 }
             }
+
             self.highest = sequence;
             self.set(sequence, true);
             return true;
         }
+
         if self.highest - sequence >= REPLAY_WINDOW {
             return false;
         }
+
         let bit = sequence % REPLAY_WINDOW;
         let seen = self.seen[(bit / 64) as usize] & (1 << (bit % 64)) != 0;
         self.set(sequence, true);
@@ -171,7 +180,7 @@ mod tests {
 
     const PEER: ReplicaId = ReplicaId::new(2);
 
-    fn life(boot: u32) -> Incarnation {
+    fn incarnation(boot: u32) -> Incarnation {
         Incarnation::new(boot, 5)
     }
 
@@ -192,7 +201,7 @@ mod tests {
                 top += 1 + draw % 3 * (draw % 700);
             }
             let sequence = (top + 1).saturating_sub(draw % 1500).max(1);
-            if gate.pass(PEER, life(1), sequence) {
+            if gate.pass(PEER, incarnation(1), sequence) {
                 assert!(passed.insert(sequence), "{sequence} passed twice");
             }
         }
@@ -202,23 +211,24 @@ mod tests {
     #[test]
     fn accepts_every_first_copy_within_window() {
         let mut gate = ReplayWindow::default();
-        assert!(gate.pass(PEER, life(1), REPLAY_WINDOW));
+        assert!(gate.pass(PEER, incarnation(1), REPLAY_WINDOW));
         for sequence in (1..REPLAY_WINDOW).rev() {
-            assert!(gate.pass(PEER, life(1), sequence));
+            assert!(gate.pass(PEER, incarnation(1), sequence));
         }
-        assert!(gate.pass(PEER, life(1), 3 * REPLAY_WINDOW));
-        assert!(!gate.pass(PEER, life(1), 2 * REPLAY_WINDOW));
-        assert!(gate.pass(PEER, life(1), 2 * REPLAY_WINDOW + 1));
-        assert!(!gate.pass(PEER, life(1), 0));
+
+        assert!(gate.pass(PEER, incarnation(1), 3 * REPLAY_WINDOW));
+        assert!(!gate.pass(PEER, incarnation(1), 2 * REPLAY_WINDOW));
+        assert!(gate.pass(PEER, incarnation(1), 2 * REPLAY_WINDOW + 1));
+        assert!(!gate.pass(PEER, incarnation(1), 0));
     }
 
     #[test]
     fn new_incarnation_resets_window_and_rejects_old_one() {
         let mut gate = ReplayWindow::default();
-        assert!(gate.pass(PEER, life(1), 9));
-        assert!(gate.pass(PEER, life(2), 9));
-        assert!(!gate.pass(PEER, life(1), 10));
-        assert!(gate.pass(ReplicaId::new(3), life(1), 9));
+        assert!(gate.pass(PEER, incarnation(1), 9));
+        assert!(gate.pass(PEER, incarnation(2), 9));
+        assert!(!gate.pass(PEER, incarnation(1), 10));
+        assert!(gate.pass(ReplicaId::new(3), incarnation(1), 9));
     }
 
     #[test]
@@ -228,10 +238,12 @@ mod tests {
             let sequence = forwarder.next_sequence();
             forwarder.sent(sequence, ballot(1), Time::from_nanos(sequence * 10), name);
         }
+
         assert!(!forwarder.has_room(ballot(1)));
         assert_eq!(forwarder.answered(ReplicaId::new(3), 1), None);
         assert_eq!(forwarder.answered(PEER, 1), Some('a'));
         assert_eq!(forwarder.answered(PEER, 1), None);
+
         forwarder.expire(Time::from_nanos(20));
         assert_eq!(forwarder.answered(PEER, 2), None);
         assert_eq!(forwarder.on_down(PEER), ['c']);
@@ -248,6 +260,7 @@ mod tests {
             let sequence = forwarder.next_sequence();
             forwarder.sent(sequence, ballot(round), Time::from_nanos(100), name);
         }
+
         assert!(!forwarder.has_room(ballot(1)));
         assert!(forwarder.has_room(ballot(2)));
         forwarder.depose(ballot(2));
@@ -262,6 +275,7 @@ mod tests {
         let mut forwarder = Forwarder::new(1);
         forwarder.sent(1, low, Time::ZERO, "low");
         assert!(!forwarder.has_room(low) && forwarder.has_room(high));
+
         forwarder.sent(2, high, Time::ZERO, "high");
         forwarder.depose(high);
         assert_eq!(forwarder.answered(low.leader(), 1), None);

@@ -18,7 +18,7 @@ use paxos_core::value::{Batch, Command, CommandKind};
 use crate::pipeline::admission::{Admission, ClientBucket, Load};
 use crate::pipeline::fair_queue::FairQueue;
 use crate::pipeline::run::{Callers, MEMBER_BYTES_MAX, Member, RUN_COMMANDS_MAX, Run};
-use crate::pipeline::session::{OwnSession, Place, opens};
+use crate::pipeline::session::{OwnSession, RequestPosition, opens};
 use crate::pipeline::waiters::{Numbers, Waiting};
 use crate::pipeline::window::{InflightWindow, Owner};
 use crate::request::Consistency;
@@ -39,11 +39,11 @@ pub(crate) enum SessionTag {
     /// found to be unknown.
     Next { lost: Option<u32> },
     /// A retry in the node's session: its original number, and the acknowledged prefix.
-    Own(Place, RequestNumber),
+    Own(RequestPosition, RequestNumber),
     /// A retry of a command that was sent in a run.
     Run(Member),
     /// An explicit command kind and acknowledged prefix.
-    Given(Box<(CommandKind, RequestNumber)>),
+    Explicit(Box<(CommandKind, RequestNumber)>),
 }
 
 impl SessionTag {
@@ -52,16 +52,16 @@ impl SessionTag {
         match self {
             Self::Single => 0,
             Self::Next { .. } | Self::Own(..) | Self::Run(_) => IN_SESSION_LEN,
-            Self::Given(given) => given.0.encoded_len(),
+            Self::Explicit(explicit) => explicit.0.encoded_len(),
         }
     }
 
     /// Returns the original position of a retry in the node's session.
-    fn retried(&self) -> Option<Place> {
+    fn retried(&self) -> Option<RequestPosition> {
         match self {
-            Self::Own(place, _) => Some(*place),
-            Self::Run(member) => Some(member.run.ticket.place),
-            Self::Single | Self::Next { .. } | Self::Given(_) => None,
+            Self::Own(position, _) => Some(*position),
+            Self::Run(member) => Some(member.run.ticket.position),
+            Self::Single | Self::Next { .. } | Self::Explicit(_) => None,
         }
     }
 }
@@ -78,32 +78,33 @@ pub(crate) enum RequestKind {
 /// A client's request.
 #[derive(Debug)]
 pub(crate) struct Request<W> {
-    pub(crate) asked: RequestKind,
+    pub(crate) kind: RequestKind,
     pub(crate) deadline: Time,
     pub(crate) waiter: W,
     /// The client's bucket, for fair queueing.
-    pub(crate) lane: ClientBucket,
+    pub(crate) bucket: ClientBucket,
 }
 
 impl<W> Request<W> {
     /// Splits the request into its operation and its waiter.
     pub(crate) fn into_waiting(self) -> (RequestKind, Waiting<W>) {
-        let bytes = match &self.asked {
-            RequestKind::Command(stamp, payload) => {
-                COMMAND_HEADER_LEN + stamp.encoded_len() + payload.bytes.len()
+        let bytes = match &self.kind {
+            RequestKind::Command(tag, payload) => {
+                COMMAND_HEADER_LEN + tag.encoded_len() + payload.bytes.len()
             }
             RequestKind::Read(_) => 0,
         };
+
         // The client rejects commands larger than a batch, which is far below 4 GiB.
-        let load = Load { lane: self.lane, bytes: u32::try_from(bytes).unwrap_or(u32::MAX) };
+        let load = Load { bucket: self.bucket, bytes: u32::try_from(bytes).unwrap_or(u32::MAX) };
         let Self { waiter, deadline, .. } = self;
-        (self.asked, Waiting { waiter, deadline, load, place: None })
+        (self.kind, Waiting { waiter, deadline, load, position: None })
     }
 }
 
 #[derive(Debug)]
 struct Pending<W> {
-    stamp: SessionTag,
+    tag: SessionTag,
     payload: Payload,
     waiting: Waiting<W>,
 }
@@ -111,16 +112,16 @@ struct Pending<W> {
 impl<W> Pending<W> {
     /// Returns the size of a log command that carries this request and no new one besides.
     fn encoded_len(&self) -> usize {
-        let payload = if let SessionTag::Run(member) = &self.stamp {
+        let payload = if let SessionTag::Run(member) = &self.tag {
             &member.run.payload
         } else {
             &self.payload
         };
-        COMMAND_HEADER_LEN + self.stamp.encoded_len() + payload.bytes.len()
+        COMMAND_HEADER_LEN + self.tag.encoded_len() + payload.bytes.len()
     }
 
     fn may_join_run(&self) -> bool {
-        matches!(self.stamp, SessionTag::Next { .. })
+        matches!(self.tag, SessionTag::Next { .. })
             && !self.payload.is_group
             && self.payload.bytes.len() <= MEMBER_BYTES_MAX
     }
@@ -130,13 +131,13 @@ impl<W> Pending<W> {
 struct Assembly {
     now: Time,
     /// The bytes left. A new command is charged its own header even if it joins a run.
-    room: usize,
+    bytes_left: usize,
     /// The bytes left in the current run, charged in the same way.
-    run_room: usize,
+    run_bytes_left: usize,
     /// The latest deadline so far.
     deadline: Time,
     /// Whether the driver has asked to be woken by the next reply.
-    waits: bool,
+    awaits_reply: bool,
 }
 
 /// Identifies a frame of commands forwarded by a peer.
@@ -208,8 +209,8 @@ pub(crate) struct Queue<W> {
     forwarded: FairQueue<(Forwarded, Batch)>,
     forwarded_bytes: usize,
     /// The last batch had no room for forwarded commands, so the next one must.
-    owed: bool,
-    limits: InflightWindow,
+    owes_forwarded: bool,
+    window: InflightWindow,
 }
 
 impl<W> Queue<W> {
@@ -230,8 +231,8 @@ impl<W> Queue<W> {
             returned: VecDeque::new(),
             forwarded: FairQueue::new(),
             forwarded_bytes: 0,
-            owed: false,
-            limits: InflightWindow::new(admission),
+            owes_forwarded: false,
+            window: InflightWindow::new(admission),
         }
     }
 
@@ -263,24 +264,26 @@ impl<W> Queue<W> {
     /// Queues a local command.
     pub(crate) fn push(
         &mut self,
-        stamp: SessionTag,
+        tag: SessionTag,
         payload: Payload,
         waiting: Waiting<W>,
         now: Time,
     ) {
-        let lane = waiting.load.lane.index();
-        self.limits.asks(Owner::client(lane), now);
+        let bucket = waiting.load.bucket.index();
+        self.window.on_request(Owner::client(bucket), now);
+
         let count = self.session.count();
-        if stamp.retried().is_some_and(|place| place.session != count) {
+        if tag.retried().is_some_and(|position| position.session != count) {
             self.orphaned.push(waiting);
             return;
         }
-        if matches!(stamp, SessionTag::Next { lost: Some(lost) } if lost == count) {
-            self.session.leave();
-            let again = self.take_if(|stamp| stamp.retried().is_some());
-            self.orphaned.extend(again);
+
+        if matches!(tag, SessionTag::Next { lost: Some(lost) } if lost == count) {
+            self.session.abandon();
+            let retries = self.take_if(|tag| tag.retried().is_some());
+            self.orphaned.extend(retries);
         }
-        self.pending.push(lane as u64, Pending { stamp, payload, waiting });
+        self.pending.push(bucket as u64, Pending { tag, payload, waiting });
     }
 
     /// Removes the retries whose session has been lost.
@@ -295,7 +298,7 @@ impl<W> Queue<W> {
 
     /// Requests the session again if it is not open, since the earlier request may be lost.
     pub(crate) fn open_again(&mut self) {
-        self.session.ask_again();
+        self.session.retry_open();
     }
 
     /// Returns whether a batch opens this node's session.
@@ -308,17 +311,17 @@ impl<W> Queue<W> {
         if self.session.id().is_some() {
             return Vec::new();
         }
-        self.session.ask_again();
-        self.take_if(|stamp| matches!(stamp, SessionTag::Next { .. }) || stamp.retried().is_some())
+        self.session.retry_open();
+        self.take_if(|tag| matches!(tag, SessionTag::Next { .. }) || tag.retried().is_some())
     }
 
-    fn take_if(&mut self, is: impl Fn(&SessionTag) -> bool) -> Vec<Waiting<W>> {
-        let taken = self.pending.take_if(|pending| is(&pending.stamp));
+    fn take_if(&mut self, is_selected: impl Fn(&SessionTag) -> bool) -> Vec<Waiting<W>> {
+        let taken = self.pending.take_if(|pending| is_selected(&pending.tag));
         taken.into_iter().map(|pending| pending.waiting).collect()
     }
 
     pub(crate) fn push_forwarded(&mut self, forwarded: Forwarded, batch: Batch, now: Time) {
-        self.limits.asks(Owner::peer(forwarded.from), now);
+        self.window.on_request(Owner::peer(forwarded.from), now);
         self.forwarded_bytes += batch.encoded_len();
         self.forwarded.push(u64::from(forwarded.from.number()), (forwarded, batch));
     }
@@ -331,7 +334,7 @@ impl<W> Queue<W> {
 
     /// Cancels all backoffs, because there is a new leader.
     pub(crate) fn cancel_backoff(&mut self) {
-        self.session.ask_again();
+        self.session.retry_open();
         for proposal in &mut self.returned {
             proposal.retry_at = Time::ZERO;
         }
@@ -375,91 +378,108 @@ impl<W> Queue<W> {
 
     /// Adapts the in-flight window if a measured round has ended.
     pub(crate) fn measure(&mut self, now: Time) {
-        self.limits.measure(now);
+        self.window.measure(now);
     }
 
     /// Releases a peer's in-flight bytes once they are committed or refused.
-    pub(crate) fn land(&mut self, peer: ReplicaId, bytes: usize) {
-        self.limits.complete_for_peer(peer, bytes as u64);
+    pub(crate) fn complete_bytes(&mut self, peer: ReplicaId, bytes: usize) {
+        self.window.complete_for_peer(peer, bytes as u64);
     }
 
     /// Releases all peers' in-flight bytes.
     pub(crate) fn forget_peers(&mut self) {
-        self.limits.forget_peers();
+        self.window.forget_peers();
     }
 
     /// Returns the next batch to propose: everything that is ready and fits. At least every second
     /// batch has room for forwarded commands, however busy the local clients are.
     pub(crate) fn next(&mut self, now: Time) -> Option<PendingBatch<W>> {
-        let owed = self.forwarded.front().filter(|_| self.owed);
-        let owed = owed.map(|(_, batch)| batch.encoded_len() - BATCH_HEADER_LEN);
-        let mut proposal = match owed {
+        let reserved = self.forwarded.front().filter(|_| self.owes_forwarded);
+        let reserved = reserved.map(|(_, batch)| batch.encoded_len() - BATCH_HEADER_LEN);
+        let mut proposal = match reserved {
             Some(bytes) => self.assemble(now, self.bytes_max.saturating_sub(bytes), false),
             None => match self.next_own(now) {
                 Some(proposal) => proposal,
                 None => self.assemble(now, self.bytes_max, true),
             },
         };
+
         while let Some((forwarded, _)) = self.forwarded.front() {
-            let (peer, bytes) = (Owner::peer(forwarded.from), forwarded.bytes);
-            if !self.limits.has_room(peer, bytes, now) {
+            let peer = Owner::peer(forwarded.from);
+            let bytes = forwarded.bytes;
+            if !self.window.has_room(peer, bytes, now) {
                 self.forwarded.pause();
                 continue;
             }
             if !proposal.commands.is_empty() && proposal.bytes + bytes > self.bytes_max {
                 break;
             }
+
             let (forwarded, batch) = self.forwarded.pop().expect("the front was just seen");
-            self.limits.take(peer, bytes, now);
+            self.window.take(peer, bytes, now);
             self.forwarded_bytes -= batch.encoded_len();
             proposal.bytes += bytes;
             proposal.commands.extend_from_slice(batch.commands());
             proposal.forwards.push(forwarded);
         }
+
         self.forwarded.resume_all();
-        self.owed = proposal.forwards.is_empty() && !self.forwarded.is_empty();
+        self.owes_forwarded = proposal.forwards.is_empty() && !self.forwarded.is_empty();
         (!proposal.commands.is_empty()).then_some(proposal)
     }
 
     /// Numbers pending requests and moves them into a batch, round-robin by client, within the
-    /// windows and `bytes_max`. With `one`, the first command is taken whatever its size.
-    fn assemble(&mut self, now: Time, bytes_max: usize, one: bool) -> PendingBatch<W> {
-        let room = bytes_max.saturating_sub(BATCH_HEADER_LEN);
-        let mut assembly = Assembly { now, room, run_room: 0, deadline: Time::ZERO, waits: false };
+    /// windows and `bytes_max`. With `allows_oversized`, the first command is taken whatever its
+    /// size.
+    fn assemble(&mut self, now: Time, bytes_max: usize, allows_oversized: bool) -> PendingBatch<W> {
+        let bytes_left = bytes_max.saturating_sub(BATCH_HEADER_LEN);
+        let mut assembly = Assembly {
+            now,
+            bytes_left,
+            run_bytes_left: 0,
+            deadline: Time::ZERO,
+            awaits_reply: false,
+        };
+
         // The log keeps `commands`, so a lone command should leave no spare capacity.
         let mut commands = Vec::with_capacity(self.pending.len().min(1));
         let mut waiting: Vec<Callers<W>> = Vec::new();
         let first = self.next_number;
+
         while self.has_turn(&mut assembly) {
             let pending = self.pending.front().expect("the current bucket is not empty");
             // Callers that retry the same run share one copy of it.
-            if let SessionTag::Run(Member { run, index }) = &pending.stamp
+            if let SessionTag::Run(Member { run, index }) = &pending.tag
                 && let Some(callers) = waiting.iter_mut().rfind(|callers| callers.wait_for(run))
             {
                 let index = *index;
                 callers.rejoin(index, self.pop(&mut assembly, 0).waiting);
                 continue;
             }
-            let Some((kind, acknowledged_below)) = self.kind_of(&pending.stamp) else {
+
+            let Some((kind, acknowledged_below)) = self.kind_of(&pending.tag) else {
                 if commands.is_empty()
                     && let Some(opening) = self.opening(now)
                 {
-                    assembly.deadline = self.session.asked_until(now);
+                    assembly.deadline = self.session.open_deadline(now);
                     commands.push(opening);
                 }
                 break;
             };
+
             let len = pending.encoded_len();
-            if len > assembly.room && !(one && commands.is_empty()) {
+            if len > assembly.bytes_left && !(allows_oversized && commands.is_empty()) {
                 break;
             }
-            assembly.run_room = self.peers_bytes_max.saturating_sub(BATCH_HEADER_LEN);
+
+            assembly.run_bytes_left = self.peers_bytes_max.saturating_sub(BATCH_HEADER_LEN);
             let pending = self.pop(&mut assembly, len);
             let (payload, callers) = self.fill_command(pending, &mut assembly);
             commands.push(self.command(kind, acknowledged_below, payload));
             waiting.push(callers);
             self.next_number += 1;
         }
+
         self.pending.resume_all();
         PendingBatch {
             bytes: BATCH_HEADER_LEN + commands.iter().map(Command::encoded_len).sum::<usize>(),
@@ -476,10 +496,10 @@ impl<W> Queue<W> {
     /// Removes the next request, and charges it to its client's window and `len` to the batch.
     fn pop(&mut self, assembly: &mut Assembly, len: usize) -> Pending<W> {
         let pending = self.pending.pop().expect("the front was just seen");
-        let Load { lane, bytes } = pending.waiting.load;
-        self.limits.take(Owner::client(lane.index()), bytes as usize, assembly.now);
-        assembly.room = assembly.room.saturating_sub(len);
-        assembly.run_room = assembly.run_room.saturating_sub(len);
+        let Load { bucket, bytes } = pending.waiting.load;
+        self.window.take(Owner::client(bucket.index()), bytes as usize, assembly.now);
+        assembly.bytes_left = assembly.bytes_left.saturating_sub(len);
+        assembly.run_bytes_left = assembly.run_bytes_left.saturating_sub(len);
         assembly.deadline = assembly.deadline.max(pending.waiting.deadline);
         pending
     }
@@ -495,29 +515,36 @@ impl<W> Queue<W> {
         {
             return self.fill_run([first, second], assembly);
         }
-        let Pending { stamp, payload, mut waiting } = first;
-        match stamp {
+
+        let Pending { tag, payload, mut waiting } = first;
+        match tag {
             SessionTag::Run(Member { run, index }) => {
                 let payload = run.payload.clone();
                 let mut callers = Callers::Run(run, Vec::new());
                 callers.rejoin(index, waiting);
                 return (payload, callers);
             }
-            SessionTag::Next { .. } => waiting.place = Some(self.session.take_place()),
-            SessionTag::Single | SessionTag::Own(..) | SessionTag::Given(_) => {}
+            SessionTag::Next { .. } => waiting.position = Some(self.session.take_position()),
+            SessionTag::Single | SessionTag::Own(..) | SessionTag::Explicit(_) => {}
         }
         (payload, Callers::One(waiting))
     }
 
     /// Makes a run of two requests and those that follow them. Rule S10.
-    fn fill_run(&mut self, two: [Pending<W>; 2], assembly: &mut Assembly) -> (Payload, Callers<W>) {
-        let most = RUN_COMMANDS_MAX.min(two.len() + self.pending.len());
-        let (mut parts, mut members) = (Vec::with_capacity(most), Vec::with_capacity(most));
+    fn fill_run(
+        &mut self,
+        first_two: [Pending<W>; 2],
+        assembly: &mut Assembly,
+    ) -> (Payload, Callers<W>) {
+        let count_max = RUN_COMMANDS_MAX.min(first_two.len() + self.pending.len());
+        let mut parts = Vec::with_capacity(count_max);
+        let mut members = Vec::with_capacity(count_max);
         let rest = core::iter::from_fn(|| self.pop_member(assembly));
-        for Pending { payload, waiting, .. } in two.into_iter().chain(rest).take(most) {
+        for Pending { payload, waiting, .. } in first_two.into_iter().chain(rest).take(count_max) {
             parts.push(payload.bytes);
             members.push(Some(waiting));
         }
+
         let payload = Payload::join(&parts);
         let run = Run { ticket: self.session.take_ticket(), payload: payload.clone() };
         (payload, Callers::Run(Arc::new(run), members))
@@ -529,49 +556,52 @@ impl<W> Queue<W> {
             return None;
         }
         let len = self.pending.front().filter(|next| next.may_join_run())?.encoded_len();
-        (len <= assembly.room.min(assembly.run_room)).then(|| self.pop(assembly, len))
+        (len <= assembly.bytes_left.min(assembly.run_bytes_left)).then(|| self.pop(assembly, len))
     }
 
     /// Passes the turn to the next client whose window has room for its command, pausing the
     /// others. Returns whether there is one.
     fn has_turn(&mut self, assembly: &mut Assembly) -> bool {
         loop {
-            while let (Some(lane), Some(next)) = (self.pending.turn(), self.pending.front()) {
+            while let (Some(bucket), Some(next)) = (self.pending.turn(), self.pending.front()) {
                 let bytes = next.waiting.load.bytes as usize;
-                if self.limits.has_room(Owner::client(lane), bytes, assembly.now) {
+                if self.window.has_room(Owner::client(bucket), bytes, assembly.now) {
                     return true;
                 }
                 self.pending.pause();
             }
-            if self.pending.paused().is_empty() || assembly.waits {
+
+            if self.pending.paused().is_empty() || assembly.awaits_reply {
                 return false;
             }
+
             // From now on a reply wakes the driver. An earlier one did not, so check all clients
             // once more.
-            assembly.waits = true;
-            self.limits.admission().wait();
+            assembly.awaits_reply = true;
+            self.window.admission().wait();
             self.pending.resume_all();
         }
     }
 
     /// Returns a command's kind and acknowledged prefix, or `None` if its session is not open yet.
-    fn kind_of(&self, stamp: &SessionTag) -> Option<(CommandKind, RequestNumber)> {
-        match stamp {
+    fn kind_of(&self, tag: &SessionTag) -> Option<(CommandKind, RequestNumber)> {
+        match tag {
             SessionTag::Single => Some((CommandKind::Apply, RequestNumber::default())),
             SessionTag::Next { .. } => {
-                let request = RequestNumber::new(self.session.next_place().number);
+                let request = RequestNumber::new(self.session.next_position().number);
                 let kind = CommandKind::InSession { session: self.session.id()?, request };
                 Some((kind, self.session.acknowledged_below()))
             }
-            SessionTag::Own(place, acknowledged_below) => {
-                let (session, request) = (self.session.id()?, RequestNumber::new(place.number));
+            SessionTag::Own(position, acknowledged_below) => {
+                let session = self.session.id()?;
+                let request = RequestNumber::new(position.number);
                 Some((CommandKind::InSession { session, request }, *acknowledged_below))
             }
             SessionTag::Run(member) => {
                 let ticket = &member.run.ticket;
-                self.kind_of(&SessionTag::Own(ticket.place, ticket.acknowledged_below()))
+                self.kind_of(&SessionTag::Own(ticket.position, ticket.acknowledged_below()))
             }
-            SessionTag::Given(given) => Some(**given),
+            SessionTag::Explicit(explicit) => Some(**explicit),
         }
     }
 
@@ -588,7 +618,7 @@ impl<W> Queue<W> {
 
     /// Returns a numbered command that opens the session, if one is due.
     fn opening(&mut self, now: Time) -> Option<Command> {
-        let (session, ttl) = self.session.ask(now)?;
+        let (session, ttl) = self.session.begin_open(now)?;
         let kind = CommandKind::OpenSession { session, ttl };
         let command = self.command(kind, RequestNumber::default(), Payload::default());
         self.next_number += 1;
@@ -598,8 +628,8 @@ impl<W> Queue<W> {
     /// Removes timed-out requests: unnumbered waiters, and requeued batches.
     pub(crate) fn expire(&mut self, now: Time) -> (Vec<Waiting<W>>, Vec<PendingBatch<W>>) {
         // Timeouts differ by client, so arrival order is not deadline order.
-        let late = self.pending.take_if(|pending| pending.waiting.deadline <= now);
-        let waiters = late.into_iter().map(|pending| pending.waiting).collect();
+        let expired = self.pending.take_if(|pending| pending.waiting.deadline <= now);
+        let waiters = expired.into_iter().map(|pending| pending.waiting).collect();
         let mut batches = Vec::new();
         for proposal in core::mem::take(&mut self.returned) {
             // Peers still wait for a batch that holds forwarded commands.
@@ -621,12 +651,14 @@ impl<W> Queue<W> {
     /// Removes all forwarded commands.
     pub(crate) fn drain_forwarded(&mut self) -> Vec<Forwarded> {
         self.forwarded_bytes = 0;
-        let mut all: Vec<_> = self.forwarded.take_all().into_iter().map(|(from, _)| from).collect();
+        let mut forwards: Vec<_> =
+            self.forwarded.take_all().into_iter().map(|(from, _)| from).collect();
         for proposal in &mut self.returned {
-            all.extend(proposal.without_forwards());
+            forwards.extend(proposal.without_forwards());
         }
+
         self.returned.retain(|proposal| !proposal.commands.is_empty());
-        all
+        forwards
     }
 }
 

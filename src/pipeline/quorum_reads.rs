@@ -34,7 +34,7 @@ impl<W> QuorumReads<W> {
     }
 
     /// Assigns all pending reads to a ticket.
-    pub(crate) fn ticketed(&mut self, ticket: ReadTicket) {
+    pub(crate) fn assign_ticket(&mut self, ticket: ReadTicket) {
         let waiting = core::mem::take(&mut self.pending);
         self.tickets.push_back((ticket, waiting));
     }
@@ -52,16 +52,16 @@ impl<W> QuorumReads<W> {
 
     /// Removes the reads that have timed out.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<Waiting<W>> {
-        let mut late = Vec::new();
-        let mut sift = |waiting: &mut Vec<Waiting<W>>| {
-            late.extend(waiting.extract_if(.., |waiting| waiting.deadline <= now));
+        let mut expired = Vec::new();
+        let mut take_expired = |waiting: &mut Vec<Waiting<W>>| {
+            expired.extend(waiting.extract_if(.., |waiting| waiting.deadline <= now));
         };
-        sift(&mut self.pending);
+        take_expired(&mut self.pending);
         self.tickets.retain_mut(|(_, waiting)| {
-            sift(waiting);
+            take_expired(waiting);
             !waiting.is_empty()
         });
-        late
+        expired
     }
 
     /// Removes all reads.
@@ -81,7 +81,7 @@ mod tests {
     }
 
     fn waiting(waiter: u32, deadline: u64) -> Waiting<u32> {
-        Waiting { waiter, deadline: at(deadline), load: Load::default(), place: None }
+        Waiting { waiter, deadline: at(deadline), load: Load::default(), position: None }
     }
 
     fn names(waiting: Vec<Waiting<u32>>) -> Vec<u32> {
@@ -94,15 +94,17 @@ mod tests {
         for (waiter, deadline) in [(1, 50), (2, 99)] {
             reads.push(waiting(waiter, deadline));
         }
+
         assert!(reads.wants_ticket());
-        reads.ticketed(ReadTicket::new(1));
+        reads.assign_ticket(ReadTicket::new(1));
         reads.push(waiting(3, 99));
-        reads.ticketed(ReadTicket::new(2));
+        reads.assign_ticket(ReadTicket::new(2));
         reads.push(waiting(4, 50));
         assert_eq!(names(reads.expire(at(49))), [0; 0]);
         assert_eq!(names(reads.expire(at(50))), [4, 1]);
         assert_eq!(names(reads.settle(ReadTicket::new(1))), [2]);
         assert!(!reads.is_empty() && !reads.wants_ticket());
+
         reads.push(waiting(5, 99));
         assert_eq!(names(reads.drain()), [5, 3]);
         assert!(reads.is_empty());

@@ -17,7 +17,7 @@ use crate::pipeline::waiters::Waiting;
 
 /// A follower's request for a read index.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Asker {
+pub(crate) struct PeerRead {
     pub(crate) peer: ReplicaId,
     /// The follower's incarnation; `sequence` numbers its requests.
     pub(crate) origin: Incarnation,
@@ -26,7 +26,7 @@ pub(crate) struct Asker {
 
 /// This node's outstanding request to the leader.
 #[derive(Debug)]
-struct Question<W> {
+struct IndexRequest<W> {
     leader: ReplicaId,
     sequence: u64,
     asked_at: Time,
@@ -37,7 +37,7 @@ struct Question<W> {
 #[derive(Debug)]
 enum Ticketed<W> {
     Own { asked_at: Time, waiting: Vec<Waiting<W>> },
-    Peer(Asker),
+    Peer(PeerRead),
 }
 
 /// The reads that got a read index.
@@ -46,17 +46,17 @@ pub(crate) struct Settled<W> {
     /// Local reads.
     pub(crate) waiting: Vec<Waiting<W>>,
     /// Followers that need the index.
-    pub(crate) askers: Vec<Asker>,
+    pub(crate) peer_reads: Vec<PeerRead>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Reads<W> {
     pending: Vec<Waiting<W>>,
     tickets: VecDeque<(ReadTicket, Ticketed<W>)>,
-    question: Option<Question<W>>,
+    request: Option<IndexRequest<W>>,
     sequence: u64,
     /// The timeout of a request to the leader.
-    patience: Duration,
+    timeout: Duration,
     /// The end of the backoff after a refusal.
     retry_at: Time,
     /// The number of consecutive refusals.
@@ -66,13 +66,13 @@ pub(crate) struct Reads<W> {
 }
 
 impl<W> Reads<W> {
-    pub(crate) fn new(patience: Duration) -> Self {
+    pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             pending: Vec::new(),
             tickets: VecDeque::new(),
-            question: None,
+            request: None,
             sequence: 0,
-            patience,
+            timeout,
             retry_at: Time::ZERO,
             refusals: 0,
             newest: None,
@@ -80,7 +80,7 @@ impl<W> Reads<W> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.pending.is_empty() && self.tickets.is_empty() && self.question.is_none()
+        self.pending.is_empty() && self.tickets.is_empty() && self.request.is_none()
     }
 
     pub(crate) fn push(&mut self, waiting: Waiting<W>) {
@@ -98,37 +98,43 @@ impl<W> Reads<W> {
     }
 
     /// Assigns all pending reads to a ticket of the local replica.
-    pub(crate) fn ticketed(&mut self, ticket: ReadTicket, now: Time) {
+    pub(crate) fn assign_ticket(&mut self, ticket: ReadTicket, now: Time) {
         let waiting = core::mem::take(&mut self.pending);
         self.tickets.push_back((ticket, Ticketed::Own { asked_at: now, waiting }));
     }
 
     /// Assigns a follower's request to a ticket. Only its newest request is kept.
-    pub(crate) fn ticketed_for(&mut self, ticket: ReadTicket, asker: Asker) {
+    pub(crate) fn assign_peer_ticket(&mut self, ticket: ReadTicket, peer_read: PeerRead) {
         let of_peer = |ticketed: &Ticketed<W>| match ticketed {
             Ticketed::Own { .. } => None,
-            Ticketed::Peer(before) => Some(*before).filter(|before| before.peer == asker.peer),
+            Ticketed::Peer(earlier) => {
+                Some(*earlier).filter(|earlier| earlier.peer == peer_read.peer)
+            }
         };
-        let newer =
-            |before: Asker| (before.origin, before.sequence) >= (asker.origin, asker.sequence);
-        if self.tickets.iter().filter_map(|(_, ticketed)| of_peer(ticketed)).any(newer) {
+
+        let is_newer = |earlier: PeerRead| {
+            (earlier.origin, earlier.sequence) >= (peer_read.origin, peer_read.sequence)
+        };
+        if self.tickets.iter().filter_map(|(_, ticketed)| of_peer(ticketed)).any(is_newer) {
             return;
         }
+
         self.tickets.retain(|(_, ticketed)| of_peer(ticketed).is_none());
-        self.tickets.push_back((ticket, Ticketed::Peer(asker)));
+        self.tickets.push_back((ticket, Ticketed::Peer(peer_read)));
     }
 
     /// Returns whether to send a request to the leader. Only one is outstanding at a time.
-    pub(crate) fn wants_question(&self, now: Time) -> bool {
-        self.question.is_none() && !self.pending.is_empty() && self.retry_at <= now
+    pub(crate) fn is_request_due(&self, now: Time) -> bool {
+        self.request.is_none() && !self.pending.is_empty() && self.retry_at <= now
     }
 
     /// Assigns all pending reads to a new request, and returns its number.
-    pub(crate) fn question(&mut self, leader: ReplicaId, now: Time) -> u64 {
-        assert!(self.question.is_none(), "one request at a time");
+    pub(crate) fn begin_request(&mut self, leader: ReplicaId, now: Time) -> u64 {
+        assert!(self.request.is_none(), "one request at a time");
         self.sequence += 1;
-        let (sequence, waiting) = (self.sequence, core::mem::take(&mut self.pending));
-        self.question = Some(Question { leader, sequence, asked_at: now, waiting });
+        let sequence = self.sequence;
+        let waiting = core::mem::take(&mut self.pending);
+        self.request = Some(IndexRequest { leader, sequence, asked_at: now, waiting });
         sequence
     }
 
@@ -140,13 +146,15 @@ impl<W> Reads<W> {
         sequence: u64,
         point: Slot,
     ) -> Vec<Waiting<W>> {
-        let is_it = |open: &mut Question<W>| open.leader == from && open.sequence == sequence;
-        let Some(question) = self.question.take_if(is_it) else {
+        let is_match =
+            |request: &mut IndexRequest<W>| request.leader == from && request.sequence == sequence;
+        let Some(request) = self.request.take_if(is_match) else {
             return Vec::new();
         };
+
         self.refusals = 0;
-        self.note(question.asked_at, point);
-        question.waiting
+        self.record_index(request.asked_at, point);
+        request.waiting
     }
 
     /// Returns the number of consecutive refusals, for the backoff.
@@ -156,69 +164,69 @@ impl<W> Reads<W> {
 
     /// Handles a refusal, if it matches the outstanding request.
     pub(crate) fn refused(&mut self, from: ReplicaId, sequence: u64, retry_at: Time) {
-        let open = self.question.as_ref();
-        if open.is_some_and(|open| open.leader == from && open.sequence == sequence) {
-            self.give_up();
+        let request = self.request.as_ref();
+        if request.is_some_and(|request| request.leader == from && request.sequence == sequence) {
+            self.abandon_request();
             self.retry_at = retry_at;
             self.refusals = self.refusals.saturating_add(1);
         }
     }
 
     /// Abandons the outstanding request and requeues its reads.
-    pub(crate) fn give_up(&mut self) {
-        if let Some(question) = self.question.take() {
-            self.pending.splice(..0, question.waiting);
+    pub(crate) fn abandon_request(&mut self) {
+        if let Some(request) = self.request.take() {
+            self.pending.splice(..0, request.waiting);
         }
     }
 
-    /// Abandons the outstanding request if `gone` holds for its leader.
-    pub(crate) fn give_up_on(&mut self, gone: impl Fn(ReplicaId) -> bool) {
-        if self.question.as_ref().is_some_and(|question| gone(question.leader)) {
-            self.give_up();
+    /// Abandons the outstanding request if `is_gone` holds for its leader.
+    pub(crate) fn abandon_request_if(&mut self, is_gone: impl Fn(ReplicaId) -> bool) {
+        if self.request.as_ref().is_some_and(|request| is_gone(request.leader)) {
+            self.abandon_request();
         }
     }
 
     /// Returns when the outstanding request times out, or the next may be sent.
     pub(crate) fn wake_at(&self) -> Option<Time> {
-        match &self.question {
-            Some(question) => Some(question.asked_at.after(self.patience)),
+        match &self.request {
+            Some(request) => Some(request.asked_at.after(self.timeout)),
             None => (!self.pending.is_empty()).then_some(self.retry_at),
         }
     }
 
     /// Abandons the outstanding request if it has timed out.
     pub(crate) fn tend(&mut self, now: Time) {
-        let late = |open: &Question<W>| now.since(open.asked_at) >= self.patience;
-        if self.question.as_ref().is_some_and(late) {
-            self.give_up();
+        let is_expired = |request: &IndexRequest<W>| now.since(request.asked_at) >= self.timeout;
+        if self.request.as_ref().is_some_and(is_expired) {
+            self.abandon_request();
         }
     }
 
     /// Returns the reads of the tickets up to `through`, which now have a read index.
     pub(crate) fn ready(&mut self, through: ReadTicket, point: Slot) -> Settled<W> {
-        let mut settled = Settled { waiting: Vec::new(), askers: Vec::new() };
+        let mut settled = Settled { waiting: Vec::new(), peer_reads: Vec::new() };
         while let Some((_, ticketed)) = self.pop_through(through) {
             match ticketed {
                 Ticketed::Own { asked_at, waiting } => {
-                    self.note(asked_at, point);
+                    self.record_index(asked_at, point);
                     settled.waiting.extend(waiting);
                 }
-                Ticketed::Peer(asker) => settled.askers.push(asker),
+                Ticketed::Peer(peer_read) => settled.peer_reads.push(peer_read),
             }
         }
         settled
     }
 
     /// Handles tickets that get no read index: requeues local reads and returns the followers.
-    pub(crate) fn lost(&mut self, through: ReadTicket) -> Vec<Asker> {
-        let mut askers = Vec::new();
+    pub(crate) fn lost(&mut self, through: ReadTicket) -> Vec<PeerRead> {
+        let mut peer_reads = Vec::new();
         while let Some((_, ticketed)) = self.pop_through(through) {
             match ticketed {
                 Ticketed::Own { waiting, .. } => self.pending.extend(waiting),
-                Ticketed::Peer(asker) => askers.push(asker),
+                Ticketed::Peer(peer_read) => peer_reads.push(peer_read),
             }
         }
-        askers
+        peer_reads
     }
 
     fn pop_through(&mut self, through: ReadTicket) -> Option<(ReadTicket, Ticketed<W>)> {
@@ -226,35 +234,37 @@ impl<W> Reads<W> {
         if is_due { self.tickets.pop_front() } else { None }
     }
 
-    fn note(&mut self, asked_at: Time, point: Slot) {
+    fn record_index(&mut self, asked_at: Time, point: Slot) {
         self.newest = self.newest.max(Some((asked_at, point)));
     }
 
     /// Removes the reads that have timed out.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<Waiting<W>> {
-        let mut late = Vec::new();
-        let mut sift = |waiting: &mut Vec<Waiting<W>>| {
-            late.extend(waiting.extract_if(.., |waiting| waiting.deadline <= now));
+        let mut expired = Vec::new();
+        let mut take_expired = |waiting: &mut Vec<Waiting<W>>| {
+            expired.extend(waiting.extract_if(.., |waiting| waiting.deadline <= now));
         };
-        sift(&mut self.pending);
-        if let Some(question) = &mut self.question {
-            sift(&mut question.waiting);
+        take_expired(&mut self.pending);
+
+        if let Some(request) = &mut self.request {
+            take_expired(&mut request.waiting);
         }
+
         self.tickets.retain_mut(|(_, ticketed)| match ticketed {
             Ticketed::Own { waiting, .. } => {
-                sift(waiting);
+                take_expired(waiting);
                 !waiting.is_empty()
             }
             Ticketed::Peer(_) => true,
         });
-        late
+        expired
     }
 
     /// Removes all local reads and followers' requests.
-    pub(crate) fn drain(&mut self) -> (Vec<Waiting<W>>, Vec<Asker>) {
-        self.give_up();
-        let askers = self.lost(ReadTicket::MAX);
-        (core::mem::take(&mut self.pending), askers)
+    pub(crate) fn drain(&mut self) -> (Vec<Waiting<W>>, Vec<PeerRead>) {
+        self.abandon_request();
+        let peer_reads = self.lost(ReadTicket::MAX);
+        (core::mem::take(&mut self.pending), peer_reads)
     }
 }
 
@@ -281,7 +291,7 @@ mod tests {
     }
 
     fn waiting(name: u32, deadline: u64) -> Waiting<u32> {
-        Waiting { waiter: name, deadline: at(deadline), load: Load::default(), place: None }
+        Waiting { waiter: name, deadline: at(deadline), load: Load::default(), position: None }
     }
 
     fn names(waiting: Vec<Waiting<u32>>) -> Vec<u32> {
@@ -291,17 +301,19 @@ mod tests {
     #[test]
     fn reply_resolves_only_matching_request() {
         let mut reads = reads(&[1, 2]);
-        let first = reads.question(LEADER, at(5));
+        let first = reads.begin_request(LEADER, at(5));
         reads.push(waiting(3, 1000));
-        assert!(!reads.wants_question(at(5)), "one request at a time");
+        assert!(!reads.is_request_due(at(5)), "one request at a time");
         assert_eq!(reads.wake_at(), Some(at(105)));
         reads.tend(at(105));
-        let second = reads.question(LEADER, at(105));
+
+        let second = reads.begin_request(LEADER, at(105));
         assert_ne!(first, second);
         assert!(
             names(reads.answered(LEADER, first, Slot::new(9))).is_empty(),
             "the answer is stale"
         );
+
         assert!(names(reads.answered(ReplicaId::new(3), second, Slot::new(9))).is_empty());
         assert_eq!(names(reads.answered(LEADER, second, Slot::new(9))), [1, 2, 3]);
         assert_eq!(reads.refusals(), 0);
@@ -314,8 +326,8 @@ mod tests {
         );
     }
 
-    fn asker(peer: u16, sequence: u64) -> Asker {
-        Asker { peer: ReplicaId::new(peer), origin: Incarnation::new(1, 1), sequence }
+    fn peer_read(peer: u16, sequence: u64) -> PeerRead {
+        PeerRead { peer: ReplicaId::new(peer), origin: Incarnation::new(1, 1), sequence }
     }
 
     fn tickets(count: u64) -> Vec<ReadTicket> {
@@ -326,41 +338,45 @@ mod tests {
     fn read_index_resolves_tickets_up_to_its_own() {
         let tickets = tickets(4);
         let mut reads = reads(&[1, 2]);
-        reads.ticketed(tickets[0], at(5));
-        reads.ticketed_for(tickets[1], asker(3, 7));
+        reads.assign_ticket(tickets[0], at(5));
+        reads.assign_peer_ticket(tickets[1], peer_read(3, 7));
         reads.push(waiting(3, 1000));
-        reads.ticketed(tickets[2], at(6));
-        let Settled { waiting, askers } = reads.ready(tickets[1], Slot::new(4));
-        assert_eq!((names(waiting), askers), (vec![1, 2], vec![asker(3, 7)]));
+        reads.assign_ticket(tickets[2], at(6));
+
+        let Settled { waiting, peer_reads } = reads.ready(tickets[1], Slot::new(4));
+        assert_eq!((names(waiting), peer_reads), (vec![1, 2], vec![peer_read(3, 7)]));
         assert_eq!(
             reads.recent(Duration::ZERO, at(5)),
             Some(Slot::new(4)),
             "age counts from the request"
         );
         assert!(!reads.wants_ticket());
-        reads.ticketed_for(tickets[3], asker(2, 1));
-        assert_eq!(reads.lost(ReadTicket::MAX), [asker(2, 1)]);
+
+        reads.assign_peer_ticket(tickets[3], peer_read(2, 1));
+        assert_eq!(reads.lost(ReadTicket::MAX), [peer_read(2, 1)]);
         assert!(reads.wants_ticket(), "the local read is queued again");
-        let (waiting, askers) = reads.drain();
-        assert_eq!((names(waiting), askers), (vec![3], Vec::new()));
+
+        let (waiting, peer_reads) = reads.drain();
+        assert_eq!((names(waiting), peer_reads), (vec![3], Vec::new()));
     }
 
     #[test]
     fn keeps_only_newest_request_per_peer() {
         let tickets = tickets(4);
         let mut reads = reads(&[]);
-        reads.ticketed_for(tickets[0], asker(3, 7));
-        reads.ticketed_for(tickets[1], asker(3, 9));
-        reads.ticketed_for(tickets[2], asker(3, 8));
-        reads.ticketed_for(tickets[3], asker(2, 1));
-        let (waiting, askers) = reads.drain();
-        assert_eq!((names(waiting), askers), (vec![], vec![asker(3, 9), asker(2, 1)]));
+        reads.assign_peer_ticket(tickets[0], peer_read(3, 7));
+        reads.assign_peer_ticket(tickets[1], peer_read(3, 9));
+        reads.assign_peer_ticket(tickets[2], peer_read(3, 8));
+        reads.assign_peer_ticket(tickets[3], peer_read(2, 1));
+
+        let (waiting, peer_reads) = reads.drain();
+        assert_eq!((names(waiting), peer_reads), (vec![], vec![peer_read(3, 9), peer_read(2, 1)]));
     }
 
     #[test]
     fn abandoned_reads_leave_no_state() {
         let mut reads = reads(&[1]);
-        reads.ticketed(tickets(1)[0], at(0));
+        reads.assign_ticket(tickets(1)[0], at(0));
         assert!(!reads.is_empty());
         assert_eq!(names(reads.expire(at(1000))), [1]);
         assert!(reads.is_empty());
@@ -369,15 +385,17 @@ mod tests {
     #[test]
     fn lost_or_refused_reads_are_requeued() {
         let mut reads = reads(&[1]);
-        let sequence = reads.question(LEADER, at(0));
+        let sequence = reads.begin_request(LEADER, at(0));
         reads.refused(LEADER, sequence, at(50));
-        assert!(!reads.wants_question(at(49)) && reads.wants_question(at(50)));
+        assert!(!reads.is_request_due(at(49)) && reads.is_request_due(at(50)));
         assert_eq!(reads.refusals(), 1, "the backoff grows");
         assert_eq!(reads.wake_at(), Some(at(50)));
-        reads.question(LEADER, at(50));
-        reads.give_up_on(|peer| peer != LEADER);
+
+        reads.begin_request(LEADER, at(50));
+        reads.abandon_request_if(|peer| peer != LEADER);
         assert!(!reads.wants_ticket());
-        reads.give_up_on(|peer| peer == LEADER);
+
+        reads.abandon_request_if(|peer| peer == LEADER);
         assert!(reads.wants_ticket());
         assert_eq!(names(reads.expire(at(1000))), [1]);
         assert!(reads.is_empty());

@@ -87,17 +87,18 @@ impl<W> Callers<W> {
     /// Removes the callers that match and passes them to `removed`. Returns the rest, if any.
     pub(crate) fn remove_if(
         self,
-        is: impl Fn(&Waiting<W>) -> bool,
+        is_selected: impl Fn(&Waiting<W>) -> bool,
         mut removed: impl FnMut(Waiting<W>),
     ) -> Option<Self> {
         match self {
-            Self::One(waiting) if is(&waiting) => {
+            Self::One(waiting) if is_selected(&waiting) => {
                 removed(waiting);
                 None
             }
             Self::One(_) => Some(self),
             Self::Run(run, mut members) => {
-                let matching = members.iter_mut().filter_map(|member| member.take_if(|w| is(w)));
+                let matching =
+                    members.iter_mut().filter_map(|member| member.take_if(|w| is_selected(w)));
                 matching.for_each(removed);
                 members.iter().any(Option::is_some).then_some(Self::Run(run, members))
             }
@@ -114,7 +115,7 @@ impl<W: Waiter> Callers<W> {
                 for (index, waiting) in members.into_iter().enumerate() {
                     let Some(waiting) = waiting else { continue };
                     let member = || Retry::InRun(Member { run: Arc::clone(&run), index });
-                    waiting.waiter.fail(error.clone(), Ticket::is_due(error).then(member));
+                    waiting.waiter.fail(error.clone(), Ticket::is_kept_after(error).then(member));
                 }
             }
         }

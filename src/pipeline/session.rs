@@ -21,7 +21,7 @@ use crate::error::{ClientError, Rejection, Uncertainty};
 
 /// A request's position: which of this incarnation's sessions, and its number there.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Place {
+pub(crate) struct RequestPosition {
     pub(crate) session: u32,
     pub(crate) number: u64,
 }
@@ -52,7 +52,7 @@ impl Numbers {
 #[derive(Debug)]
 pub(crate) struct Ticket {
     numbering: Arc<Numbering>,
-    pub(crate) place: Place,
+    pub(crate) position: RequestPosition,
 }
 
 impl Numbering {
@@ -72,9 +72,9 @@ impl Numbering {
     }
 
     /// Marks requests as never to be sent again.
-    pub(crate) fn finish(&self, places: impl IntoIterator<Item = Place>) {
+    pub(crate) fn finish(&self, positions: impl IntoIterator<Item = RequestPosition>) {
         let mut numbers = self.numbers();
-        for Place { session, number } in places {
+        for RequestPosition { session, number } in positions {
             if session != numbers.session {
                 continue;
             }
@@ -84,6 +84,7 @@ impl Numbering {
             }
             numbers.done[offset] = true;
         }
+
         while numbers.done.front() == Some(&true) {
             numbers.done.pop_front();
             numbers.first += 1;
@@ -93,24 +94,28 @@ impl Numbering {
 
     /// Handles a failed request. Returns a ticket if it can be retried with the same number, or if
     /// its client must report the session as lost.
-    pub(crate) fn fail(self: &Arc<Self>, place: Place, error: &ClientError) -> Option<Ticket> {
-        let lasts = Ticket::is_due(error);
-        if !lasts {
-            self.finish([place]);
+    pub(crate) fn fail(
+        self: &Arc<Self>,
+        position: RequestPosition,
+        error: &ClientError,
+    ) -> Option<Ticket> {
+        let keeps_number = Ticket::is_kept_after(error);
+        if !keeps_number {
+            self.finish([position]);
         }
-        lasts.then(|| Ticket { numbering: Arc::clone(self), place })
+        keeps_number.then(|| Ticket { numbering: Arc::clone(self), position })
     }
 }
 
 impl Ticket {
     /// Returns whether a request that failed with this error keeps its number.
-    pub(crate) fn is_due(error: &ClientError) -> bool {
+    pub(crate) fn is_kept_after(error: &ClientError) -> bool {
         match error {
-            ClientError::Unknown(why) => matches!(
-                why,
+            ClientError::Unknown(reason) => matches!(
+                reason,
                 Uncertainty::LeaderChanged | Uncertainty::LinkLost | Uncertainty::Skipped
             ),
-            ClientError::Rejected(why) => *why == Rejection::SessionUnknown,
+            ClientError::Rejected(reason) => *reason == Rejection::SessionUnknown,
             ClientError::ReplyNotKept { .. } => false,
         }
     }
@@ -119,14 +124,14 @@ impl Ticket {
     pub(crate) fn acknowledged_below(&self) -> RequestNumber {
         let numbers = self.numbering.numbers();
         // Nothing more is acknowledged in a lost session.
-        let current = numbers.session == self.place.session;
+        let current = numbers.session == self.position.session;
         RequestNumber::new(if current { numbers.first } else { 0 })
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.numbering.finish([self.place]);
+        self.numbering.finish([self.position]);
     }
 }
 
@@ -136,12 +141,12 @@ pub(crate) struct OwnSession {
     client: ClientId,
     ttl: SessionTtl,
     /// The timeout of an attempt to open the session.
-    patience: Duration,
+    open_timeout: Duration,
     /// The number of sessions that this incarnation has lost.
     count: u32,
     open: Option<SessionId>,
     /// The time of the last attempt to open it; `None` if one is due now.
-    asked_at: Option<Time>,
+    open_requested_at: Option<Time>,
     /// The ids in `first..next` have been requested for the current session.
     first: u64,
     next: u64,
@@ -154,16 +159,16 @@ impl OwnSession {
     pub(crate) fn new(
         client: ClientId,
         ttl: Duration,
-        patience: Duration,
+        open_timeout: Duration,
         numbering: &Arc<Numbering>,
     ) -> Self {
         Self {
             client,
             ttl: SessionTtl::from_duration(ttl),
-            patience,
+            open_timeout,
             count: 0,
             open: None,
-            asked_at: None,
+            open_requested_at: None,
             first: 1,
             next: 1,
             next_request: 1,
@@ -176,29 +181,31 @@ impl OwnSession {
     }
 
     /// Abandons a lost session. The next one starts with new numbers.
-    pub(crate) fn leave(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         self.count =
             self.count.checked_add(1).expect("an incarnation never exhausts its session ids");
-        (self.open, self.asked_at, self.first) = (None, None, self.next);
+        self.open = None;
+        self.open_requested_at = None;
+        self.first = self.next;
         self.next_request = 1;
         self.numbering.begin(self.count);
     }
 
     /// Returns the position of the next new request.
-    pub(crate) fn next_place(&self) -> Place {
-        Place { session: self.count, number: self.next_request }
+    pub(crate) fn next_position(&self) -> RequestPosition {
+        RequestPosition { session: self.count, number: self.next_request }
     }
 
     /// Assigns the next position.
-    pub(crate) fn take_place(&mut self) -> Place {
-        let place = self.next_place();
+    pub(crate) fn take_position(&mut self) -> RequestPosition {
+        let position = self.next_position();
         self.next_request += 1;
-        place
+        position
     }
 
     /// Assigns the next position, which is acknowledged once the ticket is dropped.
     pub(crate) fn take_ticket(&mut self) -> Ticket {
-        Ticket { place: self.take_place(), numbering: Arc::clone(&self.numbering) }
+        Ticket { position: self.take_position(), numbering: Arc::clone(&self.numbering) }
     }
 
     /// Returns the acknowledged prefix, which is at most the lowest number in use.
@@ -212,24 +219,24 @@ impl OwnSession {
     }
 
     /// Returns a new id to open, if an attempt is due.
-    pub(crate) fn ask(&mut self, now: Time) -> Option<(SessionId, SessionTtl)> {
-        let due = self.asked_at.is_none_or(|at| now.since(at) >= self.patience);
+    pub(crate) fn begin_open(&mut self, now: Time) -> Option<(SessionId, SessionTtl)> {
+        let due = self.open_requested_at.is_none_or(|at| now.since(at) >= self.open_timeout);
         if self.open.is_some() || !due {
             return None;
         }
-        self.asked_at = Some(now);
+        self.open_requested_at = Some(now);
         self.next += 1;
         Some((self.id_of(self.next - 1), self.ttl))
     }
 
     /// Returns the deadline of an attempt made now.
-    pub(crate) fn asked_until(&self, now: Time) -> Time {
-        now.after(self.patience)
+    pub(crate) fn open_deadline(&self, now: Time) -> Time {
+        now.after(self.open_timeout)
     }
 
     /// Makes a new attempt due immediately, since the last one may be lost.
-    pub(crate) fn ask_again(&mut self) {
-        self.asked_at = None;
+    pub(crate) fn retry_open(&mut self) {
+        self.open_requested_at = None;
     }
 
     /// Records that the log opened the own session with this number.
@@ -268,13 +275,13 @@ mod tests {
         Time::from_nanos(nanos)
     }
 
-    fn place(session: u32, number: u64) -> Place {
-        Place { session, number }
+    fn position(session: u32, number: u64) -> RequestPosition {
+        RequestPosition { session, number }
     }
 
-    fn own_session(patience: Duration) -> OwnSession {
+    fn own_session(open_timeout: Duration) -> OwnSession {
         let client = ClientId::new(7);
-        OwnSession::new(client, Duration::from_secs(1), patience, &Numbering::new())
+        OwnSession::new(client, Duration::from_secs(1), open_timeout, &Numbering::new())
     }
 
     /// **S8** A number is acknowledged only when its request will never be sent again.
@@ -283,33 +290,38 @@ mod tests {
         let mut session = own_session(Duration::from_secs(1));
         let numbering = Arc::clone(&session.numbering);
         for number in 1..=4 {
-            assert_eq!(session.take_place(), place(0, number));
+            assert_eq!(session.take_position(), position(0, number));
         }
+
         let below = |session: &OwnSession| session.acknowledged_below().number();
-        numbering.finish([place(0, 2), place(0, 4)]);
+        numbering.finish([position(0, 2), position(0, 4)]);
         assert_eq!(below(&session), 1, "the first is in use");
+
         let lost = ClientError::Unknown(Uncertainty::LinkLost);
-        let first = numbering.fail(place(0, 1), &lost).expect("the request can be retried");
+        let first = numbering.fail(position(0, 1), &lost).expect("the request can be retried");
         assert_eq!((below(&session), first.acknowledged_below().number()), (1, 1));
         drop(first);
         assert_eq!(below(&session), 3);
+
         let late = ClientError::Unknown(Uncertainty::Timeout);
-        assert!(numbering.fail(place(0, 3), &late).is_none(), "it is never retried");
+        assert!(numbering.fail(position(0, 3), &late).is_none(), "it is never retried");
         assert_eq!(below(&session), 5);
-        assert_eq!(session.next_place(), place(0, 5));
+        assert_eq!(session.next_position(), position(0, 5));
     }
 
     #[test]
     fn new_session_restarts_numbering_and_old_one_stops_acknowledging() {
         let mut session = own_session(Duration::from_secs(1));
         let numbering = Arc::clone(&session.numbering);
-        let (first, second) = (session.take_place(), session.take_place());
+        let first = session.take_position();
+        let second = session.take_position();
         let unknown = ClientError::Rejected(Rejection::SessionUnknown);
         let old = numbering.fail(second, &unknown).expect("the client decides on a retry");
         numbering.finish([first]);
-        session.leave();
-        assert_eq!(session.take_place(), place(1, 1));
+        session.abandon();
+        assert_eq!(session.take_position(), position(1, 1));
         assert_eq!(old.acknowledged_below(), RequestNumber::default());
+
         drop(old);
         assert_eq!(session.acknowledged_below(), RequestNumber::new(1));
     }
@@ -320,25 +332,29 @@ mod tests {
     #[test]
     fn each_session_id_is_requested_once_and_any_opened_one_is_used() {
         let client = ClientId::new(7);
-        let patience = Duration::from_nanos(10);
-        let mut session = own_session(patience);
-        let (first, ttl) = session.ask(at(0)).expect("no open is pending");
+        let open_timeout = Duration::from_nanos(10);
+        let mut session = own_session(open_timeout);
+        let (first, ttl) = session.begin_open(at(0)).expect("no open is pending");
         assert_eq!(ttl, SessionTtl::from_millis(1000));
-        assert_eq!(session.ask(at(9)), None, "the open may still succeed");
-        let (second, _) = session.ask(at(10)).expect("the open timed out");
-        session.ask_again();
-        let (third, _) = session.ask(at(11)).expect("the open may have been lost");
+        assert_eq!(session.begin_open(at(9)), None, "the open may still succeed");
+
+        let (second, _) = session.begin_open(at(10)).expect("the open timed out");
+        session.retry_open();
+        let (third, _) = session.begin_open(at(11)).expect("the open may have been lost");
         assert!(first != second && second != third && first != third);
+
         session.opened(9);
         assert_eq!(session.id(), None, "that id was never requested");
         session.opened(number_in(client, second).expect("the id is this client's"));
         session.opened(number_in(client, third).expect("the id is this client's"));
         assert_eq!(session.id(), Some(second));
-        assert_eq!(session.ask(at(1000)), None);
-        session.leave();
+        assert_eq!(session.begin_open(at(1000)), None);
+
+        session.abandon();
         session.opened(number_in(client, third).expect("the id is this client's"));
         assert_eq!(session.id(), None, "that open belongs to the old session");
-        let (fourth, _) = session.ask(at(1000)).expect("a new session is needed");
+
+        let (fourth, _) = session.begin_open(at(1000)).expect("a new session is needed");
         assert_eq!(number_in(client, fourth), Some(4));
         assert_eq!(number_in(ClientId::new(8), fourth), None);
     }

@@ -81,11 +81,13 @@ mod tests {
         for slot in 1..=5 {
             unapplied.record(Slot::new(slot), &[1, 3]);
         }
+
         unapplied.record(Slot::new(6), &[]);
         assert_eq!(unapplied.lock().positions.len(), 3);
         unapplied.forget_through(Slot::new(4));
         unapplied.forget_through(Slot::new(3));
         assert_eq!(unapplied.lock().positions.len(), 1);
+
         let trimmed = StreamEnd::Trimmed { first: Slot::new(5) };
         let found = [4, 5, 6].map(|slot| unapplied.positions(Slot::new(slot)));
         assert_eq!(found, [Err(trimmed), Ok(vec![1, 3]), Ok(vec![])]);

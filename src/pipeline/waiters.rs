@@ -19,7 +19,7 @@ use paxos_core::ids::{Slot, Time};
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::pipeline::admission::{Admission, Load, Tally};
 use crate::pipeline::run::{Callers, Retry};
-use crate::pipeline::session::{Numbering, Place};
+use crate::pipeline::session::{Numbering, RequestPosition};
 
 /// The reply channel of a request.
 pub(crate) trait Waiter: Send + 'static {
@@ -36,13 +36,13 @@ pub(crate) struct Waiting<W> {
     pub(crate) deadline: Time,
     pub(crate) load: Load,
     /// Its position in the node's session, on the first attempt of a command outside a run.
-    pub(crate) place: Option<Place>,
+    pub(crate) position: Option<RequestPosition>,
 }
 
 impl<W: Waiter> Waiting<W> {
     /// Reports an error.
     pub(crate) fn fail(self, error: ClientError, numbering: &Arc<Numbering>) {
-        let ticket = self.place.and_then(|place| numbering.fail(place, &error));
+        let ticket = self.position.and_then(|position| numbering.fail(position, &error));
         self.waiter.fail(error, ticket.map(Retry::Alone));
     }
 }
@@ -64,11 +64,11 @@ impl Numbers {
 struct Chunk<W> {
     /// By request number.
     waiting: Vec<Option<Callers<W>>>,
-    left: usize,
+    remaining: usize,
     /// A lower bound on the waiters' deadlines.
     deadline_min: Time,
     /// The ballot of the leader that may have proposed them.
-    given: Option<Ballot>,
+    sent_to: Option<Ballot>,
 }
 
 /// The waiting list.
@@ -116,20 +116,21 @@ impl<W: Waiter> Waiters<W> {
         let Some(deadline_min) = deadlines.min() else {
             return;
         };
-        let left = waiting.len();
+
+        let remaining = waiting.len();
         let waiting = waiting.into_iter().map(Some).collect();
-        let chunk = Chunk { waiting, left, deadline_min, given: None };
-        let before = self.chunks.insert(first, chunk);
-        assert!(before.is_none(), "request numbers are never reused");
+        let chunk = Chunk { waiting, remaining, deadline_min, sent_to: None };
+        let previous = self.chunks.insert(first, chunk);
+        assert!(previous.is_none(), "request numbers are never reused");
     }
 
     /// Records the ballot of the leader that may propose these requests, or `None` if it certainly
     /// did not. They must have been registered together.
-    pub(crate) fn given(&mut self, numbers: Numbers, ballot: Option<Ballot>) {
+    pub(crate) fn sent_to(&mut self, numbers: Numbers, ballot: Option<Ballot>) {
         self.put_back();
         // The chunk is gone if all its waiters were answered.
         if let Some(chunk) = self.chunks.get_mut(&numbers.first) {
-            chunk.given = ballot;
+            chunk.sent_to = ballot;
         }
     }
 
@@ -137,14 +138,14 @@ impl<W: Waiter> Waiters<W> {
     /// time out.
     pub(crate) fn depose(&mut self, ballot: Ballot) {
         let unknown = ClientError::Unknown(Uncertainty::LeaderChanged);
-        self.fail_chunks(|given| given.is_some_and(|given| given < ballot), &unknown);
+        self.fail_chunks(|sent_to| sent_to.is_some_and(|sent_to| sent_to < ballot), &unknown);
     }
 
     /// Records the slot in which these requests were proposed.
     pub(crate) fn proposed(&mut self, numbers: Numbers, slot: Slot) {
         if slot > self.settled {
-            let place = self.by_slot.partition_point(|(other, _)| *other <= slot);
-            self.by_slot.insert(place, (slot, numbers));
+            let index = self.by_slot.partition_point(|(other, _)| *other <= slot);
+            self.by_slot.insert(index, (slot, numbers));
         } else if slot <= self.skipped {
             self.fail(numbers, &ClientError::Unknown(Uncertainty::Skipped));
         } else {
@@ -154,10 +155,10 @@ impl<W: Waiter> Waiters<W> {
 
     /// Removes and returns a request's callers.
     pub(crate) fn take(&mut self, number: u64) -> Option<Callers<W>> {
-        let hit = self.current.as_ref().is_some_and(|(first, chunk)| {
+        let is_current = self.current.as_ref().is_some_and(|(first, chunk)| {
             number >= *first && number - first < chunk.waiting.len() as u64
         });
-        if !hit {
+        if !is_current {
             self.put_back();
             let (first, chunk) = self.chunks.range(..=number).next_back()?;
             if number - first >= chunk.waiting.len() as u64 {
@@ -167,10 +168,11 @@ impl<W: Waiter> Waiters<W> {
             let chunk = self.chunks.remove(&first).expect("the chunk was just seen");
             self.current = Some((first, chunk));
         }
+
         let (first, chunk) = self.current.as_mut()?;
-        let place = usize::try_from(number - *first).expect("chunks are far below 4 Gi");
-        let callers = chunk.waiting[place].take()?;
-        chunk.left -= 1;
+        let index = usize::try_from(number - *first).expect("chunks are far below 4 Gi");
+        let callers = chunk.waiting[index].take()?;
+        chunk.remaining -= 1;
         callers.iter().for_each(|waiting| self.answered.add(waiting.load));
         Some(callers)
     }
@@ -189,9 +191,10 @@ impl<W: Waiter> Waiters<W> {
     /// Handles a snapshot that skips the slots up to `slot`. Requests that may have been proposed
     /// fail as unknown; the others keep waiting.
     pub(crate) fn skip(&mut self, slot: Slot) {
-        (self.settled, self.skipped) = (slot, slot);
+        self.settled = slot;
+        self.skipped = slot;
         let unknown = ClientError::Unknown(Uncertainty::Skipped);
-        self.fail_chunks(|given| given.is_some(), &unknown);
+        self.fail_chunks(|sent_to| sent_to.is_some(), &unknown);
         for (_, numbers) in core::mem::take(&mut self.by_slot) {
             self.fail(numbers, &unknown);
         }
@@ -211,11 +214,12 @@ impl<W: Waiter> Waiters<W> {
         self.fail_chunks(|_| true, error);
     }
 
-    /// Fails the chunks that `is` selects by the ballot of the leader that may have proposed them.
-    fn fail_chunks(&mut self, is: impl Fn(Option<Ballot>) -> bool, error: &ClientError) {
+    /// Fails the chunks that `is_selected` selects by the ballot of the leader that may have
+    /// proposed them.
+    fn fail_chunks(&mut self, is_selected: impl Fn(Option<Ballot>) -> bool, error: &ClientError) {
         self.put_back();
         self.chunks.retain(|_, chunk| {
-            if !is(chunk.given) {
+            if !is_selected(chunk.sent_to) {
                 return true;
             }
             for callers in chunk.waiting.drain(..).flatten() {
@@ -229,29 +233,34 @@ impl<W: Waiter> Waiters<W> {
     /// Fails timed-out requests as unknown and, if `with_gone`, drops those whose caller has gone.
     pub(crate) fn sweep(&mut self, now: Time, with_gone: bool) {
         self.put_back();
-        let is_over =
+        let is_expired =
             |waiting: &Waiting<W>| waiting.deadline <= now || with_gone && waiting.waiter.is_gone();
         let mut time_out = |waiting: Waiting<W>| {
             self.answered.add(waiting.load);
             waiting.fail(ClientError::Unknown(Uncertainty::Timeout), &self.numbering);
         };
+
         for chunk in self.chunks.values_mut() {
             if !with_gone && chunk.deadline_min > now {
                 continue;
             }
-            for place in &mut chunk.waiting {
-                *place = place.take().and_then(|callers| callers.remove_if(is_over, &mut time_out));
+
+            for entry in &mut chunk.waiting {
+                *entry =
+                    entry.take().and_then(|callers| callers.remove_if(is_expired, &mut time_out));
             }
-            let left = || chunk.waiting.iter().flatten();
-            let deadlines = left().flat_map(Callers::iter).map(|waiting| waiting.deadline);
-            (chunk.left, chunk.deadline_min) = (left().count(), deadlines.min().unwrap_or(now));
+
+            let remaining = || chunk.waiting.iter().flatten();
+            let deadlines = remaining().flat_map(Callers::iter).map(|waiting| waiting.deadline);
+            chunk.remaining = remaining().count();
+            chunk.deadline_min = deadlines.min().unwrap_or(now);
         }
-        self.chunks.retain(|_, chunk| chunk.left > 0);
+        self.chunks.retain(|_, chunk| chunk.remaining > 0);
     }
 
     fn put_back(&mut self) {
         if let Some((first, chunk)) = self.current.take()
-            && chunk.left > 0
+            && chunk.remaining > 0
         {
             self.chunks.insert(first, chunk);
         }
@@ -283,7 +292,7 @@ mod tests {
                 waiter: Test(name, Arc::clone(log), false),
                 deadline: Time::from_nanos(deadline),
                 load: Load::default(),
-                place: None,
+                position: None,
             })
             .map(Callers::One)
             .collect()
@@ -299,14 +308,17 @@ mod tests {
         let mut waiters = Waiters::new(Slot::ZERO, Numbering::new());
         waiters.register(1, waiting(1..4, &log, 10));
         waiters.register(4, waiting(4..6, &log, 10));
+
         for number in [5, 1, 4, 3, 2] {
             let Some(Callers::One(taken)) = waiters.take(number) else { panic!("no {number}") };
             assert_eq!(u64::from(taken.waiter.0), number);
             assert!(waiters.take(number).is_none());
         }
+
         assert!(waiters.take(6).is_none());
         assert!(waiters.take(0).is_none());
         assert_eq!((waiters.waiting(), waiters.answered.len()), (0, 5));
+
         waiters.sweep(Time::from_nanos(100), true);
         assert!(waiters.chunks.is_empty());
         assert!(log.lock().expect("not poisoned").is_empty());
@@ -321,8 +333,10 @@ mod tests {
         waiters.proposed(numbers(3, 1), Slot::new(8));
         assert!(waiters.take(1).is_some());
         waiters.settle(Slot::new(7));
+
         let superseded = ClientError::Rejected(Rejection::Superseded);
         assert_eq!(*log.lock().expect("not poisoned"), [(2, superseded.clone())]);
+
         // The slot may become known only after it was applied.
         waiters.proposed(numbers(4, 1), Slot::new(7));
         assert_eq!(log.lock().expect("not poisoned").last(), Some(&(4, superseded)));
@@ -340,16 +354,19 @@ mod tests {
         for first in [1, 3, 5] {
             waiters.register(first, waiting(first as u32..first as u32 + 2, &log, 10));
         }
-        waiters.given(numbers(1, 2), Some(ballot));
+
+        waiters.sent_to(numbers(1, 2), Some(ballot));
         waiters.proposed(numbers(1, 2), Slot::new(4));
-        waiters.given(numbers(3, 2), Some(ballot));
+        waiters.sent_to(numbers(3, 2), Some(ballot));
         waiters.skip(Slot::new(9));
+
         let told = |log: &Log| log.lock().expect("not poisoned").clone();
         let unknown = ClientError::Unknown(Uncertainty::Skipped);
         assert_eq!(told(&log), [1, 2, 3, 4].map(|name| (name, unknown.clone())));
         assert_eq!((waiters.waiting(), waiters.answered.len()), (2, 4));
         waiters.proposed(numbers(5, 1), Slot::new(9));
         assert_eq!(told(&log).last(), Some(&(5, unknown)));
+
         waiters.settle(Slot::new(10));
         waiters.proposed(numbers(6, 1), Slot::new(10));
         let superseded = ClientError::Rejected(Rejection::Superseded);
@@ -364,20 +381,24 @@ mod tests {
         for first in [1, 3, 5, 7] {
             waiters.register(first, waiting(first as u32..first as u32 + 2, &log, 10));
         }
-        waiters.given(numbers(1, 2), Some(ballot(1)));
-        waiters.given(numbers(3, 2), Some(ballot(2)));
+
+        waiters.sent_to(numbers(1, 2), Some(ballot(1)));
+        waiters.sent_to(numbers(3, 2), Some(ballot(2)));
         // The first leader refused the third batch, and the fourth was never sent.
-        waiters.given(numbers(5, 2), Some(ballot(1)));
-        waiters.given(numbers(5, 2), None);
+        waiters.sent_to(numbers(5, 2), Some(ballot(1)));
+        waiters.sent_to(numbers(5, 2), None);
         assert!(waiters.take(2).is_some());
+
         waiters.depose(ballot(1));
         assert_eq!(waiters.waiting(), 7);
         waiters.depose(ballot(2));
         waiters.depose(ballot(2));
+
         let unknown = ClientError::Unknown(Uncertainty::LeaderChanged);
         assert_eq!(*log.lock().expect("not poisoned"), [(1, unknown)]);
         assert_eq!((waiters.waiting(), waiters.answered.len()), (6, 2));
         assert!(waiters.take(1).is_none());
+
         waiters.proposed(numbers(1, 2), Slot::new(1));
         waiters.settle(Slot::new(1));
         assert_eq!(log.lock().expect("not poisoned").len(), 1);
@@ -389,6 +410,7 @@ mod tests {
         let mut waiters = Waiters::new(Slot::ZERO, Numbering::new());
         waiters.register(1, waiting(1..2, &log, 10));
         waiters.register(2, waiting(2..3, &log, 20));
+
         let mut gone = waiting(3..4, &log, 1000);
         let Callers::One(first) = &mut gone[0] else { unreachable!() };
         first.waiter.2 = true;
@@ -396,6 +418,7 @@ mod tests {
         waiters.sweep(Time::from_nanos(9), false);
         assert_eq!(waiters.waiting(), 3);
         waiters.sweep(Time::from_nanos(10), false);
+
         let unknown = ClientError::Unknown(Uncertainty::Timeout);
         assert_eq!(*log.lock().expect("not poisoned"), [(1, unknown)]);
         waiters.sweep(Time::from_nanos(11), true);
@@ -411,8 +434,9 @@ mod tests {
         let mut waiters = Waiters::new(Slot::ZERO, Numbering::new());
         for (name, ballot) in [(1, low), (2, high)] {
             waiters.register(name.into(), waiting(name..name + 1, &log, 10));
-            waiters.given(numbers(name.into(), 1), Some(ballot));
+            waiters.sent_to(numbers(name.into(), 1), Some(ballot));
         }
+
         waiters.depose(high);
         let unknown = ClientError::Unknown(Uncertainty::LeaderChanged);
         assert_eq!(*log.lock().expect("not poisoned"), [(1, unknown)]);

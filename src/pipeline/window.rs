@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use paxos_core::ids::{ReplicaId, Time};
 
-use crate::pipeline::admission::{Admission, LANES};
+use crate::pipeline::admission::{Admission, BUCKETS};
 
 /// The smallest window, in log bytes: a few dozen small commands.
 pub(crate) const WINDOW_MIN: usize = 8 << 10;
@@ -35,7 +35,7 @@ const WINDOW_MAX: usize = 64 << 20;
 pub(crate) const RECENT: Duration = Duration::from_secs(1);
 
 /// An owner's demand is measured over this period.
-const DEMAND_LASTS: Duration = Duration::from_millis(250);
+const DEMAND_PERIOD: Duration = Duration::from_millis(250);
 /// The shortest round is remeasured after this many rounds, but not before `EPOCH_MIN`.
 const EPOCH_ROUNDS: u32 = 256;
 const EPOCH_MIN: Duration = Duration::from_secs(2);
@@ -45,12 +45,12 @@ const EPOCH_MIN: Duration = Duration::from_secs(2);
 pub(crate) struct Owner(usize);
 
 impl Owner {
-    pub(crate) fn client(lane: usize) -> Self {
-        Self(lane)
+    pub(crate) fn client(bucket: usize) -> Self {
+        Self(bucket)
     }
 
     pub(crate) fn peer(peer: ReplicaId) -> Self {
-        Self(LANES + usize::from(peer.number()) % LANES)
+        Self(BUCKETS + usize::from(peer.number()) % BUCKETS)
     }
 }
 
@@ -74,9 +74,9 @@ struct Demand {
 pub(crate) struct InflightWindow {
     admission: Arc<Admission>,
     /// Total bytes sent, by owner.
-    taken: Vec<u64>,
+    sent_bytes: Vec<u64>,
     /// Total bytes completed, by peer. `admission` counts those of local clients.
-    landed: Vec<u64>,
+    completed_bytes: Vec<u64>,
     /// The most recent requester; `other` is the most recent one besides it.
     last: Option<(Owner, Time)>,
     other: Option<(Owner, Time)>,
@@ -86,7 +86,7 @@ pub(crate) struct InflightWindow {
     /// A lower bound on the smallest demand of the active owners.
     smallest_demand: u64,
     /// An owner was held back since the last measured round.
-    limited: bool,
+    was_limited: bool,
     probe: Option<Probe>,
     shortest: Option<Duration>,
     epoch_began: Time,
@@ -96,14 +96,14 @@ impl InflightWindow {
     pub(crate) fn new(admission: Arc<Admission>) -> Self {
         Self {
             admission,
-            taken: vec![0; 2 * LANES],
-            landed: vec![0; LANES],
+            sent_bytes: vec![0; 2 * BUCKETS],
+            completed_bytes: vec![0; BUCKETS],
             last: None,
             other: None,
             window: WINDOW_MIN,
             demands: Vec::new(),
             smallest_demand: 0,
-            limited: false,
+            was_limited: false,
             probe: None,
             shortest: None,
             epoch_began: Time::ZERO,
@@ -115,18 +115,20 @@ impl InflightWindow {
     }
 
     /// Records a request.
-    pub(crate) fn asks(&mut self, owner: Owner, now: Time) {
+    pub(crate) fn on_request(&mut self, owner: Owner, now: Time) {
         if let Some(last) = self.last
             && last.0 != owner
         {
             self.other = Some(last);
         }
+
         self.last = Some((owner, now));
         if self.demands.len() <= owner.0 {
             self.demands.resize(owner.0 + 1, None);
         }
+
         let demand = &mut self.demands[owner.0];
-        if demand.is_none_or(|demand| now.since(demand.since) > DEMAND_LASTS) {
+        if demand.is_none_or(|demand| now.since(demand.since) > DEMAND_PERIOD) {
             *demand = Some(Demand { bytes: 0, since: now });
             self.smallest_demand = 0;
         }
@@ -137,61 +139,69 @@ impl InflightWindow {
         if !self.is_contended(owner, now) {
             return true;
         }
+
         let in_flight = self.in_flight(owner);
-        let window = if owner.0 < LANES { self.window } else { self.window * PEER_WINDOWS };
+        let window = if owner.0 < BUCKETS { self.window } else { self.window * PEER_WINDOWS };
         let wanted = in_flight + bytes as u64;
         if let Some(Some(demand)) = self.demands.get_mut(owner.0) {
             demand.bytes = demand.bytes.max(wanted);
         }
+
         let has_room = in_flight == 0 || wanted <= (window as u64).max(2 * self.smallest_demand);
-        self.limited |= !has_room;
+        self.was_limited |= !has_room;
         has_room
     }
 
     /// Counts bytes as in flight.
     pub(crate) fn take(&mut self, owner: Owner, bytes: usize, now: Time) {
-        self.taken[owner.0] += bytes as u64;
+        self.sent_bytes[owner.0] += bytes as u64;
         if self.probe.is_none() && self.is_contended(owner, now) {
-            self.probe = Some(Probe { owner, through: self.taken[owner.0], begin: now });
+            self.probe = Some(Probe { owner, through: self.sent_bytes[owner.0], begin: now });
         }
     }
 
     /// Counts a peer's bytes as completed or refused.
     pub(crate) fn complete_for_peer(&mut self, peer: ReplicaId, bytes: u64) {
-        let Owner(place) = Owner::peer(peer);
-        self.landed[place - LANES] += bytes;
+        let Owner(index) = Owner::peer(peer);
+        self.completed_bytes[index - BUCKETS] += bytes;
     }
 
     /// Counts all peers' bytes as completed.
     pub(crate) fn forget_peers(&mut self) {
-        self.landed.copy_from_slice(&self.taken[LANES..]);
+        self.completed_bytes.copy_from_slice(&self.sent_bytes[BUCKETS..]);
     }
 
     /// If the measured round has ended, adapts the window to its duration.
     pub(crate) fn measure(&mut self, now: Time) {
         let Some(probe) = &self.probe else { return };
-        if self.landed(probe.owner) < probe.through {
+        if self.completed_bytes(probe.owner) < probe.through {
             return;
         }
+
         let round = now.since(probe.begin);
         self.probe = None;
-        let patience = EPOCH_MIN.max(self.shortest.unwrap_or_default() * EPOCH_ROUNDS);
-        if now.since(self.epoch_began) >= patience {
-            (self.epoch_began, self.window, self.shortest) = (now, WINDOW_MIN, None);
+
+        let epoch_duration = EPOCH_MIN.max(self.shortest.unwrap_or_default() * EPOCH_ROUNDS);
+        if now.since(self.epoch_began) >= epoch_duration {
+            self.epoch_began = now;
+            self.window = WINDOW_MIN;
+            self.shortest = None;
         }
+
         let shortest = self.shortest.map_or(round, |shortest| shortest.min(round));
         self.shortest = Some(shortest);
         if round > shortest + shortest / 2 {
             self.window = (self.window - self.window / 4).max(WINDOW_MIN);
-        } else if self.limited {
+        } else if self.was_limited {
             self.window = (self.window + self.window / 4).min(WINDOW_MAX);
         }
-        if core::mem::take(&mut self.limited) {
+
+        if core::mem::take(&mut self.was_limited) {
             let recent = self
                 .demands
                 .iter()
                 .flatten()
-                .filter(|demand| now.since(demand.since) <= RECENT + DEMAND_LASTS);
+                .filter(|demand| now.since(demand.since) <= RECENT + DEMAND_PERIOD);
             self.smallest_demand = recent.map(|demand| demand.bytes).min().unwrap_or_default();
         }
     }
@@ -204,11 +214,15 @@ impl InflightWindow {
 
     fn in_flight(&self, owner: Owner) -> u64 {
         // Saturate: requests that failed before they were numbered were never counted as sent.
-        self.taken[owner.0].saturating_sub(self.landed(owner))
+        self.sent_bytes[owner.0].saturating_sub(self.completed_bytes(owner))
     }
 
-    fn landed(&self, Owner(place): Owner) -> u64 {
-        if place < LANES { self.admission.landed(place) } else { self.landed[place - LANES] }
+    fn completed_bytes(&self, Owner(index): Owner) -> u64 {
+        if index < BUCKETS {
+            self.admission.completed_bytes(index)
+        } else {
+            self.completed_bytes[index - BUCKETS]
+        }
     }
 }
 
@@ -233,15 +247,17 @@ mod tests {
     /// Runs one round with a full window, and returns the bytes sent.
     fn round(limits: &mut InflightWindow, begin: Time, takes: Duration) -> usize {
         let mut bytes = 0;
-        limits.asks(B, begin);
-        limits.asks(A, begin);
+        limits.on_request(B, begin);
+        limits.on_request(A, begin);
+
         while bytes < WINDOW_MAX && limits.has_room(A, 64, begin) {
             limits.take(A, 64, begin);
             bytes += 64;
         }
+
         limits.measure(begin);
         assert!(!limits.has_room(A, 64, begin), "no command completed");
-        limits.admission.land(ClientBucket::of(1), bytes as u64);
+        limits.admission.complete_bytes(ClientBucket::of(1), bytes as u64);
         limits.measure(begin.after(takes));
         bytes
     }
@@ -249,13 +265,15 @@ mod tests {
     #[test]
     fn lone_client_is_unlimited_and_contention_expires() {
         let mut limits = limits();
-        limits.asks(A, at(0));
+        limits.on_request(A, at(0));
         limits.take(A, WINDOW_MAX, at(0));
         assert!(limits.has_room(A, WINDOW_MAX, at(0)));
-        limits.asks(B, at(1));
+
+        limits.on_request(B, at(1));
         assert!(!limits.has_room(A, 1, at(1)), "both clients are active");
         assert!(limits.has_room(B, WINDOW_MAX, at(1)), "B has nothing in flight");
-        limits.asks(A, at(2));
+
+        limits.on_request(A, at(2));
         assert!(!limits.has_room(A, 1, at(1).after(RECENT)));
         assert!(limits.has_room(A, 1, at(2).after(RECENT)), "B has gone idle");
     }
@@ -269,6 +287,7 @@ mod tests {
             window += window / 4;
             assert_eq!(limits.window, window);
         }
+
         round(&mut limits, at(100), MILLI * 3 / 2);
         assert!(limits.window > window, "the round was only slightly slower");
         for step in 0..20 {
@@ -281,21 +300,26 @@ mod tests {
     fn heavy_clients_are_unthrottled_until_light_client_arrives() {
         const MUCH: usize = 32 * WINDOW_MIN;
         let mut limits = limits();
+
         // Later rounds are much slower than the first, so the window stays at its minimum.
         let mut round = |step: u32, wants: &[usize]| {
-            let (begin, mut had) = (at(10 * step), vec![0; wants.len()]);
-            (0..wants.len()).for_each(|lane| limits.asks(Owner(lane), begin));
-            for (lane, had) in had.iter_mut().enumerate() {
-                while *had < wants[lane] && limits.has_room(Owner(lane), 64, begin) {
-                    limits.take(Owner(lane), 64, begin);
+            let begin = at(10 * step);
+            let mut had = vec![0; wants.len()];
+            (0..wants.len()).for_each(|bucket| limits.on_request(Owner(bucket), begin));
+
+            for (bucket, had) in had.iter_mut().enumerate() {
+                while *had < wants[bucket] && limits.has_room(Owner(bucket), 64, begin) {
+                    limits.take(Owner(bucket), 64, begin);
                     *had += 64;
                 }
-                limits.admission.land(ClientBucket::of(lane as u64), *had as u64);
+                limits.admission.complete_bytes(ClientBucket::of(bucket as u64), *had as u64);
             }
+
             limits.measure(begin.after(MILLI * (1 + step).min(9)));
             had
         };
         assert_eq!(round(0, &[MUCH, MUCH]), [WINDOW_MIN; 2]);
+
         (1..6).for_each(|step| drop(round(step, &[MUCH, MUCH])));
         assert_eq!(round(6, &[MUCH, MUCH]), [MUCH; 2]);
         for step in 7..60 {
@@ -307,11 +331,11 @@ mod tests {
     fn unused_window_does_not_grow() {
         let mut limits = limits();
         for step in 0..10 {
-            limits.asks(B, at(step));
-            limits.asks(A, at(step));
+            limits.on_request(B, at(step));
+            limits.on_request(A, at(step));
             assert!(limits.has_room(A, 64, at(step)));
             limits.take(A, 64, at(step));
-            limits.admission.land(ClientBucket::of(1), 64);
+            limits.admission.complete_bytes(ClientBucket::of(1), 64);
             limits.measure(at(step + 1));
         }
         assert_eq!(limits.window, WINDOW_MIN);
@@ -324,6 +348,7 @@ mod tests {
             round(&mut limits, at(2 * step), MILLI);
         }
         assert!(limits.window > 4 * WINDOW_MIN);
+
         // The round trip has become permanently longer.
         let later = at(20).after(EPOCH_MIN);
         round(&mut limits, later, MILLI * 50);
@@ -331,6 +356,7 @@ mod tests {
             (limits.window, limits.shortest),
             (WINDOW_MIN + WINDOW_MIN / 4, Some(MILLI * 50))
         );
+
         round(&mut limits, later.after(MILLI * 100), MILLI * 50);
         assert!(
             limits.window > WINDOW_MIN + WINDOW_MIN / 4,
@@ -341,14 +367,17 @@ mod tests {
     #[test]
     fn peer_windows_reset_when_leadership_ends() {
         let mut limits = limits();
-        let (peer, bytes) = (ReplicaId::new(1), PEER_WINDOWS * WINDOW_MIN);
+        let peer = ReplicaId::new(1);
+        let bytes = PEER_WINDOWS * WINDOW_MIN;
         let owner = Owner::peer(peer);
         assert_ne!(owner, A);
-        limits.asks(A, at(0));
-        limits.asks(owner, at(0));
+
+        limits.on_request(A, at(0));
+        limits.on_request(owner, at(0));
         assert!(limits.has_room(owner, bytes, at(0)));
         limits.take(owner, bytes, at(0));
         assert!(!limits.has_room(owner, 1, at(0)));
+
         limits.complete_for_peer(peer, bytes as u64);
         assert!(limits.has_room(owner, bytes, at(0)));
         limits.take(owner, bytes, at(0));

@@ -90,7 +90,7 @@ pub(super) struct SimHost<M: StateMachine> {
     /// The last snapshot that the apply task reported as restored.
     restored: Option<SnapshotMeta>,
     installed: u64,
-    snapshots: Aside,
+    snapshots: SnapshotThread,
     clock: SimClock,
     wire: Wire,
     ledger: Arc<Ledger<M>>,
@@ -106,8 +106,8 @@ impl<M: StateMachine> fmt::Debug for SimHost<M> {
 }
 
 /// The simulated snapshot thread.
-struct Aside {
-    shelf: Option<SnapshotWorker>,
+struct SnapshotThread {
+    worker: Option<SnapshotWorker>,
     jobs_tx: std_mpsc::Receiver<SnapshotJob>,
     /// The job for the next turn. With `None`, the turn writes the next piece of an image.
     job: Option<SnapshotJob>,
@@ -115,10 +115,10 @@ struct Aside {
     waits: bool,
 }
 
-impl Aside {
+impl SnapshotThread {
     /// Returns whether there is work for which no turn is scheduled yet.
     fn wants_turn(&mut self) -> bool {
-        let Some(place) = self.shelf.as_ref().filter(|_| !self.waits) else { return false };
+        let Some(place) = self.worker.as_ref().filter(|_| !self.waits) else { return false };
         self.job = self.jobs_tx.try_recv().ok();
         self.waits = self.job.is_some() || place.is_making();
         self.waits
@@ -127,7 +127,7 @@ impl Aside {
     /// Performs one store operation.
     fn turn(&mut self) -> Option<SnapshotEvent> {
         self.waits = false;
-        let place = self.shelf.as_mut()?;
+        let place = self.worker.as_mut()?;
         match self.job.take() {
             Some(job) => place.work(job),
             None => place.step(|image| {
@@ -181,27 +181,27 @@ impl<M: StateMachine> SimHost<M> {
     ) -> (Self, Client<Watched<M>>, Arc<Shared>) {
         let id = recovered.format.replica;
         let (jobs_sender, jobs) = std_mpsc::channel();
-        let (done_sender, done) = mpsc::unbounded_channel();
+        let (events_tx, events_rx) = mpsc::unbounded_channel();
         let ledger = Arc::clone(&common.ledger);
         let codec: Arc<dyn CommandCodec<M::Command>> =
             Arc::new(Numbered { codec: Arc::clone(&common.codec), ledger: Arc::clone(&ledger) });
         let mut machine = Watched { id, machine, ledger: Arc::clone(&ledger) };
-        let Restored { kept, shelf, store } =
+        let Restored { session_state, snapshot_init, store } =
             Self::restore_at_startup(snapshots, &mut recovered, &mut machine, common.sessions);
         let (jobs_tx_sender, jobs_tx) = std_mpsc::channel();
         let group = recovered.format.group;
-        let shelf_of = store.map(|store| SnapshotWorker::new(store, group, image::Place::Here));
-        let jobs_tx_sender = shelf_of.is_some().then(|| Box::new(jobs_tx_sender) as _);
+        let worker = store.map(|store| SnapshotWorker::new(store, group, image::ReadMode::Inline));
+        let jobs_tx_sender = worker.is_some().then(|| Box::new(jobs_tx_sender) as _);
         let (told_sender, told) = mpsc::unbounded_channel();
         let environment = Environment {
             clock: Arc::new(clock.clone()),
             transport,
             journal: Journal::queue(jobs_sender),
-            shelf: SnapshotInit { jobs_tx: jobs_tx_sender, ..shelf },
-            kept,
+            snapshot_init: SnapshotInit { jobs_tx: jobs_tx_sender, ..snapshot_init },
+            session_state,
             meters: Arc::new(Meters::new()),
-            done_sender: told_sender,
-            done,
+            events_tx: told_sender,
+            events_rx,
             recovered,
         };
         let parts = assemble(environment, machine, codec, config, common.options.clone());
@@ -229,11 +229,11 @@ impl<M: StateMachine> SimHost<M> {
             items,
             to_applier,
             jobs,
-            done: done_sender,
+            done: events_tx,
             told,
             restored: None,
             installed: 0,
-            snapshots: Aside { shelf: shelf_of, jobs_tx, job: None, waits: false },
+            snapshots: SnapshotThread { worker, jobs_tx, job: None, waits: false },
             clock,
             wire,
             ledger,
@@ -254,11 +254,11 @@ impl<M: StateMachine> SimHost<M> {
         let (id, ledger) = (machine.id, Arc::clone(&machine.ledger));
         ledger.begins(id);
         let restored =
-            restore_at_startup(snapshots, recovered, machine, sessions, image::Place::Here);
+            restore_at_startup(snapshots, recovered, machine, sessions, image::ReadMode::Inline);
         let restored = poll_to_end(restored).expect("`restore` must not wait for external events");
         let restored = restored.expect("the stored snapshot can be restored");
         if let Some(meta) = &recovered.snapshot {
-            ledger.passed(id, meta.slot, &restored.kept.table);
+            ledger.passed(id, meta.slot, &restored.session_state.table);
         }
         restored
     }

@@ -169,11 +169,11 @@ async fn fill(
 
 /// The thread on which an image is read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Place {
+pub(crate) enum ReadMode {
     /// The thread that polls the stream. Reads must not block.
-    Here,
+    Inline,
     /// Tokio's blocking pool.
-    Aside,
+    BlockingPool,
 }
 
 struct Reading {
@@ -220,13 +220,13 @@ impl Reading {
 pub(crate) fn stream(
     reader: Box<dyn SnapshotReader>,
     meta: &SnapshotMeta,
-    place: Place,
+    read_mode: ReadMode,
 ) -> SnapshotStream {
     let (meta, hasher) = (meta.clone(), ImageHasher::new());
     let reading = Reading { reader, meta, offset: 0, hasher, over: false };
     stream::unfold(Some(reading), move |state| async move {
         let mut reading = state?;
-        if place == Place::Here {
+        if read_mode == ReadMode::Inline {
             let piece = reading.next()?;
             return Some((piece, Some(reading)));
         }
@@ -285,7 +285,7 @@ mod tests {
     fn read(image: &Bytes, meta: &SnapshotMeta, piece: usize) -> Result<(Head, Vec<u8>), String> {
         let reader = Box::new(Held(image.clone(), piece));
         let whole = async {
-            let (head, mut rest) = open(stream(reader, meta, Place::Here), meta).await?;
+            let (head, mut rest) = open(stream(reader, meta, ReadMode::Inline), meta).await?;
             let mut bytes = Vec::new();
             while let Some(piece) = rest.next().await {
                 bytes.extend_from_slice(&piece.map_err(SnapshotError::Io)?);
@@ -329,10 +329,10 @@ mod tests {
     fn rejects_corrupt_or_truncated_image() {
         let image = Bytes::from([&head().encode()[..], b"state"].concat());
         let meta = meta_of(&image);
-        for place in 0..image.len() {
+        for read_mode in 0..image.len() {
             let mut other = image.to_vec();
-            other[place] ^= 1 << (place % 8);
-            assert!(read(&other.into(), &meta, 7).is_err(), "byte {place}");
+            other[read_mode] ^= 1 << (read_mode % 8);
+            assert!(read(&other.into(), &meta, 7).is_err(), "byte {read_mode}");
         }
         for len in 0..image.len() {
             let words = read(&image.slice(..len), &meta, 7).unwrap_err();

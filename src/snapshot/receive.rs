@@ -41,7 +41,7 @@ pub(crate) enum Act {
     /// Make the complete snapshot durable.
     Finish(SnapshotMeta),
     /// Close the download but keep the partial image.
-    LetGo,
+    Abandon,
     /// Install this durable snapshot in the state machine and the replica.
     Restore(SnapshotMeta),
 }
@@ -194,7 +194,7 @@ impl Receiver {
                 if !is_welcome(&meta) {
                     return;
                 }
-                self.acts.push(Act::LetGo);
+                self.acts.push(Act::Abandon);
             }
             State::Idle
             | State::Holding { .. }
@@ -220,7 +220,7 @@ impl Receiver {
             && pulling.from == from
             && Name::of(&pulling.meta) == name
         {
-            self.acts.push(Act::LetGo);
+            self.acts.push(Act::Abandon);
             self.state = State::Idle;
         }
     }
@@ -378,7 +378,7 @@ impl Receiver {
             return;
         };
         if Name::of(meta) == name {
-            self.acts.push(Act::LetGo);
+            self.acts.push(Act::Abandon);
             self.state = State::Idle;
             self.retry.failed(now);
         }
@@ -389,7 +389,7 @@ impl Receiver {
     pub(crate) fn cancel(&mut self) -> bool {
         match self.state {
             State::Finishing { .. } | State::Restoring { .. } => return false,
-            State::Holding { .. } | State::Pulling(_) => self.acts.push(Act::LetGo),
+            State::Holding { .. } | State::Pulling(_) => self.acts.push(Act::Abandon),
             State::Idle | State::Asking { .. } => {}
         }
         self.state = State::Idle;
@@ -411,7 +411,7 @@ impl Receiver {
         if let State::Holding { meta, .. } | State::Pulling(Pulling { meta, .. }) = &self.state
             && meta.slot <= committed
         {
-            self.acts.push(Act::LetGo);
+            self.acts.push(Act::Abandon);
             self.state = State::Idle;
         }
         if let State::Holding { from, meta, said } = &mut self.state
@@ -602,7 +602,7 @@ mod tests {
         receiver.gone(ONE, Name::of(&new));
         assert_eq!(receiver.take_acts(), []);
         receiver.gone(ONE, Name::of(&old));
-        assert_eq!(receiver.take_acts(), [Act::LetGo]);
+        assert_eq!(receiver.take_acts(), [Act::Abandon]);
         receiver.wanted(TWO, Slot::new(2), at(2));
         let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted: Some(Name::of(&old)) };
         assert_eq!(receiver.take_acts(), [Act::Send(TWO, ask)]);
@@ -616,7 +616,7 @@ mod tests {
         silent.wanted(TWO, Slot::new(2), at(4));
         silent.take_acts();
         silent.offered(TWO, new.clone(), |_| true, at(5));
-        assert_eq!(silent.take_acts(), [Act::LetGo, Act::Hold(new.clone())]);
+        assert_eq!(silent.take_acts(), [Act::Abandon, Act::Hold(new.clone())]);
 
         // The only peer with the newest snapshot never returns, so an older one must be accepted.
         let mut bereft = pulling(&new, 20);
@@ -626,7 +626,7 @@ mod tests {
         bereft.offered(TWO, old.clone(), |_| false, at(5));
         assert_eq!(bereft.take_acts(), [], "an already committed slot is not fetched");
         bereft.offered(TWO, old.clone(), |_| true, at(5));
-        assert_eq!(bereft.take_acts(), [Act::LetGo, Act::Hold(old)]);
+        assert_eq!(bereft.take_acts(), [Act::Abandon, Act::Hold(old)]);
     }
 
     /// Short chunks must advance the download, or the same range is requested forever.
@@ -676,7 +676,7 @@ mod tests {
         receiver.tend(Slot::new(8), Slot::new(8), at(1));
         assert_eq!(receiver.take_acts(), []);
         receiver.tend(Slot::new(9), Slot::new(9), at(200));
-        assert_eq!(receiver.take_acts(), [Act::LetGo]);
+        assert_eq!(receiver.take_acts(), [Act::Abandon]);
         assert_eq!((receiver.status(), receiver.wake_at()), (None, None));
     }
 
@@ -753,7 +753,7 @@ mod tests {
                     receiver.began(name, 0, at(now));
                 }
                 receiver.failed(name, at(now));
-                assert_eq!(receiver.take_acts().last(), Some(&Act::LetGo));
+                assert_eq!(receiver.take_acts().last(), Some(&Act::Abandon));
             }
             now += 10;
         }

@@ -80,12 +80,12 @@ pub(crate) struct Dedup {
 
 impl Dedup {
     pub(crate) fn new(
-        kept: SessionState,
+        session_state: SessionState,
         known: Level,
         nesting_max: usize,
         meters: Arc<Meters>,
     ) -> Self {
-        let SessionState { table, level } = kept;
+        let SessionState { table, level } = session_state;
         // The list of a run's replies is one more level.
         let reply_limits = Limits::response(nesting_max.saturating_add(1));
         Self {
@@ -109,9 +109,9 @@ impl Dedup {
     }
 
     /// Replaces the state with that of a snapshot.
-    pub(crate) fn jump(&mut self, kept: SessionState) {
-        self.table = kept.table;
-        self.level = self.level.join(kept.level);
+    pub(crate) fn restore(&mut self, session_state: SessionState) {
+        self.table = session_state.table;
+        self.level = self.level.join(session_state.level);
         self.meters.sessions.set(self.table.len());
     }
 
@@ -134,9 +134,12 @@ impl Dedup {
     /// Decides the disposition of each command of the next batch. Rule U2.
     pub(crate) fn decide(&mut self, batch: &Batch) -> Result<(), Unsupported> {
         let mut expired = self.table.begin(batch.clock());
-        let (mut repeated, mut astray, mut refused) = (0, 0, 0);
+        let mut repeated = 0;
+        let mut without_session = 0;
+        let mut refused = 0;
         self.dispositions.clear();
         self.unapplied.clear();
+
         for command in batch.commands() {
             let disposition = match command.kind {
                 CommandKind::Apply => Disposition::Apply,
@@ -166,24 +169,29 @@ impl Dedup {
                 }
                 kind => return Err(Unsupported::Kind(kind)),
             };
+
             repeated += u64::from(disposition == Disposition::Repeated);
-            astray += u64::from(disposition == Disposition::NoSession);
+            without_session += u64::from(disposition == Disposition::NoSession);
             refused += u64::from(matches!(disposition, Disposition::Stale | Disposition::Crowded));
+
             if !matches!(disposition, Disposition::Apply | Disposition::Done) {
                 self.unapplied.push(self.dispositions.len());
             }
             self.dispositions.push(disposition);
         }
+
         let meters = &self.meters;
         let counts = [
             (&meters.commands_repeated, repeated),
-            (&meters.commands_astray, astray),
+            (&meters.commands_astray, without_session),
             (&meters.commands_refused, refused),
             (&meters.sessions_expired, expired as u64),
         ];
-        for (cell, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
-            cell.add(count);
+
+        for (counter, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+            counter.add(count);
         }
+
         meters.sessions.set(self.table.len());
         Ok(())
     }
@@ -200,7 +208,7 @@ impl Dedup {
     }
 
     /// Returns the cached reply or the error for a command that was skipped in this slot.
-    pub(crate) fn recall<R: Serialize + DeserializeOwned>(
+    pub(crate) fn cached_reply<R: Serialize + DeserializeOwned>(
         &self,
         command: &Command,
         disposition: Disposition,
@@ -209,16 +217,19 @@ impl Dedup {
         if let Some(rejection) = disposition.refusal() {
             return Err(ClientError::Rejected(rejection));
         }
-        let kept = if let CommandKind::InSession { session, request } = command.kind {
+
+        let cached = if let CommandKind::InSession { session, request } = command.kind {
             self.table.reply(session, request)
         } else {
             None
         };
+
         // A reply that does not decode counts as not kept.
-        let reply = kept.and_then(|bytes| checked::decode_kept(bytes));
+        let reply = cached.and_then(|bytes| checked::decode_kept(bytes));
         let meters = &self.meters;
-        let met = if reply.is_some() { &meters.replies_recalled } else { &meters.replies_not_kept };
-        met.add(1);
+        let counter =
+            if reply.is_some() { &meters.replies_recalled } else { &meters.replies_not_kept };
+        counter.add(1);
         reply.ok_or(ClientError::ReplyNotKept { slot })
     }
 }

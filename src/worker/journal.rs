@@ -48,12 +48,12 @@ pub(crate) struct WriteTracker {
     writes: usize,
     /// The time of the last completion, or of the first submission after an idle period.
     since: Time,
-    told: bool,
+    stall_reported: bool,
 }
 
 impl WriteTracker {
     /// Records a submitted write batch.
-    pub(crate) fn asked(&mut self, now: Time) {
+    pub(crate) fn on_submit(&mut self, now: Time) {
         if self.writes == 0 {
             self.since = now;
         }
@@ -61,13 +61,13 @@ impl WriteTracker {
     }
 
     /// Records completed write batches. Returns the length of the stall, if one was reported.
-    pub(crate) fn proved(&mut self, writes: usize, now: Time) -> Option<Duration> {
+    pub(crate) fn on_durable(&mut self, writes: usize, now: Time) -> Option<Duration> {
         if writes == 0 {
             return None;
         }
         self.writes -= writes;
         let waited = now.since(core::mem::replace(&mut self.since, now));
-        core::mem::take(&mut self.told).then_some(waited)
+        core::mem::take(&mut self.stall_reported).then_some(waited)
     }
 
     /// Returns whether a write is not yet durable.
@@ -77,16 +77,16 @@ impl WriteTracker {
 
     /// Returns whether a reported stall still lasts.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.told
+        self.stall_reported
     }
 
     /// Returns the length of a stall, once, when it exceeds `limit`.
     pub(crate) fn overdue(&mut self, now: Time, limit: Duration) -> Option<Duration> {
         let waited = now.since(self.since);
-        if self.writes == 0 || self.told || waited <= limit {
+        if self.writes == 0 || self.stall_reported || waited <= limit {
             return None;
         }
-        self.told = true;
+        self.stall_reported = true;
         Some(waited)
     }
 }
@@ -119,7 +119,7 @@ pub(crate) struct StorageWorker {
 }
 
 /// Returns the cumulative log bytes of the first group.
-fn weigh(storage: &dyn Storage, groups: &[Recovered]) -> Vec<(Slot, u64)> {
+fn log_bytes(storage: &dyn Storage, groups: &[Recovered]) -> Vec<(Slot, u64)> {
     let group = groups.first().map(|recovered| recovered.format.group);
     group.map(|group| storage.log_bytes(group, STEP_BYTES)).unwrap_or_default()
 }
@@ -131,64 +131,69 @@ impl Journal {
         Self::Queue { jobs, _shutdown: ShutdownFlag::default() }
     }
 
-    /// Recovers the storage, starting its thread if it needs one. The thread reports to `done`.
+    /// Recovers the storage, starting its thread if it needs one. The thread reports to
+    /// `events_tx`.
     pub(crate) async fn start(
         mut storage: Box<dyn Storage>,
         nonce: u32,
         meters: Arc<Meters>,
-        done: mpsc::UnboundedSender<WorkerEvent>,
+        events_tx: mpsc::UnboundedSender<WorkerEvent>,
     ) -> Result<Recovery, StartError> {
         match storage.blocking() {
             Blocking::Never => {
                 let groups = storage.recover(nonce).map_err(StartError::Storage)?;
                 let snapshots = storage.snapshots();
-                let weights = weigh(storage.as_ref(), &groups);
+                let weights = log_bytes(storage.as_ref(), &groups);
                 let journal = Self::Inline(StorageWorker { storage, meters, failed: false });
                 Ok(Recovery { journal, groups, snapshots, weights, end: None })
             }
             Blocking::Device => {
-                let (jobs, queue) = std_mpsc::channel();
-                let (first, recovered) = oneshot::channel();
-                let (ended, end) = oneshot::channel();
+                let (jobs_tx, jobs_rx) = std_mpsc::channel();
+                let (recovered_tx, recovered_rx) = oneshot::channel();
+                let (ended_tx, ended_rx) = oneshot::channel();
                 let shutdown = ShutdownFlag::default();
                 let flag = Arc::clone(&shutdown.0);
+
                 let body = move || {
                     let result = storage.recover(nonce);
                     let result = result.map(|groups| {
                         storage.watch_shutdown(flag);
-                        let weights = weigh(storage.as_ref(), &groups);
+                        let weights = log_bytes(storage.as_ref(), &groups);
                         (groups, storage.snapshots(), weights)
                     });
                     let failed = result.is_err();
-                    if first.send(result).is_ok() && !failed {
+                    if recovered_tx.send(result).is_ok() && !failed {
                         let worker = StorageWorker { storage, meters, failed };
-                        serve(worker, &queue, &done);
+                        serve(worker, &jobs_rx, &events_tx);
                     }
+
                     // The supervisor may have gone.
-                    let _ = ended.send(());
+                    let _ = ended_tx.send(());
                 };
+
                 std::thread::Builder::new()
                     .name("paxos-journal".to_owned())
                     .spawn(body)
                     .map_err(StartError::Thread)?;
-                let (groups, snapshots, weights) = recovered
+
+                let (groups, snapshots, weights) = recovered_rx
                     .await
                     .map_err(|_| {
                         StartError::Thread(std::io::Error::other("it panicked in recovery"))
                     })?
                     .map_err(StartError::Storage)?;
-                let journal = Self::Queue { jobs, _shutdown: shutdown };
-                Ok(Recovery { journal, groups, snapshots, weights, end: Some(end) })
+                let journal = Self::Queue { jobs: jobs_tx, _shutdown: shutdown };
+                Ok(Recovery { journal, groups, snapshots, weights, end: Some(ended_rx) })
             }
         }
     }
 
-    /// Submits jobs. An inline storage runs them now and pushes the results to `done`.
-    pub(crate) fn submit(&mut self, jobs: &mut Vec<Job>, done: &mut Vec<WorkerEvent>) {
+    /// Submits jobs. An inline storage runs them now and pushes the results to `events`.
+    pub(crate) fn submit(&mut self, jobs: &mut Vec<Job>, events: &mut Vec<WorkerEvent>) {
         match self {
             Self::Inline(worker) => {
                 for job in jobs.drain(..) {
-                    done.push(worker.work(job));
+                    events.push(worker.work(job));
                 }
             }
             Self::Queue { jobs: queue, .. } => {
@@ -207,11 +212,11 @@ impl StorageWorker {
         assert!(!self.failed, "a failed storage gets no more jobs");
         let result = match job {
             Job::Persist(batches) => {
-                let empty = batches.is_empty();
-                let begin = Instant::now();
+                let is_empty = batches.is_empty();
+                let started_at = Instant::now();
                 let result = self.storage.persist(batches);
-                if !empty {
-                    self.meters.sync.record_duration(begin.elapsed());
+                if !is_empty {
+                    self.meters.sync.record_duration(started_at.elapsed());
                 }
                 result.map(|proofs| WorkerEvent::Durable(proofs, self.storage.room()))
             }
@@ -220,6 +225,7 @@ impl StorageWorker {
                 result.map(|loaded| WorkerEvent::Loaded(ticket, loaded))
             }
         };
+
         result.unwrap_or_else(|error| {
             self.failed = true;
             WorkerEvent::Failed(StopReason::Storage(Arc::new(error)))
@@ -231,7 +237,7 @@ impl StorageWorker {
 fn serve(
     mut worker: StorageWorker,
     queue: &std_mpsc::Receiver<Job>,
-    done: &mpsc::UnboundedSender<WorkerEvent>,
+    events_tx: &mpsc::UnboundedSender<WorkerEvent>,
 ) {
     while let Ok(job) = queue.recv() {
         let mut jobs = vec![job];
@@ -241,6 +247,7 @@ fn serve(
                 (_, job) => jobs.push(job),
             }
         }
+
         let only_reads = jobs.iter().all(|job| matches!(job, Job::Load(..)));
         for job in jobs {
             let result =
@@ -251,12 +258,14 @@ fn serve(
                         panic_message(panic.as_ref())
                     )))
                 });
+
             // Keep writing even if the driver has gone: its last jobs may record a halt.
-            let _ = done.send(result);
+            let _ = events_tx.send(result);
             if worker.failed {
                 return;
             }
         }
+
         if only_reads {
             // Catch-up reads hit the page cache and never block, so yield explicitly.
             std::thread::yield_now();
@@ -274,16 +283,17 @@ mod tests {
         let limit = Duration::from_nanos(10);
         let mut disk = WriteTracker::default();
         assert_eq!(disk.overdue(at(100), limit), None);
-        disk.asked(at(100));
-        disk.asked(at(108));
+
+        disk.on_submit(at(100));
+        disk.on_submit(at(108));
         assert_eq!(disk.overdue(at(110), limit), None);
         assert_eq!(disk.overdue(at(111), limit), Some(Duration::from_nanos(11)));
         assert_eq!(disk.overdue(at(112), limit), None);
-        assert_eq!(disk.proved(0, at(120)), None);
-        assert_eq!(disk.proved(1, at(120)), Some(Duration::from_nanos(20)));
+        assert_eq!(disk.on_durable(0, at(120)), None);
+        assert_eq!(disk.on_durable(1, at(120)), Some(Duration::from_nanos(20)));
         // The remaining write gets a fresh limit.
         assert_eq!(disk.overdue(at(130), limit), None);
-        assert_eq!(disk.proved(1, at(130)), None);
+        assert_eq!(disk.on_durable(1, at(130)), None);
         assert_eq!(disk.overdue(at(200), limit), None);
     }
 }

@@ -25,11 +25,11 @@ use crate::error::{StartError, StopReason, panic_message};
 use crate::machine::SnapshotStream;
 use crate::mailbox::{Image, JobQueue, OpenSnapshot, SnapshotEvent, SnapshotJob, WorkerEvent};
 use crate::snapshot::frame::Name;
-use crate::snapshot::image::{self, Place};
+use crate::snapshot::image::{self, ReadMode};
 use crate::snapshot::rate_limit::RateLimiter;
 use crate::snapshot::send::Wanted;
 
-struct Making {
+struct PartialSnapshot {
     meta: SnapshotMeta,
     writer: Box<dyn SnapshotWriter>,
     image: SnapshotStream,
@@ -39,16 +39,16 @@ struct Making {
 pub(crate) struct SnapshotWorker {
     store: Box<dyn SnapshotStore>,
     group: GroupId,
-    place: Place,
-    making: Option<Making>,
+    read_mode: ReadMode,
+    making: Option<PartialSnapshot>,
     receiving: Option<(Name, Box<dyn SnapshotWriter>)>,
     readers: BTreeMap<ReplicaId, (Name, Box<dyn SnapshotReader>)>,
 }
 
 impl SnapshotWorker {
-    pub(crate) fn new(store: Box<dyn SnapshotStore>, group: GroupId, place: Place) -> Self {
+    pub(crate) fn new(store: Box<dyn SnapshotStore>, group: GroupId, read_mode: ReadMode) -> Self {
         let readers = BTreeMap::new();
-        Self { store, group, place, making: None, receiving: None, readers }
+        Self { store, group, read_mode, making: None, receiving: None, readers }
     }
 
     /// Runs one job.
@@ -91,25 +91,25 @@ impl SnapshotWorker {
                 let result = writer.finish(&meta);
                 Some(SnapshotEvent::Finished(meta, result))
             }
-            SnapshotJob::LetGo => {
+            SnapshotJob::Abandon => {
                 self.receiving = None;
                 None
             }
-            SnapshotJob::Read(wanted) => {
-                let bytes = self.read(&wanted);
-                Some(SnapshotEvent::Read(wanted, bytes))
+            SnapshotJob::Read(request) => {
+                let bytes = self.read(&request);
+                Some(SnapshotEvent::Read(request, bytes))
             }
             SnapshotJob::Open(meta) => {
                 let opened = self.store.open(&meta);
                 let opened = opened.map(|reader| {
-                    reader.map(|reader| Image(image::stream(reader, &meta, self.place)))
+                    reader.map(|reader| Image(image::stream(reader, &meta, self.read_mode)))
                 });
                 Some(SnapshotEvent::Opened(meta, opened))
             }
             SnapshotJob::Remove(below) => Some(SnapshotEvent::Removed(self.remove(below))),
-            SnapshotJob::Lend(meta, order) => {
+            SnapshotJob::Lend(meta, reply_tx) => {
                 // The caller may have given up.
-                let _ = order.send(self.lend(meta));
+                let _ = reply_tx.send(self.open(meta));
                 None
             }
             SnapshotJob::SaveNote(note) => {
@@ -121,7 +121,7 @@ impl SnapshotWorker {
         }
     }
 
-    fn lend(&mut self, meta: SnapshotMeta) -> Result<OpenSnapshot, String> {
+    fn open(&mut self, meta: SnapshotMeta) -> Result<OpenSnapshot, String> {
         match self.store.open(&meta) {
             Ok(Some(reader)) => Ok(OpenSnapshot { meta, reader }),
             Ok(None) => Err("it was removed meanwhile".to_owned()),
@@ -134,26 +134,27 @@ impl SnapshotWorker {
         meta: SnapshotMeta,
         head: &[u8],
         image: SnapshotStream,
-    ) -> Result<Making, StorageError> {
+    ) -> Result<PartialSnapshot, StorageError> {
         let mut writer = self.store.create(meta.group)?;
         writer.write(head)?;
-        Ok(Making { meta, writer, image })
+        Ok(PartialSnapshot { meta, writer, image })
     }
 
-    fn read(&mut self, wanted: &Wanted) -> Result<Option<Bytes>, StorageError> {
-        let name = Name::of(&wanted.meta);
-        let open = self.readers.get(&wanted.to).is_some_and(|(open, _)| *open == name);
-        if !open {
-            self.readers.remove(&wanted.to);
-            let Some(reader) = self.store.open(&wanted.meta)? else { return Ok(None) };
-            self.readers.insert(wanted.to, (name, reader));
+    fn read(&mut self, request: &Wanted) -> Result<Option<Bytes>, StorageError> {
+        let name = Name::of(&request.meta);
+        let is_open = self.readers.get(&request.to).is_some_and(|(open, _)| *open == name);
+        if !is_open {
+            self.readers.remove(&request.to);
+            let Some(reader) = self.store.open(&request.meta)? else { return Ok(None) };
+            self.readers.insert(request.to, (name, reader));
         }
-        let Some((_, reader)) = self.readers.get_mut(&wanted.to) else { return Ok(None) };
-        let bytes = reader.read_at(wanted.offset, wanted.len);
-        let end = wanted.offset + wanted.len as u64 >= wanted.meta.bytes;
-        if end || bytes.is_err() {
+
+        let Some((_, reader)) = self.readers.get_mut(&request.to) else { return Ok(None) };
+        let bytes = reader.read_at(request.offset, request.len);
+        let is_last = request.offset + request.len as u64 >= request.meta.bytes;
+        if is_last || bytes.is_err() {
             // An open file takes disk space even after it is removed.
-            self.readers.remove(&wanted.to);
+            self.readers.remove(&request.to);
         }
         bytes.map(Some)
     }
@@ -187,15 +188,16 @@ impl SnapshotWorker {
     ) -> Option<SnapshotEvent> {
         let making = self.making.as_mut()?;
         let written = match wait(&mut making.image) {
-            Some(Ok(piece)) => making.writer.write(&piece).map_err(|error| error.to_string()),
+            Some(Ok(chunk)) => making.writer.write(&chunk).map_err(|error| error.to_string()),
             Some(Err(error)) => Err(format!("the state machine's image: {error}")),
             None => {
-                let Making { mut meta, writer, .. } = self.making.take()?;
+                let PartialSnapshot { mut meta, writer, .. } = self.making.take()?;
                 (meta.bytes, meta.digest) = writer.image();
                 let made = writer.finish(&meta).map(|()| meta);
                 return Some(SnapshotEvent::Made(made.map_err(|error| error.to_string())));
             }
         };
+
         let error = written.err()?;
         // Dropping the writer discards the partial image.
         self.making = None;
@@ -221,63 +223,70 @@ pub(crate) type Started = (Box<dyn JobQueue<SnapshotJob>>, oneshot::Receiver<()>
 pub(crate) fn start(
     store: Box<dyn SnapshotStore>,
     group: GroupId,
-    pace: (RateLimiter, Arc<dyn Clock>),
-    done: mpsc::UnboundedSender<WorkerEvent>,
+    rate_limiter: RateLimiter,
+    clock: Arc<dyn Clock>,
+    events_tx: mpsc::UnboundedSender<WorkerEvent>,
 ) -> Result<Started, StartError> {
-    let (jobs_tx, queue) = std_mpsc::channel();
-    let (ended, end) = oneshot::channel();
+    let (jobs_tx, jobs_rx) = std_mpsc::channel();
+    let (ended_tx, ended_rx) = oneshot::channel();
     // The state machine's stream may wait for the runtime.
     let runtime = tokio::runtime::Handle::current();
     let body = move || {
-        let shelf = SnapshotWorker::new(store, group, Place::Aside);
-        let served = catch_unwind(AssertUnwindSafe(|| serve(shelf, &queue, pace, &done, &runtime)));
+        let worker = SnapshotWorker::new(store, group, ReadMode::BlockingPool);
+        let served = catch_unwind(AssertUnwindSafe(|| {
+            serve(worker, &jobs_rx, rate_limiter, &*clock, &events_tx, &runtime);
+        }));
         if let Err(panic) = served {
             let what = format!("the snapshots: {}", panic_message(panic.as_ref()));
             // The driver may have stopped already.
-            let _ = done.send(WorkerEvent::Failed(StopReason::Panicked(what)));
+            let _ = events_tx.send(WorkerEvent::Failed(StopReason::Panicked(what)));
         }
+
         // The supervisor may have gone.
-        let _ = ended.send(());
+        let _ = ended_tx.send(());
     };
+
     std::thread::Builder::new()
         .name("paxos-snapshots".to_owned())
         .spawn(body)
         .map_err(StartError::Thread)?;
-    Ok((Box::new(jobs_tx), end))
+    Ok((Box::new(jobs_tx), ended_rx))
 }
 
 /// Other jobs run if the state machine's stream yields nothing for this long.
-const STREAM_PATIENCE: Duration = Duration::from_millis(20);
+const STREAM_TIMEOUT: Duration = Duration::from_millis(20);
 
 fn serve(
-    mut shelf: SnapshotWorker,
-    queue: &std_mpsc::Receiver<SnapshotJob>,
-    (mut pace, clock): (RateLimiter, Arc<dyn Clock>),
-    done: &mpsc::UnboundedSender<WorkerEvent>,
+    mut worker: SnapshotWorker,
+    jobs_rx: &std_mpsc::Receiver<SnapshotJob>,
+    mut rate_limiter: RateLimiter,
+    clock: &dyn Clock,
+    events_tx: &mpsc::UnboundedSender<WorkerEvent>,
     runtime: &tokio::runtime::Handle,
 ) {
     // The driver may have stopped already.
-    let tell = |event: Option<SnapshotEvent>| {
+    let report = |event: Option<SnapshotEvent>| {
         if let Some(event) = event {
-            let _ = done.send(WorkerEvent::Snapshot(event));
+            let _ = events_tx.send(WorkerEvent::Snapshot(event));
         }
     };
+
     loop {
-        let job = if shelf.is_making() {
-            queue.recv_timeout(pace.free_at().since(clock.now()))
+        let job = if worker.is_making() {
+            jobs_rx.recv_timeout(rate_limiter.free_at().since(clock.now()))
         } else {
-            queue.recv().map_err(|std_mpsc::RecvError| RecvTimeoutError::Disconnected)
+            jobs_rx.recv().map_err(|std_mpsc::RecvError| RecvTimeoutError::Disconnected)
         };
         match job {
-            Ok(job) => tell(shelf.work(job)),
+            Ok(job) => report(worker.work(job)),
             Err(RecvTimeoutError::Disconnected) => return,
-            Err(RecvTimeoutError::Timeout) => tell(shelf.step(|image| {
-                let next = async { tokio::time::timeout(STREAM_PATIENCE, image.next()).await };
-                let piece = runtime.block_on(next).unwrap_or_else(|_| Some(Ok(Bytes::new())));
-                if let Some(Ok(bytes)) = &piece {
-                    pace.pass(bytes.len(), clock.now());
+            Err(RecvTimeoutError::Timeout) => report(worker.step(|image| {
+                let next = async { tokio::time::timeout(STREAM_TIMEOUT, image.next()).await };
+                let chunk = runtime.block_on(next).unwrap_or_else(|_| Some(Ok(Bytes::new())));
+                if let Some(Ok(bytes)) = &chunk {
+                    rate_limiter.pass(bytes.len(), clock.now());
                 }
-                piece
+                chunk
             })),
         }
     }

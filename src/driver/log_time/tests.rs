@@ -29,7 +29,7 @@ fn among(walls: &[u64]) -> LogTime {
     let mut time = LogTime::new(clock(TODAY), at(0));
     for (peer, start) in (2..).zip(walls) {
         let reading = LogTime::new(clock(TODAY), at(0)).reading(wall(*start, 0), false);
-        time.hear(ReplicaId::new(peer), reading, false, at(0));
+        time.on_reading(ReplicaId::new(peer), reading, false, at(0));
     }
     time
 }
@@ -94,7 +94,8 @@ fn a_restarted_node_learns_how_long_the_log_has_been_idle() {
     let last = clock(TODAY + DECADE);
     let survivor = LogTime::new(last, at(0)).reading(wall(TODAY, HOUR), false);
     let mut restarted = LogTime::new(clock(TODAY), at(HOUR));
-    restarted.hear(ReplicaId::new(2), survivor, false, at(HOUR));
+    restarted.on_reading(ReplicaId::new(2), survivor, false, at(HOUR));
+
     let before_catching_up = restarted.stamp(wall(TODAY, HOUR), |_| true);
     assert_eq!(before_catching_up.clock, clock(TODAY + HOUR));
     restarted.observe(last, at(HOUR));
@@ -111,7 +112,7 @@ fn learned_idle_time_survives_the_restart_of_the_peers_that_reported_it() {
     let restarted = time.reading(wall(TODAY, HOUR), false);
     for reading in [survivor, restarted] {
         for peer in [2, 3] {
-            time.hear(ReplicaId::new(peer), reading, false, at(HOUR));
+            time.on_reading(ReplicaId::new(peer), reading, false, at(HOUR));
         }
     }
     assert_eq!(propose(&mut time, wall(TODAY, HOUR)), TODAY + DECADE + HOUR - 3600);
@@ -122,13 +123,14 @@ fn a_restarted_leader_does_not_erase_the_idle_time_that_its_followers_know() {
     let last = clock(TODAY + DECADE);
     let mut follower = LogTime::new(last, at(0));
     let reading = LogTime::new(last, at(HOUR)).reading(wall(TODAY, HOUR), true);
-    follower.hear(ReplicaId::new(2), reading, true, at(HOUR));
+    follower.on_reading(ReplicaId::new(2), reading, true, at(HOUR));
     assert_eq!(propose(&mut follower, wall(TODAY, HOUR)), TODAY + DECADE + HOUR - 3600);
 }
 
 #[test]
 fn a_follower_takes_log_time_from_its_leader_and_not_from_a_fast_peer() {
-    let (leader, fast) = (ReplicaId::new(2), ReplicaId::new(3));
+    let leader = ReplicaId::new(2);
+    let fast = ReplicaId::new(3);
     let highest = clock(TODAY + DECADE);
     let reading = |idle, leads| Reading {
         wall: clock(TODAY),
@@ -136,11 +138,12 @@ fn a_follower_takes_log_time_from_its_leader_and_not_from_a_fast_peer() {
         highest,
         leads,
     };
+
     let mut time = LogTime::new(highest, at(0));
-    time.hear(leader, reading(HOUR, true), true, at(0));
-    time.hear(fast, reading(9 * HOUR, false), false, at(0));
+    time.on_reading(leader, reading(HOUR, true), true, at(0));
+    time.on_reading(fast, reading(9 * HOUR, false), false, at(0));
     // The leader has restarted, and this node has not noticed yet.
-    time.hear(leader, reading(0, false), true, at(0));
+    time.on_reading(leader, reading(0, false), true, at(0));
     assert_eq!(propose(&mut time, wall(TODAY, 0)), TODAY + DECADE + HOUR);
 }
 

@@ -29,7 +29,7 @@ use super::{SNAPSHOTS_MAX, lock};
 use crate::clock::Clock;
 use crate::error::{StartError, StopReason, panic_message};
 use crate::mailbox::{JobQueue, SnapshotEvent, SnapshotJob, WorkerEvent};
-use crate::snapshot::image::Place;
+use crate::snapshot::image::ReadMode;
 use crate::snapshot::rate_limit::RateLimiter;
 use crate::worker::snapshot::{SnapshotWorker, Started};
 
@@ -141,7 +141,7 @@ impl SnapshotPool {
         let (ended, end) = oneshot::channel();
         let link = Link { pool: Arc::downgrade(&self.pool), group };
         let task = Box::new(Task {
-            worker: SnapshotWorker::new(store, group, Place::Aside),
+            worker: SnapshotWorker::new(store, group, ReadMode::BlockingPool),
             make: None,
             readers: Arc::clone(&self.readers),
             reading: None,

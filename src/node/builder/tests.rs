@@ -52,6 +52,7 @@ impl StateMachine for Picky {
         while let Some(piece) = from.next().await {
             self.state.extend_from_slice(&piece.map_err(SnapshotError::Io)?);
         }
+
         if self.refuses.contains(&slot.number()) {
             return Err(SnapshotError::Io(std::io::Error::other(format!("not that of {slot}"))));
         }
@@ -60,27 +61,33 @@ impl StateMachine for Picky {
 }
 
 /// Returns storage with snapshots of slots 3, 5 and 9, and a log trimmed through `trimmed`.
-fn kept(trimmed: u64) -> (Box<dyn SnapshotStore>, Recovered) {
+fn session_state(trimmed: u64) -> (Box<dyn SnapshotStore>, Recovered) {
     let membership = Membership::voters_only([ReplicaId::new(1)]).unwrap();
-    let (cluster, group, replica) = (ClusterId::new(1), GroupId::default(), ReplicaId::new(1));
+    let cluster = ClusterId::new(1);
+    let group = GroupId::default();
+    let replica = ReplicaId::new(1);
     let format = Format { cluster, group, replica, membership: membership.clone() };
     let mut storage = MemoryStorage::formatted(format);
     let mut recovered = storage.recover(7).unwrap().pop().unwrap();
     let mut store = storage.snapshots().unwrap();
+
     for slot in [3, 5, 9] {
         let head =
             Head::of(Slot::new(slot), &SessionTable::new(Bounds::default()), Level::default());
         let mut writer = store.create(group).unwrap();
         writer.write(&head.encode()).unwrap();
         writer.write(&Bytes::from(vec![slot as u8; 4])).unwrap();
+
         let (bytes, digest) = writer.image();
         let governs =
             vec![EffectiveMembership { from: Slot::FIRST, membership: membership.clone() }];
-        let (slot, clock) = (head.slot, head.clock);
+        let slot = head.slot;
+        let clock = head.clock;
         let meta = SnapshotMeta { group, slot, clock, governs, bytes, digest };
         writer.finish(&meta).unwrap();
         recovered.snapshot = Some(meta);
     }
+
     recovered.trimmed = Slot::new(trimmed);
     (store, recovered)
 }
@@ -92,21 +99,26 @@ async fn goes_on(trimmed: u64, refuses: &[u64]) -> Result<u64, StartError> {
 
 async fn goes_on_from(applied: u64, trimmed: u64, refuses: &[u64]) -> Result<u64, StartError> {
     let mut machine = Picky { state: Vec::new(), refuses: refuses.to_vec(), applied };
-    let (store, mut recovered) = kept(trimmed);
+    let (store, mut recovered) = session_state(trimmed);
     let bounds = Bounds::default();
     let restored =
-        restore_at_startup(Some(store), &mut recovered, &mut machine, bounds, Place::Here).await?;
+        restore_at_startup(Some(store), &mut recovered, &mut machine, bounds, ReadMode::Inline)
+            .await?;
     let slot = recovered.snapshot.unwrap().slot;
     assert_eq!(machine.state, [slot.number() as u8; 4]);
-    let known: Vec<_> = restored.shelf.known.iter().map(|meta| meta.slot.number()).collect();
+
+    let known: Vec<_> =
+        restored.snapshot_init.known.iter().map(|meta| meta.slot.number()).collect();
     let expected = [3, 5, 9].into_iter().filter(|known| *known <= slot.number());
     assert_eq!(
         known,
         expected.collect::<Vec<_>>(),
         "unreadable snapshots are not offered to peers"
     );
-    let unfit: Vec<_> = restored.shelf.unfit.iter().map(|name| name.slot.number()).collect();
-    assert_eq!(unfit.len(), [5, 9].iter().filter(|newer| **newer > slot.number()).count());
+
+    let unrestorable: Vec<_> =
+        restored.snapshot_init.unrestorable.iter().map(|name| name.slot.number()).collect();
+    assert_eq!(unrestorable.len(), [5, 9].iter().filter(|newer| **newer > slot.number()).count());
     Ok(slot.number())
 }
 
@@ -123,10 +135,12 @@ async fn n8_falls_back_to_older_snapshot_if_log_covers_the_rest() {
     assert_eq!(goes_on(3, &[9]).await.unwrap(), 5);
     assert_eq!(goes_on(5, &[9]).await.unwrap(), 5);
     assert_eq!(goes_on(0, &[5, 9]).await.unwrap(), 3);
+
     let error = goes_on(6, &[9]).await.unwrap_err();
-    let StartError::Restore { slot, trimmed, why } = error else { panic!("{error}") };
+    let StartError::Restore { slot, trimmed, why: error } = error else { panic!("{error}") };
     assert_eq!((slot, trimmed), (Slot::new(9), Slot::new(6)), "slot 6 is trimmed");
-    assert!(why.to_string().contains("not that of slot 9"), "{why}");
+    assert!(error.to_string().contains("not that of slot 9"), "{error}");
+
     // If several fail, the error names the newest.
     let error = goes_on(0, &[3, 5, 9]).await.unwrap_err();
     assert!(matches!(error, StartError::Restore { slot, .. } if slot == Slot::new(9)), "{error}");
@@ -136,10 +150,10 @@ async fn n8_falls_back_to_older_snapshot_if_log_covers_the_rest() {
 /// requests would be taken for retries of old ones.
 #[test]
 fn client_id_is_unique_per_incarnation_and_directory() {
-    let life = |boot, nonce| client_id(ReplicaId::new(4), Incarnation::new(boot, nonce));
+    let incarnation = |boot, nonce| client_id(ReplicaId::new(4), Incarnation::new(boot, nonce));
     let incarnations = [(1, 0x0001_5254), (1, 0x0002_5254), (2, 0x0001_5254), (1, 0x0001_5255)];
     let ids: BTreeSet<_> =
-        incarnations.into_iter().map(|(boot, nonce)| life(boot, nonce)).collect();
+        incarnations.into_iter().map(|(boot, nonce)| incarnation(boot, nonce)).collect();
     assert_eq!(ids.len(), incarnations.len());
     assert!(!ids.contains(&client_id(ReplicaId::new(5), Incarnation::new(1, 0x0001_5254))));
 }

@@ -41,22 +41,24 @@ struct Bed {
 impl Bed {
     /// Creates a queue whose session is open.
     fn new(bytes_max: usize) -> Self {
-        let (client, numbering, long) =
-            (ClientId::new(1), Numbering::new(), Duration::from_secs(9));
+        let client = ClientId::new(1);
+        let numbering = Numbering::new();
+        let long = Duration::from_secs(9);
         let mut session = OwnSession::new(client, long, long, &numbering);
-        session.ask(NOW).unwrap();
+        session.begin_open(NOW).unwrap();
         session.opened(1);
+
         let queue = Queue::new(client, bytes_max, session, Arc::new(Admission::new(1000)));
         let (sender, failures) = mpsc::channel();
         Self { queue, waiters: Waiters::new(Slot::ZERO, numbering), sender, failures }
     }
 
     /// Queues a request of client `name`, whose deadline is `name` nanoseconds away.
-    fn push(&mut self, name: u8, stamp: SessionTag, payload: Payload) {
-        let load = Load { lane: ClientBucket::of(name.into()), bytes: 1 };
+    fn push(&mut self, name: u8, tag: SessionTag, payload: Payload) {
+        let load = Load { bucket: ClientBucket::of(name.into()), bytes: 1 };
         let deadline = NOW.after(Duration::from_nanos(name.into()));
         let waiter = Caller(name, self.sender.clone());
-        self.queue.push(stamp, payload, Waiting { waiter, deadline, load, place: None }, NOW);
+        self.queue.push(tag, payload, Waiting { waiter, deadline, load, position: None }, NOW);
     }
 
     fn execute(&mut self, names: impl IntoIterator<Item = u8>) {
@@ -100,6 +102,7 @@ fn only_small_single_commands_in_the_session_join_and_order_is_kept() {
     bed.push(5, SessionTag::Single, Payload::one(vec![5].into()));
     bed.push(6, next(), Payload::join(&[vec![6].into(), vec![6].into()]));
     bed.execute(7..=72);
+
     let (commands, _) = bed.propose();
     let full = (7..=70).collect();
     let expected = [vec![1, 2], vec![3], vec![4], vec![5], vec![6, 6], full, vec![71, 72]];
@@ -170,10 +173,12 @@ fn run_of_a_lost_session_is_not_sent_in_the_next() {
     bed.execute(1..=2);
     let (_, numbers) = bed.propose();
     bed.waiters.fail(numbers, &LINK_LOST);
+
     let [one, two] = [(); 2].map(|()| bed.failures.try_recv().unwrap());
     bed.retry(one);
     bed.push(3, SessionTag::Next { lost: Some(0) }, Payload::default());
     bed.retry(two);
+
     let orphaned: Vec<_> = bed.queue.take_orphaned().iter().map(|w| w.waiter.0).collect();
     assert_eq!(orphaned, [1, 2]);
 }

@@ -20,19 +20,19 @@ fn queue(bytes_max: usize) -> Queue<u32> {
 }
 
 /// Queues a command of `len` bytes from `client`.
-fn ask(queue: &mut Queue<u32>, client: u64, name: u32, len: usize, deadline: Time) {
+fn begin_open(queue: &mut Queue<u32>, client: u64, name: u32, len: usize, deadline: Time) {
     let asked = RequestKind::Command(SessionTag::Single, Payload::one(vec![0; len].into()));
-    let request = Request { asked, deadline, waiter: name, lane: ClientBucket::of(client) };
-    let (RequestKind::Command(stamp, payload), waiting) = request.into_waiting() else {
+    let request = Request { kind: asked, deadline, waiter: name, bucket: ClientBucket::of(client) };
+    let (RequestKind::Command(tag, payload), waiting) = request.into_waiting() else {
         unreachable!("expected a command")
     };
-    queue.push(stamp, payload, waiting, NOW);
+    queue.push(tag, payload, waiting, NOW);
 }
 
 /// Queues a request whose deadline is `name` nanoseconds away.
 fn push(queue: &mut Queue<u32>, name: u32, len: usize) {
     let deadline = NOW.after(Duration::from_nanos(u64::from(name)));
-    ask(queue, 1, name, len, deadline);
+    begin_open(queue, 1, name, len, deadline);
 }
 
 fn names(waiting: Vec<Waiting<u32>>) -> Vec<u32> {
@@ -64,12 +64,15 @@ fn batches_ready_commands_up_to_size_limit() {
     for name in 1..=3 {
         push(&mut queue, name, 10);
     }
+
     let proposal = queue.next(NOW).unwrap();
     assert_eq!((proposal.numbers.first, proposal.numbers.count), (1, 2));
     assert_eq!(proposal.bytes, room_for_two);
     assert_eq!(proposal.deadline, Time::from_nanos(102));
+
     let batch = Batch::new(LogClock::default(), proposal.commands);
     assert_eq!(batch.encoded_len(), proposal.bytes);
+
     let proposal = queue.next(NOW).unwrap();
     assert_eq!((proposal.numbers.first, proposal.numbers.count), (3, 1));
     assert!(queue.next(NOW).is_none());
@@ -80,17 +83,18 @@ fn batches_ready_commands_up_to_size_limit() {
 fn serves_clients_round_robin_regardless_of_backlog() {
     let room_for_four = BATCH_HEADER_LEN + 4 * (COMMAND_HEADER_LEN + 10);
     let mut queue = queue(room_for_four);
-    let ask = |queue: &mut Queue<u32>, client, name| {
-        ask(queue, client, name, 10, NOW.after(PATIENCE));
+    let begin_open = |queue: &mut Queue<u32>, client, name| {
+        begin_open(queue, client, name, 10, NOW.after(PATIENCE));
     };
     for name in 0..1000 {
-        ask(&mut queue, 1, name);
+        begin_open(&mut queue, 1, name);
     }
+
     let names = |proposal: PendingBatch<u32>| callers(&proposal);
     assert_eq!(names(queue.next(NOW).unwrap()), [0, 1, 2, 3]);
-    ask(&mut queue, 2, 2000);
-    ask(&mut queue, 3, 3000);
-    ask(&mut queue, 2, 2001);
+    begin_open(&mut queue, 2, 2000);
+    begin_open(&mut queue, 3, 3000);
+    begin_open(&mut queue, 2, 2001);
     assert_eq!(names(queue.next(NOW).unwrap()), [4, 2000, 3000, 5]);
     assert_eq!(names(queue.next(NOW).unwrap()), [2001, 6, 7, 8]);
     assert_eq!(queue.pending(), 991);
@@ -100,35 +104,43 @@ fn serves_clients_round_robin_regardless_of_backlog() {
 fn client_window_applies_only_under_contention() {
     let mut queue = queue(1 << 20);
     let command = COMMAND_HEADER_LEN + 100;
-    let (far, fitting) = (NOW.after(PATIENCE), WINDOW_MIN / command);
+    let far = NOW.after(PATIENCE);
+    let fitting = WINDOW_MIN / command;
     for name in 0..1000 {
-        ask(&mut queue, 1, name, 100, far);
+        begin_open(&mut queue, 1, name, 100, far);
     }
+
     let alone = queue.next(NOW).unwrap();
     assert_eq!(alone.numbers.count, 1000, "no window applies without contention");
     for name in 0..1000 {
-        ask(&mut queue, 1, name, 100, far);
+        begin_open(&mut queue, 1, name, 100, far);
     }
-    ask(&mut queue, 2, 2000, 100, far);
+
+    begin_open(&mut queue, 2, 2000, 100, far);
     // Bytes already in flight count too, so only the other client's command goes out.
     assert_eq!(callers(&queue.next(NOW).unwrap()), [2000]);
     assert!(queue.next(NOW).is_none() && queue.pending() == 1000);
-    let admission = Arc::clone(queue.limits.admission());
-    let land = |bytes: usize| admission.land(ClientBucket::of(1), bytes as u64);
-    land(1000 * command);
+
+    let admission = Arc::clone(queue.window.admission());
+    let complete_bytes = |bytes: usize| admission.complete_bytes(ClientBucket::of(1), bytes as u64);
+    complete_bytes(1000 * command);
     assert!(admission.take_awaited(), "the driver must be woken");
+
     let proposal = queue.next(NOW).unwrap();
     assert_eq!(proposal.waiting.len(), fitting);
-    land(command);
+    complete_bytes(command);
     assert_eq!(queue.next(NOW).unwrap().waiting.len(), 1);
+
     // A client with nothing in flight may send one command of any size.
-    ask(&mut queue, 3, 3000, 2 * WINDOW_MIN, far);
-    ask(&mut queue, 3, 3001, 1, far);
+    begin_open(&mut queue, 3, 3000, 2 * WINDOW_MIN, far);
+    begin_open(&mut queue, 3, 3001, 1, far);
     assert_eq!(callers(&queue.next(NOW).unwrap()), [3000]);
+
     // Once contention has ended, the window no longer applies.
     let later = NOW.after(RECENT * 2);
-    ask(&mut queue, 1, 9, 100, far);
-    queue.limits.asks(Owner::client(1), later);
+    begin_open(&mut queue, 1, 9, 100, far);
+    queue.window.on_request(Owner::client(1), later);
+
     let rest = queue.next(later).unwrap();
     assert_eq!(rest.waiting.len(), 1000 - fitting - 1 + 1);
     assert_eq!(queue.pending(), 1);
@@ -141,11 +153,13 @@ fn local_flood_leaves_every_second_batch_to_peers() {
     for name in 1..=100 {
         push(&mut queue, name, 10);
     }
+
     let from =
         |replica, sequence| Forwarded { from: ReplicaId::new(replica), ..forwarded(sequence) };
     for sequence in 1..=3 {
         push_forwarded(&mut queue, from(2, sequence), foreign(2));
     }
+
     push_forwarded(&mut queue, from(3, 9), foreign(2));
     let mut served = Vec::new();
     for _ in 0..8 {
@@ -154,6 +168,7 @@ fn local_flood_leaves_every_second_batch_to_peers() {
         assert!(proposal.numbers.count >= 1, "local commands are not starved");
         served.push(proposal.forwards.iter().map(|f| (f.from.number(), f.sequence)).collect());
     }
+
     let served: Vec<Vec<(u16, u64)>> = served;
     assert_eq!(
         served,
@@ -168,24 +183,29 @@ fn forward_frames_are_limited_per_client_and_grow_with_latency() {
     let command = COMMAND_HEADER_LEN + 1000;
     let deadline = NOW.after(PATIENCE);
     for name in 0..1000 {
-        ask(&mut queue, 1, name, 1000, deadline);
+        begin_open(&mut queue, 1, name, 1000, deadline);
     }
+
     let frame =
         |queue: &mut Queue<u32>, eighths| queue.next_forward(eighths, usize::MAX, NOW).unwrap();
     for eighths in [0, 4] {
         let bytes = frame(&mut queue, eighths).bytes;
         assert!((FORWARD_BYTES - command..=FORWARD_BYTES).contains(&bytes), "{bytes}");
     }
+
     // The leader may have a lower size limit.
     let bytes = queue.next_forward(4, 5000, NOW).unwrap().bytes;
     assert!((5000 - command..=5000).contains(&bytes), "{bytes}");
+
     let bytes = frame(&mut queue, 5).bytes;
     assert!((4 * FORWARD_BYTES - command..=4 * FORWARD_BYTES).contains(&bytes), "{bytes}");
+
     // Small requests from many clients share a frame.
     drop(queue.drain_pending());
     for client in 2..50 {
-        ask(&mut queue, client, 1, 1000, deadline);
+        begin_open(&mut queue, client, 1, 1000, deadline);
     }
+
     assert_eq!(frame(&mut queue, 0).numbers.count, 48);
     assert!(queue.next_forward(0, usize::MAX, NOW).is_none() && queue.is_empty());
 }
@@ -198,17 +218,20 @@ fn each_peer_has_separate_window() {
     for sequence in 1..=100 {
         push_forwarded(&mut queue, from(2, sequence), foreign(100));
     }
+
     push_forwarded(&mut queue, from(3, 1), foreign(1));
     let proposal = queue.next(NOW).unwrap();
     let of = |proposal: &PendingBatch<u32>, peer| {
         let forwards = proposal.forwards.iter().filter(|f| f.from == ReplicaId::new(peer));
         forwards.map(|forwarded| forwarded.bytes).sum::<usize>()
     };
-    let (first, second) = (of(&proposal, 2), of(&proposal, 3));
+    let first = of(&proposal, 2);
+    let second = of(&proposal, 3);
     assert!(second > 0 && first > 0 && first <= 4 * WINDOW_MIN, "{first} {second}");
     assert!(queue.next(NOW).is_none(), "the rest waits for the window to free up");
+
     for forwarded in &proposal.forwards {
-        queue.land(forwarded.from, forwarded.bytes);
+        queue.complete_bytes(forwarded.from, forwarded.bytes);
     }
     assert_eq!(of(&queue.next(NOW).unwrap(), 2), first);
 }
@@ -219,10 +242,12 @@ fn forwarded_commands_follow_local_ones_and_can_be_dropped() {
     push(&mut queue, 1, 10);
     push_forwarded(&mut queue, forwarded(8), foreign(3));
     push_forwarded(&mut queue, forwarded(9), foreign(1));
+
     let mut proposal = queue.next(NOW).unwrap();
     assert_eq!(proposal.commands.len(), 5);
     assert_eq!(proposal.numbers.count, 1);
     assert_eq!(queue.forwarded_bytes(), 0);
+
     let own = proposal.commands[0].clone();
     let back = proposal.without_forwards();
     assert_eq!(back.iter().map(|forwarded| forwarded.sequence).collect::<Vec<_>>(), [8, 9]);
@@ -234,6 +259,7 @@ fn forwarded_commands_follow_local_ones_and_can_be_dropped() {
 fn requeued_commands_keep_their_numbers_and_wait_their_turn() {
     let mut queue = queue(10_000);
     push(&mut queue, 50, 1);
+
     let mut proposal = queue.next(NOW).unwrap();
     proposal.waiting.clear();
     proposal.retry_at = Time::from_nanos(120);
@@ -242,6 +268,7 @@ fn requeued_commands_keep_their_numbers_and_wait_their_turn() {
     assert_eq!(queue.next_own(NOW).unwrap().numbers.first, 2);
     assert!(queue.next_own(NOW).is_none());
     assert_eq!(queue.retry_at(), Some(Time::from_nanos(120)));
+
     let mut proposal = queue.next_own(Time::from_nanos(120)).unwrap();
     assert_eq!(proposal.numbers.first, 1);
     proposal.retry_at = Time::from_nanos(1000);
@@ -257,9 +284,11 @@ fn expiry_removes_requests_past_their_deadline() {
     for name in [30, 10, 20] {
         push(&mut queue, name, 1);
     }
+
     let (waiters, batches) = queue.expire(Time::from_nanos(120));
     assert_eq!(names(waiters), [10, 20]);
     assert!(batches.is_empty());
+
     let mut proposal = queue.next(NOW).unwrap();
     proposal.waiting.clear();
     queue.put_back(proposal);
@@ -268,11 +297,11 @@ fn expiry_removes_requests_past_their_deadline() {
     assert!(queue.is_empty());
 }
 
-fn push_stamped(queue: &mut Queue<u32>, client: u64, name: u32, stamp: SessionTag) {
-    let load = Load { lane: ClientBucket::of(client), bytes: 1 };
+fn push_stamped(queue: &mut Queue<u32>, client: u64, name: u32, tag: SessionTag) {
+    let load = Load { bucket: ClientBucket::of(client), bytes: 1 };
     let deadline = Time::from_nanos(1000);
-    let waiting = Waiting { waiter: name, deadline, load, place: None };
-    queue.push(stamp, Payload::default(), waiting, NOW);
+    let waiting = Waiting { waiter: name, deadline, load, position: None };
+    queue.push(tag, Payload::default(), waiting, NOW);
 }
 
 /// Queues the first attempt of a request in the node's session.
@@ -282,8 +311,8 @@ fn push_own(queue: &mut Queue<u32>, name: u32, lost: Option<u32>) {
 
 /// Queues a retry.
 fn push_again(queue: &mut Queue<u32>, name: u32, session: u32) {
-    let place = Place { session, number: u64::from(name) };
-    push_stamped(queue, 1, name, SessionTag::Own(place, RequestNumber::new(1)));
+    let position = RequestPosition { session, number: u64::from(name) };
+    push_stamped(queue, 1, name, SessionTag::Own(position, RequestNumber::new(1)));
 }
 
 /// Returns the id of the session that `proposal` opens.
@@ -298,18 +327,23 @@ fn session_commands_wait_until_session_is_open() {
     let mut queue = queue(10_000);
     push_own(&mut queue, 1, None);
     push_own(&mut queue, 2, None);
+
     let proposal = queue.next(NOW).unwrap();
     assert_eq!((opened(&proposal), proposal.numbers.first), (1, 1));
     assert!(queue.is_opening(&proposal));
     assert_eq!(Batch::new(LogClock::default(), proposal.commands).encoded_len(), proposal.bytes);
     assert!(queue.next(NOW).is_none() && !queue.is_empty(), "the session is opened only once");
+
     let late = NOW.after(PATIENCE);
     assert_eq!(opened(&queue.next(late).unwrap()), 2, "the first attempt's outcome is unknown");
     queue.session_opened(1);
+
     let proposal = queue.next(late).unwrap();
     assert_eq!((proposal.numbers.first, callers(&proposal)), (3, vec![1, 2]));
+
     let [run] = &proposal.commands[..] else { panic!("the commands share a run") };
-    let (session, request) = (paxos_core::ids::SessionId::new(1 << 64 | 1), RequestNumber::new(1));
+    let session = paxos_core::ids::SessionId::new(1 << 64 | 1);
+    let request = RequestNumber::new(1);
     assert_eq!(run.kind, CommandKind::InSession { session, request });
     assert_eq!(run.acknowledged_below, RequestNumber::new(1));
     assert!(!queue.is_opening(&proposal));
@@ -321,18 +355,22 @@ fn retries_in_lost_session_are_not_sent() {
     push_again(&mut queue, 1, 0);
     push(&mut queue, 50, 1);
     assert_eq!(opened(&queue.next(NOW).unwrap()), 1);
+
     queue.session_opened(1);
     push_own(&mut queue, 2, Some(0));
     assert_eq!(names(queue.take_orphaned()), [1]);
+
     push_again(&mut queue, 3, 0);
     assert_eq!(names(queue.take_orphaned()), [3]);
     queue.session_opened(1);
+
     let proposal = queue.next(NOW).unwrap();
     assert_eq!(
         proposal.commands[0].kind,
         CommandKind::Apply,
         "this command is outside the session"
     );
+
     assert_eq!(opened(&queue.next(NOW).unwrap()), 2);
     assert_eq!(names(queue.drain_unopened()), [2]);
     assert!(queue.is_empty());
@@ -347,13 +385,16 @@ fn overtaking_long_queue_leaves_no_gaps_in_session() {
     push_own(&mut queue, 0, None);
     assert_eq!(opened(&queue.next(NOW).unwrap()), 1);
     queue.session_opened(1);
+
     for name in 0..10_000 {
         push_stamped(&mut queue, 1, name, SessionTag::Next { lost: None });
         push_stamped(&mut queue, 2 + u64::from(name % 100), name, SessionTag::Next { lost: None });
     }
+
     let mut table = SessionTable::new(Bounds { runs_max: 1, ..Bounds::default() });
     let session = paxos_core::ids::SessionId::new(1 << 64 | 1);
     table.open(session, paxos_core::ids::SessionTtl::from_millis(1000));
+
     let mut sent = 0;
     while let Some(proposal) = queue.next(NOW) {
         for command in &proposal.commands {
@@ -363,7 +404,7 @@ fn overtaking_long_queue_leaves_no_gaps_in_session() {
         }
         for waiting in proposal.waiting.iter().flat_map(Callers::iter) {
             sent += 1;
-            queue.limits.admission().land(waiting.load.lane, 1);
+            queue.window.admission().complete_bytes(waiting.load.bucket, 1);
         }
     }
     assert_eq!(sent, 20_001);

@@ -13,7 +13,7 @@ use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_core::value::Batch;
 use tokio::sync::oneshot;
 
-use super::{Applier, recall};
+use super::{Applier, restore_image};
 use crate::audit::{Action, Depth, Marker, Provenance, Report, Standing, StateAccess};
 use crate::error::StopReason;
 use crate::machine::StateMachine;
@@ -67,7 +67,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Carries out the markers for this incarnation in the batch that was just applied.
-    pub(super) async fn obey_markers(&mut self, batch: &Batch) -> Result<(), StopReason> {
+    pub(super) async fn apply_markers(&mut self, batch: &Batch) -> Result<(), StopReason> {
         for marker in batch.commands().iter().filter_map(Marker::decode) {
             let Some(auditee) = self.auditee.as_mut().filter(|_| marker.to == self.client) else {
                 continue;
@@ -108,7 +108,7 @@ impl<M: StateMachine> Applier<M> {
 
     fn notify_driver(&self, event: AuditEvent) {
         // The driver may have stopped already.
-        let _ = self.done.send(WorkerEvent::Audit(Box::new(event)));
+        let _ = self.events_tx.send(WorkerEvent::Audit(Box::new(event)));
     }
 
     async fn report_state(&mut self, depth: Depth) {
@@ -155,10 +155,10 @@ impl<M: StateMachine> Applier<M> {
         }
 
         let path = field.and_then(|index| check.paths.get(usize::from(index)));
-        let place = path.filter(|path| !path.is_empty()).map(|path| format!(" in `{path}`"));
+        let location = path.filter(|path| !path.is_empty()).map(|path| format!(" in `{path}`"));
         let cause = format!(
             "this replica's state differed from the cluster's{} after {}",
-            place.unwrap_or_default(),
+            location.unwrap_or_default(),
             check.slot
         );
         tracing::error!("{cause}");
@@ -201,11 +201,11 @@ impl<M: StateMachine> Applier<M> {
             // No slot is skipped, so the sessions and the waiting clients stay as they are.
             let failed = |what: String| StopReason::Restore { slot, what };
             let bounds = self.dedup.table().bounds();
-            let restored = recall(&mut self.machine, Slot::ZERO, &meta, image, bounds);
+            let restored = restore_image(&mut self.machine, Slot::ZERO, &meta, image, bounds);
             flatten(self.inbox.drive(restored).await).map_err(failed)?;
             self.note_restored().await;
             // The driver may have stopped already.
-            let _ = self.done.send(WorkerEvent::Restored(meta));
+            let _ = self.events_tx.send(WorkerEvent::Restored(meta));
         } else {
             self.restore(meta, image).await?;
         }

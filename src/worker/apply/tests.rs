@@ -2,38 +2,46 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+use core::time::Duration;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
+use paxos_core::ballot::Ballot;
 use paxos_core::config::Config;
 use paxos_core::ids::{
     ClusterId, GroupId, Incarnation, LogClock, ReplicaId, RequestNumber, SessionId, SessionTtl,
+    Time,
 };
 use paxos_core::membership::Membership;
 use paxos_core::port::{Format, Recovered, TransportCounters};
 use paxos_core::replica::Replica;
+use paxos_core::session::Bounds;
+use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::{Command, CommandKind};
+use tokio::sync::oneshot;
 
-use crate::clock::SystemClock;
+use super::inbox::TIME_SLICE;
+use super::*;
+use crate::clock::{Alarm, Clock, SystemClock};
 use crate::codec::Postcard;
-use crate::machine::{SnapshotStream, StateDigest};
-use crate::mailbox::{ApplySender, apply_queue};
+use crate::error::{ClientError, Rejection, Uncertainty};
+use crate::machine::{SnapshotError, SnapshotStream, StateDigest};
+use crate::mailbox::{ApplySender, Image, ImageResult, apply_queue};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
 use crate::pipeline::admission::Load;
-use crate::pipeline::run::Run;
+use crate::pipeline::run::{Callers, Run};
 use crate::pipeline::session::OwnSession;
+use crate::pipeline::waiters::{Numbers, Waiting};
+use crate::request::Applied;
+use crate::snapshot::image;
 use crate::snapshot::tests::meta;
 use crate::status::Published;
 use crate::wire::payload::Payload;
 
-use paxos_core::ballot::Ballot;
-
-use super::*;
-use crate::pipeline::waiters::Numbers;
 type Log = Arc<Mutex<Vec<(Slot, u64)>>>;
 
 /// A state machine that records its commands and replies with their count.
@@ -110,6 +118,7 @@ impl Bed {
             replica: id,
             membership: Membership::voters_only([id]).unwrap(),
         };
+
         let recovered = Recovered::formatted(format, Incarnation::first(0));
         let config = Config::default();
         let replica =
@@ -119,12 +128,14 @@ impl Bed {
         let meters = Arc::new(Meters::new());
         let options = NodeOptions { digest_slots, ..NodeOptions::default() };
         let shared = Shared::new(&options, &config, clock, meters, published, Level::known(0));
+
         let (items, taken) = apply_queue();
-        let (done, told) = mpsc::unbounded_channel();
+        let (events_tx, told) = mpsc::unbounded_channel();
         let machine = Scribe { applied: Slot::new(included), log: Arc::clone(log) };
         let table = SessionTable::new(Bounds::default());
-        let (kept, codec) = (SessionState { table, level: Level::default() }, Arc::new(Postcard));
-        let applier = Applier::new(machine, kept, codec, OWN, taken, done, shared);
+        let kept = SessionState { table, level: Level::default() };
+        let codec = Arc::new(Postcard);
+        let applier = Applier::new(machine, kept, codec, OWN, taken, events_tx, shared);
         Self { applier, items, told, log: Arc::clone(log), slot: Slot::ZERO }
     }
 
@@ -149,12 +160,15 @@ impl Bed {
     /// Returns a snapshot of the current state, as a peer would receive it.
     async fn snapshot(&mut self) -> (SnapshotMeta, Image) {
         self.work([Work::Image { above: Slot::ZERO }]).await;
-        let Ok(WorkerEvent::Given(ImageResult::Image(head, image))) = self.told.try_recv() else {
+        let Ok(WorkerEvent::Image(ImageResult::Image(head, image))) = self.told.try_recv() else {
             panic!("no image");
         };
-        let (slot, clock) = (head.slot, head.clock);
+
+        let slot = head.slot;
+        let clock = head.clock;
         let mut bytes = vec![head.encode()];
         bytes.extend(image.0.map(Result::unwrap).collect::<Vec<_>>().await);
+
         let bytes = bytes.concat();
         let meta = SnapshotMeta { slot, clock, ..meta(slot.number(), bytes.len() as u64) };
         (meta, Image(stream::iter([Ok(Bytes::from(bytes))]).boxed()))
@@ -168,8 +182,9 @@ impl Bed {
     fn wait(&mut self, number: u64) -> Told {
         let (answer, told) = oneshot::channel();
         let deadline = Time::from_nanos(u64::MAX);
-        let (waiter, load) = (ReplyTo::Command(answer), Load::default());
-        let waiting = vec![Callers::One(Waiting { waiter, deadline, load, place: None })];
+        let waiter = ReplyTo::Command(answer);
+        let load = Load::default();
+        let waiting = vec![Callers::One(Waiting { waiter, deadline, load, position: None })];
         self.applier.inbox.waiters.register(number, waiting);
         Told(told)
     }
@@ -206,7 +221,8 @@ fn request(number: u64, request: u64, below: u64, command: u64) -> Command {
 /// table replays them all and so matches a peer's.
 #[tokio::test]
 async fn persistent_machine_deduplicates_like_peers_after_restart() {
-    let (peer_log, own_log) = (Log::default(), Log::default());
+    let peer_log = Log::default();
+    let own_log = Log::default();
     let mut peer = Bed::new(0, &peer_log);
     let mut before = Bed::new(0, &own_log);
     let first = [vec![open()], vec![request(1, 1, 1, 100), request(2, 3, 1, 300)]];
@@ -214,11 +230,13 @@ async fn persistent_machine_deduplicates_like_peers_after_restart() {
         peer.apply(commands.clone()).await;
         before.apply(commands.clone()).await;
     }
+
     drop(before);
     let mut own = Bed::new(2, &own_log);
     for commands in first {
         own.apply(commands).await;
     }
+
     assert_eq!(own.written(), [100, 300], "no slot is applied twice");
     let mut told = own.wait(7);
     let rest = [
@@ -229,12 +247,15 @@ async fn persistent_machine_deduplicates_like_peers_after_restart() {
         peer.apply(commands.clone()).await;
         own.apply(commands).await;
     }
+
     assert_eq!(
         (own.written(), peer.written()),
         (vec![100, 300, 200, 400], vec![100, 300, 200, 400])
     );
+
     let verdicts = |bed: &Bed| bed.applier.dedup.table().clone().without_replies();
     assert_eq!(verdicts(&own), verdicts(&peer));
+
     let kept = |bed: &Bed, number| {
         let reply = bed.applier.dedup.table().reply(SESSION, RequestNumber::new(number));
         reply.map(|bytes| postcard::from_bytes::<u64>(bytes).unwrap())
@@ -245,6 +266,7 @@ async fn persistent_machine_deduplicates_like_peers_after_restart() {
         "the restart lost the cached reply"
     );
     assert_eq!((kept(&peer, 4), kept(&own, 4)), (Some(4), Some(4)));
+
     let slot = Slot::new(4);
     assert_eq!(told.try_recv().unwrap(), Err(ClientError::ReplyNotKept { slot }));
     drop(own.items);
@@ -256,14 +278,21 @@ async fn reports_outcome_matching_each_requests_disposition() {
     let mut bed = Bed::new(0, &Log::default());
     let mut astray = bed.wait(1);
     bed.apply(vec![request(1, 1, 1, 100)]).await;
+
     let unknown = Err(ClientError::Rejected(Rejection::SessionUnknown));
     assert_eq!(astray.try_recv().unwrap(), unknown);
-    let (mut first, mut twin) = (bed.wait(2), bed.wait(3));
+
+    let mut first = bed.wait(2);
+    let mut twin = bed.wait(3);
     bed.apply(vec![open(), request(2, 1, 1, 100), request(3, 1, 1, 100)]).await;
+
     let applied = Ok(Applied { slot: Slot::new(2), reply: 1 });
     assert_eq!((first.try_recv().unwrap(), twin.try_recv().unwrap()), (applied.clone(), applied));
-    let (mut again, mut next) = (bed.wait(4), bed.wait(5));
+
+    let mut again = bed.wait(4);
+    let mut next = bed.wait(5);
     bed.apply(vec![request(4, 1, 1, 100), request(5, 2, 1, 200)]).await;
+
     let slot = Slot::new(3);
     assert_eq!(
         again.try_recv().unwrap(),
@@ -271,8 +300,10 @@ async fn reports_outcome_matching_each_requests_disposition() {
         "a retry gets the cached reply"
     );
     assert_eq!(next.try_recv().unwrap(), Ok(Applied { slot, reply: 2 }));
+
     let mut stale = bed.wait(6);
     bed.apply(vec![request(6, 2, 3, 200)]).await;
+
     let acknowledged = Err(ClientError::Rejected(Rejection::StaleRequest));
     assert_eq!(stale.try_recv().unwrap(), acknowledged);
     assert_eq!(bed.written(), [100, 200]);
@@ -289,12 +320,14 @@ async fn each_caller_in_a_run_gets_its_own_reply_also_on_a_retry() {
     let payload = Payload::group(&Postcard, &[100_u64, 200, 300]).unwrap();
     let run = Arc::new(Run { ticket, payload });
     bed.apply(vec![open()]).await;
+
     // Each attempt has one caller left.
     for (number, index, reply) in [(1, 1, 2), (2, 2, 3), (3, 0, 1)] {
         let (answer, told) = oneshot::channel();
-        let (waiter, deadline) = (ReplyTo::Command(answer), Time::from_nanos(u64::MAX));
+        let waiter = ReplyTo::Command(answer);
+        let deadline = Time::from_nanos(u64::MAX);
         let mut callers = Callers::Run(Arc::clone(&run), Vec::new());
-        callers.rejoin(index, Waiting { waiter, deadline, load: Load::default(), place: None });
+        callers.rejoin(index, Waiting { waiter, deadline, load: Load::default(), position: None });
         bed.applier.inbox.waiters.register(number, vec![callers]);
         let payload = run.payload.bytes.clone();
         bed.apply(vec![Command { is_group: true, payload, ..request(number, 1, 1, 0) }]).await;
@@ -316,7 +349,7 @@ struct Hasty(AtomicU64);
 
 impl Clock for Hasty {
     fn now(&self) -> Time {
-        Time::from_nanos(self.0.fetch_add(TURN.as_nanos() as u64, Ordering::Relaxed))
+        Time::from_nanos(self.0.fetch_add(TIME_SLICE.as_nanos() as u64, Ordering::Relaxed))
     }
 
     fn wall(&self) -> LogClock {
@@ -336,8 +369,9 @@ impl Clock for Hasty {
 #[tokio::test]
 async fn long_apply_run_yields_to_other_tasks() {
     let mut bed = Bed::new(0, &Log::default());
-    bed.applier.inbox.clock = Arc::new(Hasty(AtomicU64::new(TURN.as_nanos() as u64)));
-    bed.applier.inbox.turn = Time::ZERO;
+    bed.applier.inbox.clock = Arc::new(Hasty(AtomicU64::new(TIME_SLICE.as_nanos() as u64)));
+    bed.applier.inbox.slice_started_at = Time::ZERO;
+
     let log = Arc::clone(&bed.log);
     let other = tokio::spawn(async move {
         let mut seen = Vec::new();
@@ -355,17 +389,21 @@ async fn long_apply_run_yields_to_other_tasks() {
 /// and later ones are applied.
 #[tokio::test]
 async fn r35_restore_is_ordered_with_values_and_skips_included_slots() {
-    let (peer_log, own_log) = (Log::default(), Log::default());
+    let peer_log = Log::default();
+    let own_log = Log::default();
     let mut peer = Bed::new(0, &peer_log);
     peer.work((1..=5).map(|slot| value(slot, slot * 100))).await;
+
     let (meta, image) = peer.snapshot().await;
     assert_eq!(meta.slot, Slot::new(5));
+
     let mut own = Bed::new(0, &own_log);
     let mut told = own.wait(7);
     own.applier
         .inbox
         .waiters
-        .given(Numbers { first: 7, count: 1 }, Some(Ballot::new(1, ReplicaId::new(1))));
+        .sent_to(Numbers { first: 7, count: 1 }, Some(Ballot::new(1, ReplicaId::new(1))));
+
     let before = (1..=2).map(|slot| value(slot, slot * 100));
     let restore = [Work::Restore(meta.clone(), image)];
     let late = (3..=7).map(|slot| value(slot, slot * 100));
@@ -374,6 +412,7 @@ async fn r35_restore_is_ordered_with_values_and_skips_included_slots() {
     assert_eq!(own.applier.applied, Slot::new(7));
     assert_eq!(told.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::Skipped)));
     assert!(matches!(own.told.try_recv(), Ok(WorkerEvent::Restored(restored)) if restored == meta));
+
     // A stale snapshot changes nothing.
     let (meta, image) = peer.snapshot().await;
     own.work([Work::Restore(meta, image)]).await;
@@ -386,11 +425,12 @@ async fn p35_refuses_image_of_machine_ahead_of_log() {
     let log = Log::default();
     let mut bed = Bed::new(3, &log);
     bed.work([value(1, 100), value(2, 200), Work::Image { above: Slot::ZERO }]).await;
-    assert!(matches!(bed.told.try_recv(), Ok(WorkerEvent::Given(ImageResult::Nothing(_)))));
+    assert!(matches!(bed.told.try_recv(), Ok(WorkerEvent::Image(ImageResult::Nothing(_)))));
+
     bed.work([value(3, 300), Work::Image { above: Slot::new(3) }]).await;
-    assert!(matches!(bed.told.try_recv(), Ok(WorkerEvent::Given(ImageResult::Unchanged))));
+    assert!(matches!(bed.told.try_recv(), Ok(WorkerEvent::Image(ImageResult::Unchanged))));
     bed.work([Work::Image { above: Slot::ZERO }]).await;
-    assert!(matches!(bed.told.try_recv(), Ok(WorkerEvent::Given(ImageResult::Image(..)))));
+    assert!(matches!(bed.told.try_recv(), Ok(WorkerEvent::Image(ImageResult::Image(..)))));
 }
 
 /// **H1** The digest that a node reports for a slot is of a state that includes that slot and no
@@ -398,25 +438,29 @@ async fn p35_refuses_image_of_machine_ahead_of_log() {
 /// same on all nodes.
 #[tokio::test]
 async fn h1_digest_covers_exactly_its_slot() {
-    let (log, other) = (Log::default(), Log::default());
+    let log = Log::default();
+    let other = Log::default();
     let [mut fresh, mut ahead] = [Bed::every(3, 0, &log), Bed::every(3, 5, &other)];
     other.lock().unwrap().extend((1..=5).map(|slot| (Slot::new(slot), slot * 100)));
+
     let values = || (1..=9).map(|slot| value(slot, slot * 100));
     fresh.work(values()).await;
     // Slots without commands count as well.
     fresh.work([Work::Value(Slot::new(10), Value::Noop)]).await;
     fresh.work((11..=12).map(|slot| Work::Value(Slot::new(slot), Value::Noop))).await;
     ahead.work(values()).await;
+
     let marks = |bed: &mut Bed| {
         let mut marks = Vec::new();
-        while let Ok(done) = bed.told.try_recv() {
-            let WorkerEvent::Digest(SlotDigest { slot, digest }) = done else {
+        while let Ok(events_tx) = bed.told.try_recv() {
+            let WorkerEvent::Digest(SlotDigest { slot, digest }) = events_tx else {
                 panic!("unexpected event")
             };
             marks.push((slot.number(), digest.0));
         }
         marks
     };
+
     let sum = |slots: u128| slots * (slots + 1) / 2 * 100;
     let expected = [(3, sum(3)), (6, sum(6)), (9, sum(9)), (12, sum(9))];
     assert_eq!(marks(&mut fresh), expected);
@@ -434,15 +478,18 @@ async fn u4_the_level_never_falls() {
         crate::codec::DEFAULT_NESTING_MAX,
         Arc::clone(&bed.applier.inbox.shared.meters),
     );
+
     let named = [(2, 1), (1, 3), (0, 0), (2, 2)];
     for (slot, (library, machine)) in (1..).zip(named) {
         let kind = CommandKind::Raise { level: Level { library, machine } };
         let raise = Command { kind, ..Command::apply(OWN, RequestNumber::new(slot), Bytes::new()) };
         bed.apply(vec![raise]).await;
     }
+
     let reached = Level { library: 2, machine: 3 };
     assert_eq!(bed.applier.inbox.shared.level(), reached);
     assert!(bed.written().is_empty(), "raises do not reach the state machine");
+
     // A snapshot records the level, and restoring an older snapshot does not lower it.
     let (meta, image) = bed.snapshot().await;
     let (head, _) = image::open(image.0, &meta).await.unwrap();
@@ -457,12 +504,14 @@ async fn applies_nothing_from_slot_with_unsupported_command() {
         kind: CommandKind::Raise { level: Level { library, machine } },
         ..empty.clone()
     };
+
     for strange in [empty.clone(), raise(u16::MAX, 0), raise(0, 1)] {
-        for place in 0..=2 {
+        for position in 0..=2 {
             let mut bed = Bed::new(0, &Log::default());
             bed.apply(vec![open(), request(1, 1, 1, 100)]).await;
             let mut commands = vec![request(2, 2, 1, 200), request(3, 3, 1, 300)];
-            commands.insert(place, strange.clone());
+            commands.insert(position, strange.clone());
+
             let reason = bed.try_apply(commands).await.unwrap_err();
             if strange == empty {
                 assert!(matches!(reason, StopReason::Undecodable { .. }), "{reason}");

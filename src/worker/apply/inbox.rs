@@ -1,0 +1,278 @@
+//! The apply task's inputs: messages from the driver, waiting requests and their timeouts.
+
+use core::future::poll_fn;
+use core::task::{Context, Poll};
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::task::AtomicWaker;
+use paxos_core::ids::{Slot, Time};
+use paxos_core::snapshot::SnapshotMeta;
+use paxos_core::value::Value;
+
+use crate::clock::{Alarm, Clock};
+use crate::error::{ClientError, Rejection, Uncertainty, panic_message};
+use crate::mailbox::{ApplyMsg, ApplyReceiver, Image, Source};
+use crate::pipeline::waiters::{Waiter, Waiters, Waiting};
+use crate::shared::Shared;
+
+/// The interval between sweeps for timed-out requests, and so the precision of timeouts.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Every this many sweeps, requests whose caller has gone are dropped too.
+const SWEEPS_PER_FULL: u32 = 10;
+
+/// The time slice after which this task yields. If the driver shares its thread, heartbeats are
+/// late by at most this plus one call of the state machine.
+pub(super) const TIME_SLICE: Duration = Duration::from_micros(250);
+
+/// Work that must happen in log order.
+#[derive(Debug)]
+pub(super) enum Work {
+    Value(Slot, Value),
+    Image { above: Slot },
+    Restore(SnapshotMeta, Image),
+}
+
+/// Whether the sweep timer runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Sweeping {
+    Always,
+    /// Until a sweep finds that nobody waits.
+    WhileNeeded,
+    /// Not until the next message.
+    Paused,
+}
+
+/// The messages, waiters and timeouts that are handled while the state machine works.
+pub(super) struct ApplyInbox<W> {
+    apply_rx: ApplyReceiver<W>,
+    messages: Vec<ApplyMsg<W>>,
+    pub(super) work: VecDeque<Work>,
+    pub(super) wake: bool,
+    pub(super) waiters: Waiters<W>,
+    /// Reads waiting for their read index to be applied.
+    pub(super) reads: BTreeMap<Slot, VecDeque<Waiting<W>>>,
+    pub(super) clock: Arc<dyn Clock>,
+    /// Fires when the next sweep is due.
+    alarm: Box<dyn Alarm>,
+    /// Due when the alarm must be polled. Wakes `task`.
+    alarm_source: Source,
+    task: Arc<AtomicWaker>,
+    /// The start of the current time slice.
+    pub(super) slice_started_at: Time,
+    swept_at: Time,
+    sweeps: u32,
+    pub(super) sweeping: Sweeping,
+    pub(super) ended: bool,
+    pub(super) shared: Arc<Shared>,
+}
+
+impl<W: Waiter> ApplyInbox<W> {
+    pub(super) fn new(apply_rx: ApplyReceiver<W>, shared: Arc<Shared>) -> Self {
+        let clock = Arc::clone(&shared.clock);
+        let now = clock.now();
+        let mut alarm = clock.alarm();
+        alarm.set(now.after(SWEEP_INTERVAL));
+
+        let task = Arc::default();
+        Self {
+            apply_rx,
+            messages: Vec::new(),
+            work: VecDeque::new(),
+            wake: false,
+            waiters: Waiters::new(shared.applied(), Arc::clone(&shared.numbering)),
+            reads: BTreeMap::new(),
+            clock,
+            alarm,
+            alarm_source: Source::new(&task),
+            task,
+            slice_started_at: now,
+            swept_at: now,
+            sweeps: 0,
+            sweeping: Sweeping::Always,
+            ended: false,
+            shared,
+        }
+    }
+
+    /// Collects the queued messages, or else polls the alarm. Ready with whether it rang.
+    fn poll_inputs(&mut self, cx: &Context<'_>) -> Poll<bool> {
+        if let Poll::Ready(is_open) = self.apply_rx.poll_take(cx, &mut self.messages) {
+            self.ended |= !is_open;
+            // Restart a paused timer with a sweep.
+            return Poll::Ready(self.sweeping == Sweeping::Paused);
+        }
+
+        if self.sweeping == Sweeping::Paused {
+            return Poll::Pending;
+        }
+
+        self.task.register(cx.waker());
+        match self.alarm_source.take_due() {
+            Some(mut cx) => self.alarm.poll_ring(&mut cx).map(|()| true),
+            None => Poll::Pending,
+        }
+    }
+
+    /// Waits for messages or the sweep timer, and handles them. Cancel safe.
+    pub(super) async fn listen(&mut self) {
+        // Messages may never stop coming, and other tasks need this thread too.
+        tokio::task::coop::consume_budget().await;
+
+        let mut has_waited = false;
+        let due = poll_fn(|cx| {
+            let polled = self.poll_inputs(cx);
+            has_waited |= polled.is_pending();
+            polled
+        })
+        .await;
+
+        let mut stopped = false;
+        for message in self.messages.drain(..) {
+            match message {
+                ApplyMsg::Register(first, waiting) => self.waiters.register(first, waiting),
+                ApplyMsg::SentTo(numbers, ballot) => self.waiters.sent_to(numbers, ballot),
+                ApplyMsg::Deposed(ballot) => self.waiters.depose(ballot),
+                ApplyMsg::Proposed(numbers, slot) => self.waiters.proposed(numbers, slot),
+                ApplyMsg::Fail(numbers, error) => self.waiters.fail(numbers, &error),
+                ApplyMsg::Read(point, waiting) => {
+                    self.reads.entry(point).or_default().extend(waiting);
+                }
+                ApplyMsg::Values { values, wake } => {
+                    for (slot, value) in values {
+                        self.work.push_back(Work::Value(slot, value));
+                    }
+                    self.wake |= wake;
+                }
+                ApplyMsg::Image { above } => self.work.push_back(Work::Image { above }),
+                ApplyMsg::Restore(meta, image) => self.work.push_back(Work::Restore(meta, image)),
+                ApplyMsg::Stop => stopped = true,
+            }
+        }
+
+        if stopped {
+            self.stop();
+            self.ended = true;
+        }
+
+        let now = self.clock.now();
+        if has_waited {
+            self.slice_started_at = now;
+        }
+
+        if due || now.since(self.swept_at) >= SWEEP_INTERVAL {
+            self.sweep(now);
+        }
+        self.release();
+    }
+
+    /// Fails the requests that have timed out, and schedules the next sweep.
+    fn sweep(&mut self, now: Time) {
+        self.swept_at = now;
+        self.sweeps = self.sweeps.wrapping_add(1);
+
+        let is_full = self.sweeps.is_multiple_of(SWEEPS_PER_FULL);
+        self.waiters.sweep(now, is_full);
+        self.sweep_reads(now);
+
+        let is_needed = || self.waiters.waiting() > 0 || !self.reads.is_empty();
+        if self.sweeping == Sweeping::WhileNeeded && !is_needed() {
+            self.sweeping = Sweeping::Paused;
+            self.apply_rx.wake_for_next();
+            return;
+        }
+
+        if self.sweeping == Sweeping::Paused {
+            self.sweeping = Sweeping::WhileNeeded;
+        }
+
+        self.alarm.set(now.after(SWEEP_INTERVAL));
+        self.alarm_source.mark_due();
+    }
+
+    /// Runs a call of the state machine to completion, handling messages and timeouts meanwhile.
+    pub(super) async fn drive<T>(&mut self, work: impl Future<Output = T>) -> Result<T, String> {
+        let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
+        self.shared.set_call_started(Some(self.clock.now()));
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut work => {
+                    self.shared.set_call_started(None);
+                    return result.map_err(|panic| panic_message(panic.as_ref()));
+                }
+                () = self.listen(), if !self.ended => {}
+            }
+        }
+    }
+
+    /// Counts the reads whose read index is applied.
+    pub(super) fn reads_due(&self, applied: Slot) -> usize {
+        self.reads.range(..=applied).map(|(_, reads)| reads.len()).sum()
+    }
+
+    /// Returns the next read that is due and has not timed out.
+    pub(super) fn next_read(&mut self, applied: Slot) -> Option<Waiting<W>> {
+        let now = self.clock.now();
+        while let Some(mut entry) = self.reads.first_entry()
+            && *entry.key() <= applied
+        {
+            let Some(read) = entry.get_mut().pop_front() else {
+                entry.remove();
+                continue;
+            };
+            if read.deadline > now {
+                return Some(read);
+            }
+            self.shared.reject(read, ClientError::Rejected(Rejection::TimedOut));
+        }
+        None
+    }
+
+    /// Rejects reads that have timed out or whose caller has gone.
+    fn sweep_reads(&mut self, now: Time) {
+        let shared = &self.shared;
+        self.reads.retain(|_, reads| {
+            for read in core::mem::take(reads) {
+                if read.deadline > now && !read.waiter.is_gone() {
+                    reads.push_back(read);
+                } else {
+                    shared.reject(read, ClientError::Rejected(Rejection::TimedOut));
+                }
+            }
+            !reads.is_empty()
+        });
+    }
+
+    /// Fails all pending requests.
+    pub(super) fn stop(&mut self) {
+        let stopped = ClientError::Unknown(Uncertainty::Stopped);
+        self.waiters.fail_all(&stopped);
+        for read in core::mem::take(&mut self.reads).into_values().flatten() {
+            self.shared.reject(read, ClientError::Rejected(Rejection::Stopped));
+        }
+        self.release();
+    }
+
+    /// Yields once the time slice is used up: to tokio, which keeps a task woken from here on this
+    /// thread even if others are idle, and to the operating system, whose time slices last
+    /// milliseconds.
+    pub(super) async fn yield_now(&mut self) {
+        if self.clock.now().since(self.slice_started_at) >= TIME_SLICE {
+            tokio::task::yield_now().await;
+            std::thread::yield_now();
+            self.slice_started_at = self.clock.now();
+        }
+    }
+
+    pub(super) fn release(&mut self) {
+        if self.waiters.settle_answered(&self.shared.admission) {
+            self.shared.wake();
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Answers clients: the replies to applied commands, and the reads that have become due.
+
+use paxos_core::ids::Slot;
+use paxos_core::value::Command;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+
+use super::Applier;
+use crate::error::{ClientError, Rejection, StopReason};
+use crate::machine::StateMachine;
+use crate::pipeline::run::{Callers, Retry};
+use crate::pipeline::session::{RequestPosition, opens};
+use crate::pipeline::waiters::{Waiter, Waiting};
+use crate::request::Applied;
+use crate::worker::dedup::Disposition;
+
+type AnswerSender<T> = oneshot::Sender<Result<T, ClientError>>;
+
+/// The reply channel of a command or a group of commands.
+pub(crate) type ReplySender<T> = oneshot::Sender<Result<Applied<T>, Failed>>;
+
+/// A command's error, and whether it can be retried.
+#[derive(Debug)]
+pub(crate) struct Failed {
+    pub(crate) error: ClientError,
+    pub(crate) retry: Option<Retry>,
+}
+
+impl From<ClientError> for Failed {
+    fn from(error: ClientError) -> Self {
+        Self { error, retry: None }
+    }
+}
+
+/// The reply channel of a request, by kind.
+pub(crate) enum ReplyTo<M: StateMachine> {
+    Command(ReplySender<M::Reply>),
+    Group(ReplySender<Vec<M::Reply>>),
+    /// Opening or closing a session, or a read without a query.
+    Session(AnswerSender<Slot>),
+    Query(Box<(M::Query, AnswerSender<M::Answer>)>),
+}
+
+impl<M: StateMachine> Waiter for ReplyTo<M> {
+    fn fail(self, error: ClientError, retry: Option<Retry>) {
+        // The caller may have stopped waiting.
+        match self {
+            Self::Command(reply_tx) => drop(reply_tx.send(Err(Failed { error, retry }))),
+            Self::Group(reply_tx) => drop(reply_tx.send(Err(Failed { error, retry }))),
+            Self::Session(reply_tx) => drop(reply_tx.send(Err(error))),
+            Self::Query(query) => drop(query.1.send(Err(error))),
+        }
+    }
+
+    fn is_gone(&self) -> bool {
+        match self {
+            Self::Command(reply_tx) => reply_tx.is_closed(),
+            Self::Group(reply_tx) => reply_tx.is_closed(),
+            Self::Session(reply_tx) => reply_tx.is_closed(),
+            Self::Query(query) => query.1.is_closed(),
+        }
+    }
+}
+
+impl<M: StateMachine> Applier<M> {
+    /// Caches the replies for retries, and answers the local clients whose commands were in the
+    /// batch.
+    pub(super) fn answer(
+        &mut self,
+        slot: Slot,
+        batch: &paxos_core::value::Batch,
+        replies: Vec<M::Reply>,
+        groups: Vec<usize>,
+    ) {
+        let mut replies = replies.into_iter();
+        let mut groups = groups.into_iter();
+        let is_diverged = self.inbox.shared.is_diverged();
+        for (index, command) in batch.commands().iter().enumerate() {
+            let disposition = self.dedup.dispositions()[index];
+            let mut reply = None;
+            let mut group = None;
+            if is_diverged {
+                // The reply may be wrong, so the client gets `ReplyNotKept`. Rule H12.
+            } else if disposition == Disposition::Apply && command.is_group {
+                let count = groups.next().unwrap_or_default();
+                let replies = replies.by_ref().take(count).collect::<Vec<_>>();
+                self.dedup.keep(command, &replies);
+                group = Some(replies);
+            } else if disposition == Disposition::Apply {
+                reply = replies.next();
+                reply.as_ref().inspect(|reply| self.dedup.keep(command, *reply));
+            }
+
+            if command.client != self.client {
+                continue;
+            }
+
+            if let Some(number) = opens(command, self.client) {
+                self.inbox.shared.session_opened(number);
+            }
+
+            // The request may have timed out.
+            let waiting = match self.inbox.waiters.take(command.request.number()) {
+                None => continue,
+                Some(Callers::One(waiting)) => waiting,
+                Some(run) => {
+                    let cached_reply = || self.dedup.cached_reply(command, disposition, slot);
+                    self.reply_to_run(run, group.map_or_else(cached_reply, Ok), slot);
+                    continue;
+                }
+            };
+
+            let position = waiting.position;
+            match waiting.waiter {
+                ReplyTo::Command(reply_tx) => {
+                    self.reply(reply_tx, reply, command, disposition, slot, position);
+                }
+                ReplyTo::Group(reply_tx) => {
+                    self.reply(reply_tx, group, command, disposition, slot, position);
+                }
+                ReplyTo::Session(reply_tx) => drop(reply_tx.send(Ok(slot))),
+                ReplyTo::Query(_) => unreachable!("only commands are numbered"),
+            }
+        }
+
+        if !self.finished.is_empty() {
+            self.inbox.shared.numbering.finish(self.finished.drain(..));
+        }
+        self.inbox.release();
+    }
+
+    /// Sends a client the new reply, or else the cached outcome of an earlier attempt.
+    fn reply<T: Serialize + DeserializeOwned>(
+        &mut self,
+        reply_tx: ReplySender<T>,
+        reply: Option<T>,
+        command: &Command,
+        disposition: Disposition,
+        slot: Slot,
+        position: Option<RequestPosition>,
+    ) {
+        let outcome = match reply {
+            Some(reply) => Ok(reply),
+            None => self.dedup.cached_reply(command, disposition, slot),
+        };
+
+        // The caller may have stopped waiting.
+        let _ = reply_tx.send(match outcome {
+            Ok(reply) => {
+                self.finished.extend(position);
+                Ok(Applied { slot, reply })
+            }
+            Err(error) => {
+                let numbering = &self.inbox.shared.numbering;
+                let ticket = position.and_then(|position| numbering.fail(position, &error));
+                Err(Failed { error, retry: ticket.map(Retry::Alone) })
+            }
+        });
+    }
+
+    /// Sends each caller in a run its own reply, or all of them the error.
+    fn reply_to_run(
+        &self,
+        callers: Callers<ReplyTo<M>>,
+        replies: Result<Vec<M::Reply>, ClientError>,
+        slot: Slot,
+    ) {
+        match (callers, replies) {
+            (callers, Err(error)) => callers.fail(&error, &self.inbox.shared.numbering),
+            (Callers::Run(_, members), Ok(replies)) => {
+                for (member, reply) in members.into_iter().zip(replies) {
+                    if let Some(Waiting { waiter: ReplyTo::Command(reply_tx), .. }) = member {
+                        // The caller may have stopped waiting.
+                        let _ = reply_tx.send(Ok(Applied { slot, reply }));
+                    }
+                }
+            }
+            (Callers::One(_), Ok(_)) => unreachable!("a lone caller is not a run"),
+        }
+    }
+
+    /// Answers the reads whose read index is applied. Rule R4.
+    ///
+    /// Handles only as many as are due now, so that a stream of reads cannot starve commands.
+    pub(super) async fn answer_reads(&mut self) -> Result<(), StopReason> {
+        let slot = self.applied;
+        for _ in 0..self.inbox.reads_due(slot) {
+            // Take one at a time, so that timeouts and shutdown still reach the others.
+            let Some(read) = self.inbox.next_read(slot) else { break };
+            self.inbox.shared.admission.release(read.load.bucket, 1);
+
+            let (query, reply_tx) = match read.waiter {
+                ReplyTo::Query(query) => *query,
+                ReplyTo::Session(barrier) => {
+                    // The caller may have stopped waiting.
+                    let _ = barrier.send(Ok(slot));
+                    continue;
+                }
+                ReplyTo::Command(_) | ReplyTo::Group(_) => unreachable!("a command is not a read"),
+            };
+            if reply_tx.is_closed() {
+                continue;
+            }
+
+            if self.inbox.shared.is_diverged() {
+                // The caller may have stopped waiting.
+                let _ = reply_tx.send(Err(ClientError::Rejected(Rejection::Diverged)));
+                continue;
+            }
+
+            let answered = self.inbox.drive(self.machine.query(query)).await;
+            let answered = answered.map_err(|what| {
+                // A query changes no state, so the node keeps running. Otherwise a client that
+                // retried on each node would stop them all.
+                tracing::error!(%slot, %what, "the state machine panicked in a query");
+                ClientError::Rejected(Rejection::Answer(format!(
+                    "the state machine panicked: {what}"
+                )))
+            });
+
+            // The caller may have stopped waiting.
+            let _ = reply_tx.send(answered);
+            // A query may never yield by itself.
+            self.inbox.yield_now().await;
+        }
+        Ok(())
+    }
+}

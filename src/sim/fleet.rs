@@ -32,7 +32,7 @@ use crate::shared::{Closing, Shared};
 use crate::sim::host::{Common, SimHost};
 use crate::sim::ledger::Ledger;
 use crate::sim::raiser::Raiser;
-use crate::sim::roamer::{Held, Roamer, Verdict};
+use crate::sim::session_client::{Held, SessionClient, Verdict};
 use crate::sim::settings::{draw_bounds, draw_options};
 use crate::sim::simulation::Setting;
 use crate::sim::turn::Flag;
@@ -46,7 +46,7 @@ const SHUTDOWN: u32 = 30;
 /// Latest time for a shutdown, so that the node is back before the liveness check.
 const CLOSE_BEFORE: Time = Time::from_nanos(800_000_000);
 /// Chance per thousand that a client has its own session.
-const ROAMERS: u32 = 250;
+const SESSION_CLIENTS: u32 = 250;
 /// Chance per thousand that a seed uses command groups; chance that a command in such a seed starts
 /// a group; maximum number of additional commands in a group.
 const GROUPS: u32 = 300;
@@ -91,20 +91,20 @@ struct Pending<M: StateMachine> {
     at: ReplicaId,
     /// Time at which the request was sent.
     asked: Time,
-    /// Whether this is an attempt in a roaming client's session.
-    roams: bool,
+    /// Whether this is an attempt in a session client's session.
+    is_in_session: bool,
 }
 
 struct SimClient<M: StateMachine> {
     left: u64,
     pending: Option<Pending<M>>,
     /// Set if the client has its own session.
-    roamer: Option<Roamer<M::Command>>,
+    session_client: Option<SessionClient<M::Command>>,
 }
 
 impl<M: StateMachine> SimClient<M> {
     fn is_open(&self) -> bool {
-        let busy = self.roamer.as_ref().is_some_and(Roamer::is_busy);
+        let busy = self.session_client.as_ref().is_some_and(SessionClient::is_busy);
         self.left > 0 || self.pending.is_some() || busy
     }
 }
@@ -143,7 +143,7 @@ impl<M: StateMachine> fmt::Debug for SimFleet<M> {
 
 type Counted = fn(&Meters) -> &Cell;
 
-/// Counts retries by a roaming client on another node.
+/// Counts retries by a session client on another node.
 const SENT_ELSEWHERE: &str = "command sent again to another node";
 
 /// Counts replies to command groups.
@@ -253,16 +253,17 @@ where
         let clients: Vec<_> = (0..count)
             .map(|number| {
                 let first = if number == 0 { commands % count } else { 0 };
-                let roamer = rng.chance(ROAMERS).then(|| {
+                let session_client = rng.chance(SESSION_CLIENTS).then(|| {
                     let hour = Duration::from_secs(3600);
                     let brief = Duration::from_millis(rng.between(50, 500));
-                    Roamer::new(number + 1, if rng.chance(200) { brief } else { hour })
+                    SessionClient::new(number + 1, if rng.chance(200) { brief } else { hour })
                 });
-                SimClient { left: commands / count + first, pending: None, roamer }
+                SimClient { left: commands / count + first, pending: None, session_client }
             })
             .collect();
-        let roamers = clients.iter().filter(|client| client.roamer.is_some()).count();
-        let sessions = draw_bounds(&mut rng, options.replicas, roamers);
+        let session_clients =
+            clients.iter().filter(|client| client.session_client.is_some()).count();
+        let sessions = draw_bounds(&mut rng, options.replicas, session_clients);
         let ledger = Ledger::new(
             Arc::clone(&setting.codec),
             setting.digest.clone(),
@@ -321,7 +322,7 @@ where
     }
 
     /// Returns a client with a random timeout for node `at`, if the node is running.
-    fn door(&mut self, at: ReplicaId) -> Option<Client<Watched<M>>> {
+    fn node_client(&mut self, at: ReplicaId) -> Option<Client<Watched<M>>> {
         let place = self.places[usize::from(at.number()) - 1].as_ref()?;
         let most = if self.temper == Workload::Hurried { 2 } else { PATIENCE_MAX };
         let patience = self.election_timeout * self.rng.between(1, most) as u32;
@@ -332,7 +333,7 @@ where
 
     /// Draws a request and sends it to node `at`, if the node is running.
     fn ask(&mut self, by: u64, at: ReplicaId, now: Time, purpose: Purpose) -> Option<Pending<M>> {
-        let client = self.door(at)?;
+        let client = self.node_client(at)?;
         let mut question = (self.setting.workload)(&mut self.rng);
         if purpose == Purpose::Probe {
             let is_command = |question: &_| matches!(question, Question::Command(_));
@@ -383,11 +384,19 @@ where
         let count = operations.len() as u64;
         self.numbers.extend((0..count).map(|place| number.map(|first| first + place)));
         let flag = Flag::raised();
-        let mut pending =
-            Pending { future, flag, operations, purpose, number, at, asked: now, roams: false };
+        let mut pending = Pending {
+            future,
+            flag,
+            operations,
+            purpose,
+            number,
+            at,
+            asked: now,
+            is_in_session: false,
+        };
         // The command gets its number in the first poll.
         if let Some(told) = Self::poll(&mut pending) {
-            self.is_told(&pending, told, now);
+            self.on_outcome(&pending, told, now);
             return None;
         }
         Some(pending)
@@ -427,7 +436,7 @@ where
         }
     }
 
-    fn is_told(&mut self, pending: &Pending<M>, told: Told<M>, now: Time) {
+    fn on_outcome(&mut self, pending: &Pending<M>, told: Told<M>, now: Time) {
         let count = u64::from(pending.purpose == Purpose::Work);
         if pending.purpose == Purpose::Probe && told.is_ok() {
             self.newest_served = self.newest_served.max(Some(pending.asked));
@@ -479,26 +488,27 @@ where
         }
     }
 
-    /// Runs a roaming client's next step: opening a session, retrying its request or sending a new
+    /// Runs a session client's next step: opening a session, retrying its request or sending a new
     /// one. Returns the node contacted.
-    fn roam(
+    fn step_session_client(
         &mut self,
         index: usize,
         at: ReplicaId,
         now: Time,
         under_faults: bool,
     ) -> Option<ReplicaId> {
-        let door = self.door(at)?;
+        let node_client = self.node_client(at)?;
         let client = &mut self.clients[index];
-        let roamer = client.roamer.as_mut()?;
-        if let Some(id) = roamer.wants_session() {
-            let ttl = roamer.ttl;
-            roamer.opens(id, Box::pin(async move { door.open_session(id, ttl).await }));
-            roamer.poll();
+        let session_client = client.session_client.as_mut()?;
+        if let Some(id) = session_client.wants_session() {
+            let ttl = session_client.ttl;
+            session_client
+                .opens(id, Box::pin(async move { node_client.open_session(id, ttl).await }));
+            session_client.poll();
             return Some(at);
         }
-        let name = roamer.name()?;
-        if let Some(held) = &roamer.held {
+        let name = session_client.name()?;
+        if let Some(held) = &session_client.held {
             self.common.ledger.again(held.number);
             *self.tally.met.entry(SENT_ELSEWHERE).or_default() += 1;
         } else {
@@ -508,18 +518,19 @@ where
             let (by, question) = (index as u64 + 1, (self.setting.workload)(&mut self.rng));
             let Question::Command(command) = question.clone() else {
                 // Queries need no session.
-                let pending = self.put(question, by, (door, at), now, Purpose::Work);
+                let pending = self.put(question, by, (node_client, at), now, Purpose::Work);
                 self.clients[index].pending = pending;
                 return Some(at);
             };
             let operation = self.history.invoke(by, question, now.nanos());
             let number = self.common.ledger.next(1);
             self.numbers.push(Some(number));
-            roamer.takes(command, operation, number);
+            session_client.takes(command, operation, number);
         }
-        let Held { command, operation, number, .. } = roamer.held.clone()?;
+        let Held { command, operation, number, .. } = session_client.held.clone()?;
         let future: Pin<Box<dyn Future<Output = Told<M>> + Send>> = Box::pin(async move {
-            door.execute_in_session(name, command)
+            node_client
+                .execute_in_session(name, command)
                 .await
                 .map(|applied| vec![Answer::Reply(applied.reply)])
         });
@@ -532,7 +543,7 @@ where
             number,
             at,
             asked: now,
-            roams: true,
+            is_in_session: true,
         };
         // The command gets its number in the first poll.
         match Self::poll(&mut pending) {
@@ -542,12 +553,12 @@ where
         Some(at)
     }
 
-    /// Handles the result of a roaming client's attempt, which may lead to a retry.
+    /// Handles the result of a session client's attempt, which may lead to a retry.
     fn attempt_is_told(&mut self, index: usize, pending: &Pending<M>, told: Told<M>, now: Time) {
-        let Some(roamer) = &mut self.clients[index].roamer else { return };
+        let Some(session_client) = &mut self.clients[index].session_client else { return };
         self.raiser.on_outcome(&told);
-        match roamer.is_told(&told) {
-            Verdict::Done => self.is_told(pending, told, now),
+        match session_client.on_outcome(&told) {
+            Verdict::Done => self.on_outcome(pending, told, now),
             Verdict::Lost => self.tally.unknown += 1,
             Verdict::Again => {}
         }
@@ -637,8 +648,8 @@ where
             let closing = if self.rng.chance(500) { Closing::Graceful } else { Closing::AtOnce };
             place.inspect(|place| place.shared.close(closing));
         }
-        if self.clients[client].roamer.is_some() {
-            act.asked = self.roam(client, at, now, under_faults);
+        if self.clients[client].session_client.is_some() {
+            act.asked = self.step_session_client(client, at, now, under_faults);
             return act;
         }
         let asked = self.history.operations().len();
@@ -671,14 +682,16 @@ where
         }
         self.probes.retain(|probe| ids.contains(&probe.at));
         for client in &mut self.clients {
-            if let Some(roamer) = &mut client.roamer {
-                roamer.give_up_opening();
+            if let Some(session_client) = &mut client.session_client {
+                session_client.give_up_opening();
             }
             let Some(pending) = client.pending.take_if(|pending| !ids.contains(&pending.at)) else {
                 continue;
             };
-            if let Some(roamer) = client.roamer.as_mut().filter(|_| pending.roams) {
-                roamer.doubts();
+            if let Some(session_client) =
+                client.session_client.as_mut().filter(|_| pending.is_in_session)
+            {
+                session_client.mark_uncertain();
                 continue;
             }
             self.tally.unknown += 1;
@@ -692,24 +705,24 @@ where
     fn settle(&mut self, now: Time) {
         self.raiser.poll();
         for index in 0..self.clients.len() {
-            if let Some(roamer) = &mut self.clients[index].roamer {
-                roamer.poll();
+            if let Some(session_client) = &mut self.clients[index].session_client {
+                session_client.poll();
             }
             let Some(pending) = &mut self.clients[index].pending else {
                 continue;
             };
             let Some(told) = Self::poll(pending) else { continue };
             let Some(pending) = self.clients[index].pending.take() else { continue };
-            if pending.roams {
+            if pending.is_in_session {
                 self.attempt_is_told(index, &pending, told, now);
             } else {
-                self.is_told(&pending, told, now);
+                self.on_outcome(&pending, told, now);
             }
         }
         let mut probes = core::mem::take(&mut self.probes);
         probes.retain_mut(|probe| match Self::poll(probe) {
             Some(told) => {
-                self.is_told(probe, told, now);
+                self.on_outcome(probe, told, now);
                 false
             }
             None => true,

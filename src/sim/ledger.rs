@@ -25,7 +25,7 @@ use paxos_core::value::{Command, CommandKind, Level, Value};
 
 use crate::codec::{CodecError, CommandCodec, Encoded};
 use crate::machine::{Batch, SnapshotError, StateMachine};
-use crate::sim::referee::Referee;
+use crate::sim::session_model::SessionModel;
 use crate::sim::turn::poll_to_end;
 use crate::sim::{Digest, digest_of};
 use crate::wire::payload;
@@ -86,7 +86,7 @@ struct State<M: StateMachine> {
     /// The moment of each applied command, in log order.
     moments: Vec<Moment>,
     reference: M,
-    referee: Referee,
+    session_model: SessionModel,
     /// The last slot whose commands a replica's machine applied.
     applied: BTreeMap<ReplicaId, Slot>,
     /// Replicas restored in their current incarnation. Snapshots hold no cached replies.
@@ -181,14 +181,14 @@ impl<M: StateMachine> State<M> {
     fn follow(&mut self, slot: Slot, batch: &paxos_core::value::Batch) {
         let (mut numbers, mut commands) = (Vec::new(), Vec::new());
         self.raise(slot, batch);
-        self.referee.begin(batch.clock());
+        self.session_model.begin(batch.clock());
         for command in batch.commands() {
             if let CommandKind::OpenSession { session, .. } = command.kind
                 && !self.opened.insert(session)
             {
                 return self.fail(|| format!("{slot} opens {session:?} a second time (S6)"));
             }
-            let applies = self.referee.applies(command);
+            let applies = self.session_model.applies(command);
             self.count_run(command, applies);
             if !applies {
                 continue;
@@ -248,7 +248,7 @@ impl<M: StateMachine> Ledger<M> {
             included: BTreeMap::new(),
             moments: Vec::new(),
             reference,
-            referee: Referee::new(sessions_max),
+            session_model: SessionModel::new(sessions_max),
             applied: BTreeMap::new(),
             restored: BTreeSet::new(),
             level: Level::default(),

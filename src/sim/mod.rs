@@ -58,11 +58,11 @@ mod fleet;
 #[cfg(feature = "wal")]
 mod groups;
 mod host;
-mod itself;
 mod ledger;
 mod raiser;
-mod referee;
-mod roamer;
+mod self_spec;
+mod session_client;
+mod session_model;
 mod settings;
 mod simulation;
 pub mod suite;

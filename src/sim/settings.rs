@@ -43,11 +43,11 @@ pub(super) fn draw_options(rng: &mut Rng) -> NodeOptions {
     }
 }
 
-/// Draws session limits, sometimes tiny. Every node and roaming client must fit, or they would
+/// Draws session limits, sometimes tiny. Every node and session client must fit, or they would
 /// evict each other forever.
-pub(super) fn draw_bounds(rng: &mut Rng, replicas: u16, roamers: usize) -> Bounds {
+pub(super) fn draw_bounds(rng: &mut Rng, replicas: u16, session_clients: usize) -> Bounds {
     let usual = Bounds::default();
-    let few = usize::from(replicas) + roamers + rng.below(3) as usize;
+    let few = usize::from(replicas) + session_clients + rng.below(3) as usize;
     Bounds {
         sessions_max: if rng.chance(300) { few } else { usual.sessions_max },
         replies_max: if rng.chance(300) { rng.below(3) as usize } else { usual.replies_max },

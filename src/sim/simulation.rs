@@ -13,8 +13,8 @@ use paxos_core::sim::{
 };
 
 use super::fleet::SimFleet;
-use super::itself::AsItself;
 use super::ledger::{Moment, ReplyDigest};
+use super::self_spec::SelfSpec;
 use super::turn::outside_runtime;
 use super::witness::explains;
 use super::{Answer, Digest, HistoryOf, Question};
@@ -223,7 +223,7 @@ where
         M::Answer: fmt::Debug + PartialEq,
     {
         let make = Arc::clone(&self.setting.make);
-        self.linearizable(AsItself { make })
+        self.linearizable(SelfSpec { make })
     }
 
     /// Runs one seed. The same seed always produces the same events and outcome.

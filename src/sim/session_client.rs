@@ -49,8 +49,8 @@ struct Opening {
     flag: Arc<Flag>,
 }
 
-/// A roaming client's session and current request.
-pub(super) struct Roamer<C> {
+/// A client's session and current request.
+pub(super) struct SessionClient<C> {
     by: u64,
     pub(super) ttl: Duration,
     ids: u64,
@@ -60,7 +60,7 @@ pub(super) struct Roamer<C> {
     pub(super) held: Option<Held<C>>,
 }
 
-impl<C> Roamer<C> {
+impl<C> SessionClient<C> {
     pub(super) fn new(by: u64, ttl: Duration) -> Self {
         Self { by, ttl, ids: 0, opening: None, session: None, next: 1, held: None }
     }
@@ -116,14 +116,14 @@ impl<C> Roamer<C> {
     }
 
     /// Records an attempt whose outcome will stay unknown.
-    pub(super) fn doubts(&mut self) {
+    pub(super) fn mark_uncertain(&mut self) {
         if let Some(held) = &mut self.held {
             held.doubt = true;
         }
     }
 
     /// Handles the result of an attempt.
-    pub(super) fn is_told<T>(&mut self, told: &Result<T, ClientError>) -> Verdict {
+    pub(super) fn on_outcome<T>(&mut self, told: &Result<T, ClientError>) -> Verdict {
         let Some(held) = &mut self.held else { return Verdict::Done };
         let verdict = match told {
             Ok(_) | Err(ClientError::ReplyNotKept { .. }) => Verdict::Done,

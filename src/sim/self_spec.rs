@@ -12,11 +12,11 @@ use super::{Answer, Question};
 use crate::machine::{Batch, StateMachine};
 
 /// Applies one command per batch. Valid for machines that ignore the batch's slot and clock.
-pub(super) struct AsItself<M> {
+pub(super) struct SelfSpec<M> {
     pub(super) make: Arc<dyn Fn() -> M + Send + Sync>,
 }
 
-impl<M> Specification for AsItself<M>
+impl<M> Specification for SelfSpec<M>
 where
     M: StateMachine + Clone + Eq + Hash + Debug,
     M::Command: Clone + Debug,

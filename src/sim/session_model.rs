@@ -1,7 +1,7 @@
 //! A minimal reference model of sessions (protocol.md §13, rules S1 to S4).
 //!
-//! [`Referee`] shares no code with the nodes' session table. It remembers every request number for
-//! as long as the session exists.
+//! [`SessionModel`] shares no code with the nodes' session table. It remembers every request number
+//! for as long as the session exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +19,14 @@ struct Known {
 
 /// Decides from the log which commands must be applied.
 #[derive(Debug)]
-pub(super) struct Referee {
+pub(super) struct SessionModel {
     sessions_max: usize,
     clock: u64,
     uses: u64,
     sessions: BTreeMap<SessionId, Known>,
 }
 
-impl Referee {
+impl SessionModel {
     pub(super) fn new(sessions_max: usize) -> Self {
         Self { sessions_max, clock: 0, uses: 0, sessions: BTreeMap::new() }
     }

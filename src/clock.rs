@@ -68,6 +68,11 @@ impl CoarseClock {
     pub(crate) fn start() -> Self {
         Self(SystemClock::start())
     }
+
+    /// Returns a clock with the same time and precise alarms.
+    pub(crate) fn precise(self) -> SystemClock {
+        self.0
+    }
 }
 
 impl Clock for CoarseClock {

@@ -149,6 +149,7 @@ pub mod time;
 
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
 mod audit;
+mod catalog;
 mod clock;
 mod compat;
 mod driver;
@@ -230,7 +231,7 @@ pub use crate::service::TestCluster;
 #[cfg(feature = "service")]
 pub use crate::service::{
     AppClient, AppGroup, AppNode, GroupError, Health, HostInfo, HostService, Kinds, LOAD_BYTES_MAX,
-    Placement, Service, ServiceError, connect, open, open_host,
+    Placement, Service, ServiceError, connect, open, open_host, open_with,
 };
 #[cfg(feature = "service")]
 pub use crate::settings::{Credentials, Secret, Settings, SettingsError};

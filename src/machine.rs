@@ -15,6 +15,8 @@ use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Level;
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::catalog;
+
 /// A serialized state, in chunks of any size.
 pub type SnapshotStream = BoxStream<'static, std::io::Result<Bytes>>;
 
@@ -229,6 +231,14 @@ impl fmt::Display for SnapshotError {
                 f.write_str("the state machine does not implement both `snapshot` and `restore`")
             }
             Self::Io(error) => error.fmt(f),
+            Self::Level { needed, known }
+                if needed.library == catalog::LEVEL && known.library < catalog::LEVEL =>
+            {
+                f.write_str(
+                    "the cluster has created groups; start a release that passes their kinds to \
+                     `paxos::open_with`",
+                )
+            }
             Self::Level { needed, known } => write!(
                 f,
                 "the log was raised to level {needed}, but this release supports only {known}: \

@@ -58,6 +58,7 @@ pub(crate) trait Forward: Send + Sync {
 /// The groups of a host.
 pub(crate) trait GroupAdmin: Send + Sync {
     fn host(&self) -> &Host;
+    fn has_only_main_group(&self) -> bool;
     fn report(&self) -> GroupsReport;
     fn handler(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<Handler, Fault>>;
     /// Takes the first host out of a group's voters, adds the second, or both.
@@ -143,10 +144,12 @@ impl Handler {
                 let started = groups.host().started().into_iter();
                 alarm::clear(self.place.replica, started.map(|(_, shared)| shared).collect()).await
             }
-            (Request::Export { .. }, Some(_)) => error_answer(
-                false,
-                &"a backup holds one group, and this is a host of many: name one with --group",
-            ),
+            (Request::Export { .. }, Some(groups)) if !groups.has_only_main_group() => {
+                error_answer(
+                    false,
+                    &"a backup holds one group, and this cluster has several: name one with --group",
+                )
+            }
             (request, _) => return Routed::Node(request, None),
         })
     }
@@ -217,7 +220,7 @@ impl Handler {
                 error_answer(
                     false,
                     &format!(
-                        "{verb} applies to a whole host of `paxos::open_host`, not to one node or group"
+                        "{verb} applies to a whole host, not to one group or to a node of the low-level API"
                     ),
                 )
             }

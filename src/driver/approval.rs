@@ -14,6 +14,7 @@ use std::sync::Arc;
 use paxos_core::ids::{Incarnation, ReplicaId, Time};
 use paxos_core::port::Lane;
 
+use crate::catalog;
 use crate::compat::{Checker, ReleaseId, without_defaults};
 use crate::driver::Driver;
 use crate::driver::upgrade::COMMAND_CHECKS;
@@ -108,6 +109,7 @@ impl<W> Approvals<W> {
 fn commands<W>(request: &mut Request<W>) -> Option<&mut Payload> {
     match &mut request.kind {
         RequestKind::Command(SessionTag::Run(_), _) | RequestKind::Read(_) => None,
+        RequestKind::Command(SessionTag::Explicit(tag), _) if tag.0 == catalog::ENTRY => None,
         RequestKind::Command(_, payload) => {
             Some(payload).filter(|payload| !payload.bytes.is_empty())
         }

@@ -108,7 +108,7 @@ impl<W: Waiter> Driver<W> {
                 },
                 TransportEvent::Up { peer, incarnation } => {
                     // A host logs its links once for all groups.
-                    if self.hosted.is_none() {
+                    if !self.shares_transport {
                         tracing::info!(replica = %self.id, %peer, life = %incarnation, "link up");
                     }
                     self.heartbeats.forget(peer);
@@ -119,7 +119,7 @@ impl<W: Waiter> Driver<W> {
                     }
                 }
                 TransportEvent::Down { peer, reason } => {
-                    if self.hosted.is_none() {
+                    if !self.shares_transport {
                         tracing::info!(replica = %self.id, %peer, reason, "link down");
                     }
                     self.incarnations.remove(&peer);

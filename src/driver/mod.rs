@@ -147,6 +147,8 @@ pub(crate) struct Driver<W> {
     stage: Stage,
     /// Present if this is one of the groups of a host.
     hosted: Option<Box<Hosted>>,
+    /// Whether the transport is a host's switch. A main group has one without being `hosted`.
+    shares_transport: bool,
 }
 
 /// The next step of the driver's loop.

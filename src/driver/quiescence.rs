@@ -83,8 +83,14 @@ fn balanced_priority(
 }
 
 impl<W: Waiter> Driver<W> {
+    /// Makes this the driver of a host's main group, which keeps its own heartbeats and timers.
+    pub(crate) fn attach_as_main(&mut self) {
+        self.shares_transport = true;
+    }
+
     /// Makes this the driver of a group on a host. Call it before the first poll.
     pub(crate) fn attach(&mut self, link: GroupLink, balances_leaders: bool) {
+        self.shares_transport = true;
         self.hosted = Some(Box::new(Hosted {
             link,
             balances_leaders,

@@ -127,6 +127,7 @@ impl<W: Waiter> Driver<W> {
             timer: Timer::new(clock.alarm(), Source::new(&shared.driver), now),
             stage: Stage::Act,
             hosted: None,
+            shares_transport: false,
             clock_watch: ClockWatch::new(&replica, now),
             shared,
             clock,

@@ -77,14 +77,25 @@ impl HostBuilder {
     /// # Errors
     ///
     /// Fails if a part is missing, the settings are invalid, or the storage cannot be read.
-    pub async fn open(self) -> Result<Host, HostError> {
-        let Self { storage, transport, config, node_options, options } = self;
-        config.check().map_err(|error| StartError::Recover(RecoverError::Config(error)))?;
-        node_options.check(&config)?;
-        options.check(&config)?;
-        let storage = storage.ok_or(StartError::Missing("storage"))?;
-        let transport = transport.ok_or(StartError::Missing("transport"))?;
-        let clock: Arc<dyn Clock> = Arc::new(CoarseClock::start());
+    pub async fn open(mut self) -> Result<Host, HostError> {
+        self.config.check().map_err(|error| StartError::Recover(RecoverError::Config(error)))?;
+        self.node_options.check(&self.config)?;
+        self.options.check(&self.config)?;
+
+        let storage = self.storage.take().ok_or(StartError::Missing("storage"))?;
+        let transport = self.transport.take().ok_or(StartError::Missing("transport"))?;
+        self.open_checked(storage, transport).await
+    }
+
+    /// Like [`HostBuilder::open`], for a caller that has checked the settings.
+    pub(crate) async fn open_checked(
+        self,
+        storage: Box<dyn Storage>,
+        transport: Box<dyn Transport>,
+    ) -> Result<Host, HostError> {
+        let Self { config, node_options, options, .. } = self;
+        let coarse_clock = CoarseClock::start();
+        let clock: Arc<dyn Clock> = Arc::new(coarse_clock);
         let meters = Arc::new(Meters::new());
         let (time, counted) = (Arc::clone(&clock), Arc::clone(&meters));
         let store = Store::open(storage, time, counted, &node_options, options.log_bytes).await?;
@@ -100,6 +111,7 @@ impl HostBuilder {
             store,
             switch,
             clock,
+            precise_clock: Arc::new(coarse_clock.precise()),
             meters,
             config,
             node_options,

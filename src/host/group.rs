@@ -9,6 +9,7 @@ use paxos_core::ids::{GroupId, Priority};
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
+use crate::catalog::CatalogMachine;
 use crate::codec::{CommandCodec, Postcard};
 use crate::driver::Supervisor;
 use crate::host::handle::Resources;
@@ -28,6 +29,8 @@ pub struct GroupBuilder<M: StateMachine> {
     options: NodeOptions,
     commit_delay: Duration,
     audit_dir: Option<PathBuf>,
+    is_main: bool,
+    catalog: Option<Arc<dyn CatalogMachine>>,
     codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -48,6 +51,8 @@ impl<M: StateMachine> GroupBuilder<M> {
             options,
             commit_delay: Duration::ZERO,
             audit_dir: None,
+            is_main: false,
+            catalog: None,
             codec: Arc::new(Postcard),
         }
     }
@@ -78,6 +83,15 @@ impl<M: StateMachine> GroupBuilder<M> {
         self
     }
 
+    /// Makes this a service's main group, whose log also holds `catalog`. It has precise timers and
+    /// heartbeats of its own, and is not balanced.
+    #[cfg(feature = "service")]
+    pub(crate) fn main(mut self, catalog: Option<Arc<dyn CatalogMachine>>) -> Self {
+        self.is_main = true;
+        self.catalog = catalog;
+        self
+    }
+
     /// Sets the command codec. The default is [`Postcard`].
     pub fn codec(mut self, codec: impl CommandCodec<M::Command>) -> Self {
         self.codec = Arc::new(codec);
@@ -100,13 +114,28 @@ impl<M: StateMachine> GroupBuilder<M> {
     /// Dropping the future while it restores a snapshot counts as a start.
     pub async fn start(self, machine: M) -> Result<Node<M>, HostError> {
         // The level of a span only decides whether it is recorded.
-        let span = tracing::error_span!(parent: None, "group", id = self.group.number());
+        let span = if self.is_main {
+            tracing::Span::none()
+        } else {
+            tracing::error_span!(parent: None, "group", id = self.group.number())
+        };
         Box::pin(self.start_in_span(machine).instrument(span)).await
     }
 
     async fn start_in_span(self, mut machine: M) -> Result<Node<M>, HostError> {
-        let Self { host, group, priority, options, commit_delay, audit_dir, codec } = self;
-        let Resources { store, switch, clock, meters, config, .. } = host.resources();
+        let Self {
+            host,
+            group,
+            priority,
+            options,
+            commit_delay,
+            audit_dir,
+            is_main,
+            catalog,
+            codec,
+        } = self;
+        let Resources { store, switch, clock, precise_clock, meters, config, .. } =
+            host.resources();
         options.check(config)?;
         switch.admit(group).await.map_err(|_| HostError::Stopped)?;
         let (events_tx, events_rx) = mpsc::unbounded_channel();
@@ -117,9 +146,12 @@ impl<M: StateMachine> GroupBuilder<M> {
         let Prepared { journal, recovered, snapshot_init, session_state, workers } =
             prepared.await?;
         let members = recovered.format.membership.members().map(|member| member.id);
-        let (port, link) = switch.connect(group, members);
+
+        let (mut port, link) = switch.connect(group, members);
+        port.counts_all_groups = is_main;
         let environment = Environment {
-            clock: Arc::clone(clock),
+            catalog,
+            clock: Arc::clone(if is_main { precise_clock } else { clock }),
             transport: Box::new(port),
             journal,
             snapshot_init,
@@ -134,8 +166,12 @@ impl<M: StateMachine> GroupBuilder<M> {
         let Parts { node, mut driver, mut applier, shared } =
             assemble(environment, machine, codec, config, options)?;
         driver.set_commit_delay(commit_delay);
-        driver.attach(link, host.resources().options.balance_leaders);
-        applier.sweep_only_while_needed();
+        if is_main {
+            driver.attach_as_main();
+        } else {
+            driver.attach(link, host.resources().options.balance_leaders);
+            applier.sweep_only_while_needed();
+        }
         if audit_dir.is_some_and(|dir| applier.enable_audits(&dir, group)) {
             driver.enable_audits(host.resources().audit_budget.clone());
         }

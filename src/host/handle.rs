@@ -37,6 +37,8 @@ pub(crate) struct Resources {
     pub(super) store: Store,
     pub(crate) switch: Switch,
     pub(crate) clock: Arc<dyn Clock>,
+    /// The same time with precise alarms, for the main group.
+    pub(super) precise_clock: Arc<dyn Clock>,
     /// The histograms of all groups.
     pub(crate) meters: Arc<Meters>,
     pub(crate) config: Config,

@@ -15,6 +15,7 @@ use paxos_core::ids::Slot;
 use paxos_core::value::{CommandKind, Value};
 use tokio::sync::{oneshot, watch};
 
+use crate::catalog;
 use crate::codec::CommandCodec;
 use crate::error::StreamEnd;
 use crate::machine::Batch;
@@ -153,8 +154,10 @@ impl<C: 'static> AppliedStream<C> {
             return Ok(AppliedSlot::Skipped(slot));
         };
 
-        let is_for_machine =
-            |kind| matches!(kind, CommandKind::Apply | CommandKind::InSession { .. });
+        let is_for_machine = |kind| {
+            matches!(kind, CommandKind::Apply | CommandKind::InSession { .. })
+                && kind != catalog::ENTRY
+        };
         let applied = batch.commands().iter().enumerate().filter(|(position, command)| {
             is_for_machine(command.kind) && omitted.binary_search(position).is_err()
         });

@@ -4,7 +4,6 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use paxos_core::config::Config;
@@ -19,7 +18,7 @@ use paxos_core::trace::Event;
 use paxos_core::value::Level;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::audit::Budget;
+use crate::catalog::{self, CatalogMachine};
 use crate::clock::{Clock, SystemClock};
 use crate::codec::{CommandCodec, Postcard};
 use crate::compat::Checker;
@@ -50,7 +49,6 @@ pub struct Builder<M: StateMachine> {
     config: Config,
     options: NodeOptions,
     commit_delay: Duration,
-    audit_dir: Option<PathBuf>,
     codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -71,7 +69,6 @@ impl<M: StateMachine> Builder<M> {
             config: Config::default(),
             options: NodeOptions::default(),
             commit_delay: Duration::ZERO,
-            audit_dir: None,
             codec: Arc::new(Postcard),
         }
     }
@@ -108,13 +105,6 @@ impl<M: StateMachine> Builder<M> {
     /// their `AtLeast` and `Stale` reads. Forwarded commands and linearizable reads do not wait.
     pub fn commit_delay(mut self, limit: Duration) -> Self {
         self.commit_delay = limit;
-        self
-    }
-
-    /// Audits the state of an app, and keeps the results in this data directory.
-    #[cfg(feature = "service")]
-    pub(crate) fn audit_in(mut self, dir: Option<PathBuf>) -> Self {
-        self.audit_dir = dir;
         self
     }
 
@@ -167,6 +157,7 @@ impl<M: StateMachine> Builder<M> {
             prepared.await?;
         let replica = recovered.format.replica;
         let environment = Environment {
+            catalog: None,
             clock,
             transport,
             journal,
@@ -178,13 +169,9 @@ impl<M: StateMachine> Builder<M> {
             recovered,
         };
 
-        let Parts { node, mut driver, mut applier, shared } =
+        let Parts { node, mut driver, applier, shared } =
             assemble(environment, machine, self.codec, self.config, self.options)?;
         driver.set_commit_delay(self.commit_delay);
-        if self.audit_dir.is_some_and(|dir| applier.enable_audits(&dir, node.place.group)) {
-            driver.enable_audits(Budget::default());
-        }
-
         let applier = tokio::spawn(applier.run());
         tokio::spawn(Supervisor::new(replica, shared, workers).run(driver, applier));
         Ok(node)
@@ -258,6 +245,7 @@ pub(crate) async fn prepare<M: StateMachine>(
 
 /// The parts of a node that differ between production and the simulator.
 pub(crate) struct Environment {
+    pub(crate) catalog: Option<Arc<dyn CatalogMachine>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) journal: Journal,
@@ -289,7 +277,7 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     read_mode: ReadMode,
 ) -> Result<Restored, StartError> {
     let mut restored = Restored {
-        session_state: SessionState { table: SessionTable::new(bounds), level: Level::default() },
+        session_state: SessionState::new(SessionTable::new(bounds)),
         snapshot_init: SnapshotInit { trimmed: recovered.trimmed, ..SnapshotInit::default() },
         store: None,
     };
@@ -405,19 +393,24 @@ pub(crate) fn assemble<M: StateMachine>(
 ) -> Result<Parts<M>, StartError> {
     let Environment { clock, transport, journal, mut snapshot_init, session_state, meters, .. } =
         environment;
-    let Environment { events_tx, events_rx, recovered, .. } = environment;
+    let Environment { events_tx, events_rx, recovered, catalog, .. } = environment;
     let format = recovered.format.clone();
     let incarnation = recovered.incarnation;
     let now = clock.now();
     // The session table is rebuilt from the newest snapshot and the log after it.
     let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
+
+    let library = if catalog.is_some() { catalog::LEVEL } else { 0 };
+    let known = Level { library, machine: machine.level() };
+    let failed = |why| StartError::Restore { slot: snapshot_slot, trimmed: recovered.trimmed, why };
+    session_state.restore_catalog(catalog.as_deref(), known).map_err(failed)?;
+
     let (replica, mut history) =
         recover(&config, recovered, &mut snapshot_init, snapshot_slot, clock.seed(), now)?;
     log_start(&format, incarnation, machine.applied());
     trace_start(&options, &replica, snapshot_slot, now);
 
     let published = Published::first(&replica, transport.counters());
-    let known = Level::known(machine.level());
     let shared = Shared::new(&options, &config, Arc::clone(&clock), meters, published, known);
     if let Some(inspector) = codec.inspector() {
         let checker = Checker::new(inspector.schema, known.machine, history.attachment());
@@ -429,7 +422,7 @@ pub(crate) fn assemble<M: StateMachine>(
     let (requests_tx, requests) = mpsc::unbounded_channel();
     let (apply_tx, apply_rx) = apply_queue();
     let log_codec = log_codec::checked(&codec, &shared);
-    let applier = Applier::new(
+    let mut applier = Applier::new(
         machine,
         session_state,
         log_codec,
@@ -438,6 +431,7 @@ pub(crate) fn assemble<M: StateMachine>(
         events_tx,
         Arc::clone(&shared),
     );
+    applier.dedup.catalog = catalog;
 
     let timeout = options.request_timeout;
     let node = Node::new(Place::of(&format), Arc::clone(&shared), timeout, codec, requests_tx);

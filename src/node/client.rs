@@ -17,6 +17,7 @@ use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
 use paxos_core::value::{CommandKind, Level};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::catalog;
 use crate::codec::CommandCodec;
 use crate::error::{ClientError, RaiseError, Rejection, Uncertainty};
 use crate::machine::StateMachine;
@@ -268,6 +269,9 @@ impl<M: StateMachine> Client<M> {
             None => SessionTag::Single,
             Some(SessionRequest { session, request, acknowledged_below }) => {
                 let kind = CommandKind::InSession { session, request };
+                if kind == catalog::ENTRY {
+                    return Err(ClientError::Rejected(Rejection::SessionUnknown));
+                }
                 SessionTag::Explicit(Box::new((kind, acknowledged_below)))
             }
         };
@@ -280,6 +284,17 @@ impl<M: StateMachine> Client<M> {
         let tag = SessionTag::Explicit(Box::new((kind, RequestNumber::default())));
         let request_kind = RequestKind::Command(tag, Payload::default());
         self.enqueue(request_kind, self.deadline(), ReplyTo::Session(reply_tx), Attempt::First)?;
+        // The node stopped while it held the request.
+        reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
+    }
+
+    /// Sends one attempt of an entry for the catalog of groups, and waits until it is applied here.
+    #[cfg(feature = "service")]
+    pub(crate) async fn change_catalog(&self, entry: Bytes) -> Result<Slot, ClientError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let tag = SessionTag::Explicit(Box::new((catalog::ENTRY, RequestNumber::default())));
+        let waiter = ReplyTo::Session(reply_tx);
+        self.submit(tag, Payload::one(entry), self.deadline(), Attempt::First, waiter)?;
         // The node stopped while it held the request.
         reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
     }
@@ -330,7 +345,9 @@ impl<M: StateMachine> Client<M> {
     /// Implements [`crate::Node::raise_level`]. Rule U1.
     pub(crate) async fn raise(&self, level: u32) -> Result<Level, RaiseError> {
         let peers = self.shared.published(|published| published.levels.clone());
-        let level = target_level(level, self.shared.known, peers)?;
+        // The library's level rises only when a feature needs it, because that ends rollback too.
+        let own = Level { library: self.shared.level().library, ..self.shared.known };
+        let level = target_level(level, own, peers)?;
         let result = self.arrange(CommandKind::Raise { level }).await;
         result.map_err(RaiseError::Client)?;
         Ok(self.shared.level())

@@ -105,12 +105,8 @@ async fn probe_all(state: &State, planner: &Planner) -> Round {
             probe = Ok(state.describe());
         }
         let probe = probe.and_then(|node| match (node.is_host, state.is_host) {
-            (true, false) => {
-                Err("it is a host of many groups, but this is a single node".to_owned())
-            }
-            (false, true) => {
-                Err("it is a single node, but this is a host of many groups".to_owned())
-            }
+            (true, false) => Err("it runs another application, which has no main group".to_owned()),
+            (false, true) => Err("it runs another application, which has a main group".to_owned()),
             (true, true) | (false, false) => {
                 let theirs = node.profile.as_ref().map(|profile| &profile.names);
                 theirs.and_then(|theirs| names.contradiction(theirs)).map_or(Ok(node), Err)

@@ -21,13 +21,13 @@ pub(super) async fn catch_up(state: &State, node: &Running) {
     while !(is_settled() && node.barrier().await.is_ok() && is_settled()) {
         sleep(POLL_PAUSE).await;
     }
-    while let Some(groups) = state.groups.get()
+    while let Some(groups) = state.catalog_groups()
         && groups.wait_for_replicas().await.is_err()
     {
         sleep(POLL_PAUSE).await;
     }
     node.shared().level_hold.wait(|| false).await;
-    if let Some(groups) = state.groups.get() {
+    if let Some(groups) = state.catalog_groups() {
         groups.wait_until_caught_up().await;
     }
     // A leader of an earlier release compares nothing, and a majority may be unable to.

@@ -33,6 +33,8 @@ const KEY: &str = "key.pem";
 const RECORD: &str = "node.json";
 /// An empty file, last modified when the replica last knew a leader.
 const SERVED: &str = "served";
+/// An empty file, present once the cluster has had a group beside its main one.
+const GROWN: &str = "has-groups";
 /// Holds the reason why the replica must not start.
 const CONFLICT: &str = "conflict";
 const LOG: &str = "data";
@@ -249,6 +251,18 @@ impl Directory {
         let file = File::open(&path).or_else(|_| private::create_file(&path));
         file.and_then(|file| file.set_modified(SystemTime::now()))
             .map_err(|error| self.failed(&error))
+    }
+
+    pub(super) fn has_grown(&self) -> bool {
+        self.path.join(REPLICA).join(GROWN).exists()
+    }
+
+    pub(super) fn mark_grown(&self) -> Result<(), ServiceError> {
+        let replica = self.path.join(REPLICA);
+        if !self.has_grown() {
+            private::create_file(&replica.join(GROWN)).map_err(|error| self.failed(&error))?;
+        }
+        sync_dir(&replica).map_err(|error| self.failed(&error))
     }
 
     /// Keeps the replica from starting again.

@@ -141,14 +141,14 @@ pub(super) async fn execute(
     timeout(state.operation_timeout, operation).await.map_err(late)?
 }
 
-/// On a host, refuses a change that would cost a group its quorum or a replica. Returns the epoch
+/// Refuses a change that would cost a group its quorum or a replica. Returns the epoch
 /// for which that was checked.
 pub(super) async fn check_groups(
     state: &State,
     node: &Running,
     change: &Change,
 ) -> Result<Option<Epoch>, OperationError> {
-    let Some(groups) = state.groups.get() else { return Ok(None) };
+    let Some(groups) = state.catalog_groups() else { return Ok(None) };
     let hosts = node.membership();
     // The driver refuses an invalid change.
     if let Ok(next) = hosts.changed(change.clone()) {

@@ -10,20 +10,20 @@ use paxos_core::membership::{Change, Membership};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::admin::Probes;
-use crate::error::{ClientError, Rejection, StopReason};
+use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::problem::Problems;
-use crate::service::catch_up::POLL_PAUSE;
 use crate::service::error::{OperationError, ServiceError};
 use crate::service::forward;
 use crate::service::health::Health;
+use crate::service::host_service::HostService;
 use crate::service::leading::{self, LeaderTask, Leading};
+use crate::service::runner::AbortOnDrop;
 use crate::service::server::ClientQueue;
 use crate::service::state::State;
 use crate::status::{Changed, NodeStatus};
@@ -39,14 +39,6 @@ pub struct Service<M: StateMachine> {
     state: Arc<State>,
     runner: Arc<AbortOnDrop>,
     machine: PhantomData<fn() -> M>,
-}
-
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 impl<M: StateMachine> Clone for Service<M> {
@@ -67,8 +59,8 @@ impl<M: StateMachine> fmt::Debug for Service<M> {
 }
 
 impl<M: StateMachine> Service<M> {
-    pub(super) fn new(state: Arc<State>, runner: AbortHandle) -> Self {
-        Self { state, runner: Arc::new(AbortOnDrop(runner)), machine: PhantomData }
+    pub(super) fn new(state: Arc<State>, runner: AbortOnDrop) -> Self {
+        Self { state, runner: Arc::new(runner), machine: PhantomData }
     }
 
     /// Waits until the node is a member, has caught up, knows a leader and has no problem that
@@ -79,15 +71,7 @@ impl<M: StateMachine> Service<M> {
     ///
     /// Fails if the node stops first.
     pub async fn ready(&self) -> Result<(), ServiceError> {
-        let mut phase = self.state.phase.subscribe();
-        while !self.health().is_ready() {
-            tokio::select! {
-                error = self.state.stopped() => return Err(error),
-                () = sleep(POLL_PAUSE) => {}
-                _ = phase.changed() => {}
-            }
-        }
-        Ok(())
+        self.state.ready().await
     }
 
     /// Returns whether the node can serve requests, and if not, why. Cheap, and never waits.
@@ -123,10 +107,16 @@ impl<M: StateMachine> Service<M> {
         }
     }
 
+    /// Returns this node as a host, which creates and finds the groups of the kinds that were given
+    /// to [`super::open_with`]. It counts as a clone of this handle.
+    pub fn host(&self) -> HostService {
+        HostService { state: Arc::clone(&self.state), _runner: Arc::clone(&self.runner) }
+    }
+
     /// Returns the low-level node, for snapshots, backups and command levels. It is `None` until
     /// this node is a member, which it is once [`Service::ready`] has returned.
     pub fn node(&self) -> Option<&Node<M>> {
-        self.state.node().map(|running| &running.handles().node)
+        self.state.node().map(|running| &*running.handles().node)
     }
 
     /// Returns this node's replica id, once it is a member. A node that lost its directory gets a
@@ -244,13 +234,7 @@ impl<M: StateMachine> Service<M> {
     ///
     /// Returns the cause if the node had stopped for another reason.
     pub async fn shutdown(&self) -> Result<(), ServiceError> {
-        self.state.closing.send_replace(true);
-        let error = self.stopped().await;
-        if matches!(error, ServiceError::Stopped(StopReason::Shutdown)) {
-            Ok(())
-        } else {
-            Err(error)
-        }
+        self.state.shutdown().await
     }
 
     /// Waits until the node has stopped, and returns why. A node stops by itself if its disk fails,

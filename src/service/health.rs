@@ -3,10 +3,13 @@
 use core::fmt::{self, Write as _};
 use std::collections::BTreeSet;
 
+use tokio::time::sleep;
+
 use crate::admin::{Diagnosis, HealthReport};
 use crate::problem::Problem;
+use crate::service::catch_up::POLL_PAUSE;
 use crate::service::certificates;
-use crate::service::running::Running;
+use crate::service::error::ServiceError;
 use crate::service::state::{Phase, State};
 
 /// Whether a node can serve requests. [`fmt::Display`] gives a line for the body of a probe.
@@ -57,6 +60,19 @@ impl fmt::Display for Health {
 }
 
 impl State {
+    /// Waits until the service is ready. Fails if it stops first. Cancel safe.
+    pub(super) async fn ready(&self) -> Result<(), ServiceError> {
+        let mut phase = self.phase.subscribe();
+        while !self.health().is_ready() {
+            tokio::select! {
+                error = self.stopped() => return Err(error),
+                () = sleep(POLL_PAUSE) => {}
+                _ = phase.changed() => {}
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn health(&self) -> Health {
         let phase = self.phase.borrow().clone();
         match phase {
@@ -125,9 +141,24 @@ impl State {
     }
 
     pub(super) fn prometheus(&self) -> String {
-        let of_host = self.groups.get().map(|groups| groups.metrics());
-        let metrics = of_host.or_else(|| self.node().map(Running::prometheus)).unwrap_or_default();
+        let mut metrics = self.catalog_groups().map(|groups| groups.metrics()).unwrap_or_default();
+        if let Some(main) = self.node().filter(|_| !self.is_host) {
+            add_missing_metrics(&mut metrics, &main.prometheus());
+        }
+
         gauges(&self.report()) + &certificates::metrics(self.endpoint.credentials()) + &metrics
+    }
+}
+
+/// Appends the metrics of `other` whose names `page` lacks.
+fn add_missing_metrics(page: &mut String, other: &str) {
+    for metric in other.split("# HELP ") {
+        if let Some((name, _)) = metric.split_once(' ')
+            && !page.contains(&format!("# HELP {name} "))
+        {
+            page.push_str("# HELP ");
+            page.push_str(metric);
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use paxos_core::membership::{Change, Membership};
 use tokio::time::timeout;
 
 use crate::admin::Probes;
-use crate::app::{App, Replicated};
+use crate::app::App;
 use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::Node;
@@ -20,21 +20,18 @@ use crate::problem::Problems;
 use crate::service::app_group::AppGroup;
 use crate::service::calls;
 use crate::service::error::{OperationError, ServiceError};
+use crate::service::forward;
 use crate::service::gossip::HostInfo;
-use crate::service::groups::{Catalog, Command, GroupError, Groups, Kinds, Placement};
-use crate::service::handle::Service;
+use crate::service::groups::{Command, GroupError, Groups, Kinds, Placement};
 use crate::service::health::Health;
-use crate::service::runner;
+use crate::service::launch::Launch;
+use crate::service::runner::{self, AbortOnDrop};
+use crate::service::running::Running;
 use crate::service::state::State;
 use crate::settings::Settings;
 use crate::switch::CallError;
 
-/// The room in a peer's control lane for each group that is waking: its heartbeats, its offer to
-/// quiesce and an election, at under 200 bytes a frame.
-const CONTROL_FRAMES_PER_GROUP: usize = 16;
-const CONTROL_BYTES_PER_GROUP: usize = 4 << 10;
-
-/// Starts a host of many groups, each with its own log order, leader and state machine.
+/// Like [`super::open_with`], for a program that has no main group, only groups that it creates.
 ///
 /// Hosts found a cluster, join one and replace a wiped host exactly as the nodes of [`super::open`]
 /// do, from the same settings. This does not wait for other hosts: use [`HostService::ready`] for
@@ -65,28 +62,20 @@ const CONTROL_BYTES_PER_GROUP: usize = 4 << 10;
 ///
 /// # Errors
 ///
-/// As [`super::open`], and if the directory is that of a single node.
-pub async fn open_host(mut settings: Settings, kinds: Kinds) -> Result<HostService, ServiceError> {
-    settings.check_for_host()?;
-    let (waking, limits) = (settings.host.waking_max, &mut settings.network);
-    limits.control_bytes_max =
-        limits.control_bytes_max.max(waking.saturating_mul(CONTROL_BYTES_PER_GROUP));
-    limits.lane_frames_max =
-        limits.lane_frames_max.max(waking.saturating_mul(CONTROL_FRAMES_PER_GROUP));
-
-    let (state, runner) = runner::start(settings, Box::new(kinds)).await?;
-    Ok(HostService { service: Service::new(Arc::clone(&state), runner), state })
+/// As [`super::open`], and if the directory holds a main group.
+pub async fn open_host(settings: Settings, kinds: Kinds) -> Result<HostService, ServiceError> {
+    let (state, runner) = runner::start(settings, Launch { main: None, kinds }).await?;
+    Ok(HostService { state, _runner: Arc::new(runner) })
 }
 
-/// A host started by [`open_host`]. Cheap to clone.
+/// A node with all its groups, from [`super::Service::host`] or [`open_host`]. Cheap to clone.
 ///
 /// Dropping the last clone stops all its groups immediately, like a crash; prefer
 /// [`HostService::shutdown`].
 #[derive(Clone)]
 pub struct HostService {
-    /// The node of group 0.
-    service: Service<Replicated<Catalog>>,
-    state: Arc<State>,
+    pub(super) state: Arc<State>,
+    pub(super) _runner: Arc<AbortOnDrop>,
 }
 
 impl fmt::Debug for HostService {
@@ -106,22 +95,22 @@ impl HostService {
     ///
     /// Fails if the host stops first.
     pub async fn ready(&self) -> Result<(), ServiceError> {
-        self.service.ready().await
+        self.state.ready().await
     }
 
     /// Returns whether this host is [ready](HostService::ready), and if not, why. Never waits.
     pub fn health(&self) -> Health {
-        self.service.health()
+        self.state.health()
     }
 
     /// Returns `/readyz`, `/livez` and `/metrics`, to serve on a port or from your own HTTP server.
     pub fn probes(&self) -> Probes {
-        self.service.probes()
+        Probes(self.state.clone())
     }
 
     /// Returns the list in which the application reports problems of its own.
     pub fn problems(&self) -> &Problems {
-        self.service.problems()
+        &self.state.problems
     }
 
     /// Creates a group of a registered kind on the least loaded hosts, with
@@ -133,6 +122,8 @@ impl HostService {
     /// # Errors
     ///
     /// Fails if the id is 0, is retired or has another kind, or if this host lacks the kind.
+    /// The first group beside a main one is [unavailable](GroupError::Unavailable) until every member
+    /// runs [`super::open_with`].
     ///
     /// # Cancel safety
     ///
@@ -291,12 +282,12 @@ impl HostService {
 
     /// Returns this host's id, which is its replica id in every group, once it is a member.
     pub fn id(&self) -> Option<ReplicaId> {
-        self.service.id()
+        self.state.format.get().map(|format| format.replica)
     }
 
     /// Returns the ids and addresses of all hosts, once this one is a member.
     pub fn hosts(&self) -> Option<Membership> {
-        self.service.membership()
+        self.state.node().map(Running::membership)
     }
 
     /// Removes a host from the cluster. It stops, and its replicas are rebuilt on the others in the
@@ -307,7 +298,7 @@ impl HostService {
     /// Refused if a group would lose its quorum, or could restore its number of replicas only on a
     /// host that it has left. The error says whether the host may have been removed.
     pub async fn remove_host(&self, host: ReplicaId) -> Result<(), OperationError> {
-        self.service.reconfigure(Change::Remove(host)).await.map(drop)
+        forward::reconfigure(&self.state, Change::Remove(host)).await.map(drop)
     }
 
     /// Returns the low-level host, for [`Host::drain`] and [`Host::status`], once this one is a
@@ -319,7 +310,7 @@ impl HostService {
     /// Renders the host's metrics as Prometheus text, to be served as
     /// [`crate::metrics::CONTENT_TYPE`]. Its size does not depend on the number of groups.
     pub fn prometheus(&self) -> String {
-        self.service.prometheus()
+        self.state.prometheus()
     }
 
     /// Stops all groups gracefully: leaders first transfer leadership. When it returns, the
@@ -329,13 +320,13 @@ impl HostService {
     ///
     /// Returns the cause if the host had stopped for another reason.
     pub async fn shutdown(&self) -> Result<(), ServiceError> {
-        self.service.shutdown().await
+        self.state.shutdown().await
     }
 
     /// Waits until the host has stopped, and returns why. It stops by itself if its disk fails or it
     /// is removed from the cluster, but not if one of the application's groups stops. Cancel safe.
     pub async fn stopped(&self) -> ServiceError {
-        self.service.stopped().await
+        self.state.stopped().await
     }
 
     /// Waits until this host is a member, for at most the request timeout.

@@ -1,53 +1,132 @@
-//! Starts a service's replica on its log and transport: as a single node, or as group 0 of a host.
+//! Starts a service's host on its log and transport, and group 0 on that host.
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use paxos_core::ids::GroupId;
-use paxos_storage::Wal;
-use paxos_transport_quic::QuicTransport;
+use paxos_core::port::{Storage, Transport};
 
 use crate::app::Replicated;
+use crate::catalog::CatalogMachine;
 use crate::codec::{Cbor, Postcard};
-use crate::host::Host;
+use crate::host::{Host, HostError};
 use crate::machine::StateMachine;
-use crate::node::Node;
 use crate::service::error::ServiceError;
 use crate::service::first_level;
-use crate::service::groups::{Catalog, Groups, Kinds};
+use crate::service::groups::{
+    Catalog, DedicatedLog, EmbeddedCatalog, GroupZero, Groups, Kinds, MainLog,
+};
 use crate::service::running::Running;
 use crate::settings::{Codec, Settings};
 
-#[async_trait]
-pub(super) trait Launch: Send {
-    fn is_host(&self) -> bool;
+/// The room in a peer's control lane for each group that is waking: its heartbeats, its offer to
+/// quiesce and an election, at under 200 bytes a frame.
+const CONTROL_FRAMES_PER_GROUP: usize = 16;
+const CONTROL_BYTES_PER_GROUP: usize = 4 << 10;
 
-    /// Returns the replica, and a host's other groups.
-    async fn start(
-        self: Box<Self>,
-        settings: &Settings,
-        storage: Wal,
-        transport: QuicTransport,
-    ) -> Result<(Running, Option<Groups>), ServiceError>;
+/// The state machines that a program runs.
+pub(super) struct Launch {
+    pub(super) main: Option<Box<dyn MainMachine>>,
+    pub(super) kinds: Kinds,
 }
 
-pub(super) struct SingleNode<M>(pub(super) M);
-
-#[async_trait]
-impl<M: StateMachine> Launch for SingleNode<M> {
-    fn is_host(&self) -> bool {
-        false
+impl Launch {
+    /// Returns whether the program can run groups other than the main one.
+    pub(super) fn has_catalog(&self) -> bool {
+        self.main.is_none() || !self.kinds.is_empty()
     }
 
+    /// Checks the settings, and fits their limits to the number of groups.
+    pub(super) fn adjust(&self, settings: &mut Settings) -> Result<(), ServiceError> {
+        if !self.has_catalog() {
+            settings.check()?;
+            // A group that has the log to itself trims it by its own settings.
+            settings.host.log_bytes = u64::MAX;
+            return Ok(());
+        }
+
+        settings.check_for_host()?;
+        let waking = settings.host.waking_max;
+        let limits = &mut settings.network;
+        limits.control_bytes_max =
+            limits.control_bytes_max.max(waking.saturating_mul(CONTROL_BYTES_PER_GROUP));
+        limits.lane_frames_max =
+            limits.lane_frames_max.max(waking.saturating_mul(CONTROL_FRAMES_PER_GROUP));
+        Ok(())
+    }
+
+    pub(super) async fn start(
+        self,
+        settings: &Settings,
+        storage: Box<dyn Storage>,
+        transport: Box<dyn Transport>,
+    ) -> Result<(Running, Groups), ServiceError> {
+        let has_catalog = self.has_catalog();
+        let has_main = self.main.is_some();
+        // Callers of `open` match on `ServiceError::Start`.
+        let failed = |error| {
+            if has_main && let HostError::Start(error) = error {
+                return ServiceError::from(error);
+            }
+            ServiceError::from(error)
+        };
+
+        let builder = Host::builder()
+            .config(settings.config.clone())
+            .node_options(settings.node.clone())
+            .options(settings.host.clone());
+        let host = builder.open_checked(storage, transport).await.map_err(failed)?;
+
+        let started = match self.main {
+            Some(main) => main.start(&host, settings, has_catalog).await,
+            None => start_catalog(&host).await,
+        };
+        match started {
+            Ok((running, zero)) => {
+                Ok((running, Groups::new(host, zero, self.kinds, settings.clone())))
+            }
+            Err(error) => {
+                // The caller may open the directory again at once.
+                host.shutdown().await;
+                Err(failed(error))
+            }
+        }
+    }
+}
+
+async fn start_catalog(host: &Host) -> Result<(Running, GroupZero), HostError> {
+    let machine = Replicated::new(Catalog::default());
+    let catalog = machine.shared_state();
+    let node = host.group(GroupId::default()).codec(Cbor).start(machine).await?;
+
+    let log = Box::new(DedicatedLog::new(&node));
+    let zero = GroupZero { shared: node.shared(), main: None, catalog, log };
+    Ok((Running::new(Arc::new(node)), zero))
+}
+
+/// The main group's state machine, of any type.
+#[async_trait]
+pub(super) trait MainMachine: Send {
     async fn start(
         self: Box<Self>,
+        host: &Host,
         settings: &Settings,
-        storage: Wal,
-        transport: QuicTransport,
-    ) -> Result<(Running, Option<Groups>), ServiceError> {
-        let builder = Node::builder()
-            .storage(storage)
-            .transport(transport)
-            .config(settings.config.clone())
-            .options(settings.node.clone())
+        has_catalog: bool,
+    ) -> Result<(Running, GroupZero), HostError>;
+}
+
+#[async_trait]
+impl<M: StateMachine> MainMachine for M {
+    async fn start(
+        self: Box<Self>,
+        host: &Host,
+        settings: &Settings,
+        has_catalog: bool,
+    ) -> Result<(Running, GroupZero), HostError> {
+        let catalog = Arc::new(EmbeddedCatalog::new(host.cluster()));
+        let builder = host
+            .group(GroupId::default())
+            .main(has_catalog.then(|| Arc::clone(&catalog) as Arc<dyn CatalogMachine>))
             .audit_in(settings.dir.clone())
             .commit_delay(settings.commit_delay);
         let builder = match settings.codec {
@@ -55,38 +134,17 @@ impl<M: StateMachine> Launch for SingleNode<M> {
             Codec::Postcard => builder.codec(Postcard),
         };
 
-        let node = builder.start(self.0).await?;
+        let node = Arc::new(builder.start(*self).await?);
         if node.status().replica.incarnation.boot() == 1 {
             first_level::raise(&node);
         }
-        Ok((Running::new(node), None))
-    }
-}
 
-#[async_trait]
-impl Launch for Kinds {
-    fn is_host(&self) -> bool {
-        true
-    }
-
-    async fn start(
-        self: Box<Self>,
-        settings: &Settings,
-        storage: Wal,
-        transport: QuicTransport,
-    ) -> Result<(Running, Option<Groups>), ServiceError> {
-        let builder = Host::builder()
-            .storage(storage)
-            .transport(transport)
-            .config(settings.config.clone())
-            .node_options(settings.node.clone())
-            .options(settings.host.clone());
-        let host = builder.open().await?;
-
-        let machine = Replicated::new(Catalog::default());
-        let catalog = machine.shared_state();
-        let node = host.group(GroupId::default()).codec(Cbor).start(machine).await?;
-        let groups = Groups::new(host, &node, catalog, *self, settings.clone());
-        Ok((Running::new(node), Some(groups)))
+        let zero = GroupZero {
+            shared: node.shared(),
+            main: Some(node.clone()),
+            catalog: Arc::clone(&catalog.state),
+            log: Box::new(MainLog::new(&node, catalog)),
+        };
+        Ok((Running::new(node), zero))
     }
 }

@@ -10,7 +10,8 @@
 //! | is empty | are members of a cluster with the same names | joins under a new id, and replaces the member that had its address |
 //! | is empty | anything else | waits, and logs why |
 //!
-//! [`open_host`] does the same for a host of many groups.
+//! That state machine is the *main group*. [`open_with`] adds further groups on the same directories,
+//! and [`open_host`] runs only such groups.
 //!
 //! [`connect`] uses the same settings in a program that runs no replica. docs/deployment.md covers
 //! running a cluster, and docs/protocol.md §20 has the safety argument.
@@ -122,9 +123,25 @@ use crate::settings::Settings;
 /// Fails if a setting is missing or invalid, the port is in use, or the directory is in use,
 /// damaged, or was created with another codec or secret.
 pub async fn open<A: App>(settings: Settings, state: A) -> Result<AppNode<A>, ServiceError> {
+    open_with(settings, state, Kinds::new()).await
+}
+
+/// Like [`open`], for a program that also creates groups of these kinds, through [`Service::host`].
+///
+/// A running cluster changes from [`open`] to this one node at a time, on its directories. The first
+/// group can be created once all members have changed, and from then on they cannot change back.
+///
+/// # Errors
+///
+/// As [`open`].
+pub async fn open_with<A: App>(
+    settings: Settings,
+    state: A,
+    kinds: Kinds,
+) -> Result<AppNode<A>, ServiceError> {
     let machine = Replicated::new(state).drop_fields(&settings.drop_fields);
     let queries = machine.queries();
-    let service = open_machine(settings, machine).await?;
+    let service = open_machine_with(settings, machine, kinds).await?;
     service.serve_clients();
     Ok(AppNode::new(service, queries))
 }
@@ -139,7 +156,22 @@ pub async fn open_machine<M: StateMachine>(
     settings: Settings,
     machine: M,
 ) -> Result<Service<M>, ServiceError> {
-    let (state, runner) = runner::start(settings, Box::new(launch::SingleNode(machine))).await?;
+    open_machine_with(settings, machine, Kinds::new()).await
+}
+
+/// Like [`open_with`], for a [`StateMachine`]. Remote clients are refused until
+/// [`Service::serve_clients`] is called.
+///
+/// # Errors
+///
+/// As [`open`].
+pub async fn open_machine_with<M: StateMachine>(
+    settings: Settings,
+    machine: M,
+    kinds: Kinds,
+) -> Result<Service<M>, ServiceError> {
+    let launch = launch::Launch { main: Some(Box::new(machine)), kinds };
+    let (state, runner) = runner::start(settings, launch).await?;
     Ok(Service::new(state, runner))
 }
 

@@ -28,20 +28,12 @@ pub(super) struct Opened {
 pub(super) fn open_directory(
     settings: &Settings,
     is_host: bool,
+    has_catalog: bool,
 ) -> Result<(Opened, ClusterCredentials), ServiceError> {
     let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
     let directory = Directory::lock(path)?;
     let (stored, key, format) = if let Some(record) = directory.record()? {
-        if record.is_host != is_host {
-            let (owner, call) = if is_host {
-                ("a single node", "open")
-            } else {
-                ("a host of many groups", "open_host")
-            };
-            return Err(directory.failed(&format!(
-                "it belongs to {owner}; start it with `paxos::{call}`, or choose an empty directory"
-            )));
-        }
+        check_groups(&directory, &record, is_host, has_catalog)?;
         directory.check_no_conflict()?;
 
         let (key, format) = directory.replica()?;
@@ -87,6 +79,25 @@ pub(super) fn open_directory(
     let served_at = directory.served_at();
     let directory = Arc::new(directory);
     Ok((Opened { directory, key, format, record, served_at, may_be_copy }, credentials))
+}
+
+/// Refuses a directory whose groups this program cannot run.
+fn check_groups(
+    directory: &Directory,
+    record: &Record,
+    is_host: bool,
+    has_catalog: bool,
+) -> Result<(), ServiceError> {
+    let reason = if is_host && !record.is_host {
+        "it holds a main group; start it with `paxos::open`, or with `paxos::open_with` to add groups"
+    } else if record.is_host && !is_host {
+        "its cluster has no main group; start it with `paxos::open_host`, or choose an empty directory"
+    } else if directory.has_grown() && !has_catalog {
+        "its cluster has created groups; start a release that passes their kinds to `paxos::open_with`"
+    } else {
+        return Ok(());
+    };
+    Err(directory.failed(&reason))
 }
 
 /// Accounts for a recovery, and for a restore by an earlier release, which record no origin.

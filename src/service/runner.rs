@@ -25,13 +25,14 @@ use crate::service::admin::serve_admin;
 use crate::service::calls::{self, HandlerSlot};
 use crate::service::catch_up::catch_up;
 use crate::service::certificates::{self, Role};
-use crate::service::directory::Record;
+use crate::service::directory::{Directory, Record};
 use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
 use crate::service::gossip::{self, Gossip};
 use crate::service::launch::Launch;
 use crate::service::opened::{Opened, open_directory};
 use crate::service::plan::Planner;
+use crate::service::reporter::Reporter;
 use crate::service::rotation::{self, Rotation};
 use crate::service::running::Running;
 use crate::service::startup::{self, FirstStart};
@@ -43,8 +44,19 @@ use crate::shared::Closing;
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a starting node checks whether its port is free.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// The pause after the directory could not be marked.
+const MARK_PAUSE: Duration = Duration::from_secs(1);
 /// Time for the admin endpoint to report the change that removed this node.
 const LAST_ANSWER: Duration = Duration::from_millis(200);
+
+/// Stops a service when it is dropped.
+pub(super) struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
 
 /// Owns what a service must release when it stops.
 struct Runner {
@@ -65,9 +77,6 @@ struct End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        if let Some(node) = self.state.node() {
-            node.shared().close(Closing::AtOnce);
-        }
         if let Some(groups) = self.state.groups.get() {
             groups.close();
             groups.host.abort();
@@ -80,19 +89,21 @@ impl Drop for End {
 
 /// Opens the directory and the port, starts the replica if there is one, and spawns the task that
 /// does the rest. The future is boxed so that its code is not compiled again in each program.
-pub(super) fn start(settings: Settings, launch: Box<dyn Launch>) -> BoxFuture<'static, Started> {
+pub(super) fn start(settings: Settings, launch: Launch) -> BoxFuture<'static, Started> {
     open_and_spawn(settings, launch).boxed()
 }
 
-type Started = Result<(Arc<State>, AbortHandle), ServiceError>;
+type Started = Result<(Arc<State>, AbortOnDrop), ServiceError>;
 
-async fn open_and_spawn(settings: Settings, launch: Box<dyn Launch>) -> Started {
-    settings.check()?;
+async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
+    launch.adjust(&mut settings)?;
     let given = settings.clone();
     let misread = blocking(move || credentials::check_literals(&given)).await?;
     let given = settings.clone();
-    let is_host = launch.is_host();
-    let (opened, credentials) = blocking(move || open_directory(&given, is_host)).await?;
+    let is_host = launch.main.is_none();
+    let has_catalog = launch.has_catalog();
+    let (opened, credentials) =
+        blocking(move || open_directory(&given, is_host, has_catalog)).await?;
     let (endpoint, listener) = bind(&settings, &opened, &credentials).await?;
     let state = Arc::new(new_state(&settings, &opened, endpoint));
     let mut tasks = JoinSet::new();
@@ -122,7 +133,7 @@ async fn open_and_spawn(settings: Settings, launch: Box<dyn Launch>) -> Started 
     if let Some(launch) = launch.take_if(|_| state.format.get().is_some()) {
         runner.start_replica(launch).await?;
     }
-    Ok((state, tokio::spawn(runner.run(launch)).abort_handle()))
+    Ok((state, AbortOnDrop(tokio::spawn(runner.run(launch)).abort_handle())))
 }
 
 /// Opens the port. Waits briefly for a node that was dropped in this process to release it.
@@ -189,9 +200,20 @@ pub(super) async fn blocking<T: Send + 'static>(
     }
 }
 
+/// Marks the directory once the cluster has a second group, for the tools that read it offline.
+async fn record_growth(mut has_grown: watch::Receiver<bool>, directory: Arc<Directory>) {
+    let mut reporter = Reporter::default();
+    while has_grown.wait_for(|has_grown| *has_grown).await.is_ok() {
+        let directory = Arc::clone(&directory);
+        let Err(error) = blocking(move || directory.mark_grown()).await else { return };
+        reporter.warn(&error.to_string());
+        sleep(MARK_PAUSE).await;
+    }
+}
+
 impl Runner {
     /// Runs until the service stops. `launch` is given if the replica has yet to be created.
-    async fn run(mut self, launch: Option<Box<dyn Launch>>) {
+    async fn run(mut self, launch: Option<Launch>) {
         // A state machine may panic while the node restores its snapshot.
         let outcome = AssertUnwindSafe(self.work(launch)).catch_unwind().await;
         let panicked = |panic: Box<_>| Ok(StopReason::Panicked(panic_message(&*panic)));
@@ -212,7 +234,6 @@ impl Runner {
             }
         }
         if let Some(node) = self.state.node() {
-            node.shared().close(Closing::Graceful);
             node.stopped().await;
         }
         self.tasks.shutdown().await;
@@ -328,7 +349,7 @@ impl Runner {
         }
     }
 
-    async fn work(&mut self, launch: Option<Box<dyn Launch>>) -> Result<StopReason, ServiceError> {
+    async fn work(&mut self, launch: Option<Launch>) -> Result<StopReason, ServiceError> {
         let state = Arc::clone(&self.state);
         if let Some(launch) = launch {
             if !self.become_member().await? {
@@ -338,15 +359,13 @@ impl Runner {
         }
 
         let running = state.started().await?;
+        let groups = state.groups.get().expect("the host starts before its replica");
         let catching_up = self.become_ready(running).then(|()| core::future::pending());
         tokio::select! {
-            () = state.closing() => match state.groups.get() {
-                Some(groups) => {
-                    groups.close();
-                    return Ok(groups.host.shutdown().await);
-                }
-                None => running.shared().close(Closing::Graceful),
-            },
+            () = state.closing() => {
+                groups.close();
+                return Ok(groups.host.shutdown().await);
+            }
             conflict = conflict::lost(&state) => {
                 let error = conflict::concede(&state, &self.opened.directory, conflict).await;
                 running.shared().close(Closing::AtOnce);
@@ -373,7 +392,7 @@ impl Runner {
         Ok(())
     }
 
-    async fn start_replica(&mut self, launch: Box<dyn Launch>) -> Result<(), ServiceError> {
+    async fn start_replica(&mut self, launch: Launch) -> Result<(), ServiceError> {
         let format = self.state.format.get().expect("the directory holds a replica");
         let (log, stored, options) =
             (self.opened.directory.log(), format.clone(), self.settings.wal.clone());
@@ -383,15 +402,19 @@ impl Runner {
         let transport = QuicTransport::new(links)?;
         self.state.discovery.transport.get_or_init(|| transport.handle());
 
-        let (running, groups) = launch.start(&self.settings, storage, transport).await?;
-        if let Some(groups) = groups {
-            let state = &self.state;
-            let groups = state.groups.get_or_init(|| Arc::new(groups));
-            let switch = &groups.host.resources().switch;
-            self.tasks.spawn(Arc::clone(groups).run());
-            self.tasks.spawn(calls::serve(Arc::clone(state), switch.clone()));
-            self.tasks.spawn(gossip::run(Arc::clone(state), switch.clone(), self.settings.clone()));
+        let (running, groups) =
+            launch.start(&self.settings, Box::new(storage), Box::new(transport)).await?;
+        let state = &self.state;
+        let groups = state.groups.get_or_init(|| Arc::new(groups));
+        let switch = &groups.host.resources().switch;
+        self.tasks.spawn(Arc::clone(groups).run());
+        self.tasks.spawn(calls::serve(Arc::clone(state), switch.clone()));
+        self.tasks.spawn(gossip::run(Arc::clone(state), switch.clone(), self.settings.clone()));
+        if !state.is_host {
+            let directory = Arc::clone(&self.opened.directory);
+            self.tasks.spawn(record_growth(groups.has_grown.subscribe(), directory));
         }
+
         assert!(self.state.running.set(running).is_ok(), "the replica is started once");
         self.state.phase.send_replace(Phase::CatchingUp);
 

@@ -26,7 +26,7 @@ pub(super) struct Running {
 }
 
 pub(super) struct Handles<M: StateMachine> {
-    pub(super) node: Node<M>,
+    pub(super) node: Arc<Node<M>>,
     pub(super) client: Client<M>,
 }
 
@@ -59,7 +59,7 @@ impl<M: StateMachine> AnyHandles for Handles<M> {
 }
 
 impl Running {
-    pub(super) fn new<M: StateMachine>(node: Node<M>) -> Self {
+    pub(super) fn new<M: StateMachine>(node: Arc<Node<M>>) -> Self {
         let client = node.client();
         Self {
             place: node.place,

@@ -13,6 +13,7 @@ use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::error::StopReason;
 use crate::problem::Problems;
 use crate::remote::server::options::ServeOptions;
 use crate::service::calls::HandlerSlot;
@@ -51,7 +52,7 @@ pub(super) struct State {
     pub(super) process: u64,
     pub(super) key: KeyPin,
     pub(super) codec: &'static str,
-    /// Whether the replica is group 0 of a host.
+    /// Whether the cluster has no main group.
     pub(super) is_host: bool,
     pub(super) discovery: Discovery,
     pub(super) opened_at: Instant,
@@ -62,7 +63,7 @@ pub(super) struct State {
     /// Set once the directory holds a replica, and before that replica starts.
     pub(super) format: OnceLock<Format>,
     pub(super) running: OnceLock<Running>,
-    /// A host's other groups. Set before `running`.
+    /// The host and its groups. Set before `running`.
     pub(super) groups: OnceLock<Arc<Groups>>,
     /// Answers the calls of other hosts.
     pub(super) handler: HandlerSlot,
@@ -84,6 +85,23 @@ pub(super) struct State {
 impl State {
     pub(super) fn node(&self) -> Option<&Running> {
         self.running.get()
+    }
+
+    /// Returns the groups, if this program can run any but the main one.
+    pub(super) fn catalog_groups(&self) -> Option<&Arc<Groups>> {
+        self.groups.get().filter(|groups| groups.has_catalog())
+    }
+
+    /// Requests a graceful stop, and waits for it. Fails if the service stopped for another reason.
+    pub(super) async fn shutdown(&self) -> Result<(), ServiceError> {
+        self.closing.send_replace(true);
+
+        let error = self.stopped().await;
+        if matches!(error, ServiceError::Stopped(StopReason::Shutdown)) {
+            Ok(())
+        } else {
+            Err(error)
+        }
     }
 
     /// Waits until the replica runs. Fails if the service stops before that. Cancel safe.

@@ -194,6 +194,7 @@ impl<M: StateMachine> SimHost<M> {
         let jobs_tx_sender = worker.is_some().then(|| Box::new(jobs_tx_sender) as _);
         let (told_sender, told) = mpsc::unbounded_channel();
         let environment = Environment {
+            catalog: None,
             clock: Arc::new(clock.clone()),
             transport,
             journal: Journal::queue(jobs_sender),

@@ -23,6 +23,8 @@ use crate::machine::{SnapshotError, SnapshotStream};
 
 const MAGIC: [u8; 8] = *b"PAXIMAGE";
 const VERSION: u16 = 1;
+/// Starts the catalog of groups. No session table starts with these bytes.
+const CATALOG_MAGIC: [u8; 8] = *b"PAXCATLG";
 /// Length of the fixed header: magic, version, level, slot, clock and session table length.
 const HEAD_LEN: usize = 40;
 /// Bytes per read. Kept small because consuming them can block other tasks on the same thread.
@@ -35,7 +37,7 @@ pub(crate) struct Head {
     pub(crate) clock: LogClock,
     /// The level needed to read the log up to `slot`.
     pub(crate) level: Level,
-    /// The encoded session table, without replies.
+    /// The catalog of groups, if there is one, and the encoded session table, without replies.
     pub(crate) table: Bytes,
 }
 
@@ -43,6 +45,23 @@ impl Head {
     /// Builds the head for the state after `slot`.
     pub(crate) fn of(slot: Slot, table: &SessionTable, level: Level) -> Self {
         Self { slot, clock: table.clock(), level, table: table.encode_without_replies() }
+    }
+
+    pub(crate) fn with_catalog(self, catalog: &[u8]) -> Self {
+        let len = (catalog.len() as u64).to_le_bytes();
+        Self { table: [&CATALOG_MAGIC, &len, catalog, &self.table].concat().into(), ..self }
+    }
+
+    /// Returns the bytes of the catalog, if there is one, and those of the session table.
+    pub(crate) fn split(&self) -> Result<(Option<Bytes>, Bytes), SnapshotError> {
+        let Some(rest) = self.table.strip_prefix(&CATALOG_MAGIC) else {
+            return Ok((None, self.table.clone()));
+        };
+
+        let (len, rest) = rest.split_first_chunk().ok_or_else(ends)?;
+        let len = u64::from_le_bytes(*len) as usize;
+        let (catalog, table) = rest.split_at_checked(len).ok_or_else(ends)?;
+        Ok((Some(self.table.slice_ref(catalog)), self.table.slice_ref(table)))
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -60,7 +79,8 @@ impl Head {
 
     /// Decodes the session table and checks it against `bounds`.
     pub(crate) fn table(&self, bounds: Bounds) -> Result<SessionTable, SnapshotError> {
-        SessionTable::decode(self.table.clone(), bounds).map_err(|error| wrong(error.to_string()))
+        let (_, table) = self.split()?;
+        SessionTable::decode(table, bounds).map_err(|error| wrong(error.to_string()))
     }
 }
 

@@ -21,11 +21,19 @@ pub(crate) struct GroupPort {
     /// A transport may rely on a poll after each send.
     has_sent: bool,
     counters: TransportCounters,
+    /// Whether to report the shared transport's counters in place of the group's own.
+    pub(crate) counts_all_groups: bool,
 }
 
 impl GroupPort {
     pub(super) fn new(switch: Switch, group: GroupId) -> Self {
-        Self { switch, group, has_sent: false, counters: TransportCounters::default() }
+        Self {
+            switch,
+            group,
+            has_sent: false,
+            counters: TransportCounters::default(),
+            counts_all_groups: false,
+        }
     }
 
     fn lists_hosts(&self) -> bool {
@@ -83,7 +91,7 @@ impl Transport for GroupPort {
     }
 
     fn counters(&self) -> TransportCounters {
-        self.counters
+        if self.counts_all_groups { self.switch.counters() } else { self.counters }
     }
 
     fn set_members(&mut self, members: &[Member]) {

@@ -79,7 +79,7 @@ impl<M: StateMachine> Applier<M> {
         let included = machine.applied();
 
         inbox.shared.set_level(session_state.level);
-        let known = Level::known(machine.level());
+        let known = Level { machine: machine.level(), ..inbox.shared.known };
         let dedup =
             Dedup::new(session_state, known, codec.nesting_max(), Arc::clone(&inbox.shared.meters));
 
@@ -215,11 +215,12 @@ impl<M: StateMachine> Applier<M> {
     /// Deduplicates a batch's commands, and reports a raised level to the state machine. Rule U2.
     fn decide(&mut self, slot: Slot, batch: &paxos_core::value::Batch) -> Result<(), StopReason> {
         let before = self.dedup.level();
-        let known = Level::known(self.machine.level());
+        let known = Level { machine: self.machine.level(), ..self.inbox.shared.known };
         self.dedup.decide(batch).map_err(|unsupported| match unsupported {
             Unsupported::Kind(kind) => {
                 StopReason::Undecodable { slot, what: format!("command kind {kind:?}") }
             }
+            Unsupported::CatalogEntry(what) => StopReason::Undecodable { slot, what },
             Unsupported::Level(needed) => StopReason::Level { slot, needed, known },
         })?;
         self.inbox.shared.unapplied.record(slot, self.dedup.unapplied());

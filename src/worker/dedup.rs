@@ -5,15 +5,19 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use paxos_core::ids::Slot;
 use paxos_core::session::{SessionTable, Verdict};
 use paxos_core::value::{Batch, Command, CommandKind, Level};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::catalog::{self, CatalogMachine};
 use crate::codec::{Limits, checked};
 use crate::error::{ClientError, Rejection};
+use crate::machine::SnapshotError;
 use crate::metrics::Meters;
+use crate::snapshot::image::Head;
 
 /// The action to take for a command in the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -50,11 +54,37 @@ pub(crate) struct SessionState {
     pub(crate) table: SessionTable,
     /// The log's level.
     pub(crate) level: Level,
+    /// The catalog of groups in a snapshot.
+    pub(crate) catalog_image: Option<Bytes>,
+}
+
+impl SessionState {
+    pub(crate) fn new(table: SessionTable) -> Self {
+        Self { table, level: Level::default(), catalog_image: None }
+    }
+
+    /// Restores the catalog of groups. Fails if there is one and the node runs none. Rule U2.
+    pub(crate) fn restore_catalog(
+        &self,
+        catalog: Option<&dyn CatalogMachine>,
+        known: Level,
+    ) -> Result<(), SnapshotError> {
+        if !known.covers(self.level) {
+            return Err(SnapshotError::Level { needed: self.level, known });
+        }
+
+        let Some((catalog, image)) = catalog.zip(self.catalog_image.as_ref()) else {
+            return Ok(());
+        };
+        catalog.restore(image).map_err(|error| SnapshotError::Io(std::io::Error::other(error)))
+    }
 }
 
 /// The reason why this release cannot apply a batch.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Unsupported {
+    /// It has an entry that the catalog cannot read, for this reason.
+    CatalogEntry(String),
     /// It has a command of an unknown kind.
     Kind(CommandKind),
     /// It raises the log to this level.
@@ -68,6 +98,8 @@ pub(crate) struct Dedup {
     level: Level,
     /// The highest level that this release supports.
     known: Level,
+    /// Present if this is group 0 of a program with further groups.
+    pub(crate) catalog: Option<Arc<dyn CatalogMachine>>,
     /// One per command of the current batch.
     dispositions: Vec<Disposition>,
     /// The positions of the current batch's skipped commands.
@@ -85,13 +117,14 @@ impl Dedup {
         nesting_max: usize,
         meters: Arc<Meters>,
     ) -> Self {
-        let SessionState { table, level } = session_state;
+        let SessionState { table, level, .. } = session_state;
         // The list of a run's replies is one more level.
         let reply_limits = Limits::response(nesting_max.saturating_add(1));
         Self {
             table,
             level,
             known,
+            catalog: None,
             dispositions: Vec::new(),
             unapplied: Vec::new(),
             reply_limits,
@@ -109,10 +142,21 @@ impl Dedup {
     }
 
     /// Replaces the state with that of a snapshot.
-    pub(crate) fn restore(&mut self, session_state: SessionState) {
+    pub(crate) fn restore(&mut self, session_state: SessionState) -> Result<(), SnapshotError> {
+        session_state.restore_catalog(self.catalog.as_deref(), self.known)?;
         self.table = session_state.table;
         self.level = self.level.join(session_state.level);
         self.meters.sessions.set(self.table.len());
+        Ok(())
+    }
+
+    /// Returns the head of an image of the state after `slot`.
+    pub(crate) fn head(&self, slot: Slot) -> Result<Head, String> {
+        let head = Head::of(slot, &self.table, self.level);
+        match self.catalog.as_ref().filter(|_| self.level.library >= catalog::LEVEL) {
+            Some(catalog) => Ok(head.with_catalog(&catalog.snapshot()?)),
+            None => Ok(head),
+        }
     }
 
     /// Drops the cached replies, which a diverged state may have produced.
@@ -143,6 +187,11 @@ impl Dedup {
         for command in batch.commands() {
             let disposition = match command.kind {
                 CommandKind::Apply => Disposition::Apply,
+                catalog::ENTRY if self.level.library >= catalog::LEVEL => {
+                    let catalog = self.catalog.as_ref().ok_or(Unsupported::Level(self.level))?;
+                    catalog.apply(&command.payload).map_err(Unsupported::CatalogEntry)?;
+                    Disposition::Done
+                }
                 CommandKind::InSession { session, request } => {
                     match self.table.decide(session, request, command.acknowledged_below) {
                         Verdict::Apply => Disposition::Apply,

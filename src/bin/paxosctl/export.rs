@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use paxos::GroupId;
 use paxos::admin::{Answer, ExportReport, Request};
 use paxos::backup::{self, BackupError};
 use paxos::core::port::StorageError;
@@ -55,11 +56,16 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
             Err(error) => Err(error.into()),
         }
     });
+
+    let is_main_group = match target.group {
+        Some(group) => group == GroupId::default() && !nodes::is_host_directory(node),
+        None => !nodes::has_several_groups(node),
+    };
     match exported {
         // The replica is probably stopped. If it is not, it still holds the directory's lock.
-        Err(Failure::NoAnswer(why)) if target.group.is_some() || nodes::is_host_directory(node) => {
-            Err(Failure::NoAnswer(format!("{why}; a group is exported only from a running host")))
-        }
+        Err(Failure::NoAnswer(why)) if !is_main_group => Err(Failure::NoAnswer(format!(
+            "{why}; a group is exported only from a running host, except a main group (--group 0)"
+        ))),
         Err(Failure::NoAnswer(why)) if directory::is_data(node) => {
             match export_directory(node, file) {
                 Err(BackupError::Storage(StorageError::AlreadyOpen { .. })) => {

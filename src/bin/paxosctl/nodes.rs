@@ -52,6 +52,11 @@ pub(crate) fn is_host_directory(node: &str) -> bool {
     record(node)["is_host"] == true
 }
 
+/// Returns whether the directory's cluster has groups other than a main one.
+pub(crate) fn has_several_groups(node: &str) -> bool {
+    is_host_directory(node) || directory::data(node).join("../has-groups").exists()
+}
+
 /// Returns the settings that a directory remembers, or null if it has none.
 pub(crate) fn record(node: &str) -> serde_json::Value {
     let record = fs::read(directory::data(node).join("../node.json")).unwrap_or_default();

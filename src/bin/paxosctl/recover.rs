@@ -30,6 +30,14 @@ pub(crate) fn run(target: &Directory, yes: bool) -> Result<(), Failure> {
              nothing was changed. Bring a majority of the hosts back"
         )));
     }
+    if nodes::has_several_groups(path) {
+        return Err(Failure::Failed(format!(
+            "{path} belongs to a cluster with several groups, and recovery would keep only the main \
+             one; nothing was changed. Bring a majority of the hosts back. To continue with the main \
+             group alone, restore the backup that `paxosctl export --group 0` makes of this directory"
+        )));
+    }
+
     let dir = directory::data(path);
     if yes && let Some(ended) = Recovery::resume(&dir).map_err(|error| failed(&error))? {
         print_recovery(&ended, target.json);

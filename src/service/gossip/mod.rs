@@ -141,7 +141,7 @@ pub(super) fn answer_control(
     cluster: ClusterId,
     update: Update,
 ) -> Result<Update, OperationError> {
-    let format = state.format.get().filter(|own| state.is_host && own.cluster == cluster);
+    let format = state.format.get().filter(|own| own.cluster == cluster);
     let refused = || OperationError::Refused(format!("this is not a host of cluster {cluster}"));
     Ok(state.gossip.table().merge(format.ok_or_else(refused)?.replica, update))
 }

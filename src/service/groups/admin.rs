@@ -53,6 +53,10 @@ impl GroupAdmin for Groups {
         &self.host
     }
 
+    fn has_only_main_group(&self) -> bool {
+        self.main.is_some() && self.catalog().entries().len() == 0
+    }
+
     fn report(&self) -> GroupsReport {
         let describe = |(group, node)| {
             let placement = self.catalog().entry(group).ok()?.placement(group);

@@ -1,4 +1,4 @@
-//! The catalog: group 0's state machine, which lists all other groups and where they should run.
+//! The catalog: state in group 0's log, which lists all other groups and where they should run.
 //!
 //! A group's own log decides its members. The catalog holds the voters that it should have, and the
 //! last membership that its leader has reported.
@@ -99,6 +99,12 @@ impl App for Catalog {
     type Reply = Result<(), GroupError>;
 
     fn apply(&mut self, _: &Context, command: Command) -> Self::Reply {
+        self.execute(command)
+    }
+}
+
+impl Catalog {
+    pub(super) fn execute(&mut self, command: Command) -> Result<(), GroupError> {
         match command {
             Command::Hosts { epoch, hosts } => self.set_hosts(epoch, &hosts),
             Command::Create { group, kind, replicas, avoid } => {
@@ -321,9 +327,11 @@ impl Catalog {
     }
 }
 
-fn check_id(group: GroupId) -> Result<(), GroupError> {
+pub(super) fn check_id(group: GroupId) -> Result<(), GroupError> {
     if group == GroupId::default() {
-        return refuse(format!("{group} is the catalog of groups; choose an id from 1 up"));
+        return refuse(format!(
+            "{group} runs on every host and holds the catalog of groups; choose an id from 1 up"
+        ));
     }
     Ok(())
 }

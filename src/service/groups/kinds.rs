@@ -127,6 +127,10 @@ impl Kinds {
         self
     }
 
+    pub(in crate::service) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the function that starts a replica of this kind, or why there is none.
     pub(in crate::service) fn find(&self, kind: &str) -> Result<&Start, String> {
         let missing =

@@ -1,13 +1,15 @@
-//! The groups of a host that [`super::open_host`] started.
+//! A service's groups.
 //!
-//! Group 0's members are the hosts, and its state is the `catalog`. On each host, `replicas` creates,
+//! Group 0's members are the hosts, and its log holds the `catalog`. On each host, `replicas` creates,
 //! starts and retires the local replicas that the catalog names, and `moves` changes the members of
 //! the groups that the host leads. See docs/adr/0036-group-catalog.md.
 
 mod admin;
 mod catalog;
+mod catalog_log;
 mod census;
 mod departures;
+mod embedded;
 mod error;
 mod health;
 mod kinds;
@@ -20,6 +22,8 @@ mod survey;
 
 pub use self::catalog::Placement;
 pub(super) use self::catalog::{Catalog, Command};
+pub(super) use self::catalog_log::DedicatedLog;
+pub(super) use self::embedded::{EmbeddedCatalog, MainLog};
 pub use self::error::GroupError;
 pub use self::kinds::Kinds;
-pub(super) use self::replicas::Groups;
+pub(super) use self::replicas::{GroupZero, Groups};

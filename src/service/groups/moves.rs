@@ -85,6 +85,10 @@ impl Groups {
 
     /// Tells the catalog of the hosts, unless it knows them already.
     pub(super) async fn report_hosts(self: &Arc<Self>) -> Result<(), GroupError> {
+        if !self.log.is_enabled() {
+            return Ok(());
+        }
+
         let listed = self.catalog().hosts_epoch;
         let Some(membership) = settled(&self.hosts).filter(|new| Some(new.epoch()) > listed) else {
             return Ok(());

@@ -23,12 +23,10 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::app::Replicated;
-use crate::error::{ClientError, panic_message};
+use crate::error::{ClientError, Rejection, panic_message};
 use crate::host::{Host, HostError};
-use crate::node::Node;
-use crate::node::client::Client;
-use crate::service::groups::catalog::Entry;
+use crate::service::groups::catalog::{Entry, check_id};
+use crate::service::groups::catalog_log::CatalogLog;
 use crate::service::groups::departures::Departures;
 use crate::service::groups::health::Monitor;
 use crate::service::groups::kinds::AnyNode;
@@ -75,6 +73,15 @@ struct Local {
     tasks: Option<JoinSet<()>>,
 }
 
+/// This host's replica of group 0.
+pub(in crate::service) struct GroupZero {
+    pub(in crate::service) shared: Arc<Shared>,
+    /// Its node, if it runs an application.
+    pub(in crate::service) main: Option<Arc<dyn AnyNode>>,
+    pub(in crate::service) catalog: Arc<RwLock<Catalog>>,
+    pub(in crate::service) log: Box<dyn CatalogLog>,
+}
+
 /// A running host, with its copy of the catalog and its replicas.
 pub(in crate::service) struct Groups {
     pub(in crate::service) host: Host,
@@ -85,18 +92,20 @@ pub(in crate::service) struct Groups {
     pub(super) departures: Departures,
     pub(super) monitor: Monitor,
     kinds: Kinds,
-    client: Client<Replicated<Catalog>>,
+    /// The main group's node, if the cluster has one.
+    pub(in crate::service) main: Option<Arc<dyn AnyNode>>,
+    pub(super) log: Box<dyn CatalogLog>,
+    /// Whether the catalog has ever listed a group.
+    pub(in crate::service) has_grown: watch::Sender<bool>,
     catalog: Arc<RwLock<Catalog>>,
     local: Mutex<Local>,
     starts: Semaphore,
 }
 
 impl Groups {
-    /// `catalog` is the state of `node`, which runs group 0 on `host`.
     pub(in crate::service) fn new(
         host: Host,
-        node: &Node<Replicated<Catalog>>,
-        catalog: Arc<RwLock<Catalog>>,
+        zero: GroupZero,
         kinds: Kinds,
         settings: Settings,
     ) -> Self {
@@ -106,16 +115,23 @@ impl Groups {
         Self {
             host,
             settings,
-            hosts: node.shared(),
+            hosts: zero.shared,
             moves: Semaphore::new(MOVES_MAX),
             departures: Departures::default(),
             monitor: Monitor::default(),
             kinds,
-            client: node.client(),
-            catalog,
+            main: zero.main,
+            log: zero.log,
+            has_grown: watch::Sender::new(false),
+            catalog: zero.catalog,
             local: Mutex::new(local),
             starts: Semaphore::new(STARTS_MAX),
         }
+    }
+
+    /// Returns whether this program can run groups other than the main one.
+    pub(in crate::service) fn has_catalog(&self) -> bool {
+        self.main.is_none() || !self.kinds.is_empty()
     }
 
     /// Borrows this host's copy of the catalog. Its commands wait meanwhile.
@@ -129,11 +145,14 @@ impl Groups {
 
     /// Follows the catalog until it is cancelled.
     pub(in crate::service) async fn run(self: Arc<Self>) {
-        let mut applied = self.hosts.events.subscribe();
+        if !self.has_catalog() {
+            return;
+        }
+
         let follow = async {
-            self.act_on_changes();
-            while applied.changed().await.is_ok() {
+            loop {
                 self.act_on_changes();
+                self.log.changed().await;
             }
         };
         futures::join!(
@@ -160,18 +179,22 @@ impl Groups {
 
         let mut attempts = 1;
         let reply = loop {
-            match self.client.execute(command.clone()).await {
-                Err(ClientError::Unknown(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+            match self.log.execute(command.clone()).await {
+                Err(ClientError::Unknown(_) | ClientError::Rejected(Rejection::Superseded))
+                    if attempts < ATTEMPTS_MAX =>
+                {
+                    attempts += 1;
+                }
                 outcome => break outcome.map_err(GroupError::unavailable)?,
             }
         };
         self.act_on_changes();
-        reply.into_inner()
+        reply
     }
 
     /// Waits until this host's copy of the catalog has every change made before the call.
     pub(in crate::service) async fn refresh(self: &Arc<Self>) -> Result<(), GroupError> {
-        self.client.barrier().await.map_err(GroupError::unavailable)?;
+        self.log.barrier().await.map_err(GroupError::unavailable)?;
         self.act_on_changes();
         Ok(())
     }
@@ -182,6 +205,9 @@ impl Groups {
         kind: &str,
     ) -> Result<(), GroupError> {
         self.kinds.find(kind).map_err(GroupError::Refused)?;
+        check_id(group)?;
+
+        self.log.enable().await?;
         self.report_hosts().await?;
         let (kind, replicas) = (kind.to_owned(), self.settings.group_replicas);
         self.execute(Command::Create { group, kind, replicas, avoid: self.unreachable_hosts() })
@@ -193,6 +219,10 @@ impl Groups {
         self: &Arc<Self>,
         group: GroupId,
     ) -> Result<Arc<dyn AnyNode>, GroupError> {
+        if let Some(main) = self.main.as_ref().filter(|_| group == GroupId::default()) {
+            return Ok(Arc::clone(main));
+        }
+
         let find = || self.local().replicas.get(&group).cloned();
         let mut replica = find();
         if replica.is_none() {
@@ -240,7 +270,10 @@ impl Groups {
         while tasks.try_join_next().is_some() {}
         let (catalog, own) = (self.catalog(), self.host.id());
         for (version, group) in catalog.changes_after(*seen) {
-            *seen = version;
+            if core::mem::replace(seen, version) == 0 {
+                self.has_grown.send_replace(true);
+            }
+
             let is_obsolete = catalog.is_obsolete(group, own);
             let known =
                 if is_obsolete { replicas.remove(&group) } else { replicas.get(&group).cloned() };

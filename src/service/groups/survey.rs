@@ -203,8 +203,10 @@ impl Groups {
 
         let mut survey = Survey {
             total: catalog.entries().len(),
-            has_current_hosts: catalog.listed_hosts().any(|id| id == hosts.own)
-                && catalog.listed_hosts().all(|id| hosts.members.contains(id)),
+            assigned: usize::from(self.main.is_some()),
+            has_current_hosts: !self.log.is_enabled()
+                || catalog.listed_hosts().any(|id| id == hosts.own)
+                    && catalog.listed_hosts().all(|id| hosts.members.contains(id)),
             ..Survey::default()
         };
         for (group, entry) in catalog.entries() {

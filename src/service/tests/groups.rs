@@ -263,11 +263,11 @@ async fn nodes_and_hosts_refuse_each_others_directories_and_clusters() {
     let mut joining = alone(2);
     joining.peers = vec![site.addresses[1].clone()];
     let stranger = open(joining, Words::default()).await.unwrap();
-    waits_because(&stranger, "it is a host of many groups").await;
+    waits_because(&stranger, "which has no main group").await;
     node.shutdown().await.unwrap();
     host.shutdown().await.unwrap();
     let error = open_host(alone(0), kinds()).await.unwrap_err().to_string();
-    assert!(error.contains("belongs to a single node; start it with `paxos::open`"), "{error}");
+    assert!(error.contains("holds a main group; start it with `paxos::open`"), "{error}");
     let error = open(alone(1), Words::default()).await.unwrap_err().to_string();
     assert!(error.contains("start it with `paxos::open_host`"), "{error}");
 }

@@ -11,6 +11,7 @@ mod crashes;
 mod credentials;
 mod gossip;
 mod groups;
+mod growth;
 mod handles;
 mod health;
 mod host_changes;

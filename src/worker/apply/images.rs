@@ -6,10 +6,11 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Level;
 
 use super::Applier;
+use crate::catalog;
 use crate::error::StopReason;
 use crate::machine::{SnapshotError, StateMachine};
 use crate::mailbox::{Image, ImageResult, WorkerEvent};
-use crate::snapshot::image::{self, Head};
+use crate::snapshot::image;
 use crate::worker::dedup::SessionState;
 
 /// Restores the state machine from an image, unless it already includes it, and returns the image's
@@ -22,11 +23,13 @@ pub(crate) async fn restore_image<M: StateMachine>(
     bounds: Bounds,
 ) -> Result<SessionState, SnapshotError> {
     let (head, rest) = image::open(image.0, meta).await?;
-    let known = Level::known(machine.level());
+    // The caller checks whether it runs the catalog.
+    let known = Level { library: head.level.library.min(catalog::LEVEL), machine: machine.level() };
     if !known.covers(head.level) {
         return Err(SnapshotError::Level { needed: head.level, known });
     }
 
+    let (catalog_image, _) = head.split()?;
     let table = head.table(bounds)?;
     if meta.slot > included {
         machine.restore(meta.slot, rest).await?;
@@ -35,7 +38,7 @@ pub(crate) async fn restore_image<M: StateMachine>(
     if head.level != Level::default() {
         machine.raised(head.level.machine);
     }
-    Ok(SessionState { table, level: head.level })
+    Ok(SessionState { table, level: head.level, catalog_image })
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -62,7 +65,7 @@ impl<M: StateMachine> Applier<M> {
             let what = |what| StopReason::Apply { slot, what: format!("in a snapshot: {what}") };
             match image.map_err(what)? {
                 Ok(image) => ImageResult::Image(
-                    Head::of(slot, self.dedup.table(), self.dedup.level()),
+                    self.dedup.head(slot).map_err(|what| StopReason::Apply { slot, what })?,
                     Image(image),
                 ),
                 Err(error) => ImageResult::Nothing(error.to_string()),
@@ -83,7 +86,8 @@ impl<M: StateMachine> Applier<M> {
             let bounds = self.dedup.table().bounds();
             let restored = restore_image(&mut self.machine, self.included, &meta, image, bounds);
             let session_state = self.inbox.drive(restored).await.map_err(failed)?;
-            self.dedup.restore(session_state.map_err(|error| failed(error.to_string()))?);
+            let restored = session_state.and_then(|state| self.dedup.restore(state));
+            restored.map_err(|error| failed(error.to_string()))?;
             self.inbox.shared.set_level(self.dedup.level());
             self.applied = slot;
             // The restored state includes the skipped slots.

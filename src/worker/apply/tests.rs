@@ -133,7 +133,7 @@ impl Bed {
         let (events_tx, told) = mpsc::unbounded_channel();
         let machine = Scribe { applied: Slot::new(included), log: Arc::clone(log) };
         let table = SessionTable::new(Bounds::default());
-        let kept = SessionState { table, level: Level::default() };
+        let kept = SessionState::new(table);
         let codec = Arc::new(Postcard);
         let applier = Applier::new(machine, kept, codec, OWN, taken, events_tx, shared);
         Self { applier, items, told, log: Arc::clone(log), slot: Slot::ZERO }
@@ -473,7 +473,7 @@ async fn u4_the_level_never_falls() {
     let log = Log::default();
     let mut bed = Bed::new(0, &log);
     bed.applier.dedup = Dedup::new(
-        SessionState { table: SessionTable::new(Bounds::default()), level: Level::default() },
+        SessionState::new(SessionTable::new(Bounds::default())),
         Level { library: 9, machine: 9 },
         crate::codec::DEFAULT_NESTING_MAX,
         Arc::clone(&bed.applier.inbox.shared.meters),

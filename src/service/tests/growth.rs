@@ -1,0 +1,103 @@
+//! A cluster with a main group gains further groups on its directories.
+
+use paxos_core::ids::GroupId;
+use paxos_core::value::CommandKind;
+
+use super::groups::{create, group, kinds, settled, sum_of};
+use super::*;
+use crate::backup::{self, Backup};
+use crate::error::{ClientError, Rejection};
+use crate::request::SessionRequest;
+use crate::service::{open_with, restore};
+
+async fn start_with_kinds(settings: Settings) -> AppNode<Words> {
+    let node = open_with(settings, Words::default(), kinds()).await.unwrap();
+    ready(&node).await;
+    node
+}
+
+#[tokio::test]
+async fn cluster_grows_in_place_and_rebuilds_a_wiped_node_from_a_snapshot() {
+    let site = Site::new().await;
+    let mut nodes = site.founded().await;
+    for index in 0..3 {
+        if index > 0 {
+            let refusal = async || nodes[0].host().create(group(7), "sum").await.unwrap_err();
+            let is_explained = async || refusal().await.to_string().find("once every member runs");
+            eventually("the refusal", is_explained).await;
+        }
+        nodes[index].shutdown().await.unwrap();
+        nodes[index] = start_with_kinds(site.settings(index)).await;
+    }
+
+    let raised = async || nodes[0].node().unwrap().raise_level(0).await.ok();
+    assert_eq!(eventually("the level", raised).await.library, 0, "rollback is still possible");
+
+    create(&nodes[1].host(), [7], "sum").await;
+    assert_eq!(sum_of(&nodes[2].host(), 7).await.execute(1).await.unwrap(), 8);
+    let other_kind = settled(async || nodes[0].host().create(group(7), "words").await).await;
+    assert!(other_kind.unwrap_err().to_string().contains("exists with the kind"));
+
+    for node in &nodes {
+        say(node, "second").await;
+        node.node().unwrap().snapshot().await.unwrap();
+        node.node().unwrap().trim(None).await.unwrap();
+    }
+    site.wipe(0, &nodes[0]).await;
+    nodes[0] = start_with_kinds(site.settings(0)).await;
+    assert_eq!(sum_of(&nodes[0].host(), 7).await.execute(1).await.unwrap(), 9);
+
+    nodes[1].shutdown().await.unwrap();
+    let error = open(site.settings(1), Words::default()).await.unwrap_err().to_string();
+    assert!(error.contains("its cluster has created groups"), "{error}");
+    std::fs::remove_file(site.dir(1).join("replica/has-groups")).unwrap();
+    let error = open(site.settings(1), Words::default()).await.unwrap_err().to_string();
+    assert!(error.contains("the cluster has created groups"), "{error}");
+
+    nodes[1] = start_with_kinds(site.settings(1)).await;
+    assert_eq!(sum_of(&nodes[1].host(), 7).await.execute(1).await.unwrap(), 10);
+    let main = nodes[1].host().app::<Words>(GroupId::default()).await.unwrap();
+    assert_eq!(main.execute("first".to_owned()).await.unwrap(), 2);
+
+    let metrics = nodes[1].prometheus();
+    for name in ["paxos_committed_slot", "paxos_catalog_groups", "paxos_uptime_seconds"] {
+        assert_eq!(metrics.matches(&format!("\n{name}{{")).count(), 1, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn restored_main_group_does_not_recreate_the_other_groups_empty() {
+    let site = Site::new().await;
+    let node = start_with_kinds(site.listing(0, &[0])).await;
+    create(&node.host(), [7], "sum").await;
+    node.node().unwrap().snapshot().await.unwrap();
+    create(&node.host(), [8], "sum").await;
+    say(&node, "first").await;
+    node.shutdown().await.unwrap();
+
+    let file = site.scratch.path().join("backup");
+    backup::export_stopped(site.dir(0).join("replica/data"), &file).unwrap();
+    restore(&Backup::open(&file).unwrap(), &site.dir(1), &site.addresses[1]).unwrap();
+    let node = start_with_kinds(site.listing(1, &[1])).await;
+    assert_eq!(count(&node, "first").await, 1);
+    assert_eq!(node.host().placements(), []);
+
+    create(&node.host(), [7], "words").await;
+}
+
+#[tokio::test]
+async fn application_can_neither_read_nor_write_the_entries_of_the_catalog() {
+    let site = Site::new().await;
+    let node = start_with_kinds(site.listing(0, &[0])).await;
+    let mut commands = node.node().unwrap().commands_from(crate::Slot::new(1));
+    create(&node.host(), [7], "sum").await;
+
+    let CommandKind::InSession { session, request } = crate::catalog::ENTRY else { unreachable!() };
+    let name = SessionRequest { session, request, acknowledged_below: request };
+    let client = node.node().unwrap().client();
+    let forged = client.execute_in_session(name, "forged".to_owned()).await;
+    assert!(matches!(forged, Err(ClientError::Rejected(Rejection::SessionUnknown))));
+
+    say(&node, "first").await;
+    assert_eq!(commands.next().await.unwrap().command, "first");
+}

@@ -15,7 +15,8 @@ use tokio::time::timeout;
 
 use crate::close::Close;
 use crate::connection::{Connection, SendStream};
-use crate::dial::{self, Backoff, Failures};
+use crate::dial::{Backoff, Failures};
+use crate::dial_peer;
 use crate::endpoint::Purpose;
 use crate::inbox::Gate;
 use crate::lanes::{accept_lane, open_lane, read_hello, take, write};
@@ -82,7 +83,7 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64)
                 (connection, stream)
             }
             _ => loop {
-                match dial::connect(&shared, &peer, Purpose::Bulk).await {
+                match dial_peer::connect(&shared, &peer, Purpose::Bulk).await {
                     Ok(connection) => {
                         match timeout(
                             shared.limits.handshake_timeout,

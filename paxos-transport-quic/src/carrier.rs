@@ -17,11 +17,9 @@ pub enum Carrier {
     #[default]
     Quic,
     /// TCP with TLS 1.3 and the same keys, for networks where UDP is blocked or slow.
-    #[cfg(feature = "tcp")]
     Tcp,
     /// TCP without TLS, for fully trusted networks. Anyone who can reach the port can read all
     /// traffic and impersonate any replica. Logs a warning at startup.
-    #[cfg(feature = "tcp")]
     TcpPlain,
 }
 
@@ -29,15 +27,13 @@ impl fmt::Display for Carrier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Quic => "quic",
-            #[cfg(feature = "tcp")]
             Self::Tcp => "tcp",
-            #[cfg(feature = "tcp")]
             Self::TcpPlain => "tcp-plain",
         })
     }
 }
 
-/// The error for a carrier name that is unknown, or whose feature is disabled.
+/// The error for a carrier name that is unknown.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("unknown transport {0:?}")]
 pub struct UnknownCarrier(String);
@@ -46,13 +42,7 @@ impl FromStr for Carrier {
     type Err = UnknownCarrier;
 
     fn from_str(text: &str) -> Result<Self, UnknownCarrier> {
-        let all = [
-            Self::Quic,
-            #[cfg(feature = "tcp")]
-            Self::Tcp,
-            #[cfg(feature = "tcp")]
-            Self::TcpPlain,
-        ];
+        let all = [Self::Quic, Self::Tcp, Self::TcpPlain];
         let named = all.into_iter().find(|carrier| carrier.to_string() == text);
         named.ok_or_else(|| UnknownCarrier(text.to_owned()))
     }

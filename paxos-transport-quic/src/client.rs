@@ -25,9 +25,8 @@ use crate::endpoint::Purpose;
 use crate::error::QuicError;
 use crate::expiry::ExpiryWatch;
 use crate::identity::{Form, Identity};
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::send_errors::SendErrors;
-#[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::{Roster, SharedRoster};
 use crate::wire::Code;
@@ -97,7 +96,6 @@ impl QuicConnector {
 
     /// Connects over TCP with TLS 1.3, for clients that cannot use UDP. The addresses must be those
     /// of [`crate::ListenOptions::listen_tcp`].
-    #[cfg(feature = "tcp")]
     pub fn over_tcp(
         nodes: &[Member],
         identity: Identity,
@@ -108,7 +106,6 @@ impl QuicConnector {
     }
 
     /// Like [`QuicConnector::with_authority`], over TCP.
-    #[cfg(feature = "tcp")]
     pub fn over_tcp_with_authority(
         nodes: &[Member],
         identity: Identity,
@@ -167,7 +164,6 @@ impl ClientConnector for QuicConnector {
 impl ConnectorState {
     async fn link(&self, to: ReplicaId) -> Result<Box<dyn ClientLink>, Close> {
         let Self { identity, roster, limits, endpoints, send_errors } = self;
-        #[cfg(feature = "tcp")]
         if endpoints.is_empty() {
             let dial = |remote| tcp::client::dial(identity, roster, limits, to, remote);
             let link = dial::first_that_answers(roster, to, dial).await?;

@@ -4,11 +4,9 @@
 
 use core::fmt::Write as _;
 
-#[cfg(feature = "tcp")]
 use std::io;
 
 use quinn::{ConnectionError, TransportErrorCode};
-#[cfg(feature = "tcp")]
 use rustls::{AlertDescription, Error as TlsError, PeerIncompatible};
 
 use crate::certificate::WILDCARD_HINT;
@@ -26,7 +24,6 @@ const NO_COMMON_PROTOCOL: &str =
     "no common version of the protocol, or a client port was confused with a replica port";
 const NO_COMMON_PROOF: &str = "TLS negotiation failed: probably one side uses a raw public key and the other a certificate; \
  configure all replicas alike";
-#[cfg(feature = "tcp")]
 pub(crate) const ONE_SIDED_TLS: &str =
     "one side speaks TLS and the other does not: give all replicas the same transport";
 pub(crate) const GONE: &str = "the other side closed the connection without a reason";
@@ -80,7 +77,6 @@ impl Close {
     }
 
     /// Converts a TCP or TLS error.
-    #[cfg(feature = "tcp")]
     pub(crate) fn of_socket(error: &io::Error) -> Self {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
         let Some(tls) = tls else {

@@ -6,7 +6,6 @@
 //! - A close sends a code and a reason to the other side.
 
 use std::net::SocketAddr;
-#[cfg(feature = "tcp")]
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +22,6 @@ use crate::close::Close;
 use crate::endpoint::Purpose;
 use crate::frames::Assembler;
 use crate::pin::pin_of_proven;
-#[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::ALPN_BULK;
 use crate::wire::Code;
@@ -34,7 +32,6 @@ const READ_CHUNKS: usize = 64;
 #[derive(Clone, Debug)]
 pub(crate) enum Connection {
     Quic(quinn::Connection),
-    #[cfg(feature = "tcp")]
     Tcp(Arc<tcp::Connection>),
 }
 
@@ -42,7 +39,6 @@ pub(crate) enum Connection {
 pub(crate) enum SendStream {
     /// Includes the connection, which has the close reason.
     Quic(quinn::SendStream, quinn::Connection),
-    #[cfg(feature = "tcp")]
     Tcp(tcp::SendStream),
 }
 
@@ -50,7 +46,6 @@ pub(crate) enum SendStream {
 pub(crate) enum RecvStream {
     /// Includes a reusable buffer for chunks.
     Quic(quinn::RecvStream, Vec<Bytes>),
-    #[cfg(feature = "tcp")]
     Tcp(Box<tcp::RecvStream>),
 }
 
@@ -73,7 +68,6 @@ impl Connection {
                 prioritised.map_err(|_| Close::lost("the stream is closed"))?;
                 Ok(SendStream::Quic(stream, connection.clone()))
             }
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => Ok(SendStream::Tcp(connection.open(lane))),
         }
     }
@@ -84,7 +78,6 @@ impl Connection {
             Self::Quic(connection) => {
                 Ok(RecvStream::Quic(connection.accept_uni().await?, Vec::new()))
             }
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => Ok(RecvStream::Tcp(Box::new(connection.accept().await?))),
         }
     }
@@ -93,7 +86,6 @@ impl Connection {
     pub(crate) fn close(&self, code: Code, text: &str) {
         match self {
             Self::Quic(connection) => connection.close(code.number(), text.as_bytes()),
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => connection.close(code, text),
         }
     }
@@ -102,7 +94,6 @@ impl Connection {
     pub(crate) async fn closed(&self) -> Close {
         match self {
             Self::Quic(connection) => connection.closed().await.into(),
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => connection.closed().await,
         }
     }
@@ -111,9 +102,7 @@ impl Connection {
     pub(crate) fn is(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Quic(one), Self::Quic(other)) => one.stable_id() == other.stable_id(),
-            #[cfg(feature = "tcp")]
             (Self::Tcp(one), Self::Tcp(other)) => Arc::ptr_eq(one, other),
-            #[cfg(feature = "tcp")]
             (Self::Quic(_), Self::Tcp(_)) | (Self::Tcp(_), Self::Quic(_)) => false,
         }
     }
@@ -122,7 +111,6 @@ impl Connection {
     pub(crate) fn close_reason(&self) -> Option<Close> {
         match self {
             Self::Quic(connection) => connection.close_reason().map(Close::from),
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => connection.close_reason(),
         }
     }
@@ -130,7 +118,6 @@ impl Connection {
     pub(crate) fn remote_address(&self) -> SocketAddr {
         match self {
             Self::Quic(connection) => unmapped(connection.remote_address()),
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => connection.remote_address(),
         }
     }
@@ -139,7 +126,6 @@ impl Connection {
     pub(crate) fn asks_for_keys(&self) -> bool {
         match self {
             Self::Quic(_) => true,
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => connection.asks_for_keys(),
         }
     }
@@ -148,7 +134,6 @@ impl Connection {
     pub(crate) fn key(&self) -> Option<KeyPin> {
         match self {
             Self::Quic(connection) => key_of(connection),
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => connection.key(),
         }
     }
@@ -158,7 +143,6 @@ impl Connection {
     pub(crate) fn sought(&self) -> Option<ReplicaId> {
         match self {
             Self::Quic(_) => None,
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => Some(connection.sought()),
         }
     }
@@ -174,7 +158,6 @@ impl Connection {
                     .is_some_and(|protocol| protocol == ALPN_BULK);
                 if bulk { Purpose::Bulk } else { Purpose::Main }
             }
-            #[cfg(feature = "tcp")]
             Self::Tcp(connection) => connection.purpose(),
         }
     }
@@ -185,7 +168,6 @@ impl Connection {
             Self::Quic(connection) => {
                 (Some(connection.rtt()), Some(connection.stats().path.lost_packets))
             }
-            #[cfg(feature = "tcp")]
             Self::Tcp(_) => (None, None),
         }
     }
@@ -213,7 +195,6 @@ impl SendStream {
                     None => Close::lost(error.to_string()),
                 })
             }
-            #[cfg(feature = "tcp")]
             Self::Tcp(stream) => stream.write(chunks).await,
         }
     }
@@ -229,7 +210,6 @@ impl RecvStream {
                     Close::ours(Code::Protocol, format!("incomplete {what}: {error}"))
                 }
             }),
-            #[cfg(feature = "tcp")]
             Self::Tcp(stream) => stream.read_exact(into).await,
         }
     }
@@ -260,7 +240,6 @@ impl RecvStream {
                 }
                 Ok(true)
             }
-            #[cfg(feature = "tcp")]
             Self::Tcp(stream) => stream.read(assembler).await,
         }
     }
@@ -269,7 +248,6 @@ impl RecvStream {
     pub(crate) fn finish(self) {
         match self {
             Self::Quic(..) => {}
-            #[cfg(feature = "tcp")]
             Self::Tcp(stream) => stream.finish(),
         }
     }

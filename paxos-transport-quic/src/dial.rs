@@ -16,19 +16,13 @@ use paxos_core::ids::ReplicaId;
 use quinn::{ClientConfig, Endpoint};
 use tokio::time::timeout;
 
-use crate::carrier::Carrier;
 use crate::certificate::SERVER_NAME;
 use crate::close::Close;
-use crate::connection::Connection;
 use crate::endpoint::{self, Purpose};
 use crate::identity::Identity;
-use crate::options::Limits;
-use crate::peer::Peer;
+use crate::limits::Limits;
 use crate::resolve;
 use crate::send_errors::SendErrors;
-use crate::shared::Shared;
-#[cfg(feature = "tcp")]
-use crate::tcp;
 use crate::tls::{self, SharedRoster};
 use crate::wire::Code;
 
@@ -92,37 +86,6 @@ impl Failures {
         } else {
             self.0 = Some(Instant::now());
             say(&close.text);
-        }
-    }
-}
-
-/// Connects to the first of the peer's addresses that authenticates as the peer.
-pub(crate) async fn connect(
-    shared: &Shared,
-    peer: &Peer,
-    purpose: Purpose,
-) -> Result<Connection, Close> {
-    let Shared { identity, roster, limits, endpoints, send_errors, .. } = shared;
-    match shared.carrier {
-        Carrier::Quic => {
-            let reached =
-                reach(identity, roster, limits, endpoints, send_errors, peer.id, purpose).await;
-            reached.map(Connection::Quic)
-        }
-        #[cfg(feature = "tcp")]
-        Carrier::Tcp | Carrier::TcpPlain => {
-            let dial = |remote| {
-                tcp::dial(
-                    (identity, roster),
-                    limits,
-                    &shared.tcp,
-                    shared.carrier,
-                    peer.id,
-                    purpose,
-                    remote,
-                )
-            };
-            first_that_answers(roster, peer.id, dial).await.map(Connection::Tcp)
         }
     }
 }

@@ -16,7 +16,7 @@ use quinn::{
 use socket2::SockRef;
 
 use crate::error::QuicError;
-use crate::options::Limits;
+use crate::limits::Limits;
 
 /// The flow control window of a client's link, in each direction.
 const CLIENT_WINDOW: u32 = 256 << 10;

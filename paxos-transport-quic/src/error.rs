@@ -76,7 +76,6 @@ pub enum QuicError {
     Tls(#[source] CryptoError),
     /// TCP was requested both with and without TLS on the same addresses. To switch between them,
     /// go through QUIC.
-    #[cfg(feature = "tcp")]
     #[error("one port cannot serve both tcp and tcp-plain: switch between them by way of QUIC")]
     OneTcp,
     /// The call was made outside a tokio runtime.

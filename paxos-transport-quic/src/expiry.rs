@@ -54,10 +54,13 @@ fn state(Validity { not_before, not_after }: Validity, now: u64) -> (State, u64)
     }
 }
 
-/// Returns whether the warnings about an identity have started.
-pub(crate) fn needs_renewal(identity: &Identity) -> bool {
-    let now = UnixTime::now().as_secs();
-    identity.validity().is_some_and(|validity| state(validity, now).0 != State::Valid)
+impl Identity {
+    /// Returns whether a supplied certificate has expired, or is in the last quarter of its lifetime
+    /// and expires within 30 days.
+    pub fn needs_renewal(&self) -> bool {
+        let now = UnixTime::now().as_secs();
+        self.validity().is_some_and(|validity| state(validity, now).0 != State::Valid)
+    }
 }
 
 async fn watch(identity: Identity, owner: String) {

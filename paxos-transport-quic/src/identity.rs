@@ -168,12 +168,6 @@ impl Identity {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(self.validity()?.not_after))
     }
 
-    /// Returns whether a supplied certificate has expired, or is in the last quarter of its lifetime
-    /// and expires within 30 days.
-    pub fn needs_renewal(&self) -> bool {
-        crate::expiry::needs_renewal(self)
-    }
-
     pub(crate) fn is_issued(&self) -> bool {
         self.proof().is_issued
     }

@@ -6,7 +6,7 @@
 //! membership pins for its replica id, or with a certificate from an [`Authority`]. A link is up
 //! once both sides have also exchanged and accepted their cluster, id, version and incarnation.
 //!
-//! With the `tcp` feature, [`QuicOptions::carrier`] can run the same links over TCP.
+//! [`QuicOptions::carrier`] can run the same links over TCP.
 //!
 //! Remote clients use a [`QuicConnector`] to reach a [`QuicListener`] on a separate port. These
 //! implement the client ports of `paxos-core`.
@@ -41,7 +41,9 @@ mod closable;
 mod close;
 mod connection;
 mod control;
+mod credentials;
 mod dial;
+mod dial_peer;
 mod endpoint;
 mod error;
 mod expiry;
@@ -54,6 +56,7 @@ mod hello;
 mod identity;
 mod inbox;
 mod lanes;
+mod limits;
 mod listen;
 mod listener;
 mod names;
@@ -69,7 +72,6 @@ mod resolve;
 pub mod runtime;
 mod send_errors;
 mod shared;
-#[cfg(feature = "tcp")]
 mod tcp;
 mod tls;
 mod transport;
@@ -81,11 +83,12 @@ pub use bind::listen_address;
 pub use carrier::{Carrier, UnknownCarrier};
 pub use client::QuicConnector;
 pub use control::{
-    Caller, ClusterCredentials, ControlEndpoint, ControlListener, ControlStream, DialError,
-    NotANode, SecretInUse,
+    Caller, ControlEndpoint, ControlListener, ControlStream, DialError, SecretInUse,
 };
+pub use credentials::{ClusterCredentials, NotANode};
 pub use error::{CryptoError, IdentityError, QuicError, RosterError};
 pub use identity::Identity;
+pub use limits::Limits;
 pub use listener::{ListenOptions, ListenerHandle, QuicListener};
-pub use options::{Limits, QuicOptions};
+pub use options::QuicOptions;
 pub use transport::{LinkStatus, QuicHandle, QuicTransport};

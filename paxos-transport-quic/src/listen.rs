@@ -16,9 +16,8 @@ use crate::control::ControlEndpoint;
 use crate::endpoint;
 use crate::error::QuicError;
 use crate::identity::Identity;
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::send_errors::SendErrors;
-#[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::SharedRoster;
 
@@ -31,7 +30,6 @@ pub(crate) struct ListenSpec {
     pub(crate) names: Vec<String>,
     pub(crate) udp: Vec<UdpSocket>,
     pub(crate) runtime: Option<Arc<dyn Runtime>>,
-    #[cfg(feature = "tcp")]
     pub(crate) tcp: Vec<std::net::TcpListener>,
     /// This replica. Its first address in the membership is the default.
     pub(crate) replica: ReplicaId,
@@ -41,7 +39,6 @@ pub(crate) struct Listeners {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) sockets: Sockets,
     pub(crate) send_errors: SendErrors,
-    #[cfg(feature = "tcp")]
     pub(crate) tcp: Vec<tcp::Acceptor>,
     /// The address of the first socket.
     pub(crate) first: Option<SocketAddr>,
@@ -51,20 +48,9 @@ impl Listeners {
     /// Takes over the sockets of a control endpoint.
     pub(crate) fn of_control(control: &ControlEndpoint) -> Result<Self, QuicError> {
         let (sockets, endpoints, send_errors) = control.take_sockets()?;
-        Ok(Self {
-            endpoints,
-            sockets,
-            send_errors,
-            #[cfg(feature = "tcp")]
-            tcp: Vec::new(),
-            first: control.local_addr(),
-        })
+        Ok(Self { endpoints, sockets, send_errors, tcp: Vec::new(), first: control.local_addr() })
     }
 
-    #[cfg_attr(
-        not(feature = "tcp"),
-        expect(unused_variables, reason = "QUIC is configured in `start`")
-    )]
     pub(crate) fn open(
         spec: ListenSpec,
         limits: &Limits,
@@ -75,16 +61,9 @@ impl Listeners {
         let send_errors = SendErrors::new();
         let sockets = Sockets::new(runtime.unwrap_or_else(|| send_errors.runtime()));
         let runtime = Some(sockets.runtime());
-        let mut listeners = Self {
-            endpoints: Vec::new(),
-            sockets,
-            send_errors,
-            #[cfg(feature = "tcp")]
-            tcp: Vec::new(),
-            first: None,
-        };
+        let mut listeners =
+            Self { endpoints: Vec::new(), sockets, send_errors, tcp: Vec::new(), first: None };
         let members = roster.current();
-        #[cfg(feature = "tcp")]
         let mut tcp = spec.tcp;
         let names = |has_socket: bool| match members.addresses(replica) {
             _ if has_socket || !names.is_empty() => Ok(members.listen_addresses(replica, &names)),
@@ -103,7 +82,6 @@ impl Listeners {
                     }
                     listeners.endpoints.first().and_then(|endpoint| endpoint.local_addr().ok())
                 }
-                #[cfg(feature = "tcp")]
                 Carrier::Tcp | Carrier::TcpPlain => {
                     for name in names(!tcp.is_empty())? {
                         tcp.extend(bind::each(&name, |at| tcp::listen(at, limits))?);

@@ -37,9 +37,8 @@ use crate::error::QuicError;
 use crate::expiry::ExpiryWatch;
 use crate::handshakes::{Handshake, Handshakes};
 use crate::identity::Identity;
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::send_errors::SendErrors;
-#[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::{self, Roster, Trust};
 use crate::wire::Code;
@@ -61,7 +60,6 @@ pub struct ListenOptions {
     clients: ClientKeys,
     listen: Vec<String>,
     sockets: Vec<UdpSocket>,
-    #[cfg(feature = "tcp")]
     listen_tcp: Vec<String>,
     connections_max: usize,
     limits: Limits,
@@ -79,7 +77,6 @@ impl ListenOptions {
             clients,
             listen: Vec::new(),
             sockets: Vec::new(),
-            #[cfg(feature = "tcp")]
             listen_tcp: Vec::new(),
             connections_max: CONNECTIONS_MAX,
             limits: Limits::default(),
@@ -111,7 +108,6 @@ impl ListenOptions {
 
     /// Listens on `address` over TCP with TLS 1.3 and the same keys, for clients that cannot use
     /// UDP. Works with or without [`ListenOptions::listen`].
-    #[cfg(feature = "tcp")]
     #[must_use]
     pub fn listen_tcp(mut self, address: impl Into<String>) -> Self {
         self.listen_tcp.push(address.into());
@@ -185,7 +181,6 @@ struct Shared {
 #[derive(Debug)]
 enum LiveConnection {
     Quic(Connection),
-    #[cfg(feature = "tcp")]
     Tcp(tcp::client::CloseHandle),
 }
 
@@ -194,7 +189,6 @@ impl LiveConnection {
         let reason = "its key is no longer allowed";
         match self {
             Self::Quic(connection) => connection.close(Code::Key.number(), reason.as_bytes()),
-            #[cfg(feature = "tcp")]
             Self::Tcp(handle) => handle.cut(Code::Key, reason),
         }
     }
@@ -273,14 +267,11 @@ impl QuicListener {
             .map(|socket| endpoint::endpoint(socket, &limits, Some(closable.runtime())))
             .collect::<Result<Vec<_>, _>>()?;
         let clients = SharedClients::new(clients);
-        #[cfg(feature = "tcp")]
         let mut listeners = Vec::new();
-        #[cfg(feature = "tcp")]
         for name in &members.listen_addresses(replica, &options.listen_tcp) {
             listeners.extend(tcp::client::Acceptor::open(name, &identity, &clients, &limits)?);
         }
         let address = endpoints.first().and_then(|endpoint| endpoint.local_addr().ok());
-        #[cfg(feature = "tcp")]
         let address =
             address.or_else(|| listeners.first().and_then(tcp::client::Acceptor::local_addr));
         if address.is_none() {
@@ -305,7 +296,6 @@ impl QuicListener {
             endpoint.set_server_config(Some(server.clone()));
             acceptors.push(tokio::spawn(accept(context.clone(), endpoint.clone())));
         }
-        #[cfg(feature = "tcp")]
         for acceptor in listeners {
             acceptors.push(tokio::spawn(accept_tcp(context.clone(), acceptor)));
         }
@@ -457,7 +447,6 @@ async fn accept(context: AcceptContext, endpoint: Endpoint) {
 }
 
 /// Accepts TCP connections, and closes those over the limits.
-#[cfg(feature = "tcp")]
 async fn accept_tcp(context: AcceptContext, acceptor: tcp::client::Acceptor) {
     let handshakes = Handshakes::new(context.shared.limits.handshakes_max);
     loop {

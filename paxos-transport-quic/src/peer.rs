@@ -23,7 +23,7 @@ use tokio::task::AbortHandle;
 use crate::close::Close;
 use crate::connection::Connection;
 use crate::inbox::{Credit, Gate, Inbox};
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::queue::{LaneQueue, Overflow};
 use crate::wire::{Code, Hello, lane_index};
 

@@ -9,7 +9,8 @@ use std::time::Instant;
 use tokio::time::timeout;
 
 use crate::close::Close;
-use crate::dial::{Backoff, Failures, connect};
+use crate::dial::{Backoff, Failures};
+use crate::dial_peer::connect;
 use crate::endpoint::Purpose;
 use crate::hello;
 use crate::peer::Peer;

@@ -24,10 +24,9 @@ use crate::close::{Close, NEW_REPLICA_HINT};
 use crate::connection::Connection;
 use crate::identity::Identity;
 use crate::inbox::Inbox;
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::peer::{Candidate, Installed, Peer};
 use crate::send_errors::SendErrors;
-#[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::SharedRoster;
 use crate::wire::{self, Code, Hello};
@@ -45,7 +44,6 @@ pub(crate) struct Shared {
     pub(crate) inherits_addresses: bool,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) send_errors: SendErrors,
-    #[cfg(feature = "tcp")]
     pub(crate) tcp: Arc<tcp::Registry>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) counts: Counts,
@@ -139,7 +137,6 @@ impl Shared {
             inherits_addresses: false,
             endpoints,
             send_errors,
-            #[cfg(feature = "tcp")]
             tcp: Arc::default(),
             inbox: Arc::default(),
             counts: Counts::default(),

@@ -33,7 +33,7 @@ use crate::bind;
 use crate::bind::Addresses;
 use crate::certificate::{self, Chain, Rejection};
 use crate::close::NEW_REPLICA_HINT;
-use crate::control::ClusterCredentials;
+use crate::credentials::ClusterCredentials;
 use crate::error::{QuicError, RosterError};
 use crate::identity::{CertResolver, Form, Identity};
 use crate::pin::{fingerprint, pin_of, pin_of_key};
@@ -44,10 +44,8 @@ pub(crate) const ALPN_MAIN: &[u8] = b"paxos/1";
 /// The connection that carries the bulk lane.
 pub(crate) const ALPN_BULK: &[u8] = b"paxos-bulk/1";
 /// Every socket of a TCP link between replicas.
-#[cfg(feature = "tcp")]
 pub(crate) const ALPN_TCP: &[u8] = b"paxos-tcp/1";
 /// A remote client's TCP socket.
-#[cfg(feature = "tcp")]
 pub(crate) const ALPN_TCP_CLIENT: &[u8] = b"paxos-tcp-client/1";
 /// A control connection, on the replicas' port.
 pub(crate) const ALPN_CONTROL: &[u8] = b"paxos-control/1";
@@ -346,7 +344,6 @@ pub(crate) fn dial_tls(
 }
 
 /// Returns a cryptographically random number.
-#[cfg(feature = "tcp")]
 pub(crate) fn random() -> Result<u128, Error> {
     let mut bytes = [0; 16];
     provider().secure_random.fill(&mut bytes)?;

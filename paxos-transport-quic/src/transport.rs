@@ -35,7 +35,6 @@ use crate::listen::{ListenSpec, Listeners};
 use crate::options::QuicOptions;
 use crate::peer::Peer;
 use crate::shared::{Entry, Shared};
-#[cfg(feature = "tcp")]
 use crate::tcp;
 use crate::tls::{self, FormerMembers, Roster, SharedRoster, Trust};
 use crate::wire::Code;
@@ -47,7 +46,6 @@ pub struct QuicTransport {
     _expiry: Option<ExpiryWatch>,
     outlet: Outlet,
     server: Option<quinn::ServerConfig>,
-    #[cfg(feature = "tcp")]
     listeners: Vec<tcp::Acceptor>,
     address: Option<SocketAddr>,
     control: Option<ControlEndpoint>,
@@ -110,7 +108,6 @@ impl QuicTransport {
         let QuicOptions { cluster, replica, membership, identity, carriers, limits, .. } = options;
         let carrier = carriers[0];
         limits.check()?;
-        #[cfg(feature = "tcp")]
         if carriers.contains(&Carrier::Tcp) && carriers.contains(&Carrier::TcpPlain) {
             return Err(QuicError::OneTcp);
         }
@@ -132,7 +129,6 @@ impl QuicTransport {
             names: options.listen,
             udp: options.sockets,
             runtime: options.runtime,
-            #[cfg(feature = "tcp")]
             tcp: options.tcp_listeners,
             replica,
         };
@@ -159,7 +155,6 @@ impl QuicTransport {
             outlet: Outlet::new(Arc::clone(&shared.inbox)),
             shared: Arc::new(shared),
             server: Some(server),
-            #[cfg(feature = "tcp")]
             listeners: listeners.tcp,
             address: listeners.first,
             control: options.control,
@@ -220,7 +215,6 @@ impl Transport for QuicTransport {
             let accepting = accept(Arc::clone(&self.shared), endpoint.clone(), control.clone());
             self.tasks.push(tokio::spawn(accepting));
         }
-        #[cfg(feature = "tcp")]
         for acceptor in self.listeners.drain(..) {
             let accepting = accept_tcp(Arc::clone(&self.shared), acceptor);
             self.tasks.push(tokio::spawn(accepting));
@@ -330,7 +324,6 @@ impl QuicTransport {
     fn close(&mut self) -> Option<JoinHandle<()>> {
         let sockets = self.sockets.take()?;
         self.close_links();
-        #[cfg(feature = "tcp")]
         self.listeners.clear();
         if self.server.is_some() {
             // Never started, so there is no peer to notify.
@@ -353,7 +346,6 @@ impl QuicTransport {
         for endpoint in &self.shared.endpoints {
             endpoint.close(Code::Shutdown.number(), close.text.as_bytes());
         }
-        #[cfg(feature = "tcp")]
         self.shared.tcp.stop(Code::Shutdown, &close.text);
         for task in &self.tasks {
             task.abort();
@@ -421,9 +413,7 @@ impl QuicHandle {
     pub fn connections(&self) -> usize {
         let endpoints = self.shared.endpoints.iter();
         let quic: usize = endpoints.map(Endpoint::open_connections).sum();
-        #[cfg(feature = "tcp")]
-        let quic = quic + self.shared.tcp.len();
-        quic
+        quic + self.shared.tcp.len()
     }
 
     /// Waits until every closed connection has finished shutting down. Cancel safe.
@@ -431,7 +421,6 @@ impl QuicHandle {
         for endpoint in &self.shared.endpoints {
             endpoint.wait_idle().await;
         }
-        #[cfg(feature = "tcp")]
         self.shared.tcp.wait_idle().await;
     }
 }
@@ -506,7 +495,6 @@ async fn accept(shared: Arc<Shared>, endpoint: Endpoint, control: Option<Arc<Adm
 }
 
 /// Accepts TCP sockets, with a limit on concurrent handshakes.
-#[cfg(feature = "tcp")]
 async fn accept_tcp(shared: Arc<Shared>, acceptor: tcp::Acceptor) {
     // A connection has at most two sockets.
     let handshakes = Handshakes::new(shared.limits.handshakes_max.saturating_mul(2));

@@ -5,7 +5,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::bind;
 use crate::certificate::Chain;
-use crate::control::{ClusterCredentials, NotANode};
+use crate::credentials::{ClusterCredentials, NotANode};
 use crate::pin::pin_of;
 
 /// The authenticated process at the other end of a [`crate::ControlStream`].

@@ -11,10 +11,7 @@
 //! - Credentials never grant a replica link, and a pinned key never grants a control connection.
 
 mod caller;
-mod credentials;
-mod policy;
 mod recheck;
-mod secret;
 
 use core::fmt;
 use std::net::SocketAddr;
@@ -32,17 +29,17 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 pub use self::caller::Caller;
-pub use self::credentials::{ClusterCredentials, NotANode};
 use self::recheck::Recheck;
 use crate::client::Stream;
 use crate::closable::Sockets;
 use crate::close::Close;
+use crate::credentials::ClusterCredentials;
 use crate::endpoint::{self, Purpose};
 use crate::error::QuicError;
 use crate::expiry::ExpiryWatch;
 use crate::handshakes::Handshakes;
 use crate::identity::Identity;
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::send_errors::SendErrors;
 use crate::tls::{self, Trust};
 use crate::wire::Code;

@@ -7,7 +7,7 @@ use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::control::credentials::{Accepted, ClusterCredentials};
+use crate::credentials::{Accepted, ClusterCredentials};
 use crate::wire::Code;
 use crate::{bind, connection};
 

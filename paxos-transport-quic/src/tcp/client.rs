@@ -33,7 +33,7 @@ use crate::bind;
 use crate::close::{Close, GONE};
 use crate::error::QuicError;
 use crate::identity::Identity;
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::tls::{self, SharedRoster, Trust};
 use crate::wire::Code;
 

@@ -35,7 +35,7 @@ use crate::close::{Close, ONE_SIDED_TLS};
 use crate::endpoint::Purpose;
 use crate::error::QuicError;
 use crate::identity::Identity;
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::pin::pin_of_proven;
 use crate::tls::{self, SharedRoster, Trust};
 use crate::wire::Code;

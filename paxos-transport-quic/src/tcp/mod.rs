@@ -36,7 +36,7 @@ pub(crate) use self::connect::{Acceptor, dial, listen};
 pub(crate) use self::receive::RecvStream;
 use crate::close::Close;
 use crate::endpoint::Purpose;
-use crate::options::Limits;
+use crate::limits::Limits;
 use crate::wire::Code;
 
 /// The time limit for sending the close reason on one socket.

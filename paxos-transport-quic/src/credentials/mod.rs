@@ -1,14 +1,16 @@
 //! The credentials of control connections: a shared secret, or certificates from an authority.
 
+mod policy;
+mod secret;
+
 use core::fmt;
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 
+use self::policy::Policy;
 use crate::certificate::{Chain, Rejection};
-use crate::control::policy::Policy;
-use crate::control::secret;
 use crate::error::IdentityError;
 use crate::identity::{self, Identity};
 use crate::{authority, pem_text};
@@ -27,7 +29,7 @@ pub struct ClusterCredentials {
 
 /// The part of the credentials that can change while connections are open.
 #[derive(Clone)]
-pub(super) struct Accepted {
+pub(crate) struct Accepted {
     policy: Arc<Policy>,
     includes_previous: bool,
 }
@@ -179,21 +181,21 @@ impl ClusterCredentials {
         &self.identity
     }
 
-    pub(super) fn policy(&self) -> Arc<Policy> {
+    pub(crate) fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.accepted.borrow().policy)
     }
 
-    pub(super) fn changes(&self) -> watch::Receiver<Accepted> {
+    pub(crate) fn changes(&self) -> watch::Receiver<Accepted> {
         self.accepted.subscribe()
     }
 
     /// Returns the credentials under the previous secret, while that is accepted.
-    pub(super) fn accepted_previous(&self) -> Option<&Self> {
+    pub(crate) fn accepted_previous(&self) -> Option<&Self> {
         self.previous.as_deref().filter(|_| self.accepted.borrow().includes_previous)
     }
 
     /// Returns a copy that accepts the previous secret, whatever these credentials do.
-    pub(super) fn accepting_both_secrets(&self) -> Self {
+    pub(crate) fn accepting_both_secrets(&self) -> Self {
         let accepted = Accepted { policy: self.policy(), includes_previous: true };
         Self { accepted: watch::Sender::new(accepted), ..self.clone() }
     }
@@ -224,7 +226,7 @@ impl ClusterCredentials {
 /// The reason why credentials do not allow a process to act as a node.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
-pub struct NotANode(pub(super) String);
+pub struct NotANode(pub(crate) String);
 
 fn own_chain<'a>(certificates: &'a [CertificateDer<'static>]) -> Chain<'a> {
     certificates.split_first().expect("an identity has a certificate")

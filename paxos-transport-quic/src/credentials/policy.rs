@@ -27,7 +27,7 @@ const DERIVED_CERTIFICATES_MAX: usize = 6;
 
 /// The certificates that one secret or one set of authorities admits.
 #[derive(Clone)]
-pub(super) enum Policy {
+pub(crate) enum Policy {
     Secret {
         nodes: RootCertStore,
         clients: RootCertStore,
@@ -42,13 +42,13 @@ pub(super) enum Policy {
 
 impl Policy {
     /// Returns the authorities that certify nodes.
-    pub(super) fn roots(&self) -> &RootCertStore {
+    pub(crate) fn roots(&self) -> &RootCertStore {
         let (Self::Secret { nodes: roots, .. } | Self::Authority { roots, .. }) = self;
         roots
     }
 
     /// Checks that a certificate is a node's, and valid for `host` if one is given.
-    pub(super) fn verify_node(
+    pub(crate) fn verify_node(
         &self,
         chain: Chain<'_>,
         now: UnixTime,
@@ -68,7 +68,7 @@ impl Policy {
     }
 
     /// Checks that a certificate is a node's or a client's, and returns whether it is a node's.
-    pub(super) fn verify_caller(&self, chain: Chain<'_>, now: UnixTime) -> Result<bool, Rejection> {
+    pub(crate) fn verify_caller(&self, chain: Chain<'_>, now: UnixTime) -> Result<bool, Rejection> {
         match self {
             Self::Secret { nodes, .. } if verify_derived(nodes, chain, now).is_ok() => Ok(true),
             Self::Secret { clients, .. } => verify_derived(clients, chain, now).map(|()| false),

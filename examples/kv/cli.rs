@@ -122,7 +122,8 @@ pub(crate) struct NodeOptions {
     /// The replica's directory, created if it is missing
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Listen for peers on this UDP address [default: all interfaces, at the port of --peers]
+    /// Listen for peers at this address, on UDP unless `PAXOS_TRANSPORT=tcp`
+    /// [default: all interfaces, at the port of --peers]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) listen: Option<String>,
     /// Listen for Redis clients, which are not authenticated [default: as last time, or

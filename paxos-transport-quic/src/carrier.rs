@@ -9,7 +9,7 @@ use core::str::FromStr;
 /// as text.
 ///
 /// All replicas of a cluster must use the same one, or also listen on the one that the others dial
-/// ([`crate::QuicOptions::also_listen`]).
+/// ([`crate::QuicOptions::also_listen`]). Those on a [`crate::ControlEndpoint`] may differ.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Carrier {

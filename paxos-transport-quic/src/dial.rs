@@ -100,6 +100,19 @@ pub(crate) async fn reach(
     replica: ReplicaId,
     purpose: Purpose,
 ) -> Result<quinn::Connection, Close> {
+    let config = quic_config(identity, roster, limits, replica, purpose)?;
+    let dial = |remote| connect_to(endpoints, send_errors, limits, config.clone(), remote);
+    first_that_answers(roster, replica, dial).await
+}
+
+/// Returns the configuration for dialling `replica` over QUIC.
+pub(crate) fn quic_config(
+    identity: &Identity,
+    roster: &SharedRoster,
+    limits: &Limits,
+    replica: ReplicaId,
+    purpose: Purpose,
+) -> Result<ClientConfig, Close> {
     let alpn = match purpose {
         Purpose::Main => tls::ALPN_MAIN,
         Purpose::Bulk => tls::ALPN_BULK,
@@ -109,27 +122,48 @@ pub(crate) async fn reach(
         .map_err(|error| Close::lost(error.to_string()))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
     config.transport_config(endpoint::transport_config(limits, purpose));
-    let dial = |remote| connect_to(endpoints, send_errors, limits, config.clone(), remote);
-    first_that_answers(roster, replica, dial).await
+    Ok(config)
 }
 
-/// Dials a replica's addresses until there is a connection. Each gets a head start of
-/// [`ATTEMPT_DELAY`] on the next, so a stale address does not cost a whole handshake timeout.
+/// Dials the IP addresses of a replica until there is a connection.
 pub(crate) async fn first_that_answers<C, D: Future<Output = Result<C, Close>>>(
     roster: &SharedRoster,
     replica: ReplicaId,
     dial: impl Fn(SocketAddr) -> D,
 ) -> Result<C, Close> {
-    let mut names = roster.dial_addresses(replica).into_iter();
+    first_name(roster, replica, |name| dial_name(name, &dial)).await
+}
+
+/// Dials a replica's addresses, unresolved, until there is a connection.
+pub(crate) async fn first_name<C, D: Future<Output = Result<C, Close>>>(
+    roster: &SharedRoster,
+    replica: ReplicaId,
+    dial: impl Fn(String) -> D,
+) -> Result<C, Close> {
     let mut attempts = Vec::new();
-    let mut failure: Option<Close> = None;
+    for name in roster.dial_addresses(replica) {
+        let attempt = dial(name);
+        attempts.push(async move { attempt.await.map_err(Some) });
+    }
+
+    let no_address = || Close::lost("the membership has no address for it");
+    race(attempts).await.map_err(|close| close.unwrap_or_else(no_address))
+}
+
+/// Returns the first success, or all the reasons that the attempts give. Each gets a head start of
+/// [`ATTEMPT_DELAY`] on the next, so a silent one does not cost a whole handshake timeout.
+pub(crate) async fn race<C, A: Future<Output = Result<C, Option<Close>>>>(
+    attempts: Vec<A>,
+) -> Result<C, Option<Close>> {
+    let mut unstarted = attempts.into_iter();
+    let mut attempts = Vec::new();
+    let mut failure = None;
     loop {
-        attempts.extend(names.next().map(|name| Box::pin(dial_name(name, &dial))));
+        attempts.extend(unstarted.next().map(Box::pin));
         if attempts.is_empty() {
-            return Err(
-                failure.unwrap_or_else(|| Close::lost("the membership has no address for it"))
-            );
+            return Err(failure);
         }
+
         let finished = poll_fn(|cx| {
             for (index, attempt) in attempts.iter_mut().enumerate() {
                 if let Poll::Ready(result) = attempt.as_mut().poll(cx) {
@@ -140,17 +174,22 @@ pub(crate) async fn first_that_answers<C, D: Future<Output = Result<C, Close>>>(
         });
         let Ok((index, result)) = timeout(ATTEMPT_DELAY, finished).await else { continue };
         drop(attempts.remove(index));
-        let close = match result {
+
+        match result {
             Ok(connection) => return Ok(connection),
-            Err(close) => close,
-        };
-        failure = Some(combine(failure, close));
+            Err(Some(close)) => failure = Some(combine(failure, close)),
+            Err(None) => {}
+        }
     }
 }
 
 /// Keeps the reasons of all failed attempts.
 fn combine(earlier: Option<Close>, close: Close) -> Close {
     let Some(earlier) = earlier else { return close };
+    if earlier == close {
+        return close;
+    }
+
     let text = format!("{}; {}", earlier.text, close.text);
     // A refusal is more informative than a timeout.
     Close { text, ..if earlier.is_refusal() { earlier } else { close } }

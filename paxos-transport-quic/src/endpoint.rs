@@ -138,7 +138,9 @@ pub(crate) fn server_config(
     config
 }
 
+// Other systems have only one loopback address.
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -78,6 +78,9 @@ pub enum QuicError {
     /// go through QUIC.
     #[error("one port cannot serve both tcp and tcp-plain: switch between them by way of QUIC")]
     OneTcp,
+    /// A control endpoint was asked to run without TLS.
+    #[error("tcp-plain cannot authenticate the nodes that join: use tcp")]
+    PlainControl,
     /// The call was made outside a tokio runtime.
     #[error("the transport must be created within a tokio runtime")]
     NoRuntime,

@@ -13,6 +13,7 @@
 //!
 //! A [`ControlEndpoint`] opens streams on the replicas' port between processes that share a secret
 //! or an authority, so that a host can found or join a cluster without exchanging pins by hand.
+//! It runs over QUIC, TCP or a [`StreamCarrier`] of your own.
 //!
 //! Frames are opaque to this crate. The wire formats are in docs/formats/quic.md and
 //! docs/formats/tcp.md.
@@ -64,6 +65,8 @@ mod options;
 mod peer;
 mod pem_text;
 mod pin;
+mod port;
+mod port_links;
 mod private_key;
 mod provider;
 mod queue;
@@ -72,6 +75,7 @@ mod resolve;
 pub mod runtime;
 mod send_errors;
 mod shared;
+mod stream_carrier;
 mod tcp;
 mod tls;
 mod transport;
@@ -83,7 +87,7 @@ pub use bind::listen_address;
 pub use carrier::{Carrier, UnknownCarrier};
 pub use client::QuicConnector;
 pub use control::{
-    Caller, ControlEndpoint, ControlListener, ControlStream, DialError, SecretInUse,
+    Caller, ControlEndpoint, ControlListener, ControlOptions, ControlStream, DialError, SecretInUse,
 };
 pub use credentials::{ClusterCredentials, NotANode};
 pub use error::{CryptoError, IdentityError, QuicError, RosterError};
@@ -91,4 +95,5 @@ pub use identity::Identity;
 pub use limits::Limits;
 pub use listener::{ListenOptions, ListenerHandle, QuicListener};
 pub use options::QuicOptions;
+pub use stream_carrier::{CustomCarrier, StreamCarrier};
 pub use transport::{LinkStatus, QuicHandle, QuicTransport};

@@ -9,6 +9,7 @@ use std::time::Instant;
 use tokio::time::timeout;
 
 use crate::close::Close;
+use crate::connection::Connection;
 use crate::dial::{Backoff, Failures};
 use crate::dial_peer::connect;
 use crate::endpoint::Purpose;
@@ -68,6 +69,8 @@ async fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<(), Close> {
         connection.close(Code::Superseded, "linked meanwhile");
         return Ok(());
     }
+
+    let _guard = CloseIfRemoved { shared, peer, connection: &connection };
     let limit = shared.limits.handshake_timeout;
     let greeted = timeout(limit, hello::handshake_outgoing(shared, peer, &connection)).await;
     let result = greeted.unwrap_or_else(|_| {
@@ -81,4 +84,19 @@ async fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<(), Close> {
         connection.close(code, &close.text);
     }
     result
+}
+
+/// Tells a peer why its connection ends if its removal cancels the handshake.
+struct CloseIfRemoved<'a> {
+    shared: &'a Shared,
+    peer: &'a Peer,
+    connection: &'a Connection,
+}
+
+impl Drop for CloseIfRemoved<'_> {
+    fn drop(&mut self) {
+        if !self.shared.roster.current().contains(self.peer.id) {
+            self.connection.close(Code::Key, "its key was removed from the membership");
+        }
+    }
 }

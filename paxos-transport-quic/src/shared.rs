@@ -26,6 +26,7 @@ use crate::identity::Identity;
 use crate::inbox::Inbox;
 use crate::limits::Limits;
 use crate::peer::{Candidate, Installed, Peer};
+use crate::port::Port;
 use crate::send_errors::SendErrors;
 use crate::tcp;
 use crate::tls::SharedRoster;
@@ -40,8 +41,8 @@ pub(crate) struct Shared {
     pub(crate) roster: SharedRoster,
     /// The carrier used for dialling.
     pub(crate) carrier: Carrier,
-    /// Whether a replica takes over the address of the member that it replaces.
-    pub(crate) inherits_addresses: bool,
+    /// The port of the control endpoint that the transport runs on. It overrides `carrier`.
+    pub(crate) port: Option<Arc<Port>>,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) send_errors: SendErrors,
     pub(crate) tcp: Arc<tcp::Registry>,
@@ -134,7 +135,7 @@ impl Shared {
             limits,
             roster,
             carrier,
-            inherits_addresses: false,
+            port: None,
             endpoints,
             send_errors,
             tcp: Arc::default(),
@@ -190,11 +191,16 @@ impl Shared {
         Ok(())
     }
 
+    /// Returns whether a replica takes over the address of the member that it replaces.
+    fn inherits_addresses(&self) -> bool {
+        self.port.is_some()
+    }
+
     /// Returns whether `id` is the earlier holder of this replica's address, so that dialling it
     /// would reach this replica.
     pub(crate) fn is_predecessor(&self, id: ReplicaId) -> bool {
         let roster = self.roster.current();
-        self.inherits_addresses
+        self.inherits_addresses()
             && id < self.replica
             && roster.addresses(id) == roster.addresses(self.replica)
     }
@@ -230,13 +236,13 @@ impl Shared {
     /// Counts a dropped handshake. Emits no event, as unauthenticated peers control the rate.
     pub(crate) fn reject_handshake(&self, remote: SocketAddr, why: &str) {
         self.counts.handshakes_refused.fetch_add(1, Ordering::Relaxed);
-        tracing::debug!(%remote, why, "dropped an incoming handshake");
+        tracing::debug!(%remote, error = why, "dropped an incoming handshake");
     }
 
     /// Returns whether a refusal is expected while a new replica takes over a member's address: its
     /// key is first unknown, and then known while the old member is still dialled.
     fn is_part_of_replacement(&self, peer: Option<ReplicaId>, close: &Close, now: Instant) -> bool {
-        if !self.inherits_addresses {
+        if !self.inherits_addresses() {
             return false;
         }
         if !close.is_about_unknown_key() {
@@ -278,7 +284,9 @@ impl Shared {
             Code::Version => "wrong version",
             Code::Incarnation => "wrong incarnation",
             Code::Key if close.is_about_certificate() => "bad certificate",
-            Code::Key if self.inherits_addresses && close.is_about_unknown_key() => "not a member",
+            Code::Key if self.inherits_addresses() && close.is_about_unknown_key() => {
+                "not a member"
+            }
             Code::Key => "wrong key",
             Code::Timeout => "too slow",
             Code::Removed => "no longer a member",

@@ -6,8 +6,8 @@
 //! # Invariants
 //!
 //! - A handshake completes only if the other side signs with a pinned or certified key. A former
-//!   member may also dial in, to receive its removal notice. Before a transport starts, a
-//!   control endpoint checks certificates after the handshake instead.
+//!   member may also dial in, to receive its removal notice. Over TCP, and before a transport
+//!   starts, a control endpoint checks certificates after the handshake instead.
 //! - A dialled peer must authenticate as the replica that was dialled.
 //! - Tickets, resumption and early data are off: resumption would skip the key check, and early
 //!   data can be replayed.
@@ -45,6 +45,8 @@ pub(crate) const ALPN_MAIN: &[u8] = b"paxos/1";
 pub(crate) const ALPN_BULK: &[u8] = b"paxos-bulk/1";
 /// Every socket of a TCP link between replicas.
 pub(crate) const ALPN_TCP: &[u8] = b"paxos-tcp/1";
+/// A socket that a member opens so that the other side can dial it.
+pub(crate) const ALPN_TCP_REVERSE: &[u8] = b"paxos-tcp-reverse/1";
 /// A remote client's TCP socket.
 pub(crate) const ALPN_TCP_CLIENT: &[u8] = b"paxos-tcp-client/1";
 /// A control connection, on the replicas' port.

@@ -34,11 +34,12 @@ use crate::inbox::{Outlet, StopOnDrop};
 use crate::listen::{ListenSpec, Listeners};
 use crate::options::QuicOptions;
 use crate::peer::Peer;
+use crate::port::Handler;
 use crate::shared::{Entry, Shared};
 use crate::tcp;
 use crate::tls::{self, FormerMembers, Roster, SharedRoster, Trust};
 use crate::wire::Code;
-use crate::{endpoint, hello, redial, wire};
+use crate::{endpoint, hello, port_links, redial, wire};
 
 /// Carries frames between replicas over QUIC, or over the configured [`QuicOptions::carrier`].
 pub struct QuicTransport {
@@ -47,6 +48,8 @@ pub struct QuicTransport {
     outlet: Outlet,
     server: Option<quinn::ServerConfig>,
     listeners: Vec<tcp::Acceptor>,
+    /// Given to the control endpoint's port when the transport starts.
+    handler: Option<Handler>,
     address: Option<SocketAddr>,
     control: Option<ControlEndpoint>,
     /// Taken when the transport closes.
@@ -142,7 +145,10 @@ impl QuicTransport {
         let endpoints = (listeners.endpoints, listeners.send_errors);
         let mut shared =
             Shared::new(cluster, replica, identity, limits, roster, carrier, endpoints);
-        shared.inherits_addresses = options.control.is_some();
+        shared.port = options.control.as_ref().map(|control| Arc::clone(control.port()));
+        let shared = Arc::new(shared);
+        let handler = shared.port.as_ref().map(|_| port_links::handler(&shared)).transpose()?;
+
         // The sockets die with this runtime, which may not be the host's, so end the event queue
         // then.
         let stop = StopOnDrop(Arc::clone(&shared.inbox));
@@ -153,7 +159,8 @@ impl QuicTransport {
         Ok(Self {
             _expiry: expiry,
             outlet: Outlet::new(Arc::clone(&shared.inbox)),
-            shared: Arc::new(shared),
+            shared,
+            handler,
             server: Some(server),
             listeners: listeners.tcp,
             address: listeners.first,
@@ -214,6 +221,9 @@ impl Transport for QuicTransport {
             endpoint.set_server_config(Some(server.clone()));
             let accepting = accept(Arc::clone(&self.shared), endpoint.clone(), control.clone());
             self.tasks.push(tokio::spawn(accepting));
+        }
+        if let Some((port, handler)) = self.shared.port.as_ref().zip(self.handler.take()) {
+            port.replicas.get_or_init(|| handler);
         }
         for acceptor in self.listeners.drain(..) {
             let accepting = accept_tcp(Arc::clone(&self.shared), acceptor);
@@ -325,6 +335,10 @@ impl QuicTransport {
         let sockets = self.sockets.take()?;
         self.close_links();
         self.listeners.clear();
+        if let Some(port) = &self.shared.port {
+            port.close();
+        }
+
         if self.server.is_some() {
             // Never started, so there is no peer to notify.
             return None;
@@ -433,6 +447,10 @@ fn apply_roster(shared: &Arc<Shared>, roster: Roster) {
         return;
     }
     let roster = shared.roster.current();
+    if let Some(port) = &shared.port {
+        port.reverse.set_members(&roster);
+    }
+
     {
         let mut peers = shared.peers.write().expect("no holder of this lock panics");
         let close = Close::ours(Code::Key, "its key was removed from the membership");
@@ -462,7 +480,9 @@ fn add_peer(shared: &Arc<Shared>, id: ReplicaId) {
     peers.entry(id).or_insert_with(|| {
         let peer = Peer::new(id, &shared.limits, Arc::clone(&shared.counts.dropped_down));
         let dialing = redial::keep(Arc::clone(shared), Arc::clone(&peer));
-        Entry { peer, dialer: Some(shared.runtime.spawn(dialing).abort_handle()) }
+        let offering = port_links::offer_reverse_sockets(Arc::clone(shared), Arc::clone(&peer));
+        let task = shared.runtime.spawn(async { tokio::join!(dialing, offering) });
+        Entry { peer, dialer: Some(task.abort_handle()) }
     });
 }
 

@@ -28,6 +28,7 @@ use crate::service::certificates::{self, Role};
 use crate::service::credentials;
 use crate::service::error::ServiceError;
 use crate::service::message::{self, Description, Request, Response, View, WATCH_TIMEOUT};
+use crate::service::network;
 use crate::service::profile::Names;
 use crate::service::runner::blocking;
 use crate::settings::{Codec, Settings, SettingsError};
@@ -53,7 +54,7 @@ pub(super) async fn connect<M: StateMachine>(
         credentials::resolve(&given, None, &key)
     })
     .await?;
-    let endpoint = ControlEndpoint::dialer(credentials.clone(), settings.network.clone())?;
+    let endpoint = ControlEndpoint::dialer_with(credentials.clone(), network::options(&settings))?;
     let (view, found) = discover(&endpoint, &settings).await?;
     let configured = settings.codec.name();
     if found != configured {

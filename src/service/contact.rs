@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use paxos_transport_quic::Carrier;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::problem::Problem;
@@ -26,6 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between attempts to reach a silent address. With the retransmissions of each attempt, a
 /// node that starts there is contacted within about half a second.
 const SILENT_INTERVAL: Duration = Duration::from_secs(1);
+/// The same with TCP. An attempt on a closed TCP port fails at once and is not retransmitted.
+const REFUSED_INTERVAL: Duration = Duration::from_millis(400);
 /// The pause after an answer, so that handshakes add little load to a cluster that is overloaded.
 const ANSWERED_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause after an answer from a connected member, at another address than its own.
@@ -57,6 +60,8 @@ async fn probe_missing(state: &State, directory: &Directory) {
     let mut due = BTreeMap::new();
     let mut rivals = Rivals::new();
     let mut reporter = Reporter::default();
+    let has_tcp = state.endpoint.has_carrier(Carrier::Tcp);
+    let retry_interval = if has_tcp { REFUSED_INTERVAL } else { SILENT_INTERVAL };
     let probe = async |address: String| {
         let probe = state.introduce(&address).await;
         (address, probe)
@@ -99,7 +104,7 @@ async fn probe_missing(state: &State, directory: &Directory) {
         due.retain(|address, at| *at > now && missing.contains(address));
         for address in missing {
             if !due.contains_key(&address) {
-                due.insert(address.clone(), now + SILENT_INTERVAL);
+                due.insert(address.clone(), now + retry_interval);
                 probes.push(probe(address));
             }
         }

@@ -5,6 +5,8 @@
 //! DIR/replica/   key.pem, node.json, served, the log in data/, and conflict if it lost one
 //! ```
 //!
+//! With a storage adapter, `storage.json` and `storage/` take the place of `data/`.
+//!
 //! # Invariants
 //!
 //! - The key is durable before any peer learns it.
@@ -22,6 +24,7 @@ use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
 use paxos_storage::{Wal, WalOptions, private};
 use paxos_transport_quic::Identity;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::service::error::ServiceError;
@@ -38,6 +41,8 @@ const GROWN: &str = "has-groups";
 /// Holds the reason why the replica must not start.
 const CONFLICT: &str = "conflict";
 const LOG: &str = "data";
+const ADAPTER_RECORD: &str = "storage.json";
+const ADAPTER_DIR: &str = "storage";
 const VERSION: u32 = 1;
 /// Where the low-level API and the examples keep a log. Its directory must not pass for empty.
 const FOREIGN_LOGS: [&str; 5] = ["META", "data/META", "log/META", "1/data/META", "1/log/META"];
@@ -51,6 +56,9 @@ pub(super) struct Record {
     /// `None` after a restore from a backup, until the first start.
     pub(super) codec: Option<String>,
     pub(super) listen: Option<String>,
+    /// The names of the carriers, or none for the default.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) transport: Vec<String>,
     pub(super) credentials: Option<SavedCredentials>,
     /// Whether [`super::open_host`] created the directory.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -76,6 +84,16 @@ impl Record {
         let origin = Origin { founded_at: wall_millis(SystemTime::now()), source };
         Self { cluster: Some(cluster), origin: Some(origin), is_unstarted: true, ..self }
     }
+}
+
+/// What the directory knows of the data in a storage adapter.
+#[derive(Deserialize, Serialize)]
+pub(super) struct AdapterRecord {
+    pub(super) format: Format,
+    /// The bits of the last incarnation that was allowed to run.
+    pub(super) incarnation: Option<u64>,
+    /// Whether the adapter has once presented an old copy of the data.
+    pub(super) is_outdated: bool,
 }
 
 /// Enough to authenticate again. Never the secret.
@@ -145,12 +163,37 @@ impl Directory {
         };
         // The rename may not be durable yet if the previous process was killed just after it.
         sync_dir(&self.path).map_err(|error| self.failed(&error))?;
-        let text = fs::read(replica.join(RECORD)).map_err(|error| self.damaged(RECORD, &error))?;
-        let damaged = |error| self.damaged(RECORD, &error);
+        self.read_json(RECORD).map(Some)
+    }
+
+    /// Returns `None` unless the replica was created for a storage adapter.
+    pub(super) fn adapter_record(&self) -> Result<Option<AdapterRecord>, ServiceError> {
+        let exists = self.path.join(REPLICA).join(ADAPTER_RECORD).try_exists();
+        let exists = exists.map_err(|error| self.damaged(ADAPTER_RECORD, &error))?;
+        exists.then(|| self.read_json(ADAPTER_RECORD)).transpose()
+    }
+
+    pub(super) fn update_adapter_record(&self, record: &AdapterRecord) -> Result<(), ServiceError> {
+        write_json(&self.path.join(REPLICA), ADAPTER_RECORD, record)
+            .map_err(|error| self.failed(&error))
+    }
+
+    /// Returns the directory for a storage adapter's files, creating it if it is missing.
+    pub(super) fn adapter_dir(&self) -> Result<PathBuf, ServiceError> {
+        let dir = self.path.join(REPLICA).join(ADAPTER_DIR);
+        create_durably(&dir).map_err(|error| self.failed(&error))?;
+        Ok(dir)
+    }
+
+    fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ServiceError> {
+        let text = fs::read(self.path.join(REPLICA).join(name));
+        let text = text.map_err(|error| self.damaged(name, &error))?;
+
+        let damaged = |error| self.damaged(name, &error);
         match serde_json::from_slice::<Versioned<()>>(&text).map_err(damaged)?.version {
-            VERSION => serde_json::from_slice(&text).map(Some).map_err(damaged),
+            VERSION => serde_json::from_slice(&text).map_err(damaged),
             other => Err(self.failed(&format!(
-                "{REPLICA}/{RECORD} has version {other}, but this release reads {VERSION}; start \
+                "{REPLICA}/{name} has version {other}, but this release reads {VERSION}; start \
                  the release that wrote it"
             ))),
         }
@@ -160,7 +203,10 @@ impl Directory {
     pub(super) fn replica(&self) -> Result<(Identity, Format), ServiceError> {
         let key = Identity::load(made_private(self.path.join(REPLICA).join(KEY)));
         let key = key.map_err(|error| self.damaged(KEY, &error))?;
-        let format = Wal::format_of(self.log()).map_err(|error| self.damaged(LOG, &error))?;
+        let format = match self.adapter_record()? {
+            Some(record) => record.format,
+            None => Wal::format_of(self.log()).map_err(|error| self.damaged(LOG, &error))?,
+        };
         Ok((key, format))
     }
 
@@ -195,14 +241,45 @@ impl Directory {
         options: WalOptions,
         fill: impl FnOnce(&mut Wal) -> Result<(), ServiceError>,
     ) -> Result<(), ServiceError> {
+        self.create_with(record, |pending| {
+            let wal = Wal::format(pending.join(LOG), format, options);
+            fill(&mut wal.map_err(|error| self.failed(&error))?)
+        })
+    }
+
+    /// Like [`Directory::create_replica`], with no log: the adapter creates it at the first start.
+    pub(super) fn create_replica_for_adapter(
+        &self,
+        format: &Format,
+        record: &Record,
+    ) -> Result<(), ServiceError> {
+        let adapter =
+            AdapterRecord { format: format.clone(), incarnation: None, is_outdated: false };
+        self.create_with(record, |pending| {
+            write_json(pending, ADAPTER_RECORD, &adapter).map_err(|error| self.failed(&error))
+        })
+    }
+
+    fn create_with(
+        &self,
+        record: &Record,
+        create_storage: impl FnOnce(&Path) -> Result<(), ServiceError>,
+    ) -> Result<(), ServiceError> {
         let pending = self.path.join(PENDING);
-        match fs::remove_dir_all(pending.join(LOG)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(self.failed(&error)),
-            Ok(()) | Err(_) => {}
+        // An interrupted attempt may have left either kind of storage.
+        for removed in
+            [fs::remove_dir_all(pending.join(LOG)), fs::remove_file(pending.join(ADAPTER_RECORD))]
+        {
+            match removed {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(self.failed(&error));
+                }
+                Ok(()) | Err(_) => {}
+            }
         }
-        let wal = Wal::format(pending.join(LOG), format, options);
-        fill(&mut wal.map_err(|error| self.failed(&error))?)?;
-        write_record(&pending, record)
+
+        create_storage(&pending)?;
+        write_json(&pending, RECORD, record)
             .and_then(|()| fs::rename(&pending, self.path.join(REPLICA)))
             .and_then(|()| sync_dir(&self.path))
             .map_err(|error| self.failed(&error))
@@ -210,7 +287,7 @@ impl Directory {
 
     /// Replaces the replica's record atomically.
     pub(super) fn update(&self, record: &Record) -> Result<(), ServiceError> {
-        write_record(&self.path.join(REPLICA), record).map_err(|error| self.failed(&error))
+        write_json(&self.path.join(REPLICA), RECORD, record).map_err(|error| self.failed(&error))
     }
 
     /// Identifies the directory and the machine's current boot. While it stays the same, the lock
@@ -316,14 +393,14 @@ fn made_private(key: PathBuf) -> PathBuf {
     key
 }
 
-fn write_record(dir: &Path, record: &Record) -> io::Result<()> {
-    let temporary = dir.join(RECORD).with_extension("tmp");
+fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> {
+    let temporary = dir.join(name).with_extension("tmp");
     // A leftover of an interrupted write. If it cannot be removed, creating it fails too.
     let _ = fs::remove_file(&temporary);
     let mut file = private::create_file(&temporary)?;
     file.write_all(&serde_json::to_vec_pretty(&Versioned { version: VERSION, contents: record })?)?;
     file.sync_all()?;
-    fs::rename(&temporary, dir.join(RECORD))?;
+    fs::rename(&temporary, dir.join(name))?;
     sync_dir(dir)
 }
 

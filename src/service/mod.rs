@@ -47,6 +47,7 @@ mod host_service;
 mod launch;
 mod leading;
 mod message;
+mod network;
 mod opened;
 mod peers;
 mod plan;
@@ -59,6 +60,7 @@ mod running;
 mod server;
 mod startup;
 mod state;
+mod storage;
 #[cfg(feature = "sim")]
 mod test_cluster;
 mod voters;

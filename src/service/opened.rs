@@ -6,10 +6,10 @@ use std::time::SystemTime;
 use paxos_core::port::Format;
 use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
 
-use crate::service::credentials;
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
 use crate::service::profile::{Names, Origin, Source};
+use crate::service::{credentials, storage};
 use crate::settings::{Settings, SettingsError};
 
 /// The contents of a directory, combined with the settings.
@@ -35,6 +35,7 @@ pub(super) fn open_directory(
     let (stored, key, format) = if let Some(record) = directory.record()? {
         check_groups(&directory, &record, is_host, has_catalog)?;
         directory.check_no_conflict()?;
+        storage::check_kind(&directory, settings)?;
 
         let (key, format) = directory.replica()?;
         let record = with_current_origin(record, &format, &directory);
@@ -64,11 +65,15 @@ pub(super) fn open_directory(
     credentials.check_node().map_err(|why| ServiceError::Credentials(why.to_string()))?;
     let listen = match settings.listen.clone().or(stored.listen) {
         Some(listen) => listen,
+        None if settings.adapters.carrier.is_some() => {
+            return Err(SettingsError::missing("listen").into());
+        }
         None => default_listen(settings, format.as_ref())?,
     };
     let record = Record {
         codec: Some(configured.to_owned()),
         listen: Some(listen),
+        transport: transport_names(settings, stored.transport),
         credentials: Some(saved),
         is_host,
         names: names.or(&stored.names),
@@ -112,6 +117,14 @@ fn with_current_origin(record: Record, format: &Format, directory: &Directory) -
         }
         Some(_) | None => record.unstarted(format.cluster, Source::Survivor),
     }
+}
+
+/// Returns the configured carriers, or else the `stored` ones.
+fn transport_names(settings: &Settings, stored: Vec<String>) -> Vec<String> {
+    if settings.transport.is_empty() && settings.adapters.carrier.is_none() {
+        return stored;
+    }
+    settings.transport.iter().map(ToString::to_string).collect()
 }
 
 /// Returns the address to listen on if none is configured: all interfaces, at the peers' port.

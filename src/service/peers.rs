@@ -1,7 +1,7 @@
 //! Turns a name that several nodes share, such as a headless Service, into their addresses.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpListener};
 
 use futures::future::join_all;
 use paxos_core::quorum::VOTERS_MAX;
@@ -12,6 +12,10 @@ use crate::service::message;
 
 /// Returns the records of `name`, or none if it cannot be resolved.
 pub(super) async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<String> {
+    if !endpoint.resolves_names() {
+        return Vec::new();
+    }
+
     match timeout(endpoint.limits().handshake_timeout, ControlEndpoint::resolve(name)).await {
         Ok(Ok(records)) => one_per_node(records),
         Ok(Err(_)) | Err(_) => Vec::new(),
@@ -68,9 +72,9 @@ async fn leads_to_several(
 
 /// Returns whether the record is an address of this machine, other than loopback.
 fn is_own_interface(record: &str) -> bool {
-    record
-        .parse()
-        .is_ok_and(|at: SocketAddr| !at.ip().is_loopback() && UdpSocket::bind((at.ip(), 0)).is_ok())
+    record.parse().is_ok_and(|at: SocketAddr| {
+        !at.ip().is_loopback() && TcpListener::bind((at.ip(), 0)).is_ok()
+    })
 }
 
 #[cfg(test)]

@@ -10,16 +10,13 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::Epoch;
 use paxos_core::port::Format;
-use paxos_storage::Wal;
-use paxos_transport_quic::{
-    ClusterCredentials, ControlEndpoint, ControlListener, QuicError, QuicOptions, QuicTransport,
-};
+use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::AdminServing;
-use crate::error::{StartError, StopReason, panic_message};
+use crate::error::{StopReason, panic_message};
 use crate::problem::{Problem, Problems};
 use crate::service::admin::serve_admin;
 use crate::service::calls::{self, HandlerSlot};
@@ -37,13 +34,12 @@ use crate::service::rotation::{self, Rotation};
 use crate::service::running::Running;
 use crate::service::startup::{self, FirstStart};
 use crate::service::state::{Phase, State};
-use crate::service::{address, bootstrap, conflict, contact, credentials, server, voters};
+use crate::service::{
+    address, bootstrap, conflict, contact, credentials, network, server, storage, voters,
+};
 use crate::settings::Settings;
 use crate::shared::Closing;
 
-const BIND_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a starting node checks whether its port is free.
-const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// The pause after the directory could not be marked.
 const MARK_PAUSE: Duration = Duration::from_secs(1);
 /// Time for the admin endpoint to report the change that removed this node.
@@ -104,7 +100,7 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
     let has_catalog = launch.has_catalog();
     let (opened, credentials) =
         blocking(move || open_directory(&given, is_host, has_catalog)).await?;
-    let (endpoint, listener) = bind(&settings, &opened, &credentials).await?;
+    let (endpoint, listener) = network::bind(&settings, &opened, &credentials).await?;
     let state = Arc::new(new_state(&settings, &opened, endpoint));
     let mut tasks = JoinSet::new();
     tasks.spawn(server::serve(Arc::clone(&state), listener));
@@ -134,26 +130,6 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
         runner.start_replica(launch).await?;
     }
     Ok((state, AbortOnDrop(tokio::spawn(runner.run(launch)).abort_handle())))
-}
-
-/// Opens the port. Waits briefly for a node that was dropped in this process to release it.
-async fn bind(
-    settings: &Settings,
-    opened: &Opened,
-    credentials: &ClusterCredentials,
-) -> Result<(ControlEndpoint, ControlListener), QuicError> {
-    let listen = opened.record.listen.as_deref().expect("opening chooses the address");
-    let members = opened.format.iter().flat_map(|format| format.membership.members());
-    let mut peers = settings.peers.clone();
-    peers.extend(members.flat_map(|member| member.addresses.clone()));
-    let deadline = Instant::now() + BIND_TIMEOUT;
-    loop {
-        let limits = settings.network.clone();
-        match ControlEndpoint::bind(listen, &peers, &opened.key, credentials.clone(), limits) {
-            Err(QuicError::InUse { .. }) if Instant::now() < deadline => sleep(POLL_PAUSE).await,
-            bound => return bound,
-        }
-    }
 }
 
 fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) -> State {
@@ -382,9 +358,12 @@ impl Runner {
         self.opened.record.origin = self.state.discovery.known().origin;
         self.opened.record.names = self.state.discovery.known().names.clone();
 
-        let (directory, record) = (Arc::clone(&self.opened.directory), self.opened.record.clone());
-        let (options, stored) = (self.settings.wal.clone(), format.clone());
-        blocking(move || directory.create_replica((&stored, &record), options, |_| Ok(()))).await?;
+        let directory = Arc::clone(&self.opened.directory);
+        let settings = self.settings.clone();
+        let record = self.opened.record.clone();
+        let stored = format.clone();
+        blocking(move || storage::create_replica(&directory, &settings, &stored, &record)).await?;
+
         let Format { cluster, replica, membership, .. } = &format;
         let verb = if membership.epoch() == Epoch::FIRST { "founded" } else { "joined" };
         tracing::info!("{verb} cluster {cluster} as {replica}");
@@ -394,16 +373,13 @@ impl Runner {
 
     async fn start_replica(&mut self, launch: Launch) -> Result<(), ServiceError> {
         let format = self.state.format.get().expect("the directory holds a replica");
-        let (log, stored, options) =
-            (self.opened.directory.log(), format.clone(), self.settings.wal.clone());
-        let open = move || Ok(Wal::open(log, &stored, options).map_err(StartError::Storage)?);
-        let storage = blocking(open).await?;
-        let links = QuicOptions::new(format, self.opened.key.clone()).control(&self.state.endpoint);
-        let transport = QuicTransport::new(links)?;
-        self.state.discovery.transport.get_or_init(|| transport.handle());
+        let storage =
+            storage::open(&self.opened.directory, &self.settings, format, launch.has_catalog())
+                .await?;
+        let transport =
+            network::transport(&self.state, &self.settings, &self.opened.key, format).await?;
 
-        let (running, groups) =
-            launch.start(&self.settings, Box::new(storage), Box::new(transport)).await?;
+        let (running, groups) = launch.start(&self.settings, storage, transport).await?;
         let state = &self.state;
         let groups = state.groups.get_or_init(|| Arc::new(groups));
         let switch = &groups.host.resources().switch;

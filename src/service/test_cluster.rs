@@ -18,7 +18,7 @@ use crate::mailbox::Control;
 use crate::remote::client::session::random_id;
 use crate::service::directory::{Directory, Record};
 use crate::service::runner::blocking;
-use crate::service::{AppNode, ServiceError, open};
+use crate::service::{AppNode, ServiceError, open, storage};
 use crate::settings::{Secret, Settings};
 
 /// Generous, because other tests may be loading the machine.
@@ -188,10 +188,10 @@ impl TestCluster {
             let group = GroupId::default();
             let membership = membership.clone();
             let format = Format { cluster, group, replica: member.id, membership };
-            let options = self.settings.wal.clone();
+            let settings = self.settings.clone();
             blocking(move || {
                 let record = Record { cluster: Some(cluster), ..Record::default() };
-                directory.create_replica((&format, &record), options, |_| Ok(()))
+                storage::create_replica(&directory, &settings, &format, &record)
             })
         });
         try_join_all(created).await.map(drop)

@@ -111,6 +111,7 @@ impl Settings {
             Kind::Advertise => {
                 address::reachable(self.advertise.insert(value.address()?))?;
             }
+            Kind::Transport => self.transport = value.carriers()?,
             Kind::ClusterName => self.cluster_name = Some(value.name()?),
             Kind::Application => self.application = Some(value.name()?),
             Kind::Codec => self.codec = value.codec()?,

@@ -2,7 +2,7 @@
 
 use paxos_core::port::StorageError;
 use paxos_core::quorum::VOTERS_MAX;
-use paxos_transport_quic::QuicError;
+use paxos_transport_quic::{Carrier, QuicError};
 
 use super::{Credentials, Settings, SettingsError, address, keys};
 use crate::error::StartError;
@@ -35,6 +35,9 @@ impl Settings {
         }
         if let Some(advertise) = &self.advertise {
             address::reachable(advertise).map_err(|why| invalid("advertise", why))?;
+        }
+        if self.transport.contains(&Carrier::TcpPlain) {
+            return Err(invalid("transport", QuicError::PlainControl.to_string()));
         }
         if let Some(Credentials::Certificates { authority, certificate, key }) = &self.credentials {
             let paths =

@@ -33,6 +33,7 @@ pub(super) enum Kind {
     ClientNames,
     Listen,
     Advertise,
+    Transport,
     ClusterName,
     Application,
     Codec,
@@ -139,6 +140,7 @@ const BASICS: &[Key] = &[
     Key { name: "tls.client_names", kind: Kind::ClientNames },
     Key { name: "listen", kind: Kind::Listen },
     Key { name: "advertise", kind: Kind::Advertise },
+    Key { name: "transport", kind: Kind::Transport },
     Key { name: "cluster_name", kind: Kind::ClusterName },
     Key { name: "application", kind: Kind::Application },
     Key {

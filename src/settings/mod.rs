@@ -24,6 +24,7 @@
 //! A key's environment variable is its name in upper case after `PAXOS_`: `election_timeout` is
 //! `PAXOS_ELECTION_TIMEOUT`, and `wal.segment_bytes` is `PAXOS_WAL_SEGMENT_BYTES`.
 
+mod adapters;
 mod address;
 mod apply;
 mod check;
@@ -46,8 +47,9 @@ use std::path::{Path, PathBuf};
 use paxos_core::config::Config;
 use paxos_core::quorum::VOTERS_MAX;
 use paxos_storage::WalOptions;
-use paxos_transport_quic::Limits;
+use paxos_transport_quic::{Carrier, Limits};
 
+use self::adapters::Adapters;
 use self::apply::Origins;
 pub use self::error::SettingsError;
 pub use self::secret::Secret;
@@ -81,6 +83,9 @@ pub struct Settings {
     pub listen: Option<String>,
     /// The address that other nodes dial to reach this one, if it is not in `peers`.
     pub advertise: Option<String>,
+    /// The protocols to listen on and to dial, the preferred one first. With only TCP, no UDP socket
+    /// is opened. Default empty: those that the directory last ran with, or else QUIC.
+    pub transport: Vec<Carrier>,
     /// The cluster's name. Nodes, directories and remote clients with different names stay apart.
     pub cluster_name: Option<String>,
     /// The application's name, which is checked like `cluster_name`.
@@ -119,6 +124,7 @@ pub struct Settings {
     pub host: HostOptions,
     /// The number of voters of a group that this host creates, if there are enough hosts. Default 3.
     pub group_replicas: usize,
+    pub(crate) adapters: Adapters,
     pub(crate) origins: Origins,
 }
 
@@ -197,6 +203,7 @@ impl Default for Settings {
             client_names: Vec::new(),
             listen: None,
             advertise: None,
+            transport: Vec::new(),
             cluster_name: None,
             application: None,
             expected_peers: 0,
@@ -215,6 +222,7 @@ impl Default for Settings {
             remote: ServeOptions::default(),
             host: HostOptions::default(),
             group_replicas: 3,
+            adapters: Adapters::default(),
             origins: Origins::default(),
         }
     }

@@ -6,6 +6,7 @@ use core::time::Duration;
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
+use paxos_transport_quic::Carrier;
 
 use super::error::quoted;
 use super::{AdminSocket, Codec};
@@ -137,6 +138,16 @@ impl Value {
         codecs
             .find(|codec| self.is_one_of(&[codec.name()]))
             .ok_or_else(|| self.expected("\"cbor\" or \"postcard\""))
+    }
+
+    /// Converts a list, or text with commas.
+    pub(super) fn carriers(&self) -> Result<Vec<Carrier>, String> {
+        let parse = |name: &String| {
+            name.to_ascii_lowercase().parse().ok().filter(|carrier| *carrier != Carrier::TcpPlain)
+        };
+        let names = self.addresses().ok().filter(|names| !names.is_empty());
+        let carriers = names.and_then(|names| names.iter().map(parse).collect());
+        carriers.ok_or_else(|| self.expected("\"quic\", \"tcp\" or \"quic,tcp\""))
     }
 
     pub(super) fn field_names(&self) -> Result<Vec<String>, String> {

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A request is sent once. The transport must not duplicate frames, and QUIC does not.
+//! - A request is sent once. If the transport duplicates it, the copy is dropped.
 //! - A frame names the incarnations of both hosts, and any other incarnation drops it.
 //! - Calls use the log lane, where they take turns like one more group, so they delay no heartbeat.
 
@@ -16,6 +16,7 @@ use paxos_core::port::Sent;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::switch::Switch;
+use crate::switch::duplicates::SeenRequests;
 use crate::switch::state::State;
 use crate::wire::call_frame::{CallFrame, CallKind, HEADER_BYTES};
 
@@ -86,6 +87,8 @@ pub(super) struct Calls {
     pending: BTreeMap<ReplicaId, BTreeMap<u64, oneshot::Sender<Answer>>>,
     /// The frames that wait for each peer's lane, and their total size.
     backlogs: BTreeMap<ReplicaId, (VecDeque<CallFrame>, usize)>,
+    /// The recent requests of each peer's latest incarnation.
+    seen: BTreeMap<ReplicaId, (Incarnation, SeenRequests)>,
     server: Option<mpsc::UnboundedSender<Incoming>>,
     serving: Arc<Semaphore>,
 }
@@ -96,6 +99,7 @@ impl Calls {
             last_number: 0,
             pending: BTreeMap::new(),
             backlogs: BTreeMap::new(),
+            seen: BTreeMap::new(),
             server: None,
             serving: Arc::new(Semaphore::new(SERVING_BYTES_MAX)),
         }
@@ -115,6 +119,16 @@ impl Calls {
     pub(super) fn on_down(&mut self, peer: ReplicaId) {
         self.fail(peer);
         self.backlogs.remove(&peer);
+    }
+
+    /// Records a request, and returns whether it is new.
+    fn note_request(&mut self, peer: ReplicaId, request: &CallFrame) -> bool {
+        let none_seen = || (request.sender, SeenRequests::default());
+        let (incarnation, seen) = self.seen.entry(peer).or_insert_with(none_seen);
+        if *incarnation < request.sender {
+            (*incarnation, *seen) = none_seen();
+        }
+        *incarnation == request.sender && seen.insert(request.number)
     }
 
     fn backlog_bytes(&self, peer: ReplicaId) -> usize {
@@ -268,6 +282,10 @@ impl State {
             }
             return;
         }
+        if !self.calls.note_request(from, &frame) {
+            return;
+        }
+
         let weight = u32::try_from(frame.body.len().max(REQUEST_BYTES_MIN)).unwrap_or(u32::MAX);
         let permit = Arc::clone(&self.calls.serving).try_acquire_many_owned(weight);
         let (refusal, request) = match (&self.calls.server, permit) {

@@ -16,6 +16,7 @@
     allow(dead_code, unreachable_pub, reason = "only `open_host` calls")
 )]
 mod calls;
+mod duplicates;
 mod lanes;
 mod pacer;
 mod port;

@@ -1,5 +1,7 @@
 //! Checks that the node's modules import only from lower layers, as ARCHITECTURE.md lists them.
 
+use std::collections::BTreeSet;
+
 use crate::source::{all, assert_none, identifiers, quoted, read, table_rows};
 
 /// Returns the top-level modules of `src/`, lowest first.
@@ -30,4 +32,47 @@ fn node_modules_import_only_from_lower_layers() {
         }
     }
     assert_none(&faults, "a module imports from a higher layer");
+}
+
+/// Returns the first segment of each path that starts with `crate::` or is in `crate::{..}`.
+fn imported_names(code: &str) -> impl Iterator<Item = &str> {
+    code.split("crate::").skip(1).flat_map(|rest| {
+        let paths = match rest.strip_prefix('{') {
+            Some(group) => group.split(';').next().unwrap().split(',').collect(),
+            None => vec![rest],
+        };
+        paths.into_iter().filter_map(|path| identifiers(path).next())
+    })
+}
+
+#[test]
+fn transport_modules_have_no_import_cycle() {
+    let mut imports = BTreeSet::new();
+    for source in all() {
+        let Some(path) = source.path.strip_prefix("paxos-transport-quic/src/") else { continue };
+        let module = path.split(['/', '.']).next().unwrap();
+        let lines = source.code().map(|(_, line)| line);
+        let code: String = lines.take_while(|line| line != "mod tests {").collect();
+        // In a file at the top level, `super` is the crate.
+        let code = if path.contains('/') { code } else { code.replace("super::", "crate::") };
+
+        for name in imported_names(&code).filter(|name| *name != module) {
+            assert!(name.starts_with(char::is_lowercase), "{path}: import {name} from its module");
+            imports.insert((module.to_owned(), name.to_owned()));
+        }
+    }
+    assert!(imports.len() > 100, "found only {} imports", imports.len());
+
+    // Within a cycle, every module both imports and is imported.
+    loop {
+        let before = imports.len();
+        let (importers, imported): (BTreeSet<_>, BTreeSet<_>) = imports.iter().cloned().unzip();
+        imports.retain(|(from, to)| imported.contains(from) && importers.contains(to));
+        if imports.len() == before {
+            break;
+        }
+    }
+
+    let faults: Vec<_> = imports.iter().map(|(from, to)| format!("{from} imports {to}")).collect();
+    assert_none(&faults, "the transport's modules import each other");
 }

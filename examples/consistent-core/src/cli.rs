@@ -17,7 +17,7 @@ Given etcd's flags or ETCD_* variables, or installed under the name `etcd`, the 
 
 const RUN_HELP: &str = "\
 Each flag is also a variable: --data-dir is ETCD_DATA_DIR. etcd's other flags and variables are
-refused. Members talk to each other over UDP.";
+refused. Members talk to each other over UDP, or over TCP with PAXOS_TRANSPORT=tcp.";
 
 const DEMO_DIR: &str = "consistent-core-data";
 const PORT_DEFAULT: u16 = 2379;

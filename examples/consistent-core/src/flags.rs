@@ -31,7 +31,7 @@ pub(crate) struct Flags {
     /// Where to serve only metrics and health checks
     #[arg(long, value_name = "URLS")]
     pub(crate) listen_metrics_urls: Option<List<Url>>,
-    /// Where to listen for other members, on UDP [default: the advertised peer URL]
+    /// Where to listen for other members [default: the advertised peer URL]
     #[arg(long, value_name = "URL")]
     pub(crate) listen_peer_urls: Option<List<Url>>,
     /// Where other members reach this one [default: NAME's entry in --initial-cluster]

@@ -1,7 +1,7 @@
 //! Control connections: authenticated streams between processes that need not be members.
 //!
 //! A host uses them to found or join a cluster before it has a replica id, and to reach other nodes
-//! afterwards. They share the replicas' UDP port, and are authenticated by [`ClusterCredentials`]
+//! afterwards. They share the replicas' port, and are authenticated by [`ClusterCredentials`]
 //! instead of the membership's pins.
 //!
 //! # Invariants
@@ -11,7 +11,9 @@
 //! - Credentials never grant a replica link, and a pinned key never grants a control connection.
 
 mod caller;
+mod options;
 mod recheck;
+mod stream;
 
 use core::fmt;
 use std::net::SocketAddr;
@@ -23,13 +25,15 @@ use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig};
 use quinn::{ClientConfig, Connection, Endpoint, VarInt};
-use rustls::pki_types::UnixTime;
-use tokio::sync::{Semaphore, mpsc};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 pub use self::caller::Caller;
-use self::recheck::Recheck;
+pub use self::options::ControlOptions;
+use self::recheck::{ConnectionHandle, Recheck};
+use crate::carrier::Carrier;
 use crate::client::Stream;
 use crate::closable::Sockets;
 use crate::close::Close;
@@ -40,7 +44,9 @@ use crate::expiry::ExpiryWatch;
 use crate::handshakes::Handshakes;
 use crate::identity::Identity;
 use crate::limits::Limits;
+use crate::port::{Port, Route};
 use crate::send_errors::SendErrors;
+use crate::stream_carrier::BoxFuture;
 use crate::tls::{self, Trust};
 use crate::wire::Code;
 use crate::{bind, connection, dial, resolve};
@@ -50,7 +56,7 @@ const CONNECTIONS_MAX: usize = 1024;
 /// The most streams that wait to be accepted.
 const BACKLOG: usize = 16;
 
-type Dialled = Result<(Connection, Stream), Close>;
+type Dialled = Result<(ConnectionHandle, Box<dyn ClientLink>), Close>;
 
 /// Dials control connections and, if created by [`ControlEndpoint::bind`], accepts them. Cheap to
 /// clone.
@@ -62,7 +68,10 @@ pub struct ControlEndpoint(Arc<Shared>);
 
 struct Shared {
     admission: Arc<Admission>,
+    /// Empty without QUIC.
     endpoints: Vec<Endpoint>,
+    /// Tells the other side which TCP sockets are from one process, as the UDP port does for QUIC.
+    dialer_id: u64,
     send_errors: SendErrors,
     /// Taken by the transport.
     sockets: Mutex<Option<Sockets>>,
@@ -76,6 +85,7 @@ struct Shared {
 pub(crate) struct Admission {
     credentials: ClusterCredentials,
     limits: Limits,
+    port: Arc<Port>,
     /// Permits for the connections of clients, and of nodes.
     connections: [Arc<Semaphore>; 2],
     streams: mpsc::Sender<ControlStream>,
@@ -142,12 +152,35 @@ impl ControlEndpoint {
         credentials: ClusterCredentials,
         limits: Limits,
     ) -> Result<(Self, ControlListener), QuicError> {
-        let (own, others) = (ReplicaId::new(1), ReplicaId::new(2));
-        let peers = peers.iter().filter(|peer| *peer != address).cloned().collect();
-        let members = [(own, vec![address.to_owned()]), (others, peers)].into();
-        let (this, listener) =
-            Self::open(&bind::reachable(address, own, &members), credentials, limits)?;
+        Self::bind_with(address, peers, identity, credentials, ControlOptions::new(limits))
+    }
+
+    /// Like [`ControlEndpoint::bind`], with a choice of carriers.
+    pub fn bind_with(
+        address: &str,
+        peers: &[String],
+        identity: &Identity,
+        credentials: ClusterCredentials,
+        options: ControlOptions,
+    ) -> Result<(Self, ControlListener), QuicError> {
+        let port = options.port()?;
+        let ip_address = if port.resolves_names() {
+            let own = ReplicaId::new(1);
+            let peers = peers.iter().filter(|peer| *peer != address).cloned().collect();
+            let members = [(own, vec![address.to_owned()]), (ReplicaId::new(2), peers)].into();
+            bind::reachable(address, own, &members)
+        } else {
+            address.to_owned()
+        };
+        let (this, listener) = Self::open(&ip_address, credentials, port, options.limits)?;
         let Shared { admission, endpoints, acceptors, .. } = &*this.0;
+
+        let handler = stream::handler(admission, identity)?;
+        admission.port.control.get_or_init(|| handler);
+        if this.has_carrier(Carrier::Tcp) {
+            admission.port.listen(address, &ip_address)?;
+        }
+
         // Replicas that dial too early complete the handshake and are told to try again. Failing it
         // would make them report a wrong key.
         let trust = Trust::Deferred(admission.credentials.clone());
@@ -164,29 +197,46 @@ impl ControlEndpoint {
 
     /// Creates an endpoint that only dials, from a port that the system chooses.
     pub fn dialer(credentials: ClusterCredentials, limits: Limits) -> Result<Self, QuicError> {
-        Ok(Self::open("[::]:0", credentials, limits)?.0)
+        Self::dialer_with(credentials, ControlOptions::new(limits))
+    }
+
+    /// Like [`ControlEndpoint::dialer`], with a choice of carriers.
+    pub fn dialer_with(
+        credentials: ClusterCredentials,
+        options: ControlOptions,
+    ) -> Result<Self, QuicError> {
+        Ok(Self::open("[::]:0", credentials, options.port()?, options.limits)?.0)
     }
 
     fn open(
         address: &str,
         credentials: ClusterCredentials,
+        port: Port,
         limits: Limits,
     ) -> Result<(Self, ControlListener), QuicError> {
-        limits.check()?;
         tokio::runtime::Handle::try_current().map_err(|_| QuicError::NoRuntime)?;
         let send_errors = SendErrors::new();
         let sockets = Sockets::new(send_errors.runtime());
         let open = |socket| endpoint::endpoint(socket, &limits, Some(sockets.runtime()));
-        let endpoints = bind::udp(address)?.into_iter().map(open).collect::<Result<_, _>>()?;
+        let udp = if port.has(Carrier::Quic) { bind::udp(address)? } else { Vec::new() };
+        let endpoints = udp.into_iter().map(open).collect::<Result<_, _>>()?;
+
         let watch = || ExpiryWatch::start(credentials.identity(), "this process".to_owned());
         let expiry = credentials.derived().is_none().then(watch);
         let (streams, accepted) = mpsc::channel(BACKLOG);
         let connections = [(); 2].map(|()| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-        let admission =
-            Admission { credentials, limits, connections, streams, warned: Mutex::default() };
+        let admission = Admission {
+            credentials,
+            limits,
+            port: Arc::new(port),
+            connections,
+            streams,
+            warned: Mutex::default(),
+        };
         let shared = Shared {
             admission: Arc::new(admission),
             endpoints,
+            dialer_id: tls::random().map_err(QuicError::tls)? as u64,
             send_errors,
             sockets: Mutex::new(Some(sockets)),
             acceptors: Mutex::default(),
@@ -195,9 +245,24 @@ impl ControlEndpoint {
         Ok((Self(Arc::new(shared)), ControlListener(accepted)))
     }
 
-    /// Returns the address of the first socket.
+    /// Returns the address of the first socket, or `None` with only a custom carrier.
     pub fn local_addr(&self) -> Option<SocketAddr> {
-        self.0.endpoints.first()?.local_addr().ok()
+        let udp = self.0.endpoints.first().and_then(|endpoint| endpoint.local_addr().ok());
+        udp.or(self.port().tcp_address())
+    }
+
+    /// Returns whether it is configured with `carrier`. A custom one counts as TCP.
+    pub fn has_carrier(&self, carrier: Carrier) -> bool {
+        self.port().has(carrier)
+    }
+
+    /// Returns whether addresses are looked up in DNS, which they are not for a custom carrier.
+    pub fn resolves_names(&self) -> bool {
+        self.port().resolves_names()
+    }
+
+    pub(crate) fn port(&self) -> &Arc<Port> {
+        &self.0.admission.port
     }
 
     /// Returns the credentials, so that they can be renewed.
@@ -211,7 +276,7 @@ impl ControlEndpoint {
     }
 
     /// Opens a stream to the process at `address` (`host:port`), trying all of the host's IP
-    /// addresses at once. The other side sees the stream once something is written to it.
+    /// addresses. The other side may not see the stream before something is written to it.
     pub async fn connect(&self, address: &str) -> Result<Box<dyn ClientLink>, DialError> {
         let credentials = self.credentials();
         let recheck = Recheck::new(credentials, Some(bind::host_of(address)));
@@ -219,7 +284,7 @@ impl ControlEndpoint {
             self.dial(credentials, address).await.map_err(|close| DialError(close.text))?;
 
         tokio::spawn(recheck.run(connection));
-        Ok(Box::new(stream))
+        Ok(stream)
     }
 
     /// Finds out whether the node at `address` still has the previous secret, even if that is not
@@ -229,7 +294,7 @@ impl ControlEndpoint {
         let (connection, stream) =
             self.dial(&credentials, address).await.map_err(|close| DialError(close.text))?;
 
-        let certificates = connection::certificates_of(&connection).unwrap_or_default();
+        let certificates = connection.certificates;
         let no_key = || DialError("it presented no key".to_owned());
         let (first, key) = certificates.first().zip(stream.key()).ok_or_else(no_key)?;
         let verified = credentials.policy().verify_node((first, &[]), UnixTime::now(), None);
@@ -247,11 +312,34 @@ impl ControlEndpoint {
     }
 
     async fn dial_as(&self, credentials: &ClusterCredentials, address: &str) -> Dialled {
-        let remotes = resolve::lookup(address).await;
-        let remotes = remotes
-            .map_err(|error| Close::lost(format!("its name cannot be resolved: {error}")))?;
-        let config = self.client_config(credentials.clone(), address);
+        let trust = Trust::Node { credentials: credentials.clone(), host: bind::host_of(address) };
+        let config = tls::dial_tls(credentials.identity(), trust, tls::ALPN_CONTROL);
         let config = config.map_err(|error| Close::lost(error.to_string()))?;
+
+        // Boxed, so that the futures of all callers stay small.
+        let dialling: BoxFuture<'_, _> =
+            Box::pin(self.port().dial(address, |route| self.dial_route(config.clone(), route)));
+        dialling.await
+    }
+
+    async fn dial_route(&self, config: rustls::ClientConfig, route: Route<'_>) -> Dialled {
+        let dialled = match route {
+            Route::Quic(remotes) => self.dial_quic(config, remotes).await,
+            Route::Stream(target) => stream::dial(&self.0, config, target).await,
+        };
+        dialled.map_err(|mut close| {
+            if close.by_peer && close.is_refusal() {
+                close.text = format!("it refused this process, saying: {}", close.text);
+            }
+            close
+        })
+    }
+
+    async fn dial_quic(&self, config: rustls::ClientConfig, remotes: Vec<SocketAddr>) -> Dialled {
+        let crypto =
+            QuicClientConfig::try_from(config).map_err(|error| Close::lost(error.to_string()))?;
+        let mut config = ClientConfig::new(Arc::new(crypto));
+        config.transport_config(endpoint::transport_config(self.limits(), Purpose::Client));
 
         let mut attempts = JoinSet::new();
         for remote in remotes {
@@ -278,22 +366,9 @@ impl ControlEndpoint {
     /// Closes the sockets now, unless a transport has taken them.
     pub fn close(&self) {
         self.stop_accepting();
-        drop(lock(&self.0.sockets).take());
-    }
-
-    fn client_config(
-        &self,
-        credentials: ClusterCredentials,
-        address: &str,
-    ) -> Result<ClientConfig, rustls::Error> {
-        let identity = credentials.identity().clone();
-        let trust = Trust::Node { credentials, host: bind::host_of(address) };
-        let crypto =
-            QuicClientConfig::try_from(tls::dial_tls(&identity, trust, tls::ALPN_CONTROL)?);
-        let crypto = crypto.map_err(|error| rustls::Error::General(error.to_string()))?;
-        let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(endpoint::transport_config(self.limits(), Purpose::Client));
-        Ok(config)
+        if lock(&self.0.sockets).take().is_some() {
+            self.port().close();
+        }
     }
 
     /// Gives the sockets to a transport. Fails if they were closed or given away before.
@@ -316,21 +391,18 @@ impl Shared {
             dial::connect_to(&self.endpoints, &self.send_errors, limits, config, remote).await?;
         // The other side allows a stream only once it has accepted this side's certificate.
         let streams = timeout(limits.handshake_timeout, connection.open_bi()).await;
-        let streams = streams.map_err(|_| Close::lost("timed out opening a stream"))?;
-        let streams = streams.map_err(Close::from).map_err(|mut close| {
-            if close.by_peer && close.is_refusal() {
-                close.text = format!("it refused this process, saying: {}", close.text);
-            }
-            close
-        })?;
+        let streams = streams.map_err(|_| Close::lost("timed out opening a stream"))??;
+
         let key = connection::key_of(&connection);
-        Ok((connection.clone(), Stream::new(connection, streams, key, None)))
+        let stream = Stream::new(connection.clone(), streams, key, None);
+        Ok((ConnectionHandle::of_quic(connection), Box::new(stream)))
     }
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
         lock(&self.acceptors).iter().for_each(AbortHandle::abort);
+        self.admission.port.close();
     }
 }
 
@@ -358,21 +430,31 @@ impl Admission {
         }
     }
 
-    async fn admit(&self, connection: &Connection) -> Result<ControlStream, Close> {
-        let certificates = connection::certificates_of(connection).unwrap_or_default();
+    /// Checks a caller's certificates, and takes a permit for its connection.
+    fn check(&self, certificates: &[CertificateDer<'_>]) -> Result<OwnedSemaphorePermit, Close> {
         let chain = certificates.split_first();
         let chain = chain.ok_or_else(|| Close::ours(Code::Key, "it presented no key"))?;
-        let recheck = Recheck::new(&self.credentials, None);
         let is_node = self.credentials.verify_caller(chain, UnixTime::now());
         let is_node = is_node.map_err(|why| Close::ours(Code::Key, why.to_string()))?;
+
         let permit = Arc::clone(&self.connections[usize::from(is_node)]).try_acquire_owned();
-        let permit = permit.map_err(|_| Close::ours(Code::Shutdown, "too many connections"))?;
-        tokio::spawn(recheck.run(connection.clone()));
+        permit.map_err(|_| Close::ours(Code::Shutdown, "too many connections"))
+    }
+
+    async fn admit(&self, connection: &Connection) -> Result<ControlStream, Close> {
+        let handle = ConnectionHandle::of_quic(connection.clone());
+        let certificates = handle.certificates.clone();
+        let recheck = Recheck::new(&self.credentials, None);
+        let permit = self.check(&certificates)?;
+
+        tokio::spawn(recheck.run(handle));
         tokio::spawn(refuse_lanes(connection.clone()));
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
         let opened = timeout(self.limits.handshake_timeout, connection.accept_bi()).await;
         let streams = opened.map_err(|_| Close::lost("no stream was opened in time"))??;
-        let (key, guard) = (connection::key_of(connection), (permit, Box::new(()) as _));
+
+        let key = connection::key_of(connection);
+        let guard = (permit, Box::new(()) as _);
         let link = Box::new(Stream::new(connection.clone(), streams, key, Some(guard)));
         let caller = Caller { credentials: self.credentials.clone(), certificates };
         Ok(ControlStream { link, caller })

@@ -18,16 +18,16 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
-use socket2::{SockRef, TcpKeepalive};
+use socket2::TcpKeepalive;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use super::Socket;
-use super::connect;
 use super::record::{self, BODY_MAX, Kind};
+use super::{Socket, Target, connect};
 use crate::admission::{ConnectionGuard, Credentials, SharedClients};
 use crate::bind;
 use crate::close::{Close, GONE};
@@ -38,7 +38,7 @@ use crate::tls::{self, SharedRoster, Trust};
 use crate::wire::Code;
 
 /// The node's first bytes.
-const WELCOME: [u8; 4] = *b"PXC\x01";
+pub(crate) const WELCOME: [u8; 4] = *b"PXC\x01";
 /// The time allowed for the last bytes to arrive.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -46,7 +46,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Stream {
     line: Arc<Mutex<LinkState>>,
     key: KeyPin,
-    remote: SocketAddr,
+    pub(crate) remote: String,
 }
 
 /// Closes a link from outside, even while its owner is busy.
@@ -73,6 +73,8 @@ struct LinkState {
     runtime: Handle,
     /// Counts against the listener's limit until the socket is closed.
     guard: Option<ConnectionGuard>,
+    /// Dropped when the link is closed.
+    observer: Option<oneshot::Sender<()>>,
 }
 
 /// Connects to the node of a replica at one of its addresses.
@@ -86,22 +88,20 @@ pub(crate) async fn dial(
     let config = tls::client_tls(identity, roster, replica, tls::ALPN_TCP_CLIENT);
     let config = config.map_err(|error| Close::lost(error.to_string()))?;
     let dialling = async {
-        let stream = TcpStream::connect(remote).await?;
+        let stream = Target::Tcp(remote).connect().await?;
         watch(&stream, limits);
-        let (mut socket, key) = connect::secure(stream, config).await?;
+        let (mut socket, certificates) = connect::secure(stream, config).await?;
         let mut welcome = [0; WELCOME.len()];
         socket.read_exact(&mut welcome).await?;
-        Ok((socket, key, welcome))
+        Ok((socket, certificates, welcome))
     };
-    let late = |_| Close::lost("no answer: is it running, and is TCP open between here and there?");
+    let late = |_| Target::Tcp(remote).timed_out();
     let dialled = timeout(limits.handshake_timeout, dialling).await.map_err(late)?;
-    let (socket, key, welcome) = dialled.map_err(|error: io::Error| refused(&error))?;
+    let (socket, certificates, welcome) = dialled.map_err(|error: io::Error| refused(&error))?;
     if welcome != WELCOME {
         return Err(Close::ours(Code::Version, "the node speaks another version of this protocol"));
     }
-    let stream = Stream { line: Arc::new(Mutex::new(LinkState::new())), key: key?, remote };
-    stream.begin(socket, None)?;
-    Ok(stream)
+    Ok(Stream::new(socket, connect::key_of(Some(&certificates))?, remote.to_string(), None))
 }
 
 /// Converts a dial error. An alert that names no certificate problem means an unknown key.
@@ -141,13 +141,13 @@ impl Acceptor {
     /// Accepts the next socket.
     pub(crate) async fn next(&self) -> Accepted {
         let (stream, remote) = connect::next(&self.listener).await;
-        Accepted { stream, remote, tls: self.tls.clone() }
+        Accepted { stream: Box::new(stream), remote, tls: self.tls.clone() }
     }
 }
 
 /// An accepted socket, before the TLS handshake.
 pub(crate) struct Accepted {
-    stream: TcpStream,
+    stream: Socket,
     pub(crate) remote: SocketAddr,
     tls: TlsAcceptor,
 }
@@ -181,7 +181,7 @@ impl Authenticated {
         let guard = admit(CloseHandle(Arc::downgrade(&line)))?;
         self.socket.write_all(&WELCOME).await.map_err(lost)?;
         self.socket.flush().await.map_err(lost)?;
-        let stream = Stream { line, key: self.credentials.pin, remote: self.remote };
+        let stream = Stream { line, key: self.credentials.pin, remote: self.remote.to_string() };
         stream.begin(self.socket, Some(guard))?;
         Ok(stream)
     }
@@ -192,8 +192,8 @@ impl Authenticated {
 const UNREAD_TIMES: u32 = 4;
 
 /// Enables TCP keepalive and timeouts, so that the kernel closes a dead connection.
-fn watch(stream: &TcpStream, limits: &Limits) {
-    let socket = SockRef::from(stream);
+pub(crate) fn watch(socket: &Socket, limits: &Limits) {
+    let Some(socket) = connect::options_of(socket) else { return };
     let whole_seconds = |time: Duration| Duration::from_secs(time.as_secs().max(1));
     let asking = TcpKeepalive::new()
         .with_time(whole_seconds(limits.keep_alive))
@@ -239,6 +239,7 @@ impl LinkState {
             holder: None,
             runtime: Handle::current(),
             guard: None,
+            observer: None,
         }
     }
 
@@ -323,6 +324,7 @@ impl LinkState {
     /// Sends the pending records and the close reason in the background.
     fn close(&mut self, code: Code, reason: &str) {
         self.ended.get_or_insert_with(|| reason.to_owned());
+        self.observer = None;
         let Some(mut socket) = self.socket.take() else { return };
         let (out, last) = (core::mem::take(&mut self.out), record::close(code, reason));
         let guard = self.guard.take();
@@ -348,6 +350,23 @@ impl LinkState {
 }
 
 impl Stream {
+    pub(crate) fn new(
+        socket: Socket,
+        key: KeyPin,
+        remote: String,
+        guard: Option<ConnectionGuard>,
+    ) -> Self {
+        let state = LinkState { socket: Some(socket), guard, ..LinkState::new() };
+        Self { line: Arc::new(Mutex::new(state)), key, remote }
+    }
+
+    /// Returns a handle that closes the link, and a channel that ends when it is closed.
+    pub(crate) fn observe(&self) -> (CloseHandle, oneshot::Receiver<()>) {
+        let (observer, closed) = oneshot::channel();
+        lock(&self.line).observer = Some(observer);
+        (CloseHandle(Arc::downgrade(&self.line)), closed)
+    }
+
     /// Attaches the socket, unless the link was already closed.
     fn begin(&self, socket: Socket, guard: Option<ConnectionGuard>) -> Result<(), Close> {
         let mut line = lock(&self.line);
@@ -377,7 +396,7 @@ impl ClientLink for Stream {
     }
 
     fn remote(&self) -> String {
-        self.remote.to_string()
+        self.remote.clone()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Connections over TCP, with one socket per lane.
+//! Connections over TCP or a custom carrier, with one socket per lane.
 //!
 //! This module writes, `receive` reads, `record` defines the format, and `connect` does the
 //! handshake.
@@ -16,6 +16,8 @@ mod connect;
 pub mod fuzzing;
 mod receive;
 mod record;
+mod reverse;
+mod target;
 
 use core::fmt;
 use core::time::Duration;
@@ -27,27 +29,25 @@ use bytes::Bytes;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::Lane;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, WriteHalf};
+use tokio::io::{AsyncWriteExt as _, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::timeout;
 
-pub(crate) use self::connect::{Acceptor, dial, listen};
+pub(crate) use self::connect::{
+    Acceptor, Pairing, adopt, dial, key_of, listen, next, read_answer, refuse, secure, tune,
+};
 pub(crate) use self::receive::RecvStream;
+pub(crate) use self::reverse::{ReverseSockets, TAKEN};
+pub(crate) use self::target::{NO_ADDRESS, Target};
 use crate::close::Close;
 use crate::endpoint::Purpose;
 use crate::limits::Limits;
+use crate::stream_carrier::Socket;
 use crate::wire::Code;
 
 /// The time limit for sending the close reason on one socket.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// A socket, with or without TLS.
-trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
-
-type Socket = Box<dyn Duplex>;
 
 /// A connection's close state, shared by its handles and readers.
 #[derive(Debug)]
@@ -354,7 +354,7 @@ impl Registry {
         self.entries.lock().expect("no holder of this lock panics")
     }
 
-    fn enter(self: &Arc<Self>) -> Registration {
+    pub(crate) fn enter(self: &Arc<Self>) -> Registration {
         let mut entries = self.lock();
         entries.next += 1;
         let number = entries.next;

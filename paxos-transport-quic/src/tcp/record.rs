@@ -32,6 +32,9 @@ pub(super) const OPENING_LEN: usize = 24;
 /// The reply: `"PXT" | u8 lane`.
 pub(super) const WELCOME_LEN: usize = 4;
 
+/// Replaces the reply if the socket is not accepted. A close record follows.
+pub(super) const REFUSAL: [u8; WELCOME_LEN] = *b"PXR\x01";
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Kind {
     /// Bytes of the stream.

@@ -15,7 +15,7 @@ use super::groups::kinds;
 use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, waits_because};
 use crate::service::credentials::resolve;
 use crate::service::message::{Request, call, describe, failure};
-use crate::service::{AppClient, AppNode, connect, open, open_host};
+use crate::service::{AppClient, AppNode, connect, network, open, open_host};
 use crate::settings::{Secret, Settings};
 
 /// Starts a cluster whose only member is at the first address.
@@ -33,7 +33,7 @@ pub(super) async fn connected(settings: &Settings) -> AppClient<Words> {
 
 pub(super) fn dialer(settings: &Settings) -> ControlEndpoint {
     let (credentials, _) = resolve(settings, None, &Identity::generate().unwrap()).unwrap();
-    ControlEndpoint::dialer(credentials, settings.network.clone()).unwrap()
+    ControlEndpoint::dialer_with(credentials, network::options(settings)).unwrap()
 }
 
 /// Waits until the first node refuses a request for a reason that contains `expected`.

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod access;
+mod adapters;
 mod audits;
 mod bootstrap;
 mod calls;
@@ -19,6 +20,7 @@ mod mistakes;
 mod rollouts;
 mod snapshots;
 mod test_cluster;
+mod transports;
 
 use core::time::Duration;
 use std::collections::HashMap;

@@ -81,7 +81,8 @@ pub(crate) struct RunOptions {
     /// A write takes at least twice as long. If a clock is further off, reads may be stale.
     #[arg(long, value_name = "DURATION", value_parser = clock_bound)]
     clock_bound: Duration,
-    /// Listen for peers on this UDP address [default: all interfaces, at the port of --peers]
+    /// Listen for peers at this address, on UDP unless `PAXOS_TRANSPORT=tcp`
+    /// [default: all interfaces, at the port of --peers]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     listen: Option<String>,
     /// Listen for Redis clients, which are not authenticated [default: as last time, or

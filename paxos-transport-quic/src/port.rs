@@ -1,0 +1,271 @@
+//! The carriers of a control endpoint, which a transport on that endpoint shares.
+//!
+//! A port accepts TCP or custom sockets and dispatches them by ALPN, and it chooses the routes over
+//! which an address is dialled.
+//!
+//! # Invariants
+//!
+//! - It listens only on the configured carriers.
+//! - Once [`Port::close`] returns, its listeners are closed and it dials nothing.
+//! - Handshakes are limited in time and in number.
+
+use core::fmt;
+use core::future::poll_fn;
+use core::task::Poll;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use rustls::ServerConfig;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
+
+use crate::carrier::Carrier;
+use crate::close::Close;
+use crate::error::QuicError;
+use crate::handshakes::Handshakes;
+use crate::limits::Limits;
+use crate::stream_carrier::{BoxFuture, CustomCarrier, Socket};
+use crate::tcp::{self, NO_ADDRESS, ReverseSockets, Target};
+use crate::{bind, dial, resolve, tls};
+
+/// Completes the handshake of a socket, within a time limit of its own.
+pub(crate) type Handler = Box<dyn Fn(Incoming) -> BoxFuture<'static, ()> + Send + Sync>;
+
+pub(crate) struct Port {
+    /// Not empty, and in the order of preference.
+    carriers: Vec<Carrier>,
+    /// Takes the place of TCP.
+    custom: Option<CustomCarrier>,
+    limits: Limits,
+    handshakes: Arc<Handshakes>,
+    /// Takes control connections, and all others until `replicas` is set.
+    pub(crate) control: OnceLock<Handler>,
+    pub(crate) replicas: OnceLock<Handler>,
+    pub(crate) reverse: ReverseSockets,
+    /// The accept loops. They are not tasks, because aborting a task frees its listener only later.
+    listeners: Mutex<Vec<BoxFuture<'static, ()>>>,
+    tcp_address: OnceLock<SocketAddr>,
+    is_closed: watch::Sender<bool>,
+}
+
+/// An accepted socket whose TLS `ClientHello` has arrived.
+pub(crate) struct Incoming {
+    handshake: StartHandshake<Socket>,
+    pub(crate) remote: SocketAddr,
+}
+
+impl Incoming {
+    pub(crate) fn asks_for(&self, protocol: &[u8]) -> bool {
+        let hello = self.handshake.client_hello();
+        hello.alpn().is_some_and(|mut offered| offered.any(|name| name == protocol))
+    }
+
+    pub(crate) async fn secure(
+        self,
+        config: Arc<ServerConfig>,
+    ) -> Result<TlsStream<Socket>, Close> {
+        self.handshake.into_stream(config).await.map_err(|error| Close::of_socket(&error))
+    }
+}
+
+/// One way to reach an address.
+pub(crate) enum Route<'a> {
+    /// QUIC, at any of the name's IP addresses.
+    Quic(Vec<SocketAddr>),
+    Stream(Target<'a>),
+}
+
+impl fmt::Debug for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Port").field("carriers", &self.carriers).finish_non_exhaustive()
+    }
+}
+
+impl Port {
+    pub(crate) fn new(
+        carriers: Vec<Carrier>,
+        custom: Option<CustomCarrier>,
+        limits: Limits,
+    ) -> Self {
+        Self {
+            carriers,
+            custom,
+            // A connection has at most two sockets.
+            handshakes: Handshakes::new(limits.handshakes_max.saturating_mul(2)),
+            limits,
+            control: OnceLock::new(),
+            replicas: OnceLock::new(),
+            reverse: ReverseSockets::default(),
+            listeners: Mutex::default(),
+            tcp_address: OnceLock::new(),
+            is_closed: watch::Sender::new(false),
+        }
+    }
+
+    pub(crate) fn has(&self, carrier: Carrier) -> bool {
+        self.carriers.contains(&carrier)
+    }
+
+    pub(crate) fn resolves_names(&self) -> bool {
+        self.custom.is_none() || self.has(Carrier::Quic)
+    }
+
+    pub(crate) fn tcp_address(&self) -> Option<SocketAddr> {
+        self.tcp_address.get().copied()
+    }
+
+    fn listeners(&self) -> MutexGuard<'_, Vec<BoxFuture<'static, ()>>> {
+        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Accepts sockets until the port is closed: at `address` of the custom carrier if there is
+    /// one, and otherwise at `ip_address`.
+    pub(crate) fn listen(
+        self: &Arc<Self>,
+        address: &str,
+        ip_address: &str,
+    ) -> Result<(), QuicError> {
+        if let Some(custom) = &self.custom {
+            let port = Arc::clone(self);
+            let serving =
+                custom.serve(address, Box::new(move |socket| port.accept(socket, NO_ADDRESS)));
+            let failed = |source| QuicError::Socket { address: address.to_owned(), source };
+            self.listeners().push(serving.map_err(failed)?);
+        } else {
+            for listener in bind::each(ip_address, |at| tcp::listen(at, &self.limits))? {
+                if let Ok(bound) = listener.local_addr() {
+                    self.tcp_address.get_or_init(|| bound);
+                }
+                let serving = Arc::clone(self).serve_tcp(tcp::adopt(listener)?);
+                self.listeners().push(Box::pin(serving));
+            }
+        }
+
+        let port = Arc::clone(self);
+        self.spawn(poll_fn(move |cx| {
+            port.listeners().retain_mut(|listener| listener.as_mut().poll(cx).is_pending());
+            Poll::Pending
+        }));
+        Ok(())
+    }
+
+    async fn serve_tcp(self: Arc<Self>, listener: tokio::net::TcpListener) {
+        loop {
+            let (stream, remote) = tcp::next(&listener).await;
+            // Fails only on a socket that is already reset, as its handshake will.
+            let _ = stream.set_nodelay(true);
+            self.accept(Box::new(stream), remote);
+        }
+    }
+
+    /// Runs the handshake of an incoming socket in the background.
+    pub(crate) fn accept(self: &Arc<Self>, socket: Socket, remote: SocketAddr) {
+        let Some(slot) = self.handshakes.begin(remote) else {
+            return tracing::debug!(%remote, "too many handshakes");
+        };
+
+        let port = Arc::clone(self);
+        self.spawn(async move {
+            let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket);
+            let Ok(Ok(handshake)) = timeout(port.limits.handshake_timeout, hello).await else {
+                return tracing::debug!(%remote, "a connection did not begin a TLS handshake");
+            };
+
+            let incoming = Incoming { handshake, remote };
+            let replicas = port.replicas.get().filter(|_| !incoming.asks_for(tls::ALPN_CONTROL));
+            if let Some(handler) = replicas.or(port.control.get()) {
+                handler(incoming).await;
+            }
+            drop(slot);
+        });
+    }
+
+    /// Runs `task` until it ends or the port is closed.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let closed = self.closed();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = closed => {}
+                () = task => {}
+            }
+        });
+    }
+
+    /// Returns a future that resolves once the port is closed or dropped.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_closed = self.is_closed.subscribe();
+        async move { drop(is_closed.wait_for(|is_closed| *is_closed).await) }
+    }
+
+    pub(crate) fn close(&self) {
+        self.is_closed.send_replace(true);
+        self.listeners().clear();
+        self.reverse.clear();
+    }
+
+    /// Calls `attempt` with the routes to `address`, each with a head start on the next, until one
+    /// succeeds.
+    pub(crate) async fn dial<'a, C, A: Future<Output = Result<C, Close>>>(
+        &'a self,
+        address: &'a str,
+        attempt: impl Fn(Route<'a>) -> A,
+    ) -> Result<C, Close> {
+        if *self.is_closed.borrow() {
+            return Err(Close::lost("this process has closed its port"));
+        }
+
+        let is_fallback = !self.has(Carrier::Tcp);
+        let mut attempts = Vec::new();
+        for route in self.routes(address).await? {
+            let is_quic = matches!(route, Route::Quic(_));
+            let attempt = attempt(route);
+            attempts.push(async move {
+                match attempt.await {
+                    Ok(connection) => Ok(Ok(connection)),
+                    // A node has answered, and would say the same over another route.
+                    Err(close) if is_quic && (close.by_peer || close.code.is_some()) => {
+                        Ok(Err(close))
+                    }
+                    // The TCP port is normally closed, or belongs to another program.
+                    Err(_) if !is_quic && is_fallback => Err(None),
+                    Err(close) => Err(Some(close)),
+                }
+            });
+        }
+
+        let unresolved = || Close::lost("its name resolves to nothing");
+        dial::race(attempts).await.map_err(|close| close.unwrap_or_else(unresolved))?
+    }
+
+    /// Returns the routes over the configured carriers, followed by those that reach a node with the
+    /// other carrier.
+    async fn routes<'a>(&'a self, address: &'a str) -> Result<Vec<Route<'a>>, Close> {
+        let mut remotes = Vec::new();
+        if self.resolves_names() {
+            match resolve::lookup(address).await {
+                Ok(found) => remotes = found,
+                Err(_) if self.custom.is_some() => {}
+                Err(error) => {
+                    return Err(Close::lost(format!("its name cannot be resolved: {error}")));
+                }
+            }
+        }
+
+        let mut routes = match &self.custom {
+            Some(custom) => vec![Route::Stream(Target::Custom(custom, address))],
+            None => remotes.iter().map(|remote| Route::Stream(Target::Tcp(*remote))).collect(),
+        };
+        if self.carriers[0] == Carrier::Quic {
+            routes.insert(0, Route::Quic(remotes));
+        } else if self.has(Carrier::Quic) {
+            routes.push(Route::Quic(remotes));
+        }
+
+        let member = self.reverse.member_at(address, self.limits.handshake_timeout);
+        routes.extend(member.map(|member| Route::Stream(Target::Reverse(&self.reverse, member))));
+        Ok(routes)
+    }
+}

@@ -1,0 +1,119 @@
+//! A user's own kind of byte stream, in the place of TCP.
+
+use core::any::Any;
+use core::fmt;
+use core::panic::AssertUnwindSafe;
+use core::pin::Pin;
+use core::time::Duration;
+use std::io;
+use std::sync::Arc;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// The delay after a failed accept, for example for lack of file descriptors.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A socket of any kind, with or without TLS.
+pub(crate) type Socket = Box<dyn Duplex>;
+
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Any + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Any + Send + Sync + Unpin> Duplex for T {}
+
+/// Opens and accepts reliable, ordered byte streams, such as Unix sockets or those of a tunnel.
+///
+/// The library adds TLS, framing, time limits and reconnection. It passes addresses as they were
+/// configured, `NAME:NUMBER` apart from case, and never resolves them. They may come from other
+/// nodes, so check one before using it as a path. See `examples/unix_sockets.rs`.
+pub trait StreamCarrier: Send + Sync + 'static {
+    /// A connection. Dropping it closes it, and reading must end once the other side is gone.
+    type Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static;
+    /// The source of incoming connections. Dropping it releases its address.
+    type Listener: Send + 'static;
+
+    /// Starts listening at this node's address. Called within the tokio runtime.
+    fn listen(&self, address: &str) -> io::Result<Self::Listener>;
+
+    /// Waits for the next connection. An error is logged, and the call repeated after a pause.
+    fn accept(
+        &self,
+        listener: &mut Self::Listener,
+    ) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+
+    /// Connects to the node at `address`, which may be this one. The future may be dropped.
+    fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+}
+
+/// A [`StreamCarrier`] of any type. Cheap to clone.
+pub struct CustomCarrier(AssertUnwindSafe<Arc<dyn ErasedCarrier>>);
+
+impl CustomCarrier {
+    /// Wraps `carrier`.
+    pub fn new(carrier: impl StreamCarrier) -> Self {
+        Self(AssertUnwindSafe(Arc::new(carrier)))
+    }
+
+    /// Listens at `address`. The future passes each socket to `deliver`, and never ends.
+    pub(crate) fn serve(
+        &self,
+        address: &str,
+        deliver: Deliver,
+    ) -> io::Result<BoxFuture<'static, ()>> {
+        Arc::clone(&self.0).serve(address, deliver)
+    }
+
+    pub(crate) async fn connect(&self, address: &str) -> io::Result<Socket> {
+        self.0.open(address).await
+    }
+}
+
+impl Clone for CustomCarrier {
+    fn clone(&self) -> Self {
+        Self(AssertUnwindSafe(Arc::clone(&self.0)))
+    }
+}
+
+impl fmt::Debug for CustomCarrier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CustomCarrier").finish_non_exhaustive()
+    }
+}
+
+type Deliver = Box<dyn Fn(Socket) + Send>;
+
+trait ErasedCarrier: Send + Sync {
+    fn serve(
+        self: Arc<Self>,
+        address: &str,
+        deliver: Deliver,
+    ) -> io::Result<BoxFuture<'static, ()>>;
+
+    fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Socket>>;
+}
+
+impl<C: StreamCarrier> ErasedCarrier for C {
+    fn serve(
+        self: Arc<Self>,
+        address: &str,
+        deliver: Deliver,
+    ) -> io::Result<BoxFuture<'static, ()>> {
+        let mut listener = self.listen(address)?;
+        Ok(Box::pin(async move {
+            loop {
+                match self.accept(&mut listener).await {
+                    Ok(stream) => deliver(Box::new(stream)),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept a connection");
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                }
+            }
+        }))
+    }
+
+    fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Socket>> {
+        Box::pin(async move { Ok(Box::new(self.connect(address).await?) as Socket) })
+    }
+}

@@ -1,0 +1,49 @@
+//! The ways to get a socket to another process.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use paxos_core::ids::ReplicaId;
+use tokio::net::TcpStream;
+
+use super::reverse::ReverseSockets;
+use crate::close::Close;
+use crate::stream_carrier::{CustomCarrier, Socket};
+
+/// Stands for the other side of a socket that has no IP address.
+pub(crate) const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+#[derive(Clone, Copy)]
+pub(crate) enum Target<'a> {
+    Tcp(SocketAddr),
+    Custom(&'a CustomCarrier, &'a str),
+    /// A socket that the member has opened to this process.
+    Reverse(&'a ReverseSockets, ReplicaId),
+}
+
+impl Target<'_> {
+    /// Returns a new socket. The caller limits the time.
+    pub(crate) async fn connect(self) -> io::Result<Socket> {
+        match self {
+            Self::Tcp(remote) => {
+                let stream = TcpStream::connect(remote).await?;
+                stream.set_nodelay(true)?;
+                Ok(Box::new(stream))
+            }
+            Self::Custom(carrier, address) => carrier.connect(address).await,
+            Self::Reverse(sockets, member) => sockets.take(member).await,
+        }
+    }
+
+    pub(crate) fn remote(self) -> SocketAddr {
+        if let Self::Tcp(remote) = self { remote } else { NO_ADDRESS }
+    }
+
+    /// Returns the failure of an attempt that took too long.
+    pub(crate) fn timed_out(self) -> Close {
+        Close::lost(match self {
+            Self::Tcp(_) => "no answer: is it running, and is TCP open between here and there?",
+            Self::Custom(..) | Self::Reverse(..) => "no answer: is it running?",
+        })
+    }
+}

@@ -1,0 +1,88 @@
+//! Opens a node's port and its replica's transport, over the carriers that the settings choose.
+
+use core::time::Duration;
+use std::io::ErrorKind;
+
+use paxos_core::port::{Format, Transport};
+use paxos_transport_quic::{
+    Carrier, ClusterCredentials, ControlEndpoint, ControlListener, ControlOptions, Identity,
+    QuicError, QuicOptions, QuicTransport,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::service::error::ServiceError;
+use crate::service::opened::Opened;
+use crate::service::state::State;
+use crate::settings::Settings;
+
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a starting node checks whether its port is free.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+/// Returns the options of an endpoint that has no directory.
+pub(super) fn options(settings: &Settings) -> ControlOptions {
+    let mut options = ControlOptions::new(settings.network.clone());
+    options.carriers.clone_from(&settings.transport);
+    options.custom.clone_from(&settings.adapters.carrier);
+    options
+}
+
+/// Opens the port. Waits briefly for a node that was dropped in this process to release it.
+pub(super) async fn bind(
+    settings: &Settings,
+    opened: &Opened,
+    credentials: &ClusterCredentials,
+) -> Result<(ControlEndpoint, ControlListener), ServiceError> {
+    let listen = opened.record.listen.as_deref().expect("opening chooses the address");
+    let members = opened.format.iter().flat_map(|format| format.membership.members());
+    let mut peers = settings.peers.clone();
+    peers.extend(members.flat_map(|member| member.addresses.clone()));
+
+    let mut options = options(settings);
+    let names = &opened.record.transport;
+    let carriers: Result<Vec<Carrier>, _> = names.iter().map(|name| name.parse()).collect();
+    options.carriers = carriers.map_err(|error| {
+        opened.directory.failed(&format!("it last ran with the {error}; set `transport`"))
+    })?;
+    if !names.is_empty() {
+        tracing::info!(listen, transport = names.join(","), "opening the port for peers");
+    }
+
+    let deadline = Instant::now() + BIND_TIMEOUT;
+    loop {
+        let credentials = credentials.clone();
+        match ControlEndpoint::bind_with(listen, &peers, &opened.key, credentials, options.clone())
+        {
+            Err(error) if is_in_use(&error) && Instant::now() < deadline => sleep(POLL_PAUSE).await,
+            bound => return Ok(bound?),
+        }
+    }
+}
+
+fn is_in_use(error: &QuicError) -> bool {
+    matches!(error, QuicError::InUse { .. })
+        || matches!(error, QuicError::Socket { source, .. } if source.kind() == ErrorKind::AddrInUse)
+}
+
+/// Creates the transport between replicas: the program's adapter, or links on the node's port.
+pub(super) async fn transport(
+    state: &State,
+    settings: &Settings,
+    key: &Identity,
+    format: &Format,
+) -> Result<Box<dyn Transport>, ServiceError> {
+    if let Some(open) = &settings.adapters.transport {
+        let failed =
+            |source| QuicError::Socket { address: "of the transport adapter".to_owned(), source };
+        let mut transport = (open.0)(format.clone(), key.clone()).await.map_err(failed)?;
+        // The node itself reports only the later memberships.
+        let members: Vec<_> = format.membership.members().cloned().collect();
+        transport.set_members(&members);
+        return Ok(transport);
+    }
+
+    let transport =
+        QuicTransport::new(QuicOptions::new(format, key.clone()).control(&state.endpoint))?;
+    state.discovery.transport.get_or_init(|| transport.handle());
+    Ok(Box::new(transport))
+}

@@ -1,0 +1,189 @@
+//! Creates and opens a replica's storage: the write-ahead log, or the program's adapter.
+//!
+//! An adapter may keep its data apart from the node's key, and creates it anew if it is missing. The
+//! directory therefore records each incarnation before it runs.
+//!
+//! # Invariants
+//!
+//! - A replica runs only on a storage whose incarnation succeeds the recorded one, so it never votes
+//!   after its storage was emptied (rule J4).
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
+
+use paxos_core::durable::{Durable, WriteBatch};
+use paxos_core::ids::{GroupId, Incarnation, Slot};
+use paxos_core::port::{
+    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
+};
+use paxos_storage::Wal;
+
+use crate::error::StartError;
+use crate::service::directory::{AdapterRecord, Directory, Record};
+use crate::service::error::ServiceError;
+use crate::service::runner::blocking;
+use crate::settings::Settings;
+
+const REPLACE: &str = "move the directory away while a majority of the nodes is running, and this \
+                       node joins again";
+
+/// Creates a replica for the kind of storage that the settings name. Blocks on the disk.
+pub(super) fn create_replica(
+    directory: &Directory,
+    settings: &Settings,
+    format: &Format,
+    record: &Record,
+) -> Result<(), ServiceError> {
+    if settings.adapters.storage.is_some() {
+        directory.create_replica_for_adapter(format, record)
+    } else {
+        directory.create_replica((format, record), settings.wal.clone(), |_| Ok(()))
+    }
+}
+
+/// Fails unless the replica has the kind of storage that the settings name. Blocks on the disk.
+pub(super) fn check_kind(directory: &Directory, settings: &Settings) -> Result<(), ServiceError> {
+    let cause = match (directory.adapter_record()?, &settings.adapters.storage) {
+        (Some(_), Some(_)) | (None, None) => return Ok(()),
+        (Some(_), None) => "its log is in a storage adapter, but the settings have none",
+        (None, Some(_)) => "it has a write-ahead log, but the settings have a storage adapter",
+    };
+    Err(directory.failed(&format!("{cause}. To change the storage, {REPLACE}")))
+}
+
+/// Opens the storage of a replica that has passed [`check_kind`].
+pub(super) async fn open(
+    directory: &Arc<Directory>,
+    settings: &Settings,
+    format: &Format,
+    needs_groups: bool,
+) -> Result<Box<dyn Storage>, ServiceError> {
+    let directory = Arc::clone(directory);
+    let adapter = settings.adapters.storage.clone();
+    let options = settings.wal.clone();
+    let format = format.clone();
+
+    blocking(move || -> Result<Box<dyn Storage>, _> {
+        let Some((open, record)) = adapter.zip(directory.adapter_record()?) else {
+            let wal = Wal::open(directory.log(), &format, options);
+            return Ok(Box::new(wal.map_err(StartError::Storage)?));
+        };
+
+        let storage = (open.0)(&directory.adapter_dir()?, &format).map_err(StartError::Storage)?;
+        Ok(Box::new(CheckedStorage {
+            storage,
+            record,
+            needs_groups,
+            directory: Arc::downgrade(&directory),
+        }))
+    })
+    .await
+}
+
+/// An adapter whose recovery is checked against the directory.
+struct CheckedStorage {
+    storage: Box<dyn Storage>,
+    record: AdapterRecord,
+    /// Whether the program can create groups.
+    needs_groups: bool,
+    /// Weak, so that the directory is unlocked when the node stops.
+    directory: Weak<Directory>,
+}
+
+impl CheckedStorage {
+    fn check(&mut self, directory: &Directory, groups: &[Recovered]) -> Result<(), ServiceError> {
+        let Format { cluster, group, replica, .. } = self.record.format;
+        let own = groups.iter().find(|recovered| {
+            let found = &recovered.format;
+            found.cluster == cluster && found.group == group && found.replica == replica
+        });
+        let Some(&Recovered { incarnation, .. }) = own else {
+            return Err(directory.failed(&format!(
+                "the storage adapter does not hold {replica} of cluster {cluster}; give each node \
+                 its own storage, and an empty one if its directory is new"
+            )));
+        };
+
+        if let Some(last) = self.record.incarnation.map(Incarnation::from_bits)
+            && (self.record.is_outdated || !incarnation.succeeds(last))
+        {
+            // Each attempt raises an old copy's boot counter, which would in time pass the check.
+            if Incarnation::new(u32::MAX, incarnation.nonce()).succeeds(last) {
+                self.record.is_outdated = true;
+                directory.update_adapter_record(&self.record)?;
+            }
+            return Err(directory.failed(&format!(
+                "the storage adapter lacks the data of this node's last run, so it may have \
+                 forgotten votes. If its disk is not mounted, mount it; otherwise {REPLACE}"
+            )));
+        }
+
+        self.record.incarnation = Some(incarnation.bits());
+        directory.update_adapter_record(&self.record)
+    }
+}
+
+#[warn(clippy::missing_trait_methods, reason = "a default would hide the adapter's own method")]
+impl Storage for CheckedStorage {
+    fn recover(&mut self, nonce: u32) -> Result<Vec<Recovered>, StorageError> {
+        let directory = self.directory.upgrade().ok_or(StorageError::Poisoned)?;
+        let groups = self.storage.recover(nonce)?;
+        self.check(&directory, &groups)
+            .map_err(|error| StorageError::Mismatch { what: error.to_string() })?;
+
+        // Otherwise the catalog would assign replicas to this host that it can never create.
+        if self.needs_groups
+            && let Err(error) = self.storage.create_groups(&[])
+        {
+            let what = format!(
+                "{error}; a program with kinds of groups needs an adapter with `create_groups`"
+            );
+            return Err(StorageError::Mismatch { what });
+        }
+        Ok(groups)
+    }
+
+    fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
+        self.storage.persist(batches)
+    }
+
+    fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
+        self.storage.load(range)
+    }
+
+    fn room(&self) -> DiskSpace {
+        self.storage.room()
+    }
+
+    fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {
+        self.storage.log_bytes(group, step)
+    }
+
+    fn blocking(&self) -> Blocking {
+        self.storage.blocking()
+    }
+
+    fn watch_shutdown(&mut self, flag: Arc<AtomicBool>) {
+        self.storage.watch_shutdown(flag);
+    }
+
+    fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
+        self.storage.snapshots()
+    }
+
+    fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
+        self.storage.create_groups(formats)
+    }
+
+    fn retire_groups(&mut self, groups: &[GroupId]) -> Result<(), StorageError> {
+        self.storage.retire_groups(groups)
+    }
+
+    fn is_retired(&self, group: GroupId) -> bool {
+        self.storage.is_retired(group)
+    }
+
+    fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
+        self.storage.groups_to_trim(bytes_max)
+    }
+}

@@ -1,0 +1,111 @@
+//! The choice of transport, and the parts of a node that a program supplies itself.
+
+use core::fmt;
+use core::panic::AssertUnwindSafe;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use paxos_core::port::{Format, Storage, StorageError, Transport};
+use paxos_transport_quic::{Carrier, CustomCarrier, Identity, StreamCarrier};
+
+use super::Settings;
+
+type OpenStorage = dyn Fn(&Path, &Format) -> Result<Box<dyn Storage>, StorageError> + Send + Sync;
+type OpenTransport =
+    dyn Fn(Format, Identity) -> BoxFuture<'static, io::Result<Box<dyn Transport>>> + Send + Sync;
+
+/// A shared function that leaves `Settings` unwind safe.
+type Factory<F> = Arc<AssertUnwindSafe<Box<F>>>;
+
+#[derive(Clone, Default)]
+pub(crate) struct Adapters {
+    pub(crate) carrier: Option<CustomCarrier>,
+    pub(crate) transport: Option<Factory<OpenTransport>>,
+    pub(crate) storage: Option<Factory<OpenStorage>>,
+}
+
+impl fmt::Debug for Adapters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Adapters")
+            .field("carrier", &self.carrier.is_some())
+            .field("transport", &self.transport.is_some())
+            .field("storage", &self.storage.is_some())
+            .finish()
+    }
+}
+
+impl Settings {
+    /// Sets the protocols to listen on and to dial, the preferred one first.
+    ///
+    /// ```
+    /// let settings = paxos::Settings::default().transport([paxos::quic::Carrier::Tcp]);
+    /// ```
+    #[must_use]
+    pub fn transport(mut self, carriers: impl IntoIterator<Item = Carrier>) -> Self {
+        self.transport = carriers.into_iter().collect();
+        self
+    }
+
+    /// Carries all traffic over byte streams of your own, with the library's TLS, founding, joining
+    /// and remote clients. See `examples/unix_sockets.rs`.
+    ///
+    /// The carrier takes the place of TCP, and `transport` defaults to it. A new node needs `listen`.
+    #[must_use]
+    pub fn carrier(mut self, carrier: impl StreamCarrier) -> Self {
+        self.adapters.carrier = Some(CustomCarrier::new(carrier));
+        self
+    }
+
+    /// Carries the frames between replicas over a [`Transport`] of your own, on all nodes alike.
+    ///
+    /// `open` is called once per start, when the node has its replica id. It also gets the key that
+    /// the membership pins for this node. An adapter that was written for fixed members must add
+    /// [`Transport::set_members`], because ids are assigned at run time: a node that replaces
+    /// another has a new id at the old address. It authenticates its peers itself.
+    ///
+    /// Founding, joining and remote clients still use `transport` or [`Settings::carrier`] at the
+    /// `listen` address, so the adapter needs another port or protocol.
+    #[must_use]
+    pub fn transport_adapter<T, F>(
+        mut self,
+        open: impl Fn(Format, Identity) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        T: Transport + 'static,
+        F: Future<Output = io::Result<T>> + Send + 'static,
+    {
+        let open: Box<OpenTransport> = Box::new(move |format, key| {
+            let opening = open(format, key);
+            Box::pin(async { Ok(Box::new(opening.await?) as Box<dyn Transport>) })
+        });
+        self.adapters.transport = Some(Arc::new(AssertUnwindSafe(open)));
+        self
+    }
+
+    /// Keeps the log in a [`Storage`] of your own, in place of the write-ahead log.
+    ///
+    /// `open` opens the storage of the replica that the [`Format`] names, and creates it if it does
+    /// not exist. It gets a directory for its files, is called once per start, and may block.
+    ///
+    /// | To | The adapter must add |
+    /// |---|---|
+    /// | run one group | nothing |
+    /// | trim its log, or join nodes that have trimmed theirs | [`Storage::snapshots`] |
+    /// | start with kinds of groups | [`Storage::create_groups`], [`Storage::retire_groups`], [`Storage::is_retired`] |
+    /// | keep to `host.log_bytes` | [`Storage::groups_to_trim`] |
+    ///
+    /// The node refuses a storage that is another replica's, was emptied, or is a copy from before
+    /// its last start. A directory keeps the kind of storage that it was created with, but the nodes
+    /// of a cluster may differ. `paxosctl` reads and restores only the write-ahead log.
+    #[must_use]
+    pub fn storage_adapter<S: Storage + 'static>(
+        mut self,
+        open: impl Fn(&Path, &Format) -> Result<S, StorageError> + Send + Sync + 'static,
+    ) -> Self {
+        let open: Box<OpenStorage> = Box::new(move |dir, format| Ok(Box::new(open(dir, format)?)));
+        self.adapters.storage = Some(Arc::new(AssertUnwindSafe(open)));
+        self
+    }
+}

@@ -226,10 +226,10 @@ fn paxosctl_usage_errors_exit_with_code_two() {
         "recover",
     ];
     for verb in verbs {
-        assert!(text(&help).contains(&format!("  paxosctl {verb} ")), "{help:?}");
         let words: Vec<_> = verb.split(' ').chain(["--help"]).collect();
+        assert!(text(&help).contains(&format!("\n  {} ", words[0])), "{help:?}");
         let output = paxosctl(&words);
-        assert!(text(&output).contains("Examples:\n  paxosctl"), "{output:?}");
+        assert!(text(&output).contains(&format!("Examples:\n  paxosctl {verb} ")), "{output:?}");
     }
 }
 

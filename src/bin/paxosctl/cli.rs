@@ -7,53 +7,64 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _};
 
 use crate::verbs::Verb;
 
-/// The examples in `--help`. Each verb's help shows those that start with it.
+/// The end of the program's own `--help`.
+const OVERVIEW: &str = "\
+Examples:
+  paxosctl health /var/lib/kv
+  paxosctl status /var/lib/kv
+  paxosctl members /var/lib/kv
+  paxosctl transfer-leader /var/lib/kv
+  paxosctl export /var/lib/kv monday.backup
+
+See `paxosctl VERB --help` for a verb's options and examples.";
+
+/// The examples of all verbs. Each verb's help shows those that start with it.
 const EXAMPLES: &str = "\
-paxosctl health c
-paxosctl health --can-stop c/1
-paxosctl status c
-paxosctl status c/1 c/2 c/3
-paxosctl status --json c
-paxosctl status --group 7 c
-paxosctl members c
-paxosctl members --json c/1
-paxosctl add --replica 4 --address 10.0.0.4:7104 --key HEX c
-paxosctl observe --replica 4 --address 10.0.0.4:7104 --key HEX c
-paxosctl promote --replica 4 c
-paxosctl remove --replica 3 c
-paxosctl replace --old 3 --replica 4 --address 10.0.0.4:7104 --key HEX c
-paxosctl replace --group 7 --old 3 --replica 4 c
-paxosctl move --replica 3 --address 10.0.1.3:7103 c
-paxosctl set --voters 4,5,6 c
-paxosctl set --voters 1,2,3,4 --observers 5 --quorums accepting:2 c
-paxosctl quorums --quorums majority c
-paxosctl quorums --quorums accepting:2 c
-paxosctl quorums --quorums grid:2x3 c
-paxosctl quorums --quorums weights:1=2,2=1,3=1,elect=3,store=2 c
-paxosctl raise --level 2 c/1
-paxosctl transfer-leader c
-paxosctl transfer-leader --to 2 c
-paxosctl watch c/1
-paxosctl watch --json --changes 2 c/1
-paxosctl metrics c/1
-paxosctl groups c
-paxosctl groups --state leaderless c
-paxosctl groups --json --kind counter --leader 2 c
-paxosctl drain c/1
-paxosctl undrain c/1
-paxosctl retire --group 7 --yes c/1
-paxosctl snapshot c/1
-paxosctl clear-alarm c/1
-paxosctl trim c/1
-paxosctl trim --slot 120000 c/1
-paxosctl export c/1 monday.backup
-paxosctl export c/1/data monday.backup
-paxosctl log inspect c/1
-paxosctl log inspect --json c/1/data
-paxosctl log show --slot 2207 c/1
-paxosctl restore monday.backup c/1 --address 10.0.0.1:7101
-paxosctl recover c/1
-paxosctl recover c/1 --yes-lose-what-only-others-have
+paxosctl health /var/lib/kv
+paxosctl health --can-stop /var/lib/kv
+paxosctl status /var/lib/kv
+paxosctl status kv-data/1 kv-data/2 kv-data/3
+paxosctl status --json /var/lib/kv
+paxosctl status --group 7 /var/lib/kv
+paxosctl members /var/lib/kv
+paxosctl members --json /var/lib/kv
+paxosctl add --replica 4 --address 10.0.0.4:7104 --key HEX /var/lib/kv
+paxosctl observe --replica 4 --address 10.0.0.4:7104 --key HEX /var/lib/kv
+paxosctl promote --replica 4 /var/lib/kv
+paxosctl remove --replica 3 /var/lib/kv
+paxosctl replace --old 3 --replica 4 --address 10.0.0.4:7104 --key HEX /var/lib/kv
+paxosctl replace --group 7 --old 3 --replica 4 /var/lib/kv
+paxosctl move --replica 3 --address 10.0.1.3:7103 /var/lib/kv
+paxosctl set --voters 4,5,6 /var/lib/kv
+paxosctl set --voters 1,2,3,4 --observers 5 --quorums accepting:2 /var/lib/kv
+paxosctl quorums --quorums majority /var/lib/kv
+paxosctl quorums --quorums accepting:2 /var/lib/kv
+paxosctl quorums --quorums grid:2x3 /var/lib/kv
+paxosctl quorums --quorums weights:1=2,2=1,3=1,elect=3,store=2 /var/lib/kv
+paxosctl raise --level 2 /var/lib/kv
+paxosctl transfer-leader /var/lib/kv
+paxosctl transfer-leader --to 2 /var/lib/kv
+paxosctl watch /var/lib/kv
+paxosctl watch --json --changes 2 /var/lib/kv
+paxosctl metrics /var/lib/kv
+paxosctl groups /var/lib/kv
+paxosctl groups --state leaderless /var/lib/kv
+paxosctl groups --json --kind counter --leader 2 /var/lib/kv
+paxosctl drain /var/lib/kv
+paxosctl undrain /var/lib/kv
+paxosctl retire --group 7 --yes /var/lib/kv
+paxosctl snapshot /var/lib/kv
+paxosctl clear-alarm /var/lib/kv
+paxosctl trim /var/lib/kv
+paxosctl trim --slot 120000 /var/lib/kv
+paxosctl export /var/lib/kv monday.backup
+paxosctl export kv-data/1/data monday.backup
+paxosctl log inspect /var/lib/kv
+paxosctl log inspect --json kv-data/1/data
+paxosctl log show --slot 2207 /var/lib/kv
+paxosctl restore monday.backup /var/lib/kv --address 10.0.0.1:7101
+paxosctl recover /var/lib/kv
+paxosctl recover /var/lib/kv --yes-lose-what-only-others-have
 paxosctl secret";
 
 /// A valid command line.
@@ -66,7 +77,10 @@ pub(crate) enum Invocation {
 
 /// Parses the arguments that follow the program's name.
 pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation, String> {
-    let command = with_examples(Verb::command(), "").no_binary_name(true).bin_name("paxosctl");
+    let command = with_examples(Verb::command(), "")
+        .after_help(OVERVIEW)
+        .no_binary_name(true)
+        .bin_name("paxosctl");
     let (verb, rest) = split_verb(&command, arguments);
     let help = help_command(&command, &verb);
     let matches = command.try_get_matches_from(verb.into_iter().chain(rest));
@@ -203,8 +217,19 @@ mod tests {
             for example in examples {
                 let variant = format!("{:?}", verb(&example["paxosctl ".len()..])).to_lowercase();
                 assert!(variant.starts_with(&command.get_name().replace('-', "")), "{variant}");
-                assert!(printed("--help").contains(example) && help.contains(example));
+                assert!(help.contains(example), "{help}");
             }
+        }
+    }
+
+    #[test]
+    fn overview_shows_five_of_the_verbs_examples() {
+        let help = printed("--help");
+        let shown: Vec<_> = help.lines().filter(|line| line.starts_with("  paxosctl ")).collect();
+
+        assert_eq!(shown.len(), 5, "{help}");
+        for line in shown {
+            assert!(examples("paxosctl ").contains(&line.trim()), "{line}");
         }
     }
 

@@ -12,8 +12,10 @@ use crate::groups::Filter;
 /// Inspect and administer the nodes of a cluster
 ///
 /// A NODE is an admin socket, a directory that contains admin.sock, or a directory of such
-/// directories. `kv` creates its socket at DIR/I/admin.sock. To change the membership or to
-/// transfer leadership, include the leader's socket.
+/// directories. A node's data directory contains its socket by default.
+///
+/// Any node takes a change of the membership or the leader, and forwards it to the leader. Only
+/// nodes of the low-level API, such as `kv serve`, do not: for those, include the leader's socket.
 ///
 /// On hosts of many groups, --group N selects a group. Without it, the members are the hosts.
 ///
@@ -55,8 +57,8 @@ pub(crate) enum Verb {
 
     /// Add a voter; it is an observer until it has caught up
     ///
-    /// Needs the leader's socket. Returns once the replica is an observer. Create the replica's
-    /// directory first; for kv, `kv join` does that and prints this command.
+    /// Returns once the replica is an observer. Create the replica's directory first; for kv, `kv
+    /// join` does that and prints this command.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
     Add {
         #[command(flatten)]
@@ -67,7 +69,7 @@ pub(crate) enum Verb {
 
     /// Add a permanent observer, which replicates the log but does not vote
     ///
-    /// Needs the leader's socket. Use `promote` to make the observer a voter later.
+    /// Use `promote` to make the observer a voter later.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
     Observe {
         #[command(flatten)]
@@ -78,8 +80,7 @@ pub(crate) enum Verb {
 
     /// Make an observer a voter once it has caught up
     ///
-    /// Needs the leader's socket. Returns once the promotion is scheduled; `members` shows its
-    /// progress.
+    /// Returns once the promotion is scheduled; `members` shows its progress.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
     Promote {
         /// The observer's id
@@ -91,8 +92,8 @@ pub(crate) enum Verb {
 
     /// Remove a member, which may be the leader
     ///
-    /// Needs the leader's socket. Returns once the replica is no longer needed. The replica stops
-    /// automatically, and its id cannot be reused.
+    /// Returns once the replica is no longer needed. The replica stops automatically, and its id
+    /// cannot be reused.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
     Remove {
         /// The member's id
@@ -104,8 +105,8 @@ pub(crate) enum Verb {
 
     /// Replace a running or failed voter with a new replica
     ///
-    /// Needs the leader's socket. Returns once the new replica is an observer. When it has caught
-    /// up, a single change promotes it and removes the old voter. `kv join` prints this command.
+    /// Returns once the new replica is an observer. When it has caught up, a single change promotes
+    /// it and removes the old voter. `kv join` prints this command.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
     Replace {
         /// The id of the voter to remove
@@ -119,9 +120,9 @@ pub(crate) enum Verb {
 
     /// Change a member's addresses or keys
     ///
-    /// Needs the leader's socket. An omitted option keeps its current value. To rotate a key, pin
-    /// both the old and the new key, restart the member with the new key, then pin only the new
-    /// key. The change is refused if the voters with valid keys would not be a quorum.
+    /// An omitted option keeps its current value. To rotate a key, pin both the old and the new
+    /// key, restart the member with the new key, then pin only the new key. The change is refused
+    /// if the voters with valid keys would not be a quorum.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
     #[command(group = ArgGroup::new("update").required(true).multiple(true))]
     Move {
@@ -140,10 +141,10 @@ pub(crate) enum Verb {
 
     /// Set all voters and observers in one change
     ///
-    /// Needs the leader's socket. To move a cluster to other machines, add the new replicas with
-    /// `observe`, wait until they have caught up, then `set` them. Members that are not listed are
-    /// removed: they stop automatically, and their ids cannot be reused. A majority rule carries
-    /// over. Pass --quorums if the current rule is specific to the old voters.
+    /// To move a cluster to other machines, add the new replicas with `observe`, wait until they
+    /// have caught up, then `set` them. Members that are not listed are removed: they stop
+    /// automatically, and their ids cannot be reused. A majority rule carries over. Pass --quorums
+    /// if the current rule is specific to the old voters.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("30")))]
     Set {
         /// The new voters
@@ -163,7 +164,7 @@ pub(crate) enum Verb {
 
     /// Change the quorum rule and keep the voters
     ///
-    /// Needs the leader's socket. RULE is one of:
+    /// RULE is one of:
     ///   majority               A majority elects a leader, and a majority commits.
     ///   accepting:N            N voters commit. Elections use the smallest safe quorum.
     ///   grid:ROWSxCOLUMNS      Voters fill the rows in id order. A row elects, a column commits.
@@ -198,8 +199,8 @@ pub(crate) enum Verb {
 
     /// Transfer leadership to another voter, and wait until it leads
     ///
-    /// Needs the leader's socket. Commands are delayed during the transfer, not rejected. Returns
-    /// immediately if --to names the current leader.
+    /// Commands are delayed during the transfer, not rejected. Returns immediately if --to names
+    /// the current leader.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("15")))]
     TransferLeader {
         /// The new leader's id [default: the best candidate]

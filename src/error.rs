@@ -13,12 +13,13 @@ use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ReplicaId, Slot};
-use paxos_core::output::{Halt, RecoverError};
-use paxos_core::port::StorageError;
 use paxos_core::value::Level;
 use thiserror::Error;
 
 use crate::machine::{SnapshotError, StateDigest};
+
+pub use paxos_core::output::{Halt, RecoverError};
+pub use paxos_core::port::StorageError;
 
 /// A command or query ended without a reply.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]

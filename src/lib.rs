@@ -6,6 +6,9 @@
 //!
 #![cfg_attr(feature = "service", doc = include_str!("service/overview.md"))]
 //!
+//! This page lists the entry points, and the modules document the rest. Their common types, such as
+//! [`ReplicaId`] and [`Rejection`], can also be imported from the crate's root.
+//!
 //! # The low-level API
 //!
 //! You implement [`StateMachine`]. Each replica runs a [`Node`] with its own copy of it, on a storage
@@ -128,6 +131,7 @@ pub mod admin;
 #[cfg(feature = "service")]
 pub mod app;
 pub mod backup;
+pub mod cluster;
 pub mod codec;
 pub mod error;
 #[cfg(feature = "fuzzing")]
@@ -137,14 +141,18 @@ pub mod host;
 pub mod machine;
 pub mod memory;
 pub mod metrics;
+pub mod node;
 #[cfg(feature = "service")]
 pub mod placement;
+pub mod remote;
+pub mod request;
 #[cfg(feature = "service")]
 pub mod service;
 #[cfg(feature = "service")]
 pub mod settings;
 #[cfg(feature = "sim")]
 pub mod sim;
+pub mod status;
 pub mod time;
 
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
@@ -155,19 +163,15 @@ mod compat;
 mod driver;
 mod history;
 mod mailbox;
-mod node;
 mod options;
 mod pipeline;
 mod problem;
-mod remote;
-mod request;
 #[cfg(all(test, feature = "service"))]
 mod serde_tests;
 mod shared;
 mod snapshot;
 #[cfg(feature = "ctl")]
 mod standby;
-mod status;
 mod switch;
 mod trace;
 mod wire;
@@ -183,63 +187,69 @@ pub use paxos_storage as storage;
 #[cfg(feature = "quic")]
 pub use paxos_transport_quic as quic;
 
+#[doc(no_inline)]
 pub use bytes::Bytes;
-pub use paxos_core::ballot::Ballot;
-pub use paxos_core::config::Config;
-pub use paxos_core::ids::{
-    ClusterId, Epoch, GroupId, Incarnation, LogClock, Priority, ReplicaId, RequestNumber,
-    SessionId, Slot,
-};
-pub use paxos_core::membership::{Change, KeyPin, Member, Membership};
-pub use paxos_core::message::Connectivity;
-pub use paxos_core::output::{Halt, RecoverError, Role, Status};
-#[doc(hidden)]
-pub use paxos_core::port::Room;
-pub use paxos_core::port::{DiskSpace, Format, StorageError};
-pub use paxos_core::quorum::QuorumRule;
-pub use paxos_core::snapshot::ImageDigest;
-pub use paxos_core::text::{ParseError, format_pin, parse_pin};
-pub use paxos_core::value::Level;
 
 #[cfg(feature = "service")]
+#[doc(inline)]
 pub use crate::app::{App, Context};
-#[cfg(feature = "service")]
-pub use crate::codec::Cbor;
-pub use crate::codec::{CodecError, CommandCodec, Encoded, LimitedPostcard, Postcard};
-pub use crate::error::{
-    ClientError, MakeSnapshotError, RaiseError, ReconfigureError, Rejection, StartError,
-    StopReason, StreamEnd, TransferError, TrimLogError, Uncertainty,
-};
-pub use crate::history::HistoryConflict;
-pub use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
-pub use crate::memory::{MemoryFaults, MemoryNetwork, MemoryTransport};
-pub use crate::metrics::{Distribution, Metrics};
-pub use crate::node::Node;
-pub use crate::node::applied_stream::{AppliedSlot, AppliedStream};
-pub use crate::node::builder::Builder;
-pub use crate::node::client::Client;
-pub use crate::node::command_stream::{AppliedCommand, CommandStream};
-pub use crate::options::NodeOptions;
-pub use crate::problem::{Problem, Problems, Severity};
-pub use crate::remote::client::RemoteClient;
-pub use crate::remote::client::options::{ConnectError, RemoteOptions};
-pub use crate::remote::server::options::ServeOptions;
-pub use crate::remote::server::{Serving, ServingStatus};
-pub use crate::request::{Applied, Consistency, Delivery, SessionRequest};
+#[doc(inline)]
+pub use crate::error::ClientError;
+#[doc(inline)]
+pub use crate::machine::StateMachine;
+#[doc(inline)]
+pub use crate::node::{Client, Node};
+#[doc(inline)]
+pub use crate::request::Consistency;
 #[cfg(all(feature = "service", feature = "sim"))]
+#[doc(inline)]
 pub use crate::service::TestCluster;
 #[cfg(feature = "service")]
+#[doc(inline)]
 pub use crate::service::{
-    AppClient, AppGroup, AppNode, GroupError, Health, HostInfo, HostService, Kinds, LOAD_BYTES_MAX,
-    Placement, Service, ServiceError, connect, open, open_host, open_with,
+    AppClient, AppNode, HostService, Kinds, Service, ServiceError, connect, open, open_host,
+    open_with,
 };
 #[cfg(feature = "service")]
-pub use crate::settings::{Credentials, Secret, Settings, SettingsError};
-pub use crate::snapshot::status::{Receiving, Sending, SnapshotInfo, SnapshotStatus};
-pub use crate::status::{
-    Changed, ClockStatus, ComparisonStatus, Difference, Leadership, Mismatch, NodeEventState,
-    NodeStatus,
+#[doc(inline)]
+pub use crate::settings::Settings;
+
+// These paths are part of the API too. Rustdoc shows the items in their modules instead.
+#[doc(hidden)]
+pub use crate::{
+    cluster::{
+        Ballot, Change, ClusterId, Epoch, GroupId, Incarnation, KeyPin, Level, LogClock, Member,
+        Membership, ParseError, Priority, QuorumRule, ReplicaId, Slot, format_pin, parse_pin,
+    },
+    codec::{CodecError, CommandCodec, Encoded, LimitedPostcard, Postcard},
+    error::{
+        Halt, MakeSnapshotError, RaiseError, ReconfigureError, RecoverError, Rejection, StartError,
+        StopReason, StorageError, StreamEnd, TransferError, TrimLogError, Uncertainty,
+    },
+    machine::{Batch, SnapshotError, SnapshotStream, StateDigest},
+    memory::{MemoryFaults, MemoryNetwork, MemoryTransport},
+    metrics::{Distribution, Metrics},
+    node::{
+        AppliedCommand, AppliedSlot, AppliedStream, Builder, CommandStream, Config, Format,
+        NodeOptions, TraceFile, TraceSink,
+    },
+    remote::{ConnectError, RemoteClient, RemoteOptions, ServeOptions, Serving, ServingStatus},
+    request::{Applied, Delivery, RequestNumber, SessionId, SessionRequest},
+    status::{
+        Changed, ClockStatus, ComparisonStatus, Connectivity, Difference, DiskSpace,
+        HistoryConflict, ImageDigest, Leadership, Mismatch, NodeEventState, NodeStatus, Problem,
+        Problems, Receiving, Role, Sending, Severity, SnapshotInfo, SnapshotStatus, Status,
+    },
 };
 #[cfg(feature = "service")]
-pub use crate::switch::{CALL_BYTES_MAX, CallError};
-pub use crate::trace::{TraceFile, TraceSink};
+#[doc(hidden)]
+pub use crate::{
+    codec::Cbor,
+    service::{
+        AppGroup, CALL_BYTES_MAX, CallError, GroupError, Health, HostInfo, LOAD_BYTES_MAX,
+        Placement,
+    },
+    settings::{Credentials, Secret, SettingsError},
+};
+#[doc(hidden)]
+pub use paxos_core::port::Room;

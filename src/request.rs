@@ -2,7 +2,9 @@
 
 use core::time::Duration;
 
-use paxos_core::ids::{RequestNumber, SessionId, Slot};
+use paxos_core::ids::Slot;
+
+pub use paxos_core::ids::{RequestNumber, SessionId};
 
 /// The freshness that a read requires.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

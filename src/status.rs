@@ -1,4 +1,6 @@
-//! The status that a node publishes to its handles.
+//! What a node reports about itself: its role, progress, snapshots and problems.
+//!
+//! [`Node::status`](crate::Node::status) returns a [`NodeStatus`], which holds most of these types.
 
 use core::fmt;
 use core::time::Duration;
@@ -7,15 +9,21 @@ use std::sync::Arc;
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Epoch, ReplicaId, Slot, Time};
 use paxos_core::membership::Membership;
-use paxos_core::output::{Counters, Status};
-use paxos_core::port::{DiskSpace, TransportCounters};
+use paxos_core::output::Counters;
+use paxos_core::port::TransportCounters;
 use paxos_core::replica::Replica;
 use paxos_core::value::Level;
 
 use crate::error::StopReason;
-use crate::history::HistoryConflict;
 use crate::machine::StateDigest;
-use crate::snapshot::status::SnapshotStatus;
+
+pub use crate::history::HistoryConflict;
+pub use crate::problem::{Problem, Problems, Severity};
+pub use crate::snapshot::status::{Receiving, Sending, SnapshotInfo, SnapshotStatus};
+pub use paxos_core::message::Connectivity;
+pub use paxos_core::output::{Role, Status};
+pub use paxos_core::port::DiskSpace;
+pub use paxos_core::snapshot::ImageDigest;
 
 /// The status of a node.
 #[derive(Clone, Debug)]

@@ -1,6 +1,8 @@
-//! The [`Node`] handle, its builder and its clients.
+//! The low-level API: a [`Node`] on a storage and a transport of your choice.
 //!
-//! The work is done by the driver task, the apply task and the storage threads.
+//! A [`Builder`] starts the node, a [`Client`] sends it commands and queries, and a
+//! [`CommandStream`] yields what it applies. These are handles: the driver task, the apply task and
+//! the storage threads do the work.
 
 pub(crate) mod applied_stream;
 pub(crate) mod builder;
@@ -18,7 +20,6 @@ use std::sync::Arc;
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::membership::{Change, Membership};
-use paxos_core::port::Format;
 use paxos_core::value::Level;
 use tokio::sync::{mpsc, watch};
 
@@ -28,9 +29,6 @@ use crate::error::{
 };
 use crate::machine::StateMachine;
 use crate::metrics::Metrics;
-use crate::node::applied_stream::AppliedStream;
-use crate::node::builder::Builder;
-use crate::node::client::Client;
 use crate::node::control::{reconfigure, transfer};
 use crate::pipeline::queue::Request;
 use crate::problem::Problems;
@@ -38,6 +36,15 @@ use crate::shared::{Closing, Shared};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus};
 use crate::worker::apply::ReplyTo;
+
+pub use crate::node::applied_stream::{AppliedSlot, AppliedStream};
+pub use crate::node::builder::Builder;
+pub use crate::node::client::Client;
+pub use crate::node::command_stream::{AppliedCommand, CommandStream};
+pub use crate::options::NodeOptions;
+pub use crate::trace::{TraceFile, TraceSink};
+pub use paxos_core::config::Config;
+pub use paxos_core::port::Format;
 
 /// The identity of the replica that a node runs.
 #[derive(Clone, Copy, Debug)]

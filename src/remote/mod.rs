@@ -1,8 +1,10 @@
 //! Remote clients: programs that use a cluster without running a replica.
 //!
-//! [`wire`] defines the frames. [`client`] and [`server`] each pair a sans-IO state machine with a
-//! task that drives it over a [`ClientLink`]. A remote client can do exactly what a local client
-//! can. docs/formats/client.md specifies the protocol and its rules.
+//! A [`RemoteClient`] can do exactly what a local client can, through any node that is [`Serving`]
+//! clients. docs/formats/client.md specifies the protocol and its rules.
+
+// `wire` defines the frames. `client` and `server` each pair a sans-IO state machine with a task
+// that drives it over a `ClientLink`.
 
 pub(crate) mod client;
 pub(crate) mod server;
@@ -18,6 +20,11 @@ use std::time::Instant;
 
 use bytes::{Buf as _, BytesMut};
 use paxos_core::port::ClientLink;
+
+pub use self::client::RemoteClient;
+pub use self::client::options::{ConnectError, RemoteOptions};
+pub use self::server::options::ServeOptions;
+pub use self::server::{Serving, ServingStatus};
 
 /// The size of a link's read buffer.
 const READ_BYTES: usize = 16 * 1024;

@@ -82,6 +82,7 @@ use crate::app::{App, Replicated};
 use crate::machine::StateMachine;
 use crate::remote::client::RemoteClient;
 use crate::settings::Settings;
+pub use crate::switch::{CALL_BYTES_MAX, CallError};
 
 /// Starts a replica of `state`, which must be the same initial value on every replica and at every
 /// start. The node rebuilds the current state from its directory.

@@ -69,7 +69,7 @@ fn create_and_retire_are_idempotent_and_a_retired_id_is_refused() {
     let changes: Vec<_> = catalog.changes_after(0).map(|(at, of)| (at, of.number())).collect();
     assert_eq!(changes, [(2, 2), (3, 1), (4, 9)]);
     for refused in [catalog.add(0, "a"), catalog.run(Command::Retire(GroupId::default()))] {
-        assert!(refused.unwrap_err().to_string().contains("is the catalog"));
+        assert!(refused.unwrap_err().to_string().contains("holds the catalog"));
     }
 }
 

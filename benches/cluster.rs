@@ -6,19 +6,13 @@
 #![allow(missing_docs, reason = "Criterion's macros generate undocumented items")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that fails should stop")]
 #![allow(clippy::print_stdout, reason = "the bottleneck is printed below each row")]
-#![allow(dead_code, unused_imports, reason = "the example's modules are included whole")]
-#![allow(clippy::cast_precision_loss, reason = "figures are shown rounded")]
 
-#[path = "../examples/bench/cluster/mod.rs"]
-mod cluster;
 mod rows;
-#[path = "../examples/bench/usage.rs"]
-mod usage;
 
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
+use paxos_benches::cluster::{Cluster, Plan};
 
-use crate::cluster::{Cluster, Plan};
 use crate::rows::{Row, Rows};
 
 /// Pairs of client count and commands per call.

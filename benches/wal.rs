@@ -12,8 +12,6 @@
     reason = "a measurement, not a library"
 )]
 
-mod sync_time;
-
 use std::fs::File;
 use std::hint::black_box;
 use std::os::unix::fs::FileExt;
@@ -22,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use paxos_benches::sync_time::sync_times;
 use paxos_core::ballot::Ballot;
 use paxos_core::durable::{Write, WriteBatch};
 use paxos_core::ids::{
@@ -34,8 +33,6 @@ use paxos_core::sim::Batches;
 use paxos_core::value::{Batch, Command, Value};
 use paxos_storage::inspect::Inspection;
 use paxos_storage::{Wal, WalOptions};
-
-use crate::sync_time::sync_times;
 
 /// The allocator of `kv`. One call frees the allocations of a thousand callers.
 #[global_allocator]

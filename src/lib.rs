@@ -131,6 +131,8 @@ pub mod admin;
 #[cfg(feature = "service")]
 pub mod app;
 pub mod backup;
+#[cfg(feature = "service")]
+pub mod bench;
 pub mod cluster;
 pub mod codec;
 pub mod error;

@@ -2,7 +2,7 @@
 //!
 //! Counting costs a few relaxed atomic additions per batch, not per command.
 
-mod histogram;
+pub(crate) mod histogram;
 mod protocol;
 
 use core::fmt;

@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Throughput};
+use paxos::bench::Usage;
 use tokio::runtime::{Builder, Runtime};
-
-use crate::usage::Usage;
 
 /// Calls per client in one iteration. This amortizes the lower concurrency at its start and end.
 const CALLS: u64 = 16;

@@ -1,14 +1,10 @@
 //! The three kinds of client (in-process, remote over QUIC, and `kv`) and the request mix.
 
-use std::fmt::Display;
-
 use bytes::Bytes;
+use paxos::bench::{Answer, Caller};
 use paxos::{Consistency, Delivery, RemoteClient};
-use tokio::runtime::Handle;
-
-use crate::cluster::Sink;
-use crate::kv::{Connection, Request};
-use crate::tally::Kind;
+use paxos_benches::cluster::Sink;
+use paxos_benches::kv::{Connection, Request};
 
 /// The requests that clients send.
 #[derive(Clone, Debug)]
@@ -24,59 +20,50 @@ pub(crate) struct Mix {
 }
 
 impl Mix {
-    /// Returns the kind of request `number`. Reads are spread evenly.
-    pub(crate) fn kind(&self, number: u64) -> Kind {
-        if number % 100 * self.reads % 100 < self.reads { Kind::Read } else { Kind::Write }
+    /// Returns whether request `number` is a read. Reads are spread evenly.
+    pub(crate) fn is_read(&self, number: u64) -> bool {
+        number % 100 * self.reads % 100 < self.reads
     }
 }
 
-#[derive(Clone, Debug)]
-pub(crate) enum Client {
-    Node(paxos::Client<Sink>),
-    Hosted(paxos::Client<Sink>, Handle),
-    Remote(RemoteClient<Sink>),
-    Kv(Connection),
+/// Returns a payload with all byte values, since CBOR's size can depend on them.
+pub(crate) fn payload(len: usize) -> Bytes {
+    (0..=u8::MAX).cycle().take(len).collect()
 }
 
-impl Client {
-    /// Returns the runtime of the client's host, or else `shared`.
-    pub(crate) fn runtime<'a>(&'a self, shared: &'a Handle) -> &'a Handle {
-        if let Self::Hosted(_, runtime) = self { runtime } else { shared }
-    }
+/// Defines a function that returns a caller. The two clients have the same methods, but no trait.
+macro_rules! sink_caller {
+    ($name:ident, $client:ty) => {
+        pub(crate) fn $name(client: $client, mix: &Mix) -> Caller {
+            Caller::new((client, mix.clone()), |handle, number| async move {
+                let (client, mix) = &*handle;
+                if mix.is_read(number) {
+                    return client.read(mix.consistency, ()).await.map(|_| Answer::Reads(1));
+                }
 
-    /// Sends a request and waits for the answer. Returns the number of commands or reads completed.
-    pub(crate) async fn ask(&self, mix: &Mix, number: u64) -> (Kind, Result<u64, String>) {
-        let kind = mix.kind(number);
-        let (consistency, delivery) = (mix.consistency, mix.delivery);
-        if mix.together > 1 && kind == Kind::Write {
-            let commands = vec![mix.payload.clone(); mix.together];
-            let replies = match self {
-                Self::Node(client) | Self::Hosted(client, _) => client.execute_all(commands).await,
-                Self::Remote(client) => client.execute_all(commands).await,
-                Self::Kv(_) => return (kind, Err("kv does not support --together".to_owned())),
-            };
-            return (kind, ended(replies).map(|()| mix.together as u64));
+                if mix.together == 1 {
+                    client.execute_with(mix.delivery, mix.payload.clone()).await?;
+                } else {
+                    client.execute_all(vec![mix.payload.clone(); mix.together]).await?;
+                }
+                Ok(Answer::Writes(mix.together as u32))
+            })
         }
-        let outcome = match (self, kind) {
-            (Self::Node(client) | Self::Hosted(client, _), Kind::Write) => {
-                ended(client.execute_with(delivery, mix.payload.clone()).await)
-            }
-            (Self::Node(client) | Self::Hosted(client, _), Kind::Read) => {
-                ended(client.read(consistency, ()).await)
-            }
-            (Self::Remote(client), Kind::Write) => {
-                ended(client.execute_with(delivery, mix.payload.clone()).await)
-            }
-            (Self::Remote(client), Kind::Read) => ended(client.read(consistency, ()).await),
-            (Self::Kv(connection), Kind::Write) => connection.ask(Request::Set(number)).await,
-            (Self::Kv(connection), Kind::Read) => connection.ask(Request::Get(number)).await,
-        };
-        (kind, outcome.map(|()| 1))
-    }
+    };
 }
 
-fn ended<T, E: Display>(outcome: Result<T, E>) -> Result<(), String> {
-    outcome.map(drop).map_err(|error| error.to_string())
+sink_caller!(local, paxos::Client<Sink>);
+sink_caller!(remote, RemoteClient<Sink>);
+
+pub(crate) fn kv(connection: Connection, mix: &Mix) -> Caller {
+    Caller::new((connection, mix.clone()), |handle, number| async move {
+        let (connection, mix) = &*handle;
+        if mix.is_read(number) {
+            connection.ask(Request::Get(number)).await.map(|_| Answer::Reads(1))
+        } else {
+            connection.ask(Request::Set(number)).await.map(|_| Answer::Writes(1))
+        }
+    })
 }
 
 #[cfg(test)]
@@ -89,7 +76,7 @@ mod tests {
             let (delivery, consistency) = (Delivery::default(), Consistency::default());
             let mix = Mix { payload: Bytes::new(), reads, consistency, delivery, together: 1 };
             let count = |range: std::ops::Range<u64>| {
-                range.filter(|number| mix.kind(*number) == Kind::Read).count() as u64
+                range.filter(|number| mix.is_read(*number)).count() as u64
             };
             assert_eq!(count(0..100), reads);
             assert!(count(0..50).abs_diff(reads / 2) <= 1, "{reads}");

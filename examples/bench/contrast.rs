@@ -1,11 +1,12 @@
-//! Compares the same load with and without a flooding client or a slow follower.
+//! Compares the same load with and without a flooding client, a light writer or a slow follower.
 
 use std::fs;
-use std::sync::Arc;
+use std::time::Duration;
 
-use crate::load::Load;
+use paxos::bench::{Load, Measurement};
+
 use crate::target::{Placement, Target};
-use crate::trial::{LoadLevel, Trial};
+use crate::trial::Trial;
 
 /// The number of windows measured in each condition.
 const WINDOWS: usize = 5;
@@ -15,33 +16,63 @@ const MIB: f64 = (1 << 20) as f64;
 pub(crate) async fn beside_a_flood(
     trial: &Trial,
     target: &Target,
-    level: LoadLevel,
-    (outstanding, after): (usize, usize),
+    load: Load,
+    outstanding: usize,
+    after: usize,
 ) -> Result<(), String> {
-    let alone = trial.measure(target, level).await?.counted.all().value_at_quantile(0.5);
-    let payload = &trial.mix.payload;
-    let other = target.clients(1, Placement::After(after), None, payload).await?;
-    // The node treats clones of a client as one client.
-    let flood = Load::closed(vec![other[0].clone(); outstanding], &trial.mix);
-    let beside = trial.measure(target, level).await?.counted.all().value_at_quantile(0.5);
-    let tally = Arc::clone(&flood.tally);
-    flood.end().await?;
+    let median = |measurement: Measurement| measurement.latency.unwrap_or_default().p50;
+    let alone = median(trial.measure(target, load).await?);
+
+    let other = Trial { placement: Placement::After(after), links: None, ..trial.clone() };
+    let flood = other.start(target, Load::closed(outstanding).warm_up(Duration::ZERO), 1).await?;
+    let beside = median(trial.measure(target, load).await?);
+    let answered = flood.progress();
+    flood.finish().await.map_err(|error| error.to_string())?;
+
     println!(
-        "p50 alone {:.1} us, next to a client with {outstanding} in flight {:.1} us: {:.1} \
-         times; that client got {} answers",
-        alone as f64 / 1e3,
-        beside as f64 / 1e3,
-        beside as f64 / alone.max(1) as f64,
-        tally.answered(),
+        "p50 alone {alone:.1} us, next to a client with {outstanding} in flight {beside:.1} us: \
+         {:.1} times; that client got {} answers",
+        beside / alone.max(1e-3),
+        answered(),
     );
     Ok(())
+}
+
+/// Measures a load alone, then beside `rate` writes per second at the next node, and those writes.
+pub(crate) async fn beside_a_light_writer(
+    trial: &Trial,
+    target: &Target,
+    load: Load,
+    rate: u32,
+) -> Result<Vec<Measurement>, String> {
+    let alone = trial.measure(target, load).await?;
+
+    let mut other = trial.clone();
+    other.mix.reads = 0;
+    if let Placement::After(offset) = &mut other.placement {
+        *offset += 1;
+    }
+    let mut light_load = Load::open(rate.into()).warm_up(Duration::ZERO);
+    light_load.clients = 1;
+
+    let running = other.start(target, light_load, 1).await?;
+    let mut beside = trial.measure(target, load).await?;
+    let mut light = running.finish().await.map_err(|error| error.to_string())?;
+
+    beside.label = format!("{load} beside {light_load}");
+    // The line above has these for both loads together.
+    light.costs = None;
+    light.delays = None;
+    light.processor = None;
+    light.processor_us = None;
+    Ok(vec![alone, beside, light])
 }
 
 /// Measures throughput in alternating windows with and without a slow follower.
 pub(crate) async fn with_a_slow_follower(
     trial: &Trial,
     target: &Target,
-    level: LoadLevel,
+    load: Load,
 ) -> Result<(), String> {
     let cluster = target.cluster().ok_or("--slow-follower needs in-process nodes")?;
     let leader = cluster.leader().await?;
@@ -51,7 +82,7 @@ pub(crate) async fn with_a_slow_follower(
     for window in 0..2 * WINDOWS {
         let is_slow = window % 2 == 1;
         cluster.setups[slow].1.set(is_slow);
-        let rate = trial.measure(target, level).await?.rate();
+        let rate = trial.measure(target, load).await?.answers_per_second;
         rates[usize::from(is_slow)].push(rate);
         let status = cluster.nodes[leader].status().replica;
         if status.flows.is_empty() {

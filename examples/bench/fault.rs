@@ -5,8 +5,8 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use paxos::MemoryFaults;
+use paxos_benches::cluster::Cluster;
 
-use crate::cluster::Cluster;
 use crate::sampler::Sample;
 
 /// The window for computing rates. A healthy cluster always answers within it.

@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use paxos::core::port::{Channel, Frame, Lane, Sent, Transport, TransportEvent};
 use paxos::{Incarnation, MemoryNetwork, ReplicaId};
-
-use crate::cluster::{NodeSetup, Plan};
-use crate::sync_time::sync_times;
+use paxos_benches::cluster::{NodeSetup, Plan};
+use paxos_benches::sync_time::sync_times;
 
 /// The number of round trips whose median is reported.
 const TIMES: usize = 100;

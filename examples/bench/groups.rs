@@ -4,12 +4,14 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
+use paxos::bench::{Bench, Caller};
 use paxos::host::{Host, HostError};
 use paxos::storage::{MemoryStorage, Wal, WalOptions};
 use paxos::{GroupId, Membership, MemoryNetwork, Node, ReplicaId};
+use paxos_benches::cluster::{NodeSetup, Plan, Sink, node_options};
 
-use crate::client::Client;
-use crate::cluster::{Counts, NodeSetup, OwnRuntime, Plan, Sink, node_options};
+use crate::client::{self, Mix};
+use crate::runtime::OwnRuntime;
 
 /// The time allowed for electing and balancing the leaders.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,8 +48,7 @@ impl Hosts {
             let builder = match &plan.disk {
                 None => builder.storage(MemoryStorage::formatted(setup.format)),
                 Some(dir) => {
-                    // Each number of groups has new keys, and so needs new directories.
-                    let dir = tempfile::tempdir_in(dir)?.keep();
+                    let dir = dir.join(setup.format.replica.number().to_string());
                     builder.storage(Wal::open_or_format(dir, &setup.format, WalOptions::default())?)
                 }
             };
@@ -84,22 +85,20 @@ impl Hosts {
         self.nodes.iter().position(|nodes| nodes[group].watch().borrow().is_leader)
     }
 
-    pub(crate) fn counts(&self) -> Counts {
-        Counts::of(self.nodes.iter().map(Vec::as_slice))
+    pub(crate) fn watch(&self, bench: Bench) -> Bench {
+        self.nodes.iter().fold(bench, Bench::watch)
     }
 
-    /// Spreads `count` clients over the groups, each on its group's leader.
-    pub(crate) fn clients(&self, count: usize) -> Result<Vec<Client>, String> {
-        let client = |place: usize| {
-            let group = place % self.nodes[0].len();
+    /// Spreads `count` callers over the groups, each on its group's leader.
+    pub(crate) fn callers(&self, count: usize, mix: &Mix) -> Result<Vec<Caller>, String> {
+        let caller = |index: usize| {
+            let group = index % self.nodes[0].len();
             let leader =
                 self.leader(group).ok_or_else(|| format!("group {group} has no leader"))?;
-            Ok(Client::Hosted(
-                self.nodes[leader][group].client(),
-                self.runtimes[leader].handle().clone(),
-            ))
+            let runtime = self.runtimes[leader].handle().clone();
+            Ok(client::local(self.nodes[leader][group].client(), mix).on(runtime))
         };
-        (0..count).map(client).collect()
+        (0..count).map(caller).collect()
     }
 
     /// Shuts the hosts down. Fails if a node had already stopped.

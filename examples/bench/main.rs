@@ -1,50 +1,50 @@
 //! Measures a cluster's throughput and latency, and compares them with the machine's limits.
 //!
 //! ```text
-//! cargo run --release --example bench -- --clients 1,64,1024 --storage wal --transport quic --html bench.html
+//! cargo run --release --example bench -- --app record --clients 1,64,1024 --transport quic,tcp --html bench.html
 //! ```
 //!
-//! `bench --help` lists the options. Closed and open loops follow Schroeder et al. Open-loop
-//! latency counts from the scheduled send time, which avoids what Gil Tene calls coordinated
-//! omission.
+//! `bench --help` lists the options. The load generator is [`paxos::bench`], which also measures an
+//! app of your own.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss, reason = "figures are shown rounded")]
 
+mod apps;
 mod client;
-mod cluster;
 mod contrast;
 mod fault;
 mod floor;
 mod groups;
-mod kv;
-mod load;
 mod options;
 mod page;
 mod plot;
+mod records;
 mod report;
+mod runtime;
 mod sampler;
-#[path = "../../benches/sync_time.rs"]
-mod sync_time;
 mod table;
-mod tally;
 mod target;
+#[cfg(test)]
+mod tests;
 mod trial;
-mod usage;
-mod window;
 
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use paxos::bench::Measurement;
+use paxos::quic::Carrier;
 use paxos::{Consistency, Delivery};
 
+use crate::apps::Apps;
 use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
 use crate::groups::Hosts;
 use crate::options::{Options, Scenario, parse};
 use crate::report::{Report, Row};
+use crate::sampler::Sampler;
 use crate::target::{Placement, Target};
 
 fn main() -> ExitCode {
@@ -59,7 +59,8 @@ fn main() -> ExitCode {
         .build();
     let outcome = runtime
         .map_err(|error| error.to_string())
-        .and_then(|runtime| runtime.block_on(run(options)));
+        .and_then(|runtime| runtime.block_on(run(options.clone())))
+        .and_then(|report| publish(&options, &report));
     if let Err(error) = outcome {
         eprintln!("{error}");
         return ExitCode::FAILURE;
@@ -67,70 +68,94 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-async fn run(mut options: Options) -> Result<(), String> {
-    // Use a fresh temporary directory, since each run generates new keys.
-    let scratch = tempfile::Builder::new().prefix("bench-").tempdir_in(&options.dir);
-    let scratch = scratch.map_err(|error| {
-        format!("cannot create a directory in {}: {error}", options.dir.display())
-    })?;
-    options.plan.disk = options.is_durable.then(|| scratch.path().to_owned());
-    if !options.groups.is_empty() {
-        return run_groups(&options).await;
-    }
-    let disk = options.plan.disk.as_deref();
-    let (mut floor, mut target) = if options.kv.is_empty() {
-        // A load that needs no round trip has no floor to compare with.
-        let floor = if is_local(&options) { None } else { Some(floor(&options, disk).await?) };
-        (floor, Target::start(&options.plan, options.is_remote).await?)
-    } else {
-        (None, Target::Kv(options.kv.clone()))
+/// Measures a new cluster for each transport and number of groups.
+async fn run(mut options: Options) -> Result<Report, String> {
+    let mut report = Report {
+        setting: setting(&options),
+        arguments: options.arguments.clone(),
+        ..Report::default()
     };
-    let (rows, dip) = match options.scenario {
-        Scenario::Nothing => (rows(&options, &target).await?, None),
-        Scenario::Fault(fault) => {
-            let (row, dip) = measure_with_fault(&options, &mut target, fault).await?;
-            (vec![row], dip)
+    for carrier in options.transports.clone() {
+        for index in 0..options.groups.len().max(1) {
+            // Each cluster has new keys, and so needs a new directory.
+            let scratch = tempfile::Builder::new().prefix("bench-").tempdir_in(&options.dir);
+            let scratch = scratch.map_err(|error| {
+                format!("cannot create a directory in {}: {error}", options.dir.display())
+            })?;
+            options.plan.disk = options.is_durable.then(|| scratch.path().to_owned());
+            options.plan.carrier = carrier;
+
+            run_cluster(&options, options.groups.get(index).copied(), &mut report).await?;
         }
-        Scenario::Flood(outstanding, after) => {
-            let (level, other) = (options.levels[0], (outstanding, after));
-            contrast::beside_a_flood(&options.trial, &target, level, other).await?;
-            (Vec::new(), None)
-        }
-        Scenario::SlowFollower => {
-            contrast::with_a_slow_follower(&options.trial, &target, options.levels[0]).await?;
-            (Vec::new(), None)
-        }
-    };
-    if let (true, Some(cluster)) = (options.has_metrics, target.cluster()) {
-        println!("{}", cluster.nodes[cluster.leader().await?].metrics());
     }
-    if let Target::Nodes(cluster) | Target::ClientPorts(cluster, _) = target {
-        cluster.stop().await?;
-    }
-    if let (Some(Floor { sync_us: Some((_, after)), .. }), Some(disk)) = (&mut floor, disk) {
-        *after = sync_us(disk)?;
-    }
-    let (setting, arguments) = (setting(&options), options.arguments.clone());
-    if rows.is_empty() {
-        return Ok(());
-    }
-    publish(&options, &Report { setting, arguments, floor, rows, dip })
+    Ok(report)
 }
 
-/// Measures each load on new hosts for each number of groups.
-async fn run_groups(options: &Options) -> Result<(), String> {
-    let mut all = Vec::new();
-    for &groups in &options.groups {
-        let hosts = Hosts::start(&options.plan, groups, options.threads).await;
-        let target = Target::Hosts(hosts.map_err(|error| error.to_string())?);
-        let measured = rows(options, &target).await?;
-        all.extend(measured.into_iter().map(|row| Row { groups: Some(groups), ..row }));
-        if let Target::Hosts(hosts) = target {
-            hosts.stop().await?;
-        }
+/// Starts one cluster, and adds its measurements to the report.
+async fn run_cluster(
+    options: &Options,
+    groups: Option<usize>,
+    report: &mut Report,
+) -> Result<(), String> {
+    let Options { plan, trial, kv, transports, .. } = options;
+    let disk = plan.disk.as_deref();
+    if kv.is_empty() && groups.is_none() && transports.len() == 1 && !is_local(options) {
+        report.floor = Some(floor(options, disk).await?);
     }
-    let (setting, arguments) = (setting(options), options.arguments.clone());
-    publish(options, &Report { setting, arguments, floor: None, rows: all, dip: None })
+
+    let mut target = start(options, groups).await.map_err(|error| error.to_string())?;
+    let load = options.loads[0];
+    let row = |measurement| Row::new(measurement, options.payloads[0]);
+    let rows = match options.scenario {
+        Scenario::Nothing => rows(options, &target).await?,
+        Scenario::Fault(fault) => {
+            let (measurement, dip) = measure_with_fault(options, &mut target, fault).await?;
+            report.dip = dip;
+            vec![row(measurement)]
+        }
+        Scenario::LightWriter(rate) => {
+            let measurements = contrast::beside_a_light_writer(trial, &target, load, rate).await?;
+            measurements.into_iter().map(row).collect()
+        }
+        Scenario::Flood(outstanding, after) => {
+            contrast::beside_a_flood(trial, &target, load, outstanding, after).await?;
+            Vec::new()
+        }
+        Scenario::SlowFollower => {
+            contrast::with_a_slow_follower(trial, &target, load).await?;
+            Vec::new()
+        }
+    };
+    let transport = kv.is_empty().then(|| transport_name(plan.carrier));
+    report.rows.extend(rows.into_iter().map(|row| Row {
+        groups,
+        transport: transport.clone(),
+        ..row
+    }));
+
+    if options.has_metrics
+        && let Some(metrics) = target.metrics().await?
+    {
+        println!("{metrics}");
+    }
+    target.stop().await?;
+    if let (Some(Floor { sync_us: Some((_, after)), .. }), Some(disk)) = (&mut report.floor, disk) {
+        *after = sync_us(disk)?;
+    }
+    Ok(())
+}
+
+async fn start(
+    options: &Options,
+    groups: Option<usize>,
+) -> Result<Target, Box<dyn std::error::Error>> {
+    let plan = &options.plan;
+    Ok(match (options.app, groups) {
+        (Some(app), _) => Target::Apps(Box::new(Apps::start(plan, app).await?)),
+        (_, Some(groups)) => Target::Hosts(Hosts::start(plan, groups, options.threads).await?),
+        _ if options.kv.is_empty() => Target::start(plan, options.is_remote).await?,
+        _ => Target::Kv(options.kv.clone()),
+    })
 }
 
 /// Measures each load with each payload in turn.
@@ -138,14 +163,24 @@ async fn rows(options: &Options, target: &Target) -> Result<Vec<Row>, String> {
     let mut rows = Vec::new();
     let mut trial = options.trial.clone();
     for &payload in &options.payloads {
-        trial.mix.payload = vec![7; payload].into();
-        for &level in &options.levels {
-            let mut row = Row::of(&trial.measure(target, level).await?, level, payload);
-            if let (Some(disk), None, Some(_)) = (&options.plan.disk, level.rate, row.writes) {
-                let limit = floor::commit_limit(disk, level.clients, payload);
+        trial.mix.payload = client::payload(payload);
+        for mut load in options.loads.iter().copied() {
+            let mut row = Row::new(trial.measure(target, load).await?, payload);
+            if let (Some(disk), None, Some(_)) =
+                (&options.plan.disk, load.rate, row.measurement.writes)
+            {
+                let limit = floor::commit_limit(disk, load.clients, payload);
                 row.commit_limit = Some(limit.map_err(|error| error.to_string())?);
             }
+
+            let writes = row.measurement.writes_per_second();
+            let reads = row.measurement.answers_per_second - writes;
+            let calls_per_second = reads + writes / trial.mix.together as f64;
             rows.push(row);
+            for multiple in &options.overloads {
+                load.rate = Some(multiple * calls_per_second);
+                rows.push(Row::new(trial.measure(target, load).await?, payload));
+            }
         }
     }
     Ok(rows)
@@ -156,21 +191,27 @@ async fn measure_with_fault(
     options: &Options,
     target: &mut Target,
     fault: Fault,
-) -> Result<(Row, Option<Dip>), String> {
-    let (trial, level) = (&options.trial, options.levels[0]);
-    let third = trial.lasts / 3;
-    let load = trial.warm(target, level).await?;
-    let window = trial.open(&load, target, level);
+) -> Result<(Measurement, Option<Dip>), String> {
+    let load = options.loads[0];
+    let third = load.duration / 3;
+    let running = options.trial.start(target, load, load.clients).await?;
+    let sampler = Sampler::start(&running, load);
     tokio::time::sleep(third).await;
+
     let struck = Instant::now();
     let cluster = target.cluster_mut().ok_or("--fault needs in-process nodes")?;
     fault.inject(cluster).await?;
     tokio::time::sleep(third).await;
+
     let mended = fault.heal(cluster).then(Instant::now);
     tokio::time::sleep(third).await;
-    let measured = window.close(load, target).await?;
-    let dip = Dip::of(fault, &measured.samples, struck, mended);
-    Ok((Row::of(&measured, level, options.payloads[0]), dip))
+
+    let dip = Dip::of(fault, &sampler.end(), struck, mended);
+    Ok((running.finish().await.map_err(|error| error.to_string())?, dip))
+}
+
+fn transport_name(carrier: Option<Carrier>) -> String {
+    carrier.map_or("memory".to_owned(), |carrier| carrier.to_string())
 }
 
 /// Returns whether a node answers every request from its local state.
@@ -195,13 +236,21 @@ fn setting(options: &Options) -> String {
     let Options { plan, trial, kv, .. } = options;
     let mix = &trial.mix;
     let mut words = if kv.is_empty() {
-        let transport = plan.carrier.map_or("memory".to_owned(), |carrier| carrier.to_string());
+        let transports: Vec<_> = options.transports.iter().copied().map(transport_name).collect();
+        let transport = transports.join(" / ");
         let storage = if options.is_durable { "fsynced logs" } else { "logs in memory" };
         let unit = if options.groups.is_empty() { "replicas" } else { "hosts" };
         vec![format!("{} {unit} over {transport}, {storage}", plan.replicas)]
     } else {
         vec![format!("kv at {}", kv.join(", "))]
     };
+    if let Some(app) = options.app {
+        let forking = if app.forks { "a forking" } else { "an" };
+        words
+            .push(format!("{forking} app of {} records, {:?} commands", app.entries, app.commands));
+        words
+            .extend(app.snapshot_interval.map(|interval| format!("a snapshot every {interval:?}")));
+    }
     words.extend(plan.round_trip.map(|added| format!("{added:?} added to each round trip")));
     let payloads: Vec<_> = options.payloads.iter().map(usize::to_string).collect();
     words.push(format!("{} bytes per command", payloads.join(" / ")));
@@ -223,7 +272,11 @@ fn setting(options: &Options) -> String {
 
 /// Prints the report and writes the requested files.
 fn publish(options: &Options, report: &Report) -> Result<(), String> {
-    print!("{}", table::text(report));
+    if report.rows.is_empty() {
+        return Ok(());
+    }
+
+    println!("{}", table::table(report));
     let write = |path: &Path, text: Result<String, String>| {
         fs::write(path, text?).map_err(|error| format!("cannot write {}: {error}", path.display()))
     };

@@ -8,17 +8,22 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, Parser, ValueEnum};
+use paxos::bench::Load;
 use paxos::quic::Carrier;
 use paxos::{Consistency, Delivery};
+use paxos_benches::cluster::Plan;
 
-use crate::client::Mix;
-use crate::cluster::Plan;
+use crate::apps::{AppPlan, CommandType};
+use crate::client::{Mix, payload};
 use crate::fault::Fault;
 use crate::target::{LINKS_MAX, Placement};
-use crate::trial::{LoadLevel, Trial};
+use crate::trial::Trial;
 
 const EXAMPLES: &str = "\
 Examples:
+  bench --app record --payload 256 --clients 1,64,1024 --transport quic,tcp
+  bench --app record --entries 1000000 --fork --snapshot-every 2 --rate 1000
+  bench --app bytes --payload 256 --overload 0.5,3
   bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
   bench --rate 10000,50000,100000 --storage wal --transport quic
   bench --clients 16,1024 --payload 256,4096,65536 --transport quic --round-trip 20 --svg bench.svg
@@ -32,7 +37,9 @@ const CLIENTS_CLOSED: usize = 1024;
 const CLIENTS_OPEN: usize = 64;
 
 /// Options that apply only to in-process nodes, and so conflict with `--kv`.
-const IN_PROCESS: [&str; 17] = [
+const IN_PROCESS: [&str; 19] = [
+    "app",
+    "light_writer",
     "replicas",
     "transport",
     "round_trip",
@@ -52,6 +59,10 @@ const IN_PROCESS: [&str; 17] = [
     "metrics",
 ];
 
+/// Options that need plain nodes or hosts, and so conflict with `--app`.
+const LOW_LEVEL: [&str; 7] =
+    ["groups", "round_trip", "lease", "remote", "single", "fault", "slow_follower"];
+
 /// Measures a cluster's throughput and latency, and compares them with the machine's limits.
 #[derive(Parser)]
 #[command(name = "bench", no_binary_name = true, args_override_self = true, after_help = EXAMPLES)]
@@ -66,15 +77,17 @@ struct Cli {
     #[arg(value_parser = within(1..=65_536_usize))]
     #[arg(conflicts_with_all = ["kv", "remote", "lease", "spread", "at", "scenario", "metrics"])]
     groups: Vec<usize>,
-    /// Transport between nodes: memory, quic, tcp (both with mutual TLS) or tcp-plain
-    #[arg(long, value_name = "NAME", default_value = "memory", value_parser = transport)]
-    transport: Transport,
+    /// Transport between nodes: memory, quic, tcp (both with mutual TLS) or tcp-plain; a list is
+    /// run in turn [default: memory; with --app, quic]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', action = ArgAction::Set)]
+    #[arg(value_parser = transport)]
+    transport: Vec<Transport>,
     /// Add this many milliseconds, up to 50, to each round trip between nodes, by a UDP relay
     #[arg(long, value_name = "MS", value_parser = within(1..=50_u64))]
     round_trip: Option<u64>,
-    /// Log storage
-    #[arg(long, value_name = "NAME", default_value = "memory")]
-    storage: Storage,
+    /// Log storage [default: memory; with --app, wal]
+    #[arg(long, value_name = "NAME")]
+    storage: Option<Storage>,
     /// Parent directory of the log files [default: the system's temporary directory]
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -89,6 +102,21 @@ struct Cli {
     #[arg(conflicts_with_all = IN_PROCESS)]
     kv: Vec<String>,
 
+    /// Run an `App` through `paxos::open`, with commands of this type and the `PAXOS_*` settings
+    #[arg(long, value_name = "TYPE", conflicts_with_all = LOW_LEVEL, help_heading = "App")]
+    app: Option<CommandType>,
+    /// Records in the app's state
+    #[arg(long, value_name = "N", default_value = "1000", requires = "app", help_heading = "App")]
+    #[arg(value_parser = within(1..=100_000_000_u64))]
+    entries: u64,
+    /// Let the app fork its state, so that commands continue during a snapshot
+    #[arg(long, requires = "app", help_heading = "App")]
+    fork: bool,
+    /// Also make a snapshot at this interval
+    #[arg(long, value_name = "S", requires = "app", help_heading = "App")]
+    #[arg(value_parser = within(0.1..=86_400_f64))]
+    snapshot_every: Option<f64>,
+
     /// Concurrent clients, each with one request in flight; a list is run in turn [default: 1024]
     #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
     #[arg(value_parser = within(1..=65_536_usize), help_heading = "Load")]
@@ -98,6 +126,14 @@ struct Cli {
     #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
     #[arg(value_parser = within(1..=10_000_000_usize), help_heading = "Load")]
     rate: Vec<usize>,
+    /// After each closed loop, run open loops at these multiples of its throughput
+    #[arg(long, value_name = "X,...", value_delimiter = ',', action = ArgAction::Set)]
+    #[arg(value_parser = within(0.01..=100_f64), help_heading = "Load")]
+    #[arg(conflicts_with_all = ["rate", "scenario"])]
+    overload: Vec<f64>,
+    /// An open loop skips the requests beyond this many in flight [default: 50000]
+    #[arg(long, value_name = "N", value_parser = within(1..=1_usize << 20), help_heading = "Load")]
+    in_flight: Option<usize>,
     /// Size of each command; a list is run in turn
     #[arg(long, value_name = "BYTES,...", default_value = "0", help_heading = "Load")]
     #[arg(value_delimiter = ',', action = ArgAction::Set, value_parser = within(0..=1_usize << 19))]
@@ -154,6 +190,10 @@ struct Cli {
     #[arg(long, value_name = "N", default_value = "0", help_heading = "Scenarios")]
     #[arg(value_parser = within(0..=8_usize))]
     flood_at: usize,
+    /// Measure without and with N writes per second at the next node, which get the third line
+    #[arg(long, value_name = "N", group = "scenario", help_heading = "Scenarios")]
+    #[arg(value_parser = within(1..=100_000_u32), conflicts_with_all = ["spread", "remote"])]
+    light_writer: Option<u32>,
     /// Alternate five normal windows with five in which one follower has a slow disk
     #[arg(long, group = "scenario", help_heading = "Scenarios")]
     #[arg(conflicts_with_all = ["json", "html"])]
@@ -194,13 +234,18 @@ pub(crate) enum Scenario {
     Fault(Fault),
     /// An extra client: its commands in flight, and its node's offset from the leader.
     Flood(usize, usize),
+    /// Writes per second at another node.
+    LightWriter(u32),
     SlowFollower,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) plan: Plan,
-    /// Whether logs are on disk. `plan.disk` is set when the run begins.
+    /// The values of `plan.carrier` to compare.
+    pub(crate) transports: Vec<Transport>,
+    pub(crate) app: Option<AppPlan>,
+    /// Whether logs are on disk. `plan.disk` is set when a cluster starts.
     pub(crate) is_durable: bool,
     pub(crate) dir: PathBuf,
     pub(crate) is_remote: bool,
@@ -209,7 +254,9 @@ pub(crate) struct Options {
     /// The numbers of groups. Empty for plain nodes.
     pub(crate) groups: Vec<usize>,
     pub(crate) trial: Trial,
-    pub(crate) levels: Vec<LoadLevel>,
+    pub(crate) loads: Vec<Load>,
+    /// The multiples of each closed loop's throughput to offer in open loops.
+    pub(crate) overloads: Vec<f64>,
     /// The command sizes. `trial` has the first.
     pub(crate) payloads: Vec<usize>,
     pub(crate) scenario: Scenario,
@@ -231,22 +278,29 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Optio
 }
 
 impl Cli {
-    fn into_options(self, arguments: String) -> Result<Options, &'static str> {
-        let (scenario, levels) = (self.scenario()?, self.levels()?);
-        if scenario != Scenario::Nothing && levels.len() * self.payload.len() > 1 {
-            return Err(
-                "a scenario needs a single load: give one value for --clients, --rate and --payload",
-            );
+    fn into_options(mut self, arguments: String) -> Result<Options, &'static str> {
+        if self.transport.is_empty() {
+            self.transport.push(self.app.map(|_| Carrier::Quic));
         }
-        if self.round_trip.is_some() && self.transport != Some(Carrier::Quic) {
+
+        let scenario = self.scenario()?;
+        let loads = self.loads()?;
+        if scenario != Scenario::Nothing
+            && loads.len() * self.payload.len() * self.transport.len() > 1
+        {
+            return Err("a scenario needs a single load: give one value for --clients, --rate, \
+                        --payload and --transport");
+        }
+        if self.round_trip.is_some() && self.transport != [Some(Carrier::Quic)] {
             return Err("--round-trip needs --transport quic");
         }
         if self.consistency.is_some() && self.reads == 0 {
             return Err("--consistency applies only to reads: add --reads PERCENT");
         }
+
         let plan = Plan {
             replicas: self.replicas,
-            carrier: self.transport,
+            carrier: self.transport[0],
             round_trip: self.round_trip.map(Duration::from_millis),
             disk: None,
             lease: self.lease.map(Duration::from_millis),
@@ -255,12 +309,15 @@ impl Cli {
         Ok(Options {
             plan,
             trial: self.trial(),
-            is_durable: self.storage == Storage::Wal,
+            app: self.app()?,
+            is_durable: self.storage == Some(Storage::Wal) || self.app.is_some(),
+            transports: self.transport,
             dir: self.dir.unwrap_or_else(std::env::temp_dir),
             is_remote: self.remote,
             kv: self.kv,
             groups: self.groups,
-            levels,
+            loads,
+            overloads: self.overload,
             payloads: self.payload,
             scenario,
             threads: self.threads,
@@ -273,9 +330,20 @@ impl Cli {
         })
     }
 
+    fn app(&self) -> Result<Option<AppPlan>, &'static str> {
+        let Some(commands) = self.app else { return Ok(None) };
+        let has_tls = |transport| matches!(transport, &Some(Carrier::Quic | Carrier::Tcp));
+        if self.storage == Some(Storage::Memory) || !self.transport.iter().all(has_tls) {
+            return Err("--app needs --storage wal, and --transport quic or tcp");
+        }
+
+        let snapshot_interval = self.snapshot_every.map(Duration::from_secs_f64);
+        Ok(Some(AppPlan { commands, entries: self.entries, forks: self.fork, snapshot_interval }))
+    }
+
     fn trial(&self) -> Trial {
         let mix = Mix {
-            payload: vec![7; self.payload[0]].into(),
+            payload: payload(self.payload[0]),
             reads: self.reads,
             consistency: self.consistency.unwrap_or_default(),
             delivery: if self.single { Delivery::AtMostOnce } else { Delivery::default() },
@@ -286,14 +354,12 @@ impl Cli {
             _ if self.spread => Placement::Spread,
             _ => Placement::After(self.at),
         };
-        let seconds = self.seconds.unwrap_or(if self.smoke { 0.2 } else { 5.0 });
-        let [warm_up, lasts] = [self.warm_up, seconds].map(Duration::from_secs_f64);
-        Trial { mix, placement, links: self.links, warm_up, lasts }
+        Trial { mix, placement, links: self.links }
     }
 
     fn scenario(&self) -> Result<Scenario, &'static str> {
         match (self.fault, self.flood, self.slow_follower) {
-            (Some(Fault::Loss), ..) if self.transport.is_some() => {
+            (Some(Fault::Loss), ..) if self.transport != [None] => {
                 Err("--fault loss needs --transport memory")
             }
             (Some(Fault::KillLeader), ..) if self.replicas < 3 => {
@@ -305,19 +371,28 @@ impl Cli {
             (Some(fault), ..) => Ok(Scenario::Fault(fault)),
             (_, Some(flood), _) => Ok(Scenario::Flood(flood, self.flood_at)),
             (.., true) => Ok(Scenario::SlowFollower),
-            (None, None, false) => Ok(Scenario::Nothing),
+            (None, None, false) => {
+                Ok(self.light_writer.map_or(Scenario::Nothing, Scenario::LightWriter))
+            }
         }
     }
 
     /// Returns the loads to measure, in order.
-    fn levels(&self) -> Result<Vec<LoadLevel>, &'static str> {
-        let closed = |clients: &usize| LoadLevel { clients: *clients, rate: None };
-        let open = |clients: usize| {
-            self.rate.iter().map(|rate| LoadLevel { clients, rate: Some(*rate as f64) }).collect()
+    fn loads(&self) -> Result<Vec<Load>, &'static str> {
+        let seconds = self.seconds.unwrap_or(if self.smoke { 0.2 } else { 5.0 });
+        let load = |clients: usize, rate: Option<f64>| {
+            let mut load = Load::closed(clients);
+            load.rate = rate;
+            load.in_flight_max = self.in_flight.unwrap_or(load.in_flight_max);
+            load.warm_up(Duration::from_secs_f64(self.warm_up))
+                .duration(Duration::from_secs_f64(seconds))
         };
+        let open =
+            |clients| self.rate.iter().map(|rate| load(clients, Some(*rate as f64))).collect();
+
         Ok(match (&self.clients[..], &self.rate[..]) {
-            ([], []) => vec![closed(if self.smoke { &64 } else { &CLIENTS_CLOSED })],
-            (clients, []) => clients.iter().map(closed).collect(),
+            ([], []) => vec![load(if self.smoke { 64 } else { CLIENTS_CLOSED }, None)],
+            (clients, []) => clients.iter().map(|clients| load(*clients, None)).collect(),
             ([], _) => open(CLIENTS_OPEN),
             ([clients], _) => open(*clients),
             _ => return Err("--rate needs a single value for --clients"),
@@ -403,6 +478,10 @@ mod tests {
             ("--flood 3 --json f", "'--flood <N>' cannot be used with '--json"),
             ("--fault loss --clients 1,2", "needs a single load"),
             ("--fault loss --payload 1,2", "needs a single load"),
+            ("--app vec --transport quic,memory", "--app needs"),
+            ("--app vec --groups 2", "cannot be used with '--groups"),
+            ("--fork", "--app <TYPE>"),
+            ("--overload 3 --rate 5", "cannot be used with '--rate"),
             ("--groups 4 --remote", "cannot be used with '--remote'"),
             ("--round-trip 20", "needs --transport quic"),
             ("--rate 10 --clients 1,2", "--rate needs a single value for --clients"),
@@ -418,8 +497,12 @@ mod tests {
 
     #[test]
     fn client_and_rate_lists_expand_to_loads() {
-        let levels = |line: &str| parsed(line).ok().map(|options| options.levels);
-        let level = |clients, rate| LoadLevel { clients, rate };
+        let levels = |line: &str| parsed(line).ok().map(|options| options.loads);
+        let level = |clients, rate| {
+            let mut load = Load::closed(clients);
+            load.rate = rate;
+            load
+        };
         assert_eq!(levels(""), Some(vec![level(1024, None)]));
         assert_eq!(levels("--clients=1,8"), Some(vec![level(1, None), level(8, None)]));
         let open = vec![level(64, Some(10.0)), level(64, Some(20.0))];

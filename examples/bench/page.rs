@@ -3,9 +3,11 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
+use paxos::bench::Column;
+
 use crate::plot::{AxisKind, Plot, Scale, Series};
 use crate::report::{Report, Row};
-use crate::table::{COLUMNS, cells, notes};
+use crate::table::table;
 
 const STYLE: &str = "
 :root { color-scheme: light }
@@ -29,6 +31,7 @@ dt { font-weight: 600 } dd { margin: 0 }
 ";
 
 pub(crate) fn html(report: &Report) -> Result<String, Box<dyn Error>> {
+    let table = table(report);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width\">\n<title>bench: {title}</title>\n\
@@ -37,13 +40,13 @@ pub(crate) fn html(report: &Report) -> Result<String, Box<dyn Error>> {
         arguments = escaped(&report.arguments),
     );
     page.push_str("<div class=\"wide\"><table>\n<tr>");
-    for (name, meaning) in COLUMNS {
+    for Column { name, meaning, .. } in table.columns() {
         write!(page, "<th title=\"{}\">{name}</th>", escaped(meaning))?;
     }
-    for cells in report.rows.iter().flat_map(|row| cells(report, row)) {
+    for line in 0..table.columns()[0].cells.len() {
         page.push_str("</tr>\n<tr>");
-        for cell in cells {
-            write!(page, "<td>{}</td>", escaped(&cell))?;
+        for column in table.columns() {
+            write!(page, "<td>{}</td>", escaped(&column.cells[line]))?;
         }
     }
     page.push_str("</tr>\n</table></div>\n<div class=\"plots\">\n");
@@ -56,11 +59,11 @@ pub(crate) fn html(report: &Report) -> Result<String, Box<dyn Error>> {
         page.push_str("</ul></figure>\n");
     }
     page.push_str("</div>\n<ul>\n");
-    for note in notes(report) {
-        writeln!(page, "<li>{}</li>", escaped(&note))?;
+    for note in &table.notes {
+        writeln!(page, "<li>{}</li>", escaped(note))?;
     }
     page.push_str("</ul>\n<dl>\n");
-    for (name, meaning) in COLUMNS {
+    for Column { name, meaning, .. } in table.columns() {
         writeln!(page, "<dt>{name}</dt><dd>{}</dd>", escaped(meaning))?;
     }
     page.push_str("</dl>\n</html>\n");
@@ -80,12 +83,17 @@ fn plot(title: &'static str, x: AxisKind, y: AxisKind, series: Vec<Series>) -> P
 }
 
 fn load_axis(rows: &[Row]) -> AxisKind {
-    let is_open = rows.iter().any(|row| row.rate.is_some());
+    let is_open = rows.iter().any(|row| row.measurement.rate.is_some());
     (if is_open { "target requests per second" } else { "clients" }, Scale::Logarithmic)
 }
 
 fn over_load(rows: &[Row], of: impl Fn(&Row) -> Option<f64>) -> Vec<(f64, f64)> {
-    let point = |row: &Row| Some((row.rate.unwrap_or(row.clients as f64), of(row)?));
+    // Clients and rates cannot share an axis.
+    let is_open = rows.iter().any(|row| row.measurement.rate.is_some());
+    let load = |row: &Row| {
+        if is_open { row.measurement.rate } else { Some(row.measurement.clients as f64) }
+    };
+    let point = |row: &Row| Some((load(row)?, of(row)?));
     rows.iter().filter_map(point).collect()
 }
 
@@ -96,7 +104,8 @@ pub(crate) fn throughput(report: &Report) -> Plot {
     if report.has_several_groups() {
         let line = |first: &Row| {
             let same = rows.iter().filter(|row| report.load(row) == report.load(first));
-            let points = same.filter_map(|row| Some((row.groups? as f64, row.answers_per_second)));
+            let points = same
+                .filter_map(|row| Some((row.groups? as f64, row.measurement.answers_per_second)));
             series(&report.load(first), points.collect())
         };
         let lines = rows.iter().filter(|row| row.groups == rows[0].groups).map(line).collect();
@@ -104,14 +113,18 @@ pub(crate) fn throughput(report: &Report) -> Plot {
         return plot("Throughput", ("groups", Scale::Logarithmic), y, lines);
     }
     if !report.has_several_payloads() {
-        let answered = series("answered", over_load(rows, |row| Some(row.answers_per_second)));
+        let line = |rows: &[Row]| {
+            let name = rows[0].transport.as_deref().unwrap_or("answered");
+            series(name, over_load(rows, |row| Some(row.measurement.answers_per_second)))
+        };
+        let lines = rows.chunk_by(|row, next| row.transport == next.transport).map(line).collect();
         let y = ("answers per second", Scale::Linear);
-        return plot("Throughput", load_axis(rows), y, vec![answered]);
+        return plot("Throughput", load_axis(rows), y, lines);
     }
     let line = |first: &Row| {
-        let same = rows.iter().filter(|row| row.level() == first.level());
+        let same = rows.iter().filter(|row| report.level(row) == report.level(first));
         let points = same.map(|row| (row.payload.max(1) as f64, row.megabytes_per_second()));
-        series(&first.level().to_string(), points.collect())
+        series(&report.level(first), points.collect())
     };
     let lines = rows.iter().filter(|row| row.payload == rows[0].payload).map(line).collect();
     plot("Throughput", ("bytes per command", Scale::Logarithmic), ("MB/s", Scale::Linear), lines)
@@ -136,7 +149,7 @@ fn plots(report: &Report) -> Vec<Plot> {
     if rows.len() > 1 {
         plots.push(throughput(report));
     }
-    let curve = |row: &Row| series(&report.label(row), row.curve.clone());
+    let curve = |row: &Row| series(&report.label(row), row.measurement.curve.clone());
     plots.push(Plot {
         has_dots: false,
         ..plot(
@@ -164,34 +177,26 @@ fn plots(report: &Report) -> Vec<Plot> {
 
 #[cfg(test)]
 mod tests {
+    use paxos::bench::{Latency, Load, Measurement};
+
     use super::*;
     use crate::fault::Dip;
     use crate::floor::Floor;
-    use crate::report::Latency;
 
     fn row(clients: usize) -> Row {
-        let latency =
-            Latency { count: 9, mean: 2.0, p50: 2.0, p90: 3.0, p99: 4.0, p999: 5.0, max: 6.0 };
-        Row {
-            groups: None,
-            clients,
-            rate: None,
-            payload: 1000,
-            seconds: 1.0,
-            answers_per_second: 1000.0 * clients as f64,
-            writes: Some(latency),
-            reads: None,
-            curve: vec![(0.0, 1.0), (0.5, 2.0), (0.9, 3.0)],
-            errors: 1,
-            error: Some("<nobody> leads".to_owned()),
-            unsent: 0,
-            late_us: None,
-            costs: None,
-            delays: None,
-            processor: None,
-            processor_us: None,
-            commit_limit: Some(10_000.0),
-        }
+        let mut latency = Latency::default();
+        latency.count = 9;
+        latency.p50 = 2.0;
+
+        let mut measurement = Measurement::default();
+        measurement.label = Load::closed(clients).to_string();
+        measurement.clients = clients;
+        measurement.answers_per_second = 1000.0 * clients as f64;
+        measurement.writes = Some(latency);
+        measurement.curve = vec![(0.0, 1.0), (0.5, 2.0), (0.9, 3.0)];
+        measurement.errors = 1;
+        measurement.error = Some("<nobody> leads".to_owned());
+        Row { commit_limit: Some(10_000.0), ..Row::new(measurement, 1000) }
     }
 
     #[test]

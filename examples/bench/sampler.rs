@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::tally::Tally;
+use paxos::bench::{Load, Running};
 
 /// The sampling interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -29,11 +29,11 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    /// Starts sampling. `what` labels the progress lines.
-    pub(crate) fn start(tally: &Arc<Tally>, what: String, lasts: Duration) -> Self {
-        let (tally, ended) = (Arc::clone(tally), Arc::new(AtomicBool::new(false)));
+    pub(crate) fn start(running: &Running, load: Load) -> Self {
+        let progress = running.progress();
+        let ended = Arc::new(AtomicBool::new(false));
         let until = Arc::clone(&ended);
-        let thread = thread::spawn(move || look(&tally, &what, lasts, &until));
+        let thread = thread::spawn(move || look(progress, load, &until));
         Self { ended, thread }
     }
 
@@ -44,8 +44,8 @@ impl Sampler {
     }
 }
 
-fn look(tally: &Tally, what: &str, lasts: Duration, ended: &AtomicBool) -> Vec<Sample> {
-    let sample = || Sample { at: Instant::now(), answered: tally.answered() };
+fn look(progress: impl Fn() -> u64, load: Load, ended: &AtomicBool) -> Vec<Sample> {
+    let sample = || Sample { at: Instant::now(), answered: progress() };
     let first = sample();
     let (mut samples, mut shown) = (vec![first], first);
     let is_terminal = stderr().is_terminal();
@@ -59,8 +59,9 @@ fn look(tally: &Tally, what: &str, lasts: Duration, ended: &AtomicBool) -> Vec<S
         let since = now.at - shown.at;
         if since >= each {
             let rate = (now.answered - shown.answered) as f64 / since.as_secs_f64();
-            let (at, lasts) = ((now.at - first.at).as_secs_f64(), lasts.as_secs_f64());
-            let line = format!("{what}: {at:.0} of {lasts:.0} s, {rate:.0} answers/s");
+            let at = (now.at - first.at).as_secs_f64();
+            let lasts = load.duration.as_secs_f64();
+            let line = format!("{load}: {at:.0} of {lasts:.0} s, {rate:.0} answers/s");
             show(&line, is_terminal);
             shown = now;
         }

@@ -1,13 +1,14 @@
-//! The system under load: in-process nodes, the same nodes over QUIC, or running `kv` servers.
+//! The system under load: in-process nodes, apps or hosts, or running `kv` servers.
 
-use bytes::Bytes;
+use paxos::bench::{Bench, Caller};
 use paxos::quic::{ClientKeys, Identity, ListenOptions, QuicConnector, QuicListener};
-use paxos::{Member, Node, RemoteClient, RemoteOptions, ServeOptions, Serving};
+use paxos::{Member, RemoteClient, RemoteOptions, ServeOptions, Serving};
+use paxos_benches::cluster::{CLUSTER, Cluster, Plan, REQUEST_TIMEOUT, Sink};
+use paxos_benches::kv::Connection;
 
-use crate::client::Client;
-use crate::cluster::{CLUSTER, Cluster, Counts, Plan, REQUEST_TIMEOUT, Sink};
+use crate::apps::Apps;
+use crate::client::{self, Mix};
 use crate::groups::Hosts;
-use crate::kv::Connection;
 
 /// The default number of clients per connection.
 const CLIENTS_PER_LINK: usize = 64;
@@ -27,7 +28,19 @@ pub(crate) enum Placement {
     Followers,
 }
 
+impl Placement {
+    /// Returns the indexes of the chosen nodes among `count`.
+    fn nodes(self, leader: usize, count: usize) -> Vec<usize> {
+        match self {
+            Self::After(offset) => vec![(leader + offset) % count],
+            Self::Spread => (0..count).collect(),
+            Self::Followers => (0..count).filter(|index| *index != leader).collect(),
+        }
+    }
+}
+
 pub(crate) enum Target {
+    Apps(Box<Apps>),
     Nodes(Cluster),
     /// In-process nodes, reached through their client ports.
     ClientPorts(Cluster, ClientPorts),
@@ -52,69 +65,90 @@ impl Target {
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Hosts(_) | Self::Kv(_) => None,
-        }
-    }
-
-    pub(crate) fn counts(&self) -> Option<Counts> {
-        if let Self::Hosts(hosts) = self {
-            Some(hosts.counts())
-        } else {
-            self.cluster().map(Cluster::counts)
+            Self::Apps(_) | Self::Hosts(_) | Self::Kv(_) => None,
         }
     }
 
     pub(crate) fn cluster_mut(&mut self) -> Option<&mut Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Hosts(_) | Self::Kv(_) => None,
+            Self::Apps(_) | Self::Hosts(_) | Self::Kv(_) => None,
         }
     }
 
-    /// Creates `count` clients. Network clients share `links` connections.
-    pub(crate) async fn clients(
+    /// Adds the costs of the in-process nodes to the results.
+    pub(crate) fn watch(&self, bench: Bench) -> Bench {
+        match self {
+            Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => {
+                cluster.nodes.chunks(1).fold(bench, Bench::watch)
+            }
+            Self::Apps(apps) => apps.replicas().map(Some).fold(bench, Bench::watch),
+            Self::Hosts(hosts) => hosts.watch(bench),
+            Self::Kv(_) => bench,
+        }
+    }
+
+    /// Creates the callers of `count` clients. Network clients share `links` connections.
+    pub(crate) async fn callers(
         &self,
         count: usize,
         placement: Placement,
         links: Option<usize>,
-        payload: &Bytes,
-    ) -> Result<Vec<Client>, String> {
+        mix: &Mix,
+    ) -> Result<Vec<Caller>, String> {
         let links = links.unwrap_or(count.div_ceil(CLIENTS_PER_LINK)).clamp(1, LINKS_MAX);
-        let mut distinct = Vec::new();
+        let mut callers = Vec::new();
         match self {
             Self::Nodes(cluster) => {
-                let nodes = client_nodes(cluster, placement).await?;
+                let nodes = placement.nodes(cluster.leader().await?, cluster.nodes.len());
                 // The node sees these as distinct clients and schedules them fairly.
-                let client = |place: usize| Client::Node(nodes[place % nodes.len()].client());
-                return Ok((0..count).map(client).collect());
+                for &index in nodes.iter().cycle().take(count) {
+                    callers.push(client::local(cluster.nodes[index].client(), mix));
+                }
             }
-            Self::Hosts(hosts) => return hosts.clients(count),
+            Self::Apps(apps) => {
+                for index in placement.nodes(apps.leader()?, apps.replicas().count()) {
+                    callers.push(apps.caller(index, mix));
+                }
+            }
+            Self::Hosts(hosts) => return hosts.callers(count, mix),
             Self::ClientPorts(_, ports) => {
                 for _ in 0..links {
-                    distinct.push(Client::Remote(ports.connect().await?));
+                    callers.push(client::remote(ports.connect().await?, mix));
                 }
             }
             Self::Kv(addresses) => {
-                for place in 0..links {
-                    let address = &addresses[place % addresses.len()];
-                    distinct.push(Client::Kv(Connection::open(address, payload.clone()).await?));
+                for address in addresses.iter().cycle().take(links) {
+                    callers.push(client::kv(
+                        Connection::open(address, mix.payload.clone()).await?,
+                        mix,
+                    ));
                 }
             }
         }
-        Ok(distinct.iter().cycle().take(count).cloned().collect())
+        Ok(callers)
     }
-}
 
-async fn client_nodes(cluster: &Cluster, placement: Placement) -> Result<Vec<&Node<Sink>>, String> {
-    let leader = cluster.leader().await?;
-    let nodes = cluster.nodes.iter().enumerate();
-    let count = cluster.nodes.len();
-    let setups = nodes.filter(|(place, _)| match placement {
-        Placement::After(after) => *place == (leader + after) % count,
-        Placement::Spread => true,
-        Placement::Followers => *place != leader,
-    });
-    Ok(setups.map(|(_, node)| node).collect())
+    /// Returns the metrics of the leader of a single group.
+    pub(crate) async fn metrics(&self) -> Result<Option<paxos::Metrics>, String> {
+        Ok(match self {
+            Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => {
+                Some(cluster.nodes[cluster.leader().await?].metrics())
+            }
+            Self::Apps(apps) => apps.replicas().nth(apps.leader()?).map(paxos::Node::metrics),
+            Self::Hosts(_) | Self::Kv(_) => None,
+        })
+    }
+
+    /// Shuts the in-process nodes down. Fails if one had already stopped.
+    pub(crate) async fn stop(self) -> Result<(), String> {
+        match self {
+            Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => cluster.stop().await,
+            Self::Apps(apps) => apps.stop().await,
+            Self::Hosts(hosts) => hosts.stop().await,
+            Self::Kv(_) => Ok(()),
+        }
+    }
 }
 
 /// The nodes' client ports, and the identity that they accept.

@@ -1,30 +1,16 @@
 //! Warms up and measures one load.
 
-use std::fmt;
 use std::time::Duration;
 
+use paxos::bench::{Bench, Load, Measurement, Running};
+
 use crate::client::Mix;
-use crate::load::{Load, ramp};
+use crate::sampler::Sampler;
 use crate::target::{Placement, Target};
-use crate::window::{Measured, Window};
 
-/// The intensity of a load.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct LoadLevel {
-    pub(crate) clients: usize,
-    /// Requests per second for an open loop, or `None` for a closed loop.
-    pub(crate) rate: Option<f64>,
-}
-
-impl fmt::Display for LoadLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.rate {
-            Some(rate) => write!(f, "{rate:.0} requests/s"),
-            None if self.clients == 1 => f.write_str("1 client"),
-            None => write!(f, "{} clients", self.clients),
-        }
-    }
-}
+/// The rate at which closed-loop clients submit their first requests. Encoding a gigabyte of
+/// commands at once would keep the nodes, which share the runtime, from sending heartbeats.
+const RAMP_BYTES_PER_SECOND: f64 = 128e6;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {
@@ -32,40 +18,32 @@ pub(crate) struct Trial {
     pub(crate) placement: Placement,
     /// The number of connections that network clients share.
     pub(crate) links: Option<usize>,
-    pub(crate) warm_up: Duration,
-    pub(crate) lasts: Duration,
 }
 
 impl Trial {
-    /// Starts a load and returns after the warm-up.
-    pub(crate) async fn warm(&self, target: &Target, level: LoadLevel) -> Result<Load, String> {
-        let payload = &self.mix.payload;
-        let clients = target.clients(level.clients, self.placement, self.links, payload).await?;
-        let (load, ramp) = match level.rate {
-            None => (Load::closed(clients, &self.mix), ramp(level.clients, &self.mix)),
-            Some(rate) => (Load::open(clients, &self.mix, rate), Duration::ZERO),
-        };
-        tokio::time::sleep(ramp + self.warm_up).await;
-        Ok(load)
-    }
-
-    /// Starts measuring a warmed-up load.
-    pub(crate) fn open(&self, load: &Load, target: &Target, level: LoadLevel) -> Window {
-        Window::open(load, target, level.to_string(), self.lasts)
-    }
-
-    pub(crate) async fn measure(
+    /// Starts a load, whose clients share this many callers, and returns after the warm-up.
+    pub(crate) async fn start(
         &self,
         target: &Target,
-        level: LoadLevel,
-    ) -> Result<Measured, String> {
-        let counts = || target.counts();
-        let before = counts();
-        let load = self.warm(target, level).await?;
-        let window = self.open(&load, target, level);
-        tokio::time::sleep(self.lasts).await;
-        let measured = window.close(load, target).await?;
-        let whole_counts = counts().zip(before).map(|(after, before)| after - before);
-        Ok(Measured { whole_counts, ..measured })
+        mut load: Load,
+        callers: usize,
+    ) -> Result<Running, String> {
+        if load.rate.is_none() {
+            let bytes = load.clients * self.mix.together * self.mix.payload.len();
+            load.ramp = Duration::from_secs_f64(bytes as f64 / RAMP_BYTES_PER_SECOND);
+        }
+
+        let callers = target.callers(callers, self.placement, self.links, &self.mix).await?;
+        target.watch(Bench::new(callers)).start(load).await.map_err(|error| error.to_string())
+    }
+
+    pub(crate) async fn measure(&self, target: &Target, load: Load) -> Result<Measurement, String> {
+        let running = self.start(target, load, load.clients).await?;
+        let sampler = Sampler::start(&running, load);
+        tokio::time::sleep(load.duration).await;
+
+        let measurement = running.finish().await;
+        sampler.end();
+        measurement.map_err(|error| error.to_string())
     }
 }

@@ -9,7 +9,8 @@ use core::sync::atomic::{AtomicU64, Ordering};
 const PARTS: usize = 1 << PART_BITS;
 const PART_BITS: u32 = 4;
 /// Covers values up to 2^48, which is three days in nanoseconds.
-const BUCKETS: usize = (48 - PART_BITS as usize + 1) * PARTS;
+const VALUE_BITS: u32 = 48;
+const BUCKETS: usize = (VALUE_BITS - PART_BITS + 1) as usize * PARTS;
 
 const MICROS: u64 = 1000;
 const MILLIS: u64 = 1000 * MICROS;
@@ -54,7 +55,7 @@ impl Histogram {
     }
 
     pub(crate) fn record(&self, value: u64) {
-        self.buckets[bucket(value)].fetch_add(1, Ordering::Relaxed);
+        self.buckets[bucket(value, PART_BITS)].fetch_add(1, Ordering::Relaxed);
         let exported = self.bounds.partition_point(|bound| *bound < value);
         self.exported[exported].fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(value, Ordering::Relaxed);
@@ -88,24 +89,29 @@ impl Histogram {
     }
 }
 
-fn bucket(value: u64) -> usize {
-    if value < PARTS as u64 {
+/// Returns a value's bucket, where each power of two has `1 << part_bits` buckets.
+pub(crate) fn bucket(value: u64, part_bits: u32) -> usize {
+    let parts = 1 << part_bits;
+    let value = value.min((1 << VALUE_BITS) - 1);
+    if value < parts as u64 {
         return value as usize;
     }
-    let low = value.ilog2() - PART_BITS;
+
+    let low = value.ilog2() - part_bits;
     // The bits after the leading one.
-    let part = (value >> low) as usize & (PARTS - 1);
-    ((low as usize + 1) * PARTS + part).min(BUCKETS - 1)
+    let part = (value >> low) as usize & (parts - 1);
+    (low as usize + 1) * parts + part
 }
 
 /// Returns the largest value in a bucket.
-fn bucket_end(bucket: usize) -> u64 {
-    if bucket < PARTS {
+pub(crate) fn bucket_end(bucket: usize, part_bits: u32) -> u64 {
+    let parts = 1 << part_bits;
+    if bucket < parts {
         return bucket as u64;
     }
-    let low = bucket / PARTS - 1;
-    let part = (bucket % PARTS) as u64;
-    ((PARTS as u64 + part + 1) << low) - 1
+
+    let low = bucket / parts - 1;
+    (((parts + bucket % parts + 1) as u64) << low) - 1
 }
 
 fn quantile(counts: &[u64], count: u64, percent: u64) -> u64 {
@@ -114,7 +120,7 @@ fn quantile(counts: &[u64], count: u64, percent: u64) -> u64 {
     for (bucket, count) in counts.iter().enumerate() {
         seen += count;
         if seen >= rank && rank > 0 {
-            return bucket_end(bucket);
+            return bucket_end(bucket, PART_BITS);
         }
     }
     0
@@ -152,13 +158,13 @@ mod tests {
         let mut values: Vec<u64> = (0..5000).collect();
         values.extend((12..47).flat_map(|log| [(1 << log) - 1, 1 << log, (1 << log) + 1]));
         for value in values {
-            let bucket = bucket(value);
-            let end = bucket_end(bucket);
+            let bucket = bucket(value, PART_BITS);
+            let end = bucket_end(bucket, PART_BITS);
             assert!(end >= value, "{value} beyond {end}");
             assert!(end - value <= value / 16, "{value} far from {end}");
-            assert!(bucket == 0 || bucket_end(bucket - 1) < value);
+            assert!(bucket == 0 || bucket_end(bucket - 1, PART_BITS) < value);
         }
-        assert_eq!(bucket(u64::MAX), BUCKETS - 1);
+        assert_eq!(bucket(u64::MAX, PART_BITS), BUCKETS - 1);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::remote::client::session::random_id;
 use crate::service::directory::{Directory, Record};
 use crate::service::runner::blocking;
 use crate::service::{AppNode, ServiceError, open, storage};
-use crate::settings::{Secret, Settings};
+use crate::settings::{AdminSocket, Secret, Settings};
 
 /// Generous, because other tests may be loading the machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -69,7 +69,21 @@ struct TestNode {
 impl TestCluster {
     /// Reserves ports and a temporary directory for `size` voters. It starts none.
     pub fn new(size: usize) -> Result<Self, ServiceError> {
-        let root = std::env::temp_dir().join(format!("paxos-test-{:x}", random_id().bits()));
+        let mut settings = Settings::default();
+        settings.config.heartbeat_interval = Duration::from_millis(20);
+        settings.network.initial_rtt = Duration::from_millis(5);
+        settings.network.backoff = (Duration::from_millis(2), Duration::from_millis(200));
+        settings.wal.segment_bytes = 256 << 10;
+        settings.wal.prewrite = false;
+        Self::with_settings(size, settings)
+    }
+
+    /// Like [`TestCluster::new`], but with these settings instead of those that suit short tests,
+    /// as for a [benchmark](crate::bench). The temporary directory is made in `settings.dir`, if
+    /// that is set. Addresses, credentials and admin sockets are always the cluster's own.
+    pub fn with_settings(size: usize, mut settings: Settings) -> Result<Self, ServiceError> {
+        let parent = settings.dir.take().unwrap_or_else(std::env::temp_dir);
+        let root = parent.join(format!("paxos-test-{:x}", random_id().bits()));
         let mut peers = Vec::new();
         let mut nodes = Vec::new();
         for _ in 0..size {
@@ -79,12 +93,16 @@ impl TestCluster {
             nodes.push(TestNode { reservation: Some(socket), shutdown: None });
         }
 
-        let mut settings = Settings::new(&root, peers, Secret::generate());
-        settings.config.heartbeat_interval = Duration::from_millis(20);
-        settings.network.initial_rtt = Duration::from_millis(5);
-        settings.network.backoff = (Duration::from_millis(2), Duration::from_millis(200));
-        settings.wal.segment_bytes = 256 << 10;
-        settings.wal.prewrite = false;
+        settings.dir = Some(root.clone());
+        settings.peers = peers;
+        settings.expected_peers = 0;
+        settings.listen = None;
+        settings.advertise = None;
+        settings.credentials = Some(Secret::generate().into());
+        settings.previous_secret = None;
+        settings.member_names.clear();
+        settings.client_names.clear();
+        settings.admin = AdminSocket::InDir;
         settings.check()?;
 
         private::create_dir(&root).map_err(|error| ServiceError::directory(&root, error))?;

@@ -1,18 +1,16 @@
-//! A closed-loop load generator that measures the put or get rate and latency of running servers.
+//! Measures the put or get rate and latency of running servers, in a closed loop.
 //!
 //! Connections are spread evenly over the servers, and requests in flight over the connections.
-//! Each connection is a task that sends a new request whenever one is answered.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{ArgAction, Args, ValueEnum};
-use futures::future::try_join_all;
+use paxos::bench::{Answer, Bench, Load};
 
 mod etcd;
 pub(crate) mod resp;
 
-/// The number of distinct keys.
-const KEYS: usize = 10_000;
 const WARM_UP: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -63,46 +61,9 @@ fn at_least_one(text: &str) -> Result<usize, std::num::ParseIntError> {
     Ok(text.parse::<usize>()?.max(1))
 }
 
-/// One connection's part of the load.
-#[derive(Clone, Debug)]
-struct Share {
-    endpoint: String,
-    /// The number of requests kept in flight.
-    outstanding: usize,
-    bytes: usize,
-    reads: bool,
-    /// The number of its first key.
-    first: usize,
-    /// The start of the measurement.
-    begin: Instant,
-    /// The end of the measurement, after which no requests are sent.
-    end: Instant,
-}
-
-impl Share {
-    /// Returns the key of request `number`.
-    fn key(&self, number: usize) -> String {
-        format!("key{}", (self.first + number) % KEYS)
-    }
-}
-
-/// The results of one connection.
-#[derive(Debug, Default)]
-struct Tally {
-    /// Latencies, in units of 100 ns.
-    took: Vec<u32>,
-    failed: u64,
-}
-
-impl Tally {
-    fn count(&mut self, share: &Share, asked: Instant, answered: Instant, good: bool) {
-        if answered < share.begin || answered >= share.end {
-        } else if good {
-            self.took.push((answered.duration_since(asked).as_nanos() / 100) as u32);
-        } else {
-            self.failed += 1;
-        }
-    }
+/// Counts a get as failed unless it found a value, since a miss costs less.
+fn found(has_value: bool) -> Result<Answer, String> {
+    has_value.then_some(Answer::Reads(1)).ok_or_else(|| "the key has no value".to_owned())
 }
 
 /// Returns the servers to connect to.
@@ -122,63 +83,30 @@ async fn servers(options: &Options) -> Result<Vec<String>, String> {
     Err(format!("no server reports the role {wanted:?}"))
 }
 
-/// Returns the CPU time of this process, on Linux.
-fn busy() -> Option<Duration> {
-    let mut nanos = 0;
-    for thread in std::fs::read_dir("/proc/self/task").ok()? {
-        let text = std::fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
-        nanos += text.split(' ').next()?.parse::<u64>().ok()?;
-    }
-    Some(Duration::from_nanos(nanos))
-}
-
 /// Runs the load. Returns a line with the rate, p50, p99, failures and the clients' CPU usage.
 pub(crate) async fn measure(options: &Options) -> Result<String, String> {
     let servers = servers(options).await?;
-    let begin = Instant::now() + WARM_UP;
-    let end = begin + Duration::from_secs_f64(options.seconds);
-    let connections = options.connections.min(options.outstanding);
-    let tasks = (0..connections).map(|connection| {
-        let share = Share {
-            endpoint: servers[connection % servers.len()].clone(),
-            outstanding: (options.outstanding + connection) / connections,
-            bytes: options.bytes,
-            reads: options.reads,
-            first: connection * KEYS / connections,
-            begin,
-            end,
-        };
-        let protocol = options.protocol;
-        tokio::spawn(async move {
-            let tally = match protocol {
-                Protocol::Etcd => {
-                    etcd::keep_asking(&share).await.map_err(|error| error.to_string())
-                }
-                Protocol::Resp => {
-                    resp::keep_asking(&share).await.map_err(|error| error.to_string())
-                }
-            };
-            tally.map_err(|error| format!("{}: {error}", share.endpoint))
-        })
-    });
-    let (mut took, mut failed) = (Vec::new(), 0);
-    for tally in try_join_all(tasks).await.map_err(|error| error.to_string())? {
-        let tally = tally?;
-        took.extend(tally.took);
-        failed += tally.failed;
+    let value = Bytes::from(vec![b'v'; options.bytes]);
+    let mut callers = Vec::new();
+    for endpoint in servers.iter().cycle().take(options.connections.min(options.outstanding)) {
+        callers.push(match options.protocol {
+            Protocol::Etcd => etcd::caller(endpoint, value.clone(), options.reads).await?,
+            Protocol::Resp => resp::caller(endpoint, value.clone(), options.reads).await?,
+        });
     }
-    let cores = busy().map_or("?".to_owned(), |busy| {
-        format!("{:.2}", busy.as_secs_f64() / (WARM_UP.as_secs_f64() + options.seconds))
-    });
-    took.sort_unstable();
-    let at = |percent: usize| {
-        f64::from(took.get(took.len() * percent / 100).copied().unwrap_or_default()) / 1e4
-    };
+
+    let duration = Duration::from_secs_f64(options.seconds);
+    let load = Load::closed(options.outstanding).warm_up(WARM_UP).duration(duration);
+    let measurement = Bench::new(callers).run(load).await.map_err(|error| error.to_string())?;
+
+    let latency = measurement.latency.unwrap_or_default();
+    let cores = measurement.processor.map_or("?".to_owned(), |shares| format!("{:.2}", shares.own));
     Ok(format!(
-        "{:.0} {}/s, p50 {:.3} ms, p99 {:.3} ms, {failed} failed, {cores} cores for the clients",
-        took.len() as f64 / options.seconds,
+        "{:.0} {}/s, p50 {:.3} ms, p99 {:.3} ms, {} failed, {cores} cores for the clients",
+        measurement.answers_per_second,
         if options.reads { "gets" } else { "puts" },
-        at(50),
-        at(99)
+        latency.p50 / 1e3,
+        latency.p99 / 1e3,
+        measurement.errors,
     ))
 }

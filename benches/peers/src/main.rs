@@ -20,8 +20,6 @@ mod messages;
 #[path = "../../../tools/chaos/preset.rs"]
 #[allow(dead_code, reason = "links that flap are not measured")]
 mod preset;
-#[path = "../../sync_time.rs"]
-mod sync_time;
 
 /// Benchmarks this library against other consensus libraries and stores.
 #[derive(clap::Parser)]
@@ -89,7 +87,7 @@ fn run(command: Command) -> Result<(), String> {
             served.map_err(|error| format!("cannot serve on {address}: {error}"))?;
         }
         Command::Sync { dir } => {
-            let times = sync_time::sync_times(&dir);
+            let times = paxos_benches::sync_time::sync_times(&dir);
             let times = times.map_err(|error| format!("{}: {error}", dir.display()))?;
             println!("{:.3}", times[times.len() / 2].as_secs_f64() * 1e3);
         }

@@ -1,31 +1,15 @@
-//! Generates load over one gRPC connection, with concurrent calls multiplexed by HTTP/2.
-
-use std::time::Instant;
+//! Sends requests over one gRPC connection, with concurrent calls multiplexed by HTTP/2.
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use paxos::bench::{Answer, Caller};
 use tonic::{Request, Status};
 
-use super::{Share, Tally};
+use super::found;
 use crate::client::Client;
 use crate::messages::{StatusRequest, StatusResponse};
 
-type Answer = (Instant, Result<bool, Status>);
-
-/// Sends a request. Resolves to the send time and whether the request succeeded.
-fn ask(client: &Client, share: &Share, value: &Bytes, number: usize) -> BoxFuture<'static, Answer> {
-    let (client, key) = (client.clone(), share.key(number));
-    let value = (!share.reads).then(|| value.clone());
-    Box::pin(async move {
-        let asked = Instant::now();
-        let answer = match value {
-            Some(value) => client.put(key, value).await.map(|_revision| true),
-            None => client.get(key).await.map(|range| !range.kvs.is_empty()),
-        };
-        (asked, answer)
-    })
-}
+/// The number of distinct keys.
+const KEYS: u64 = 10_000;
 
 /// Returns whether the server reports itself as leader.
 pub(super) async fn leads(endpoint: &str) -> Result<bool, Status> {
@@ -34,20 +18,17 @@ pub(super) async fn leads(endpoint: &str) -> Result<bool, Status> {
     Ok(status.header.is_some_and(|header| header.member_id == status.leader))
 }
 
-pub(super) async fn keep_asking(share: &Share) -> Result<Tally, Status> {
-    let client = Client::connect(&share.endpoint).await?;
-    let value = Bytes::from(vec![b'v'; share.bytes]);
-    let ask = |number| ask(&client, share, &value, number);
-    let mut tally = Tally::default();
-    let mut number = share.outstanding;
-    let mut outstanding: FuturesUnordered<_> = (0..number).map(ask).collect();
-    while let Some((asked, answer)) = outstanding.next().await {
-        let answered = Instant::now();
-        tally.count(share, asked, answered, answer.unwrap_or(false));
-        if answered < share.end {
-            outstanding.push(ask(number));
-            number += 1;
+pub(super) async fn caller(endpoint: &str, value: Bytes, reads: bool) -> Result<Caller, String> {
+    let client = Client::connect(endpoint).await.map_err(|error| format!("{endpoint}: {error}"))?;
+    Ok(Caller::new((client, value), move |handle, number| async move {
+        let (client, value) = &*handle;
+        let key = format!("key{}", number % KEYS);
+        if reads {
+            let range = client.get(key).await.map_err(|error| error.to_string())?;
+            return found(!range.kvs.is_empty());
         }
-    }
-    Ok(tally)
+
+        client.put(key, value.clone()).await.map_err(|error| error.to_string())?;
+        Ok(Answer::Writes(1))
+    }))
 }

@@ -1,27 +1,18 @@
-//! Generates load over one pipelined Redis protocol connection. Also provides a null server, which
+//! Sends requests over one pipelined Redis protocol connection. Also provides a null server, which
 //! shows the cost of the clients and sockets.
 
-use std::collections::VecDeque;
 use std::io;
-use std::time::Instant;
 
-use bytes::{Buf as _, BytesMut};
-use resp_client::{encode, encode_into, frame_len};
+use bytes::{Buf as _, Bytes, BytesMut};
+use paxos::bench::{Answer, Caller};
+use paxos_benches::kv::{Connection, Request};
+use resp_client::{encode, frame_len};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{Share, Tally};
+use super::found;
 
 const BUFFER_BYTES: usize = 64 << 10;
-
-fn write(out: &mut Vec<u8>, share: &Share, value: &[u8], number: usize) {
-    let key = share.key(number);
-    if share.reads {
-        encode_into(out, &["GET", &key]);
-    } else {
-        encode_into(out, &[b"SET", key.as_bytes(), value]);
-    }
-}
 
 /// Returns whether the server reports itself as leader.
 pub(super) async fn leads(endpoint: &str) -> io::Result<bool> {
@@ -36,40 +27,15 @@ pub(super) async fn leads(endpoint: &str) -> io::Result<bool> {
     Ok(String::from_utf8_lossy(&incoming).lines().any(|line| line == "role:leader"))
 }
 
-pub(super) async fn keep_asking(share: &Share) -> io::Result<Tally> {
-    let mut stream = TcpStream::connect(&share.endpoint).await?;
-    stream.set_nodelay(true)?;
-    let value = vec![b'v'; share.bytes];
-    let (mut outgoing, mut incoming) = (Vec::new(), BytesMut::with_capacity(BUFFER_BYTES));
-    let (mut tally, mut outstanding) = (Tally::default(), VecDeque::new());
-    let mut number = 0;
-    loop {
-        let now = Instant::now();
-        while now < share.end && outstanding.len() < share.outstanding {
-            write(&mut outgoing, share, &value, number);
-            outstanding.push_back(now);
-            number += 1;
+pub(super) async fn caller(endpoint: &str, value: Bytes, reads: bool) -> Result<Caller, String> {
+    let connection = Connection::open(endpoint, value).await?;
+    Ok(Caller::new(connection, move |connection, number| async move {
+        if reads {
+            found(connection.ask(Request::Get(number)).await?)
+        } else {
+            connection.ask(Request::Set(number)).await.map(|_| Answer::Writes(1))
         }
-        if outstanding.is_empty() {
-            return Ok(tally);
-        }
-        stream.write_all(&outgoing).await?;
-        outgoing.clear();
-        if stream.read_buf(&mut incoming).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let now = Instant::now();
-        while let Some((bytes, good)) = reply(&incoming)? {
-            incoming.advance(bytes);
-            let asked = outstanding.pop_front().ok_or(io::ErrorKind::InvalidData)?;
-            tally.count(share, asked, now, good);
-        }
-    }
-}
-
-/// Returns the length of the first complete reply, and whether it is a status or a value.
-fn reply(bytes: &[u8]) -> io::Result<Option<(usize, bool)>> {
-    Ok(frame_len(bytes)?.map(|len| (len, matches!(bytes, [b'+', ..] | [b'$', b'0'..=b'9', ..]))))
+    }))
 }
 
 /// Returns the length of the first complete command, and whether it has two parts, as `GET` does.
@@ -103,23 +69,8 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    fn reply(bytes: &[u8]) -> Option<(usize, bool)> {
-        super::reply(bytes).expect("the reply is well-formed")
-    }
-
     fn command(bytes: &[u8]) -> Option<(usize, bool)> {
         super::command(bytes).expect("the command is well-formed")
-    }
-
-    #[test]
-    fn reply_is_parsed_only_when_complete() {
-        assert_eq!(reply(b"+OK\r\n+OK"), Some((5, true)));
-        assert_eq!(reply(b"-BUSY no\r\n"), Some((10, false)));
-        assert_eq!(reply(b"$3\r\nabc\r\n$"), Some((9, true)));
-        assert_eq!(reply(b"$-1\r\n"), Some((5, false)));
-        for part in ["", "$", "$3\r", "$3\r\nabc\r", "+OK\r"] {
-            assert_eq!(reply(part.as_bytes()), None, "{part:?}");
-        }
     }
 
     #[test]

@@ -17,23 +17,26 @@ const KEYS: u64 = 10_000;
 const TOGETHER_MAX: usize = 1024;
 
 /// Receives the result of a request.
-type Waiter = oneshot::Sender<Result<(), String>>;
+type Waiter = oneshot::Sender<Result<bool, String>>;
 
+/// A command for the key with this number, modulo 10,000.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Request {
+pub enum Request {
+    /// `SET`.
     Set(u64),
+    /// `GET`.
     Get(u64),
 }
 
 /// A handle to a connection, which its clones share.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     requests: mpsc::UnboundedSender<(Request, Waiter)>,
 }
 
 impl Connection {
     /// Connects to `host:port`. Every `SET` writes `payload`.
-    pub(crate) async fn open(address: &str, payload: Bytes) -> Result<Self, String> {
+    pub async fn open(address: &str, payload: Bytes) -> Result<Self, String> {
         let stream = TcpStream::connect(address).await;
         let stream = stream.map_err(|error| format!("cannot connect to {address}: {error}"))?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
@@ -45,7 +48,8 @@ impl Connection {
         Ok(Self { requests })
     }
 
-    pub(crate) async fn ask(&self, request: Request) -> Result<(), String> {
+    /// Sends a request. Returns `false` if the reply is nil.
+    pub async fn ask(&self, request: Request) -> Result<bool, String> {
         let ended = || "the connection closed".to_owned();
         let (waiter, reply) = oneshot::channel();
         self.requests.send((request, waiter)).map_err(|_| ended())?;
@@ -59,7 +63,8 @@ async fn send(
     mut asked: mpsc::UnboundedReceiver<(Request, Waiter)>,
     waiters: mpsc::UnboundedSender<Waiter>,
 ) {
-    let (mut together, mut bytes) = (Vec::new(), Vec::new());
+    let mut together = Vec::new();
+    let mut bytes = Vec::new();
     while asked.recv_many(&mut together, TOGETHER_MAX).await > 0 {
         bytes.clear();
         for (request, waiter) in together.drain(..) {
@@ -97,12 +102,16 @@ async fn receive(mut from: OwnedReadHalf, mut waiting: mpsc::UnboundedReceiver<W
     }
 }
 
-/// Reads one reply and checks only whether it is an error.
-async fn reply(from: &mut OwnedReadHalf, buffer: &mut BytesMut) -> io::Result<Result<(), String>> {
+/// Reads one reply and checks only whether it is nil or an error.
+async fn reply(
+    from: &mut OwnedReadHalf,
+    buffer: &mut BytesMut,
+) -> io::Result<Result<bool, String>> {
     loop {
         if let Some(len) = frame_len(buffer)? {
             let error = buffer[..len].strip_prefix(b"-").map(String::from_utf8_lossy);
-            let outcome = error.map_or(Ok(()), |text| Err(text.trim_end().to_owned()));
+            let outcome = error
+                .map_or(Ok(!buffer.starts_with(b"$-1")), |text| Err(text.trim_end().to_owned()));
             buffer.advance(len);
             return Ok(outcome);
         }

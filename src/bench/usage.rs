@@ -9,7 +9,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// A reading of the CPU counters.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Usage {
+pub struct Usage {
     at: Instant,
     own: u64,
     busy: u64,
@@ -18,18 +18,21 @@ pub(crate) struct Usage {
 
 /// CPU usage over an interval, in cores.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
-pub(crate) struct Shares {
+#[non_exhaustive]
+pub struct Shares {
     /// This process, including any in-process nodes.
-    pub(crate) own: f64,
+    pub own: f64,
     /// Other processes, plus steal time.
-    pub(crate) others: f64,
-    pub(crate) idle: f64,
+    pub others: f64,
+    /// Idle time, including waits for a disk.
+    pub idle: f64,
     /// The CPU seconds of this process.
-    pub(crate) own_seconds: f64,
+    pub own_seconds: f64,
 }
 
 impl Usage {
-    pub(crate) fn now() -> Option<Self> {
+    /// Reads the counters. Returns `None` on systems other than Linux.
+    pub fn now() -> Option<Self> {
         let own = fs::read_to_string("/proc/self/stat").ok()?;
         let all = fs::read_to_string("/proc/stat").ok()?;
         Self::read(&own, &all)
@@ -51,7 +54,7 @@ impl Usage {
     }
 
     /// Returns the usage between this reading and `later`.
-    pub(crate) fn until(self, later: Self) -> Shares {
+    fn until(self, later: Self) -> Shares {
         let seconds = later.at.duration_since(self.at).as_secs_f64().max(1e-9);
         let cores = |ticks: u64| ticks as f64 / TICKS_PER_SECOND / seconds;
         let own = later.own.saturating_sub(self.own);
@@ -65,7 +68,7 @@ impl Usage {
     }
 
     /// Returns the usage since this reading.
-    pub(crate) fn so_far(self) -> Option<Shares> {
+    pub fn so_far(self) -> Option<Shares> {
         Self::now().map(|now| self.until(now))
     }
 }

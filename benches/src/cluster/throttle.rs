@@ -12,15 +12,16 @@ use paxos::core::port::{
 
 /// A switch that slows a disk to 1 % of its speed. Clones control the same disk.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Throttle(Arc<AtomicBool>);
+pub struct Throttle(Arc<AtomicBool>);
 
 impl Throttle {
-    pub(crate) fn set(&self, is_slow: bool) {
+    /// Slows the disk, or restores its speed.
+    pub fn set(&self, is_slow: bool) {
         self.0.store(is_slow, Ordering::Relaxed);
     }
 }
 
-pub(crate) struct Throttled<S>(pub(crate) S, pub(crate) Throttle);
+pub(super) struct Throttled<S>(pub(super) S, pub(super) Throttle);
 
 impl<S: Storage> Throttled<S> {
     /// Runs `work` and, if throttled, sleeps for 99 times its duration.

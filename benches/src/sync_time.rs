@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Times 256 writes of 4 KiB to allocated blocks in `dir`, each with an fdatasync. Returns the
 /// times sorted.
-pub(crate) fn sync_times(dir: &Path) -> io::Result<Vec<Duration>> {
+pub fn sync_times(dir: &Path) -> io::Result<Vec<Duration>> {
     let path = dir.join("sync-time");
     let file = File::create(&path)?;
     let block = [1; 4096];

@@ -7,7 +7,7 @@ use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateMachine, async_trai
 /// Counts commands and discards their bytes. Supports snapshots, so long runs trim the log as
 /// usual.
 #[derive(Debug, Default)]
-pub(crate) struct Sink(u64);
+pub struct Sink(u64);
 
 #[async_trait]
 impl StateMachine for Sink {

@@ -10,12 +10,13 @@ use paxos::{ClusterId, Format, GroupId, Member, Membership, ReplicaId, Settings}
 use super::{Plan, relay};
 
 /// The id of every benchmark cluster.
-pub(crate) const CLUSTER: ClusterId = ClusterId::new(0x6265_6e63);
+pub const CLUSTER: ClusterId = ClusterId::new(0x6265_6e63);
 
 /// The smallest allowed drift, since all replicas share one clock.
 const DRIFT_PPM: u32 = 1;
 
 /// A replica's listening socket.
+#[derive(Debug)]
 enum Listens {
     /// None: the transport is in memory.
     Nowhere,
@@ -23,16 +24,21 @@ enum Listens {
     Tcp(TcpListener, Carrier),
 }
 
-pub(crate) struct NodeSetup {
-    pub(crate) format: Format,
-    pub(crate) identity: Identity,
+/// What a replica needs to start.
+#[derive(Debug)]
+pub struct NodeSetup {
+    /// Its ids and the membership.
+    pub format: Format,
+    /// Its key.
+    pub identity: Identity,
     listens: Listens,
     limits: Limits,
 }
 
 impl NodeSetup {
-    /// Creates the setups of a plan's voters. Without a carrier, no sockets are bound.
-    pub(crate) fn all(plan: &Plan) -> Result<Vec<Self>, Box<dyn Error>> {
+    /// Creates the setups of a plan's voters. Without a carrier, no sockets are bound. The
+    /// transports follow the `PAXOS_NETWORK_*` variables.
+    pub fn all(plan: &Plan) -> Result<Vec<Self>, Box<dyn Error>> {
         let variables = std::env::vars_os()
             .filter(|(name, _)| name.to_string_lossy().starts_with("PAXOS_NETWORK_"));
         let limits = Settings::default().with_vars(variables)?.network;
@@ -61,7 +67,7 @@ impl NodeSetup {
     }
 
     /// Creates the replica's network transport. Returns `None` for memory, and on later calls.
-    pub(crate) fn transport(&mut self) -> Result<Option<QuicTransport>, QuicError> {
+    pub fn transport(&mut self) -> Result<Option<QuicTransport>, QuicError> {
         let options =
             QuicOptions::new(&self.format, self.identity.clone()).limits(self.limits.clone());
         let options = match std::mem::replace(&mut self.listens, Listens::Nowhere) {

@@ -1,0 +1,5 @@
+//! The parts that the benchmarks and the `bench` example share.
+
+pub mod cluster;
+pub mod kv;
+pub mod sync_time;

@@ -1,0 +1,106 @@
+//! Tests of the load generator, and guards for the counts that do not depend on the machine's speed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use paxos::bench::{Answer, Bench, Caller, Load, LoadError};
+use paxos::{Settings, TestCluster};
+use tokio::sync::Semaphore;
+
+use crate::records::{Command, Record, Records};
+use crate::report::Report;
+
+async fn run(line: &str) -> Report {
+    let options = crate::parse(line.split(' ').map(str::to_owned)).expect("the line is valid");
+    let report = crate::run(options).await.expect("the run ends");
+    println!("{}", crate::table::table(&report));
+    report
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let begin = Instant::now();
+    while !condition() {
+        assert!(begin.elapsed() < Duration::from_secs(60), "the condition never held");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_counted_command_reaches_the_app() {
+    let cluster = TestCluster::with_settings(3, Settings::default()).unwrap();
+    let nodes = cluster.start(|| Records::new(false)).await.unwrap();
+    let bench = Bench::commands(&nodes, |key| Command::Put { key, record: Record::new(0, 1) });
+
+    let running = bench.start(Load::closed(6).warm_up(Duration::ZERO)).await.unwrap();
+    let answered = running.progress();
+    until(|| answered() > 200).await;
+    let measurement = running.finish().await.unwrap();
+
+    let first_free = |records: &Records| (0..u64::MAX).find(|key| records.get(*key).is_none());
+    assert_eq!(nodes[0].read(first_free).await.unwrap(), Some(answered()));
+    assert!(nodes.iter().all(|node| node.node().unwrap().metrics().requests > 5));
+    assert_eq!(measurement.errors, 0);
+    assert!(measurement.costs.unwrap().syncs_per_command > 0.0);
+}
+
+/// A closed loop would record one slow request here, although a hundred were delayed.
+#[tokio::test]
+async fn open_loop_keeps_sending_up_to_its_limit_while_the_server_stalls() {
+    let server = Arc::new((AtomicU64::new(0), Semaphore::new(0)));
+    let caller = Caller::new(Arc::clone(&server), |server, _| async move {
+        server.0.fetch_add(1, Ordering::Relaxed);
+        server.1.acquire().await.map(|_| Answer::Writes(1))
+    });
+    let mut load = Load::open(1000.0).warm_up(Duration::ZERO);
+    load.in_flight_max = 100;
+
+    let running = Bench::new([caller]).start(load).await.unwrap();
+    until(|| server.0.load(Ordering::Relaxed) >= 100).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(server.0.load(Ordering::Relaxed), 100);
+    server.1.add_permits(1);
+
+    let measurement = running.finish().await.unwrap();
+    assert!(measurement.unsent > 0 && measurement.writes.unwrap().p50 >= 500e3, "{measurement:?}");
+}
+
+#[tokio::test]
+async fn invalid_loads_panics_and_early_failures_are_reported() {
+    let caller = Caller::new((), |_, number| async move {
+        assert!(number > 0, "the first call panics");
+        if number == 1 { Err("two\nlines") } else { Ok(Answer::Reads(1)) }
+    });
+    let bench = Bench::new([caller]);
+    let short =
+        Load::closed(1).warm_up(Duration::from_millis(50)).duration(Duration::from_millis(50));
+
+    for load in [Load::closed(0), Load::closed(usize::MAX), Load::open(0.0), Load::open(f64::NAN)] {
+        assert!(matches!(bench.run(load).await, Err(LoadError::Invalid(_))), "{load:?}");
+    }
+    assert!(matches!(Bench::new([]).run(short).await, Err(LoadError::Invalid(_))));
+    assert!(matches!(bench.run(short).await, Err(LoadError::CallerLost)));
+
+    let report = paxos::bench::Report::new("", [&bench.run(short).await.unwrap()]).to_string();
+    assert!(report.ends_with("1 requests failed, the first with: two lines"), "{report}");
+}
+
+#[tokio::test]
+async fn dropping_a_run_stops_its_load() {
+    for load in [Load::closed(4), Load::open(0.01)] {
+        let handle = Arc::new(());
+        let caller = Caller::new(Arc::clone(&handle), |_, _| async { Err::<Answer, _>("refused") });
+
+        drop(Bench::new([caller]).start(load.warm_up(Duration::ZERO)).await.unwrap());
+
+        until(|| Arc::strong_count(&handle) == 1).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transports_share_one_table() {
+    let report = run("--smoke --app vec --transport quic,tcp").await;
+
+    assert_eq!(crate::table::table(&report).columns()[0].cells, ["quic", "tcp"]);
+    assert!(report.rows.iter().all(|row| row.measurement.writes.is_some()));
+}

@@ -1,0 +1,199 @@
+//! [`Report`]: measurements as a table with notes.
+
+use core::fmt;
+
+use super::latencies::Latency;
+use super::measurement::{Costs, Delays, Measurement};
+
+/// The placeholder for a missing value.
+const NOTHING: &str = "-";
+
+/// The name and meaning of each column.
+const COLUMNS: [(&str, &str); 17] = [
+    ("clients", "concurrent clients"),
+    ("asked/s", "target requests per second of an open loop"),
+    ("answers/s", "requests answered per second"),
+    ("kind", "writes go through the log, reads do not"),
+    ("p50 us", "median latency, from the scheduled send time"),
+    ("p90 us", "90th percentile latency"),
+    ("p99 us", "99th percentile latency"),
+    ("p99.9 us", "99.9th percentile latency"),
+    ("max us", "maximum latency"),
+    ("batch", "mean commands per log slot"),
+    ("syncs/cmd", "fsyncs per command, over all nodes"),
+    ("bytes/cmd", "bytes sent between nodes per command"),
+    ("cpu us", "CPU time of this process per answer"),
+    ("frames/cmd", "frames sent between replicas per command"),
+    ("udp/cmd", "UDP sends per command, by all processes in the network namespace"),
+    ("elections", "elections started, including the warm-up"),
+    ("failed", "requests that failed, including the warm-up"),
+];
+/// The columns from this one on cover writes and reads together.
+const FIRST_SHARED_COLUMN: usize = 9;
+
+/// A table of measurements, which displays as text. Writes and reads have separate lines.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// The line above the table.
+    pub title: String,
+    /// The lines below it: each load's bottleneck, delays and failures.
+    pub notes: Vec<String>,
+    columns: Vec<Column>,
+    /// For each line, the index of its measurement.
+    sources: Vec<usize>,
+}
+
+/// A column of a [`Report`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Column {
+    /// The heading.
+    pub name: &'static str,
+    /// An explanation of the heading.
+    pub meaning: &'static str,
+    /// One cell for each line.
+    pub cells: Vec<String>,
+}
+
+impl Report {
+    /// Creates a report.
+    pub fn new<'a>(
+        title: impl Into<String>,
+        measurements: impl IntoIterator<Item = &'a Measurement>,
+    ) -> Self {
+        let columns = COLUMNS.map(|(name, meaning)| Column { name, meaning, cells: Vec::new() });
+        let mut report = Self {
+            title: title.into(),
+            notes: Vec::new(),
+            columns: columns.into(),
+            sources: Vec::new(),
+        };
+        for (index, measurement) in measurements.into_iter().enumerate() {
+            for line in lines(measurement) {
+                report
+                    .columns
+                    .iter_mut()
+                    .zip(line)
+                    .for_each(|(column, cell)| column.cells.push(cell));
+                report.sources.push(index);
+            }
+
+            let label = &measurement.label;
+            report.notes.extend(notes(measurement).iter().map(|note| format!("{label}: {note}")));
+        }
+        report
+    }
+
+    /// Returns the columns from left to right.
+    pub fn columns(&self) -> &[Column] {
+        &self.columns
+    }
+
+    /// Inserts a column at `position`, or last if that is beyond the end. `cell` gets the index of
+    /// a measurement.
+    pub fn insert_column(
+        &mut self,
+        position: usize,
+        name: &'static str,
+        meaning: &'static str,
+        cell: impl Fn(usize) -> Option<String>,
+    ) {
+        let cells = self.sources.iter().map(|index| cell(*index).unwrap_or(NOTHING.to_owned()));
+        let column = Column { name, meaning, cells: cells.collect() };
+        self.columns.insert(position.min(self.columns.len()), column);
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut lines = vec![Vec::new(); self.sources.len() + 1];
+        for Column { name, cells, .. } in &self.columns {
+            let width = cells.iter().map(String::len).fold(name.len(), usize::max);
+            let cells = [*name].into_iter().chain(cells.iter().map(String::as_str));
+            lines
+                .iter_mut()
+                .zip(cells)
+                .for_each(|(line, cell)| line.push(format!("{cell:>width$}")));
+        }
+
+        f.write_str(&self.title)?;
+        lines.iter().try_for_each(|line| write!(f, "\n{}", line.join("  ")))?;
+        self.notes.iter().try_for_each(|note| write!(f, "\n{note}"))
+    }
+}
+
+fn lines(measurement: &Measurement) -> Vec<[String; COLUMNS.len()]> {
+    let number = |number: Option<f64>, digits: usize| {
+        number.map_or(NOTHING.to_owned(), |number| format!("{number:.digits$}"))
+    };
+    let cost = |of: fn(Costs) -> f64, digits| number(measurement.costs.map(of), digits);
+    let line = |kind: &str, rate: f64, latency: Option<Latency>| {
+        let micros = |of: fn(Latency) -> f64| number(latency.map(of), 1);
+        [
+            measurement.clients.to_string(),
+            number(measurement.rate, 0),
+            number(Some(rate), 0),
+            kind.to_owned(),
+            micros(|latency| latency.p50),
+            micros(|latency| latency.p90),
+            micros(|latency| latency.p99),
+            micros(|latency| latency.p999),
+            micros(|latency| latency.max),
+            cost(|costs| costs.commands_per_batch, 1),
+            cost(|costs| costs.syncs_per_command, 4),
+            cost(|costs| costs.wire_bytes_per_command, 0),
+            number(measurement.processor_us, 2),
+            cost(|costs| costs.frames_per_command, 3),
+            number(measurement.costs.and_then(|costs| costs.udp_sends_per_command), 3),
+            number(measurement.delays.as_ref().map(|delays| delays.elections as f64), 0),
+            measurement.errors.to_string(),
+        ]
+    };
+
+    let write_rate = measurement.writes_per_second();
+    let writes = line("write", write_rate, measurement.writes);
+    let mut reads = line("read", measurement.answers_per_second - write_rate, measurement.reads);
+    match (measurement.writes, measurement.reads) {
+        (_, None) => vec![writes],
+        (None, Some(_)) => vec![reads],
+        (Some(_), Some(_)) => {
+            reads[FIRST_SHARED_COLUMN..].fill(NOTHING.to_owned());
+            vec![writes, reads]
+        }
+    }
+}
+
+fn notes(measurement: &Measurement) -> Vec<String> {
+    let Measurement { processor, delays, late_us, unsent, errors, error, .. } = measurement;
+    let mut notes = Vec::new();
+    notes.extend(processor.map(|shares| shares.to_string()));
+    notes.extend(delays.as_ref().map(|delays| longest_answer(measurement, delays)));
+    if let Some((median, p99)) = late_us {
+        notes.push(format!(
+            "requests were sent {median:.0} us late at the median and {p99:.0} us at p99, which \
+             is included in their latencies"
+        ));
+    }
+    if *unsent > 0 {
+        notes.push(format!("{unsent} requests were not sent because too many were in flight"));
+    }
+    if let Some(error) = error {
+        let error = error.replace(char::is_control, " ");
+        notes.push(format!("{errors} requests failed, the first with: {error}"));
+    }
+    notes
+}
+
+/// Describes the longest answer beside its possible causes.
+fn longest_answer(measurement: &Measurement, delays: &Delays) -> String {
+    let Delays { frames_dropped, frames_held, retransmissions, values_fetched, snapshots, .. } =
+        delays;
+    let millis = |micros: &f64| format!("{:.1}", micros / 1e3);
+    let answer = millis(&measurement.latency.unwrap_or_default().max);
+    let syncs = delays.longest_sync_us.iter().map(millis).collect::<Vec<_>>().join(", ");
+    format!(
+        "longest answer {answer} ms, each node's longest sync so far {syncs} ms; {frames_dropped} \
+         frames dropped, {frames_held} held, {retransmissions} retransmissions, {values_fetched} \
+         values fetched, {snapshots} snapshots"
+    )
+}

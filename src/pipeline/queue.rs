@@ -20,15 +20,12 @@ use crate::pipeline::fair_queue::FairQueue;
 use crate::pipeline::run::{Callers, MEMBER_BYTES_MAX, Member, RUN_COMMANDS_MAX, Run};
 use crate::pipeline::session::{OwnSession, RequestPosition, opens};
 use crate::pipeline::waiters::{Numbers, Waiting};
-use crate::pipeline::window::{InflightWindow, Owner};
+use crate::pipeline::window::{InflightWindow, Owner, SMALL_BATCH_BYTES};
 use crate::request::Consistency;
 use crate::wire::payload::Payload;
 
 /// Bytes per client in a forwarded frame, unless a single command is larger.
 const FORWARD_BYTES: usize = 16 << 10;
-
-/// Below this size a slot's fixed cost outweighs the cost of its bytes.
-const SMALL_BATCH_BYTES: usize = 64 << 10;
 
 /// The session that a command belongs to.
 #[derive(Debug)]

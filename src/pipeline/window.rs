@@ -22,11 +22,15 @@ use paxos_core::ids::{ReplicaId, Time};
 
 use crate::pipeline::admission::{Admission, BUCKETS};
 
-/// The smallest window, in log bytes: a few dozen small commands.
-pub(crate) const WINDOW_MIN: usize = 8 << 10;
+/// Below this size a slot's fixed cost outweighs the cost of its bytes.
+pub(crate) const SMALL_BATCH_BYTES: usize = 64 << 10;
+
+/// The smallest window, in log bytes: one efficient batch. On a fast network every larger batch
+/// lengthens the round, so a busy client stays at this window for as long as anyone else writes.
+pub(crate) const WINDOW_MIN: usize = SMALL_BATCH_BYTES;
 
 /// A peer forwards for several clients, so it gets this many windows.
-const PEER_WINDOWS: usize = 4;
+const PEER_WINDOWS: usize = 2;
 
 /// The largest window. It exceeds a batch, so it limits nothing.
 const WINDOW_MAX: usize = 64 << 20;

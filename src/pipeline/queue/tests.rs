@@ -211,6 +211,20 @@ fn forward_frames_are_limited_per_client_and_grow_with_latency() {
 }
 
 #[test]
+fn light_writer_at_a_peer_leaves_a_busy_client_large_batches() {
+    let mut queue = queue(1 << 20);
+    push_forwarded(&mut queue, forwarded(1), foreign(1));
+    for name in 0..1024 {
+        begin_open(&mut queue, 1, name, 256, NOW.after(PATIENCE));
+    }
+
+    let proposal = queue.next(NOW).unwrap();
+    let commands = callers(&proposal).len();
+    assert!((200..300).contains(&commands), "{commands} commands in the slot");
+    assert_eq!(proposal.forwards.len(), 1);
+}
+
+#[test]
 fn each_peer_has_separate_window() {
     let mut queue = queue(1 << 20);
     let from =
@@ -227,7 +241,7 @@ fn each_peer_has_separate_window() {
     };
     let first = of(&proposal, 2);
     let second = of(&proposal, 3);
-    assert!(second > 0 && first > 0 && first <= 4 * WINDOW_MIN, "{first} {second}");
+    assert!(second > 0 && first > 0 && first <= 2 * WINDOW_MIN, "{first} {second}");
     assert!(queue.next(NOW).is_none(), "the rest waits for the window to free up");
 
     for forwarded in &proposal.forwards {

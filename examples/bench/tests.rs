@@ -1,5 +1,7 @@
 //! Tests of the load generator, and guards for the counts that do not depend on the machine's speed.
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

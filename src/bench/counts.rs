@@ -19,7 +19,9 @@ impl Watched {
     pub(super) fn counts(&self) -> Counts {
         let mut counts = Counts { udp_sends: udp_sends(), ..Counts::default() };
         for groups in &self.0 {
-            groups.iter().for_each(|group| counts.add_group(&group.metrics()));
+            for group in groups {
+                counts.add_group(&group.metrics());
+            }
 
             // A host's groups share this histogram.
             if let Some(sync) = groups.first().map(|group| group.metrics().sync) {

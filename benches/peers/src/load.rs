@@ -11,6 +11,8 @@ use paxos::bench::{Answer, Bench, Load};
 mod etcd;
 pub(crate) mod resp;
 
+/// Gets use only the first keys, which even a short run of puts has written.
+const READ_KEYS: u64 = 1000;
 const WARM_UP: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use paxos::bench::{Answer, Caller};
 use tonic::{Request, Status};
 
-use super::found;
+use super::{READ_KEYS, found};
 use crate::client::Client;
 use crate::messages::{StatusRequest, StatusResponse};
 
@@ -22,7 +22,7 @@ pub(super) async fn caller(endpoint: &str, value: Bytes, reads: bool) -> Result<
     let client = Client::connect(endpoint).await.map_err(|error| format!("{endpoint}: {error}"))?;
     Ok(Caller::new((client, value), move |handle, number| async move {
         let (client, value) = &*handle;
-        let key = format!("key{}", number % KEYS);
+        let key = format!("key{}", number % if reads { READ_KEYS } else { KEYS });
         if reads {
             let range = client.get(key).await.map_err(|error| error.to_string())?;
             return found(!range.kvs.is_empty());

@@ -10,7 +10,7 @@ use resp_client::{encode, frame_len};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::found;
+use super::{READ_KEYS, found};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -31,7 +31,7 @@ pub(super) async fn caller(endpoint: &str, value: Bytes, reads: bool) -> Result<
     let connection = Connection::open(endpoint, value).await?;
     Ok(Caller::new(connection, move |connection, number| async move {
         if reads {
-            found(connection.ask(Request::Get(number)).await?)
+            found(connection.ask(Request::Get(number % READ_KEYS)).await?)
         } else {
             connection.ask(Request::Set(number)).await.map(|_| Answer::Writes(1))
         }

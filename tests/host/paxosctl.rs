@@ -120,7 +120,7 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     operator.prints("metrics 1", "paxos_catalog_groups_degraded{replica=\"1\"} 6").await;
     operator.refuses("retire --group 6 1", "nothing was changed").await;
     operator.refuses("retire --group 99 --yes 1", "group 99 does not exist").await;
-    operator.refuses("retire --group 0 --yes 1", "is the catalog").await;
+    operator.refuses("retire --group 0 --yes 1", "holds the catalog").await;
     operator.prints("retire --group 5 --yes 1", "group 5 is retired").await;
     let is_gone = |of: &Value| of["summary"]["total"] == 5 && of["groups"][4]["group"] == 6;
     eventually("the retirement", async || {

@@ -7,7 +7,8 @@
 //! Valgrind counts while clients of the leader send empty commands to three in-memory nodes, all on
 //! one thread. Exits with 1 if a limit is exceeded, or valgrind is missing.
 //! With the arguments `CLIENTS COMMANDS`, runs that load once, for a profiler. A third argument sends
-//! deposits to an `App` instead: `app` on in-memory nodes, `open` on nodes with logs and QUIC.
+//! deposits to an `App` instead: `app` on in-memory nodes, `open` on nodes with logs and QUIC. With
+//! `vector`, it only encodes a command with a `Vec<u8>` of 4 KiB, and decodes it for three nodes.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
@@ -17,6 +18,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use paxos::app::Replicated;
+use paxos::codec::Encoded;
 use paxos::storage::MemoryStorage;
 use paxos::{
     App, Batch, Cbor, ClusterId, CommandCodec, Config, Context, Format, GroupId, Membership,
@@ -28,6 +30,9 @@ use serde::{Deserialize, Serialize};
 /// limit is 5 % above the count on x86-64 in the gate's build. That build does not optimise
 /// tokio, so a release build counts far less. Lower a limit after an optimisation.
 const LOADS: [(u64, u64, u64); 2] = [(1, 1000, 111_500), (1024, 20, 7750)];
+
+/// The instruction limit for encoding and decoding the command of `vector`.
+const VECTOR_LIMIT: u64 = 400_000;
 
 /// Counts commands.
 struct Counter(u64);
@@ -80,20 +85,25 @@ fn main() -> ExitCode {
             None => runtime.block_on(run_counter(clients, commands)),
             Some("app") => runtime.block_on(run_app(clients, commands)),
             Some("open") => runtime.block_on(run_open(clients, commands)),
-            Some(other) => panic!("expected `app` or `open`, not {other:?}"),
+            Some("vector") => run_vector(commands),
+            Some(other) => panic!("expected `app`, `open` or `vector`, not {other:?}"),
         }
         return ExitCode::SUCCESS;
     }
     let mut is_within = true;
-    for (clients, commands, limit) in LOADS {
+    let loads = LOADS.map(|load| (None, load));
+    for (mode, (clients, commands, limit)) in
+        loads.into_iter().chain([(Some("vector"), (1, 100, VECTOR_LIMIT))])
+    {
         // Subtracting two runs cancels the start-up cost.
-        let counts = [commands, 2 * commands].map(|commands| count(clients, commands));
+        let counts = [commands, 2 * commands].map(|commands| count(clients, commands, mode));
         let [Some(once), Some(twice)] = counts else {
             println!("valgrind is not installed: nothing was counted");
             return ExitCode::FAILURE;
         };
         let each = (twice - once) / (clients * commands);
-        println!("{clients:>5} clients: {each:>6} instructions per command, limit {limit}");
+        let name = mode.map_or_else(|| format!("{clients} clients"), str::to_owned);
+        println!("{name:>13}: {each:>6} instructions per command, limit {limit}");
         is_within &= each <= limit;
     }
     if is_within {
@@ -103,6 +113,23 @@ fn main() -> ExitCode {
         "the node exceeds its instruction limit; docs/performance.md explains how to profile it"
     );
     ExitCode::FAILURE
+}
+
+fn run_vector(commands: u64) {
+    #[derive(Deserialize, PartialEq, Serialize)]
+    enum Blob {
+        Put(Vec<u8>),
+    }
+
+    let command = Blob::Put((0..4096_u32).map(|index| (index * 131) as u8).collect());
+    for _ in 0..commands {
+        let bytes = Cbor.encode(&command).expect("the command is valid");
+        assert!(bytes.len() <= 4110, "{} bytes", bytes.len());
+        for _ in 0..3 {
+            let copy: Blob = Cbor.decode(Encoded::new(&bytes)).expect("it was just encoded");
+            assert!(copy == command);
+        }
+    }
 }
 
 async fn run_counter(clients: u64, commands: u64) {
@@ -195,12 +222,16 @@ async fn start<M: StateMachine>(
 }
 
 /// Counts the instructions of `run` plus start-up. Returns `None` without valgrind.
-fn count(clients: u64, commands: u64) -> Option<u64> {
+fn count(clients: u64, commands: u64, mode: Option<&str>) -> Option<u64> {
     let program = env::current_exe().expect("this program has a path");
     let mut valgrind = Command::new("valgrind");
     valgrind.args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"]);
-    let output =
-        valgrind.arg(program).args([clients, commands].map(|n| n.to_string())).output().ok()?;
+    let output = valgrind
+        .arg(program)
+        .args([clients, commands].map(|n| n.to_string()))
+        .args(mode)
+        .output()
+        .ok()?;
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}");
     let (_, refs) = report.split_once("refs:").expect("cachegrind counts instructions");

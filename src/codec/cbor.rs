@@ -5,6 +5,7 @@
 //! - Every traversal is bounded in depth and stack use.
 //! - Bytes that [`encode`] returns have been decoded once, to a value that encodes alike.
 
+mod byte_sequence;
 pub(crate) mod diff;
 pub(crate) mod digest;
 pub(crate) mod fields;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::item::Item;
+use self::writer::Form;
 use super::limits::{Fault, Guard};
 use super::{CodecError, CommandCodec, DEFAULT_NESTING_MAX, Encoded, Inspector};
 
@@ -47,8 +49,9 @@ const MESSAGE_CHARS_MAX: usize = 500;
 /// - changed an integer's type to one that holds the stored values, or `T` to `Option<T>`.
 ///
 /// `tag`, `untagged`, `flatten`, `skip_serializing_if`, `serde_json::Value`, nested options and
-/// maps with any key type work. A `Vec<u8>` takes up to two bytes per element; use [`Bytes`] or
-/// `serde_bytes` for binary data.
+/// maps with any key type work. A `Vec<u8>` in a command is written as a byte string. Inside `tag`,
+/// `untagged` and `flatten`, and in replies and states, it takes up to two bytes per element; use
+/// [`Bytes`] or `serde_bytes` there.
 ///
 /// Encoding fails, with the cause, if the bytes would not decode, or would decode to a value that
 /// serializes differently, apart from text that its type normalizes. It also fails beyond
@@ -81,9 +84,33 @@ impl<C: Serialize + DeserializeOwned> CommandCodec<C> for Cbor {
 
 /// Encodes `value` within the default nesting limit, and reads it back.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, CodecError> {
+    if let Some(bytes) = encode_compact(value) {
+        return Ok(bytes);
+    }
+
     let bytes = encode_one_way(value)?;
     verify::<T>(&bytes, DEFAULT_NESTING_MAX)?;
     Ok(bytes)
+}
+
+/// Encodes `value` with byte strings for its sequences of bytes. Returns `None` unless that reads
+/// back as a value with the same encoding, in any order.
+fn encode_compact<T: Serialize + DeserializeOwned>(value: &T) -> Option<Vec<u8>> {
+    let write = |value: &T, out: &mut Vec<u8>| {
+        writer::write_in_form(value, Form::ByteString, DEFAULT_NESTING_MAX, out).ok()
+    };
+    let mut bytes = Vec::with_capacity(64);
+    let form = write(value, &mut bytes)?;
+
+    let (copy, fidelity) = reader::read_with_fidelity(&bytes, DEFAULT_NESTING_MAX).ok()?;
+    // An untagged enum could take the byte string for another variant.
+    if form == Form::ByteString && fidelity.has_untyped_bytes {
+        return None;
+    }
+
+    let mut rewritten = Vec::with_capacity(bytes.len());
+    write(&copy, &mut rewritten)?;
+    (bytes == rewritten || Histogram::of(&bytes) == Histogram::of(&rewritten)).then_some(bytes)
 }
 
 /// Encodes `value` within the default nesting limit.

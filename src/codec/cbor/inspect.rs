@@ -26,7 +26,7 @@ fn decode<C: Serialize + DeserializeOwned>(bytes: Encoded<'_>) -> Result<(C, boo
     let read = reader::read_with_fidelity(&bytes, nesting_max);
     let (command, fidelity) = read.map_err(|fault| error::<C>("decode", fault))?;
 
-    let Fidelity { has_loss, is_buffered, text_sum } = fidelity;
+    let Fidelity { has_loss, is_buffered, text_sum, .. } = fidelity;
     let may_have_loss = has_loss || is_buffered && outline::text_sum(&command) != Some(text_sum);
     Ok((command, may_have_loss))
 }
@@ -39,7 +39,8 @@ fn bytes_read<C: DeserializeOwned>(bytes: &[u8]) -> usize {
 fn reencode<C: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Reencoded, CodecError> {
     let reencoded = catch_unwind(|| {
         let command: C = super::decode(bytes, DEFAULT_NESTING_MAX)?;
-        let bytes = super::encode_one_way(&command)?;
+        let bytes =
+            super::encode_compact(&command).map_or_else(|| super::encode_one_way(&command), Ok)?;
         let outline = outline::of(&command).map_err(|fault| error::<C>("encode", fault))?;
         Ok(Reencoded { bytes, outline })
     });

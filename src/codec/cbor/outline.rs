@@ -9,6 +9,7 @@ use core::any::type_name;
 
 use serde::ser::{self, Serialize, Serializer};
 
+use super::byte_sequence;
 use crate::codec::inspector::{Outline, mix, mix_bytes};
 use crate::codec::limits::Fault;
 
@@ -236,6 +237,17 @@ impl<'w, 'a> Serializer for &'w mut Walker<'a> {
 
     fn serialize_bytes(self, _: &[u8]) -> Result<(), Fault> {
         self.shape(Class::Bytes, 0)
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<(), Fault> {
+        let items = items.into_iter();
+        if !byte_sequence::is_long(&items) {
+            return byte_sequence::serialize_each(self, items);
+        }
+
+        // Another release may read the bytes as `i8`.
+        let all_bits = items.map(byte_sequence::byte).fold(0, |bits, byte| bits | byte);
+        self.shape(Class::Bytes, 1 + u64::from(all_bits >> 7))
     }
 
     fn serialize_none(self) -> Result<(), Fault> {

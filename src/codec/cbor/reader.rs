@@ -38,6 +38,8 @@ pub(super) struct Fidelity {
     pub(super) has_loss: bool,
     /// Whether serde may have buffered a map, and skipped its fields unnoticed.
     pub(super) is_buffered: bool,
+    /// Whether a byte string was read without its type, so that it cannot stand for a sequence.
+    pub(super) has_untyped_bytes: bool,
     /// The sum of [`text_weight`] over all text strings.
     pub(super) text_sum: u64,
 }
@@ -183,7 +185,10 @@ impl<'de> Reader<'de> {
             Header::Simple(simple::FALSE) => visitor.visit_bool(false),
             Header::Simple(simple::TRUE) => visitor.visit_bool(true),
             Header::Simple(simple::NULL) => visitor.visit_unit(),
-            Header::Bytes(Some(len)) => visitor.visit_borrowed_bytes(self.bytes(len)?),
+            Header::Bytes(Some(len)) => {
+                self.fidelity.has_untyped_bytes |= levels == UNTYPED_LEVELS;
+                visitor.visit_borrowed_bytes(self.bytes(len)?)
+            }
             Header::Text(Some(len)) => visitor.visit_borrowed_str(self.text(len)?),
             Header::Tag(tag::BIGPOS) => visitor.visit_u128(self.bignum()?),
             Header::Tag(tag::BIGNEG) => {
@@ -218,7 +223,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         deserialize_u8(), deserialize_u16(), deserialize_u32(), deserialize_u64(),
         deserialize_i128(), deserialize_u128(), deserialize_str(), deserialize_string(),
         deserialize_bytes(), deserialize_byte_buf(), deserialize_identifier(), deserialize_map(),
-        deserialize_unit(), deserialize_unit_struct(&'static str), deserialize_tuple(usize),
+        deserialize_unit(), deserialize_unit_struct(&'static str),
         deserialize_tuple_struct(&'static str, usize),
         deserialize_struct(&'static str, &'static [&'static str]),
     }
@@ -251,6 +256,10 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         }
         self.rest = before;
         self.item(1, visitor)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Fault> {
+        self.deserialize_seq(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {

@@ -252,3 +252,23 @@ fn digest_is_pinned() {
         (add, Old::Move(1, 2), Some(-1), 0.5, true, HashSet::from([1, 2]), Bytes::new(), ());
     assert_eq!(format!("{:032x}", digest::of(&value).unwrap()), "f2c76efd5f5910622134278abd9b3d4a");
 }
+
+#[test]
+fn vector_of_bytes_is_a_byte_string_only_where_its_type_is_known() {
+    #[derive(Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Vector(Vec<u8>),
+        Shared(Bytes),
+    }
+
+    let vector = vec![200_u8; 4096];
+    assert_eq!(encode(&vector), encode(&Bytes::from(vector.clone())));
+    assert_eq!(encode(&vector).unwrap().len(), 4099);
+    round_trips(&vector);
+    assert_eq!(convert(&vector), Ok(vec![200_u32; 4096]));
+    assert_eq!(convert(&vec![7_u8; 32]), Ok([7_u8; 32]));
+
+    round_trips(&Untagged::Shared(vector.clone().into()));
+    round_trips(&Untagged::Vector(vector));
+}

@@ -3,14 +3,28 @@
 //! The adapter bounds the recursion, keeps `Some(None)` and `Some(())` distinct from `None`, and
 //! asks types for their human-readable form.
 
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use std::io;
 
 use ciborium::tag::Required;
 use serde::ser::{self, Error as _, Serialize, Serializer};
 
-use super::{SOME_TAG, check_nesting};
+use super::{SOME_TAG, byte_sequence, check_nesting};
 use crate::codec::limits::{Fault, Guard, Limits};
+
+/// The encoding of a long sequence of `u8`.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Form {
+    Array,
+    ByteString,
+}
+
+/// The state that all levels of one value share.
+struct Traversal {
+    nesting: RefCell<Guard>,
+    allowed: Form,
+    used: Cell<Form>,
+}
 
 /// Writes `value` to `out`.
 pub(super) fn write<T: Serialize>(
@@ -18,10 +32,22 @@ pub(super) fn write<T: Serialize>(
     nesting_max: usize,
     out: impl io::Write,
 ) -> Result<(), Fault> {
-    let guard = RefCell::new(Guard::new(Limits::request(nesting_max)));
-    let written = ciborium::into_writer(&Guarded { inner: value, guard: &guard }, out);
-    check_nesting(guard.into_inner(), nesting_max)?;
-    written.map_err(|error| match error {
+    write_in_form(value, Form::Array, nesting_max, out).map(drop)
+}
+
+/// Like [`write()`]. Returns [`Form::Array`] unless a sequence became a byte string.
+pub(super) fn write_in_form<T: Serialize>(
+    value: &T,
+    allowed: Form,
+    nesting_max: usize,
+    out: impl io::Write,
+) -> Result<Form, Fault> {
+    let nesting = RefCell::new(Guard::new(Limits::request(nesting_max)));
+    let traversal = Traversal { nesting, allowed, used: Cell::new(Form::Array) };
+    let written = ciborium::into_writer(&Guarded { inner: value, traversal: &traversal }, out);
+
+    check_nesting(traversal.nesting.into_inner(), nesting_max)?;
+    written.map(|()| traversal.used.get()).map_err(|error| match error {
         ciborium::ser::Error::Io(error) => Fault::new(error),
         ciborium::ser::Error::Value(message) => Fault::new(message),
     })
@@ -30,12 +56,12 @@ pub(super) fn write<T: Serialize>(
 /// A value, or one of the serializer's compound states, with the traversal's guard.
 struct Guarded<'g, T> {
     inner: T,
-    guard: &'g RefCell<Guard>,
+    traversal: &'g Traversal,
 }
 
 impl<T: Serialize + ?Sized> Serialize for Guarded<'_, &T> {
     fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
-        self.inner.serialize(Writer { inner, guard: self.guard, somes: 0 })
+        self.inner.serialize(Writer { inner, traversal: self.traversal, somes: 0 })
     }
 }
 
@@ -53,7 +79,7 @@ impl Serialize for Null {
 
 struct Writer<'g, S> {
     inner: S,
-    guard: &'g RefCell<Guard>,
+    traversal: &'g Traversal,
     /// The number of `Some`s entered since the last byte was written.
     somes: usize,
 }
@@ -64,10 +90,10 @@ impl<'g, S: Serializer> Writer<'g, S> {
         self,
         write: impl FnOnce(Self) -> Result<S::Ok, S::Error>,
     ) -> Result<S::Ok, S::Error> {
-        let guard = self.guard;
-        guard.borrow_mut().enter().map_err(S::Error::custom)?;
+        let traversal = self.traversal;
+        traversal.nesting.borrow_mut().enter().map_err(S::Error::custom)?;
         let written = write(self);
-        guard.borrow_mut().leave();
+        traversal.nesting.borrow_mut().leave();
         written
     }
 
@@ -76,8 +102,8 @@ impl<'g, S: Serializer> Writer<'g, S> {
         self,
         begin: impl FnOnce(S) -> Result<C, S::Error>,
     ) -> Result<Guarded<'g, C>, S::Error> {
-        self.guard.borrow_mut().enter().map_err(S::Error::custom)?;
-        Ok(Guarded { inner: begin(self.inner)?, guard: self.guard })
+        self.traversal.nesting.borrow_mut().enter().map_err(S::Error::custom)?;
+        Ok(Guarded { inner: begin(self.inner)?, traversal: self.traversal })
     }
 }
 
@@ -130,6 +156,17 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
         true
     }
 
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<S::Ok, S::Error> {
+        let items = items.into_iter();
+        if !byte_sequence::is_long(&items) || self.traversal.allowed == Form::Array {
+            return byte_sequence::serialize_each(self, items);
+        }
+
+        self.traversal.used.set(Form::ByteString);
+        let bytes: Vec<u8> = items.map(byte_sequence::byte).collect();
+        self.nested(|writer| writer.inner.serialize_bytes(&bytes))
+    }
+
     fn serialize_none(self) -> Result<S::Ok, S::Error> {
         Null(self.somes).serialize(self.inner)
     }
@@ -164,8 +201,13 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
         variant: Name,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
-        self.nested(|Self { inner, guard, .. }| {
-            inner.serialize_newtype_variant(name, index, variant, &Guarded { inner: value, guard })
+        self.nested(|Self { inner, traversal, .. }| {
+            inner.serialize_newtype_variant(
+                name,
+                index,
+                variant,
+                &Guarded { inner: value, traversal },
+            )
         })
     }
 }
@@ -181,11 +223,11 @@ macro_rules! forward {
             where
                 T: Serialize + ?Sized,
             {
-                self.inner.$method($($key,)? &Guarded { inner: value, guard: self.guard })
+                self.inner.$method($($key,)? &Guarded { inner: value, traversal: self.traversal })
             })+
 
             fn end(self) -> Result<C::Ok, C::Error> {
-                self.guard.borrow_mut().leave();
+                self.traversal.nesting.borrow_mut().leave();
                 self.inner.end()
             }
         }

@@ -71,4 +71,8 @@ impl App for Records {
             Command::Bytes(_) | Command::Vec(_) => {}
         }
     }
+
+    fn fork(&self) -> Option<Self> {
+        self.forks.then(|| self.clone())
+    }
 }

@@ -41,6 +41,11 @@ impl<A: App> Inspect for Arc<RwLock<A>> {
         on_thread(inspect).boxed()
     }
 
+    fn fork(&self) -> Option<Box<dyn Inspect>> {
+        let fork = self.read().unwrap_or_else(PoisonError::into_inner).fork()?;
+        Some(Box::new(Arc::new(RwLock::new(fork))))
+    }
+
     fn dump(&self) -> BoxFuture<'static, io::Result<Vec<u8>>> {
         let state = Arc::clone(self);
         let dump = move || {

@@ -130,6 +130,18 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
         0
     }
 
+    /// Returns a cheap copy of the state, which later commands do not affect.
+    ///
+    /// Snapshots and state comparison then read the copy in the background, while commands go on.
+    /// Return `Some(self.clone())` if the state is copy-on-write, such as an `imbl::OrdMap` or parts
+    /// that are changed through `Arc::make_mut`. A deep clone gains nothing.
+    ///
+    /// With `None`, the default, the replicas pause for their snapshots one at a time, and together
+    /// for a comparison.
+    fn fork(&self) -> Option<Self> {
+        None
+    }
+
     /// Returns a digest that replaces the automatic comparison of states. Most apps need none.
     ///
     /// With `None`, the default, nodes of [`crate::open`] and [`crate::open_host`] compare their

@@ -136,7 +136,18 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
-        let (state, clock) = (Arc::clone(&self.state), self.clock);
+        let clock = self.clock;
+        if let Some(fork) = self.state().fork() {
+            let verified = on_thread(move || {
+                let image = image::encode(&fork, clock)?;
+                // Commands copy every part that they change for as long as the fork exists.
+                drop(fork);
+                image::finish::<A>(image)
+            });
+            return Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed());
+        }
+
+        let state = Arc::clone(&self.state);
         let encode =
             move || image::encode(&*state.read().unwrap_or_else(PoisonError::into_inner), clock);
         let image = on_thread(encode).await.map_err(SnapshotError::Io)?;

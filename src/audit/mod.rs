@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 pub(crate) use self::budget::Budget;
 pub(crate) use self::marker::{Action, Marker};
 pub(crate) use self::report::{
-    AuditFrame, FIELDS_MAX, FieldDigest, Fingerprint, Provenance, Report,
+    AuditFrame, FIELDS_MAX, FieldDigest, Fingerprint, Provenance, Report, TurnFrame,
 };
 pub(crate) use self::standing::Standing;
 pub(crate) use self::verdict::{Loser, Verdict};
@@ -46,6 +46,8 @@ pub(crate) struct Inspection {
 /// Reads a state machine's state between two batches.
 pub(crate) trait Inspect: Send + Sync {
     fn inspect(&self, depth: Depth) -> BoxFuture<'static, io::Result<Inspection>>;
+    /// Returns a copy that later batches do not affect, if that is cheap.
+    fn fork(&self) -> Option<Box<dyn Inspect>>;
     /// Serializes the state, for diagnosis.
     fn dump(&self) -> BoxFuture<'static, io::Result<Vec<u8>>>;
 }

@@ -101,6 +101,15 @@ pub(crate) enum AuditFrame {
     Report(Box<Report>),
     /// More than half of all members had the receiver's state.
     Confirmed,
+    /// About no check: the replicas of an app take turns at snapshots.
+    Turn(TurnFrame),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum TurnFrame {
+    Request,
+    Grant,
+    Release,
 }
 
 impl AuditFrame {
@@ -116,7 +125,7 @@ impl AuditFrame {
         let frame: Self = postcard::from_bytes(bytes).ok()?;
         let fields = match &frame {
             Self::Report(report) => report.fingerprint.as_ref().map(|print| print.fields.len()),
-            Self::Confirmed => None,
+            Self::Confirmed | Self::Turn(_) => None,
         };
         (fields <= Some(FIELDS_MAX) && frame.encode() == bytes).then_some(frame)
     }

@@ -174,7 +174,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn send_audit(&mut self, to: ReplicaId, slot: Slot, frame: AuditFrame) {
+    pub(super) fn send_audit(&mut self, to: ReplicaId, slot: Slot, frame: AuditFrame) {
         if to == self.id {
             self.on_audit_frame(to, self.incarnation, slot, frame);
         } else if !self.releases.lacks(to, AUDITS) {
@@ -199,6 +199,7 @@ impl<W: Waiter> Driver<W> {
                     check.reports.insert(from, *report);
                 }
             }
+            AuditFrame::Turn(frame) => self.on_turn_frame(from, frame),
             AuditFrame::Confirmed => {
                 auditor.was_confirmed = true;
                 self.confirm_state(slot);

@@ -57,7 +57,8 @@ impl<W: Waiter> Driver<W> {
         } else if snapshots.maker.since.is_none()
             && self.intake.reported >= through
             && snapshots.newest().is_none_or(|newest| newest.slot < through)
-            && snapshots.may_make(now)
+            && self.has_snapshot_turn(now)
+            && self.snapshots.may_make(now)
         {
             self.begin_snapshot(now);
         }

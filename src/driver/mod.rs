@@ -35,6 +35,7 @@ mod send;
 mod sim_access;
 mod snapshot;
 mod snapshot_state;
+mod snapshot_turns;
 mod start;
 mod supervisor;
 mod timers;
@@ -74,6 +75,7 @@ use crate::driver::quiescence::Hosted;
 use crate::driver::reconfigure::Changes;
 use crate::driver::repair::Repair;
 use crate::driver::snapshot_state::Snapshots;
+use crate::driver::snapshot_turns::Turns;
 use crate::driver::transfer::Transfers;
 use crate::driver::upgrade::Releases;
 use crate::error::StopReason;
@@ -149,6 +151,7 @@ pub(crate) struct Driver<W> {
     hosted: Option<Box<Hosted>>,
     /// Whether the transport is a host's switch. A main group has one without being `hosted`.
     shares_transport: bool,
+    turns: Turns,
 }
 
 /// The next step of the driver's loop.

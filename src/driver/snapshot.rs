@@ -147,6 +147,8 @@ impl<W: Waiter> Driver<W> {
 
     /// Handles the apply task's reply to a request for an image.
     pub(super) fn on_image(&mut self, result: ImageResult, now: Time) {
+        self.end_snapshot_turn(now);
+
         match result {
             ImageResult::Image(head, image) => {
                 let slot = head.slot;
@@ -321,6 +323,7 @@ impl<W: Waiter> Driver<W> {
 
         self.flush_snapshot_chunks();
         self.advance_pending_trim(now);
+        self.tend_snapshot_turn(now);
         self.snapshots.settle_permits(now);
 
         if now.since(self.snapshots.checked_at) >= self.config.election_timeout {
@@ -409,9 +412,12 @@ impl<W: Waiter> Driver<W> {
 
         let is_requested =
             !snapshots.maker.next.is_empty() && applied >= snapshots.maker.next_includes;
-        if !is_requested && !snapshots.is_due(applied, &self.options, now) {
+        let is_due = !is_requested && snapshots.is_due(applied, &self.options, now);
+        if !(is_requested || is_due && self.has_snapshot_turn(now)) {
             return;
         }
+
+        let snapshots = &mut self.snapshots;
         if !snapshots.may_make(now) {
             return;
         }
@@ -427,6 +433,7 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn begin_snapshot(&mut self, now: Time) {
         self.snapshots.maker.since = Some(now);
         let above = self.snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
+        self.turns.is_encoding = true;
         self.apply_tx.send(ApplyMsg::Image { above });
     }
 
@@ -509,6 +516,7 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn settle_snapshots(&mut self, now: Time) -> bool {
         let super::Snapshots { maker, senders, receiver, receive_permit, .. } = &self.snapshots;
         let is_busy = maker.since.is_some()
+            || self.turns.is_busy()
             || !maker.next.is_empty()
             || receive_permit.as_ref().is_some_and(Permit::is_held)
             || senders.wake_at().or(receiver.wake_at()).is_some()

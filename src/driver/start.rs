@@ -22,6 +22,7 @@ use crate::driver::progress::ProgressTracker;
 use crate::driver::reconfigure::Changes;
 use crate::driver::repair::Repair;
 use crate::driver::snapshot_state::{SnapshotInit, Snapshots};
+use crate::driver::snapshot_turns::Turns;
 use crate::driver::transfer::Transfers;
 use crate::driver::upgrade::Releases;
 use crate::driver::{Driver, Intake, Stage, Timer};
@@ -128,6 +129,7 @@ impl<W: Waiter> Driver<W> {
             stage: Stage::Act,
             hosted: None,
             shares_transport: false,
+            turns: Turns::default(),
             clock_watch: ClockWatch::new(&replica, now),
             shared,
             clock,

@@ -16,6 +16,7 @@ mod growth;
 mod handles;
 mod health;
 mod host_changes;
+mod large_states;
 mod mistakes;
 mod rollouts;
 mod snapshots;

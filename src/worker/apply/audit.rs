@@ -7,11 +7,12 @@
 
 use core::sync::atomic::Ordering;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_core::value::Batch;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use super::{Applier, restore_image};
 use crate::audit::{Action, Depth, Marker, Provenance, Report, Standing, StateAccess};
@@ -31,13 +32,16 @@ pub(super) struct Auditee {
     restored: Slot,
     /// The last check, unless a snapshot was restored since.
     check: Option<Check>,
+    /// The last inspection of a forked state.
+    background: Option<JoinHandle<()>>,
     /// The count of ignored fields that the standing accounts for.
     fields_ignored: u64,
 }
 
 struct Check {
     slot: Slot,
-    paths: Vec<String>,
+    /// Set before the state is reported, if it could be hashed.
+    paths: Arc<OnceLock<Vec<String>>>,
     fields_ignored: u64,
 }
 
@@ -61,6 +65,7 @@ impl<M: StateMachine> Applier<M> {
             standing: Arc::clone(self.inbox.shared.standing.get_or_init(load)),
             restored: self.applied,
             check: None,
+            background: None,
             fields_ignored: 0,
         }));
         true
@@ -74,7 +79,10 @@ impl<M: StateMachine> Applier<M> {
             };
             auditee.note_ignored_fields(&self.inbox.shared);
 
-            let check = auditee.check.as_ref().filter(|check| check.slot == marker.check);
+            let check = auditee
+                .check
+                .as_ref()
+                .filter(|check| check.slot == marker.check && check.paths.get().is_some());
             match (marker.action, check) {
                 (Action::Check(depth), _) => self.report_state(depth).await,
                 (_, None) => {}
@@ -113,6 +121,11 @@ impl<M: StateMachine> Applier<M> {
 
     async fn report_state(&mut self, depth: Depth) {
         let Some(auditee) = &mut self.auditee else { return };
+        // The leader takes this replica for absent, and checks again.
+        if auditee.background.as_ref().is_some_and(|task| !task.is_finished()) {
+            return;
+        }
+
         let slot = self.applied;
         let record = auditee.standing.record();
         let mut report = Report {
@@ -123,25 +136,44 @@ impl<M: StateMachine> Applier<M> {
             ..Report::default()
         };
 
-        let began = self.inbox.clock.now();
-        let inspection = flatten(self.inbox.drive(auditee.access.0.inspect(depth)).await);
-        let problems = &self.inbox.shared.problems;
-        let cost = match inspection {
-            Ok(inspection) => {
-                problems.clear(NOT_COMPARED);
-                let fields_ignored = auditee.fields_ignored;
-                auditee.check = Some(Check { slot, paths: inspection.paths, fields_ignored });
-                report.fingerprint = Some(inspection.fingerprint);
-                inspection.cost
-            }
-            Err(error) => {
-                let cause = format!("the state cannot be compared with its peers': {error}");
-                let remedy = "correct the state's serde implementations";
-                problems.report(Problem::warning(NOT_COMPARED, cause, remedy));
-                self.inbox.clock.now().since(began)
-            }
+        let paths = Arc::new(OnceLock::new());
+        let fields_ignored = auditee.fields_ignored;
+        auditee.check = Some(Check { slot, paths: Arc::clone(&paths), fields_ignored });
+
+        let fork = auditee.access.0.fork();
+        let is_forked = fork.is_some();
+        let inspecting = fork.as_ref().unwrap_or(&auditee.access.0).inspect(depth);
+        drop(fork);
+
+        let shared = Arc::clone(&self.inbox.shared);
+        let events_tx = self.events_tx.clone();
+        let reporting = async move {
+            let began = shared.clock.now();
+            let cost = match inspecting.await {
+                Ok(inspection) => {
+                    shared.problems.clear(NOT_COMPARED);
+                    paths.get_or_init(|| inspection.paths);
+                    report.fingerprint = Some(inspection.fingerprint);
+                    inspection.cost
+                }
+                Err(error) => {
+                    let cause = format!("the state cannot be compared with its peers': {error}");
+                    let remedy = "correct the state's serde implementations";
+                    shared.problems.report(Problem::warning(NOT_COMPARED, cause, remedy));
+                    shared.clock.now().since(began)
+                }
+            };
+
+            let event = AuditEvent::Report { slot, report, depth, cost };
+            // The driver may have stopped already.
+            let _ = events_tx.send(WorkerEvent::Audit(Box::new(event)));
         };
-        self.notify_driver(AuditEvent::Report { slot, report, depth, cost });
+
+        if is_forked {
+            auditee.background = Some(tokio::spawn(reporting));
+        } else {
+            self.inbox.drive(reporting).await.expect("an inspection catches the state's panics");
+        }
     }
 
     /// Stops serving, raises the alarm and saves the state. Rule H12.
@@ -154,7 +186,7 @@ impl<M: StateMachine> Applier<M> {
             return;
         }
 
-        let path = field.and_then(|index| check.paths.get(usize::from(index)));
+        let path = field.and_then(|index| check.paths.get()?.get(usize::from(index)));
         let location = path.filter(|path| !path.is_empty()).map(|path| format!(" in `{path}`"));
         let cause = format!(
             "this replica's state differed from the cluster's{} after {}",

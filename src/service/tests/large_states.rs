@@ -71,7 +71,7 @@ async fn start_blocked(forks: bool) -> (TestCluster, Vec<AppNode<Slow>>, Arc<Con
 async fn finish_snapshots(nodes: &[AppNode<Slow>], control: &Control) {
     control.is_blocked.store(false, SeqCst);
     for node in nodes {
-        eventually("a snapshot", async || node.status()?.snapshots.newest).await;
+        eventually("a snapshot", async || node.status()?.snapshots.last).await;
     }
 }
 

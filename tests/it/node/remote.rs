@@ -735,7 +735,7 @@ const RULES: [&str; 6] = [
 
 #[test]
 fn quoted_rules_match_document() {
-    let document = include_str!("../../docs/formats/client.md");
+    let document = include_str!("../../../docs/formats/client.md");
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let document = words(document);
     for (number, rule) in (1..).zip(RULES) {

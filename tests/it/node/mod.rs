@@ -1,0 +1,25 @@
+//! Tests of nodes that `Node::builder` assembles.
+
+mod applied;
+mod backup;
+mod cluster;
+mod config;
+mod disk;
+mod divergence;
+mod echo;
+mod faults;
+mod flow;
+mod groups;
+mod guest;
+mod membership;
+mod memory;
+mod quic;
+mod reads;
+mod remote;
+mod sessions;
+mod silence;
+mod snapshots;
+mod stall;
+mod stops;
+mod transfer;
+mod upgrade;

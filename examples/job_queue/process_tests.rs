@@ -5,36 +5,24 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
+use std::env;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpStream, UdpSocket};
+use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitCode, Stdio};
-use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::process::ExitCode;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::{PATIENCE, Process, free_address, wait_for};
 
 const IS_NODE: &str = "QUEUE_TEST_NODE";
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 #[ignore = "the entry point of the processes that the other tests start"]
 fn node_process() -> ExitCode {
     assert!(env::var_os(IS_NODE).is_some(), "this is not a test: skip it");
     crate::main()
-}
-
-fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        thread::sleep(Duration::from_millis(50));
-    }
 }
 
 /// The settings of three nodes.
@@ -45,31 +33,35 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-        let peers = sockets.each_ref().map(|socket| socket.local_addr().unwrap().to_string());
+        let peers = [(); 3].map(|()| free_address().to_string());
         Self { scratch: TempDir::new().unwrap(), peers }
     }
 
     fn start(&self, index: usize, request_timeout: &str) -> Node {
         let dir = self.scratch.path().join(index.to_string());
-        let log = fs::File::create(dir.with_extension("log")).unwrap();
-        let process = Command::new(env::current_exe().unwrap())
+        let mut command = testkit::command(env::current_exe().unwrap());
+        command
             .args(["--ignored", "--exact", "process_tests::node_process"])
-            .env_clear()
             .env(IS_NODE, "1")
             .env("QUEUE_HTTP", "127.0.0.1:0")
             .env("PAXOS_DIR", &dir)
             .env("PAXOS_PEERS", self.peers.join(","))
             .env("PAXOS_LISTEN", &self.peers[index])
             .env("PAXOS_SECRET", "the secret of the job queue's process tests")
-            .env("PAXOS_REQUEST_TIMEOUT", request_timeout)
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .env("PAXOS_REQUEST_TIMEOUT", request_timeout);
+
+        let process = Process::spawn(&mut command);
         let mut node = Node { process, dir, http: String::new() };
-        node.http = eventually("the HTTP address", || {
-            Some(node.log().split_once("serving HTTP on ")?.1.split_once('\n')?.0.to_owned())
+        node.http = wait_for("the HTTP address", || {
+            Some(
+                node.process
+                    .output()
+                    .split_once("serving HTTP on ")?
+                    .1
+                    .split_once('\n')?
+                    .0
+                    .to_owned(),
+            )
         });
         node
     }
@@ -77,23 +69,19 @@ impl Cluster {
     fn start_all(&self) -> Vec<Node> {
         let nodes = [0, 1, 2].map(|index| self.start(index, "30s"));
         for node in &nodes {
-            eventually("readiness", || (node.get("/readyz").0 == 200).then_some(()));
+            wait_for("readiness", || (node.get("/readyz").0 == 200).then_some(()));
         }
         nodes.into()
     }
 }
 
 struct Node {
-    process: Child,
+    process: Process,
     dir: PathBuf,
     http: String,
 }
 
 impl Node {
-    fn log(&self) -> String {
-        fs::read_to_string(self.dir.with_extension("log")).unwrap()
-    }
-
     fn get(&self, path: &str) -> (u16, String) {
         self.request("GET", path, "")
     }
@@ -122,32 +110,11 @@ impl Node {
 
     /// Waits for a job, and claims it.
     fn claim(&self, seconds: u16) -> Value {
-        eventually("a job", || match self.post("/claims", &json!({ "seconds": seconds })) {
+        wait_for("a job", || match self.post("/claims", &json!({ "seconds": seconds })) {
             (200, job) => Some(serde_json::from_str(&job).unwrap()),
             (204, _) => None,
             other => panic!("cannot claim: {other:?}"),
         })
-    }
-
-    fn signal(&self, name: &str) {
-        let kill = format!("kill -s {name} {}", self.process.id());
-        assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
-    }
-
-    fn exit_code(&mut self) -> Option<i32> {
-        eventually("the exit", || self.process.try_wait().unwrap()).code()
-    }
-}
-
-impl Drop for Node {
-    #[expect(clippy::print_stderr, reason = "the log explains a failed test")]
-    fn drop(&mut self) {
-        // These fail only if the process is gone already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        if thread::panicking() {
-            eprintln!("{}:\n{}", self.dir.display(), self.log());
-        }
     }
 }
 
@@ -162,7 +129,7 @@ fn jobs_and_claim_timeouts_survive_the_leader() {
     assert_eq!(nodes[2].claim(2), job(2));
 
     // Dropping a node kills it. Its successor must take over the requeueing.
-    drop(nodes.remove(eventually("a leader", || nodes.iter().position(Node::leads))));
+    drop(nodes.remove(wait_for("a leader", || nodes.iter().position(Node::leads))));
     assert_eq!(nodes[0].claim(600), job(3));
     assert_eq!(nodes[1].get("/jobs").1, r#"{"waiting":0,"claimed":1}"#);
     assert_eq!(nodes[1].post("/jobs/1/complete", &json!({ "attempt": 2 })).0, 409);
@@ -170,8 +137,8 @@ fn jobs_and_claim_timeouts_survive_the_leader() {
     assert_eq!(nodes[0].get("/jobs").1, r#"{"waiting":0,"claimed":0}"#);
 
     for (node, signal) in nodes.iter_mut().zip(["TERM", "INT"]) {
-        node.signal(signal);
-        assert_eq!(node.exit_code(), Some(0), "after SIG{signal}");
+        node.process.signal(signal);
+        assert_eq!(node.process.wait(), 0, "after SIG{signal}");
     }
 }
 
@@ -184,8 +151,8 @@ fn node_without_peers_is_live_but_refuses_requests() {
     assert_eq!(node.post("/jobs", &json!({ "payload": "resize" })).0, 503);
     assert_eq!(node.post("/jobs", &json!({ "payload": "x".repeat(8192) })).0, 413);
     assert_eq!(node.post("/claims", &json!({ "seconds": 0 })).0, 422);
-    node.signal("TERM");
-    assert_eq!(node.exit_code(), Some(0));
+    node.process.signal("TERM");
+    assert_eq!(node.process.wait(), 0);
 }
 
 #[test]
@@ -198,6 +165,6 @@ fn removed_node_exits_with_an_error() {
     // This is the request that `paxosctl remove --replica 3` sends.
     let mut admin = UnixStream::connect(nodes[0].dir.join("admin.sock")).unwrap();
     writeln!(admin, r#"{{"v":1,"verb":"change","what":"remove","id":3}}"#).unwrap();
-    assert_ne!(removed.exit_code(), Some(0));
-    assert!(removed.log().contains("to join again"));
+    assert_ne!(removed.process.wait(), 0);
+    assert!(removed.process.output().contains("to join again"));
 }

@@ -1,6 +1,6 @@
 //! The initial fuzzing inputs: one of each kind that a target parses.
 //!
-//! After a format change, `CORPUS_WRITE=1 cargo test --test corpora seeds` rewrites the `seed-*`
+//! After a format change, `REGENERATE=1 cargo test --test corpora seeds` rewrites the `seed-*`
 //! files in fuzz/corpus.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +109,7 @@ fn the_seeds_are_in_the_corpora() {
     for (target, _) in targets::ALL {
         let dir = fuzz_dir().join("corpus").join(target);
         let seeds = of(target);
-        if std::env::var_os("CORPUS_WRITE").is_some() {
+        if testkit::should_regenerate("CORPUS_WRITE") {
             fs::create_dir_all(&dir).expect("the corpus can be written");
             for (name, bytes) in &seeds {
                 fs::write(dir.join(format!("seed-{name}")), bytes).expect("so can its files");

@@ -1,12 +1,8 @@
 //! The threads, sockets and descriptors of a host do not grow with its groups.
 
 use std::fs;
-use std::process::Command;
 
 use super::{create, eventually, settings, start};
-
-const NAME: &str = "footprint::one_port_and_the_same_threads_with_1_and_200_groups";
-const IS_ALONE: &str = "HOST_TEST_IS_ALONE";
 
 /// Returns the number of this process's threads, UDP sockets and file descriptors.
 fn footprint() -> (usize, usize, usize) {
@@ -24,11 +20,7 @@ fn footprint() -> (usize, usize, usize) {
 
 #[test]
 fn one_port_and_the_same_threads_with_1_and_200_groups() {
-    if std::env::var_os(IS_ALONE).is_none() {
-        let mut alone = Command::new(std::env::current_exe().unwrap());
-        let output = alone.args(["--exact", NAME]).env(IS_ALONE, "1").output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && text.contains("1 passed"), "{text}");
+    if !testkit::in_child_process(&[]) {
         return;
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();

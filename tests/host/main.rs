@@ -7,18 +7,13 @@ mod footprint;
 mod panics;
 mod paxosctl;
 
-use std::net::UdpSocket;
 use std::ops::RangeInclusive;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use paxos::{App, Context, GroupId, HostService, Kinds, Secret, Settings};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
-
-/// Generous, because other tests may be loading the machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+use testkit::{eventually, free_ports};
 
 #[derive(Default, Deserialize, Serialize)]
 struct Counter(u64);
@@ -33,25 +28,10 @@ impl App for Counter {
     }
 }
 
-/// Polls `look` until it returns a value.
-async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        sleep(Duration::from_millis(50)).await;
-    }
-}
-
 /// Returns settings for `count` hosts in `dir/1` and up, of which the first `founders` are the peers.
 fn settings(dir: &Path, count: usize, founders: usize) -> Vec<Settings> {
-    // Below the ephemeral range, so that a port stays free until its host starts.
-    let first = 26_000 + std::process::id() % 90 * 10 + founders as u32;
-    let addresses = (first..27_000).map(|port| format!("127.0.0.1:{port}"));
-    let addresses: Vec<_> =
-        addresses.filter(|at| UdpSocket::bind(at).is_ok()).take(count).collect();
+    let ports = (free_ports(count as u16)..).take(count);
+    let addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
     let secret = Secret::generate();
     let of = |(address, number): (&String, u32)| {
         let dir = dir.join(number.to_string());

@@ -1,6 +1,5 @@
 //! The runbook of docs/troubleshooting.md for a command that panics on every replica.
 
-use std::net::UdpSocket;
 use std::path::Path;
 
 use futures::future::try_join_all;
@@ -9,10 +8,11 @@ use paxos::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use testkit::PATIENCE;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::{Counter, PATIENCE, create, eventually, start};
+use super::{Counter, create, eventually, start};
 
 /// The release that refuses the command on which [`Counter`] panics.
 #[derive(Default, Deserialize, Serialize)]
@@ -30,7 +30,7 @@ impl App for Fixed {
 
 /// Returns the commands that `paxosctl log show` prints, or its error.
 async fn show(dir: &Path, options: &str) -> Result<Value, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_paxosctl"));
+    let mut command = Command::from(testkit::command(env!("CARGO_BIN_EXE_paxosctl")));
     let output = command.args(["log", "show"]).args(options.split(' ')).arg(dir).output();
     let output = output.await.unwrap();
     if !output.status.success() {
@@ -62,7 +62,7 @@ async fn nodes_serve_again_with_a_release_that_handles_the_command() {
 async fn group_serves_again_with_a_release_that_handles_the_command() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("1");
-    let address = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = testkit::free_address().to_string();
     let settings = [Settings::new(&dir, [&address], Secret::generate()).listen(&address)];
     let hosts = start(&settings).await;
     create(&hosts[0], 6..=7, "counter").await;

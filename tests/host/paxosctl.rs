@@ -15,7 +15,7 @@ struct Operator<'a>(&'a Path);
 impl Operator<'_> {
     /// Returns the exit code and all output.
     async fn run(&self, line: &str) -> (i32, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_paxosctl"));
+        let mut command = Command::from(testkit::command(env!("CARGO_BIN_EXE_paxosctl")));
         let output = command.args(line.split(' ')).current_dir(self.0).output().await.unwrap();
         (
             output.status.code().unwrap(),

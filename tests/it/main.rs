@@ -11,9 +11,6 @@ mod errors;
 mod machine_checks;
 mod multi_group;
 mod node;
-#[path = "../programs/examples.rs"]
-#[allow(dead_code, reason = "other programs are waited for; this one ends")]
-mod programs;
 mod released_data;
 mod remote_link;
 mod remote_ports;

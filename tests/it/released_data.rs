@@ -4,7 +4,6 @@
 //! depend on no other test file and must not change.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -203,11 +202,8 @@ async fn assert_deduplicates(node: &Node<Lines>, lines: &[String]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_shared_logs_keep_state_sessions_and_membership_and_accept_writes() {
-    let scratch = tempfile::tempdir().unwrap();
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/groups.tar.gz");
-    let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xzmf", archive, "-C"]).arg(scratch.path());
-    assert!(tar.status().unwrap().success(), "{tar:?}");
+    let scratch = testkit::unpack(archive);
 
     let mut expected = GROUPS.map(lines);
     // The second start reads the released records followed by this build's.

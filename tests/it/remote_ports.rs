@@ -148,8 +148,8 @@ async fn every_node_rejects_client_with_unknown_key() {
 /// Runs the example as a separate process, as a user would.
 #[test]
 fn the_example_runs() {
-    let program = crate::programs::built(&["remote_client"]).join("remote_client");
-    let output = std::process::Command::new(program).output().unwrap();
+    let program = testkit::built(&["remote_client"]).join("remote_client");
+    let output = testkit::command(program).output().unwrap();
     let words = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(words, "the counter is 7\nread anywhere: 7\n");

@@ -250,7 +250,7 @@ fn the_same_seed_gives_the_same_run_twice_and_in_another_process() {
     let distinct: std::collections::BTreeSet<_> = first.values().collect();
     assert_eq!(distinct.len(), first.len());
     let name = "sim_machines::the_same_seed_gives_the_same_run_twice_and_in_another_process";
-    let child = std::process::Command::new(std::env::current_exe().unwrap())
+    let child = testkit::command(std::env::current_exe().unwrap())
         .args([name, "--exact", "--nocapture"])
         .env(CHILD, "1")
         .output()

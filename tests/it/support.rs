@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use paxos::core::snapshot::ImageHasher;
@@ -261,12 +261,8 @@ impl Cluster {
 }
 
 /// Waits until `holds` returns `true`. Panics on timeout.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !holds() {
-        assert!(begin.elapsed() < PATIENCE, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+pub(crate) async fn until(what: &str, holds: impl FnMut() -> bool) {
+    testkit::until_within(PATIENCE, what, holds).await;
 }
 
 /// Awaits `future`. Panics on timeout.

@@ -49,7 +49,7 @@ struct Sockets {
 impl Sockets {
     fn new(carrier: Carrier) -> Self {
         let replicas = [ONE, TWO].map(|id| {
-            let address = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+            let address = testkit::free_address();
             (id, (address.to_string(), Identity::generate().unwrap()))
         });
         Self { carrier, replicas: replicas.into() }

@@ -2,15 +2,15 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
+use testkit::{Process, wait_for};
 
 use crate::client::Answer;
 use crate::cluster::{Cluster, binary};
-use crate::examples::wait_for;
 
 const DECADE_MILLIS: u64 = 315_360_000_000;
 
@@ -30,8 +30,8 @@ int clock_gettime(clockid_t id, struct timespec *time) {
 
 /// Three replicas whose wall clocks can be shifted.
 struct Shifted {
+    children: [Option<Process>; 3],
     cluster: Cluster,
-    children: [Option<Child>; 3],
 }
 
 impl Shifted {
@@ -52,22 +52,19 @@ impl Shifted {
     }
 
     fn kill(&mut self, id: u16) {
-        if let Some(mut child) = self.children[usize::from(id) - 1].take() {
-            let _killed = child.kill();
-            let _ended = child.wait();
-        }
+        self.children[usize::from(id) - 1] = None;
     }
 
     fn restart(&mut self, id: u16) {
         self.kill(id);
-        let mut command = Command::new(binary());
+        let mut command = testkit::command(binary());
         command.arg("serve").arg(self.cluster.home(id));
         command.arg("--trace-out").arg(self.file("trace", id));
         command.env("LD_PRELOAD", self.file("shim.so", 0));
         command.env("AHEAD_WHILE", self.file("ahead", id));
-        command.stdin(Stdio::null()).stdout(Stdio::null());
+        command.stdout(Stdio::null());
         command.stderr(File::create(self.file("log", id)).unwrap());
-        self.children[usize::from(id) - 1] = Some(command.spawn().unwrap());
+        self.children[usize::from(id) - 1] = Some(command.spawn().unwrap().into());
     }
 
     fn set_ahead(&self, id: u16, ahead: bool) {
@@ -82,7 +79,7 @@ impl Shifted {
     }
 
     fn paxosctl(&self, arguments: &[&str], id: u16) -> String {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_paxosctl"));
+        let mut command = testkit::command(env!("CARGO_BIN_EXE_paxosctl"));
         let output = command.args(arguments).arg(self.cluster.home(id)).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     }
@@ -113,12 +110,6 @@ impl Shifted {
 
     fn warnings(&self, id: u16, text: &str) -> usize {
         fs::read_to_string(self.file("log", id)).unwrap().matches(text).count()
-    }
-}
-
-impl Drop for Shifted {
-    fn drop(&mut self) {
-        (1..=3).for_each(|id| self.kill(id));
     }
 }
 

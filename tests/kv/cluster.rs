@@ -2,19 +2,14 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
-use std::net::{TcpListener, UdpSocket};
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::{self, JoinHandle};
+use std::process::Output;
+use std::sync::OnceLock;
 
 use tempfile::TempDir;
+use testkit::{PATIENCE, Process, built, wait_for};
 
 use crate::client::{Answer, Client};
-use crate::examples::{PATIENCE, built, wait_for};
 
 /// Returns the path of the `kv` executable.
 pub(crate) fn binary() -> &'static Path {
@@ -24,120 +19,17 @@ pub(crate) fn binary() -> &'static Path {
 
 /// Runs `kv` to completion.
 pub(crate) fn run<A: AsRef<OsStr>>(arguments: &[A]) -> Output {
-    let mut child = Command::new(binary());
-    child.args(arguments).stdin(Stdio::null());
-    child.output().unwrap()
+    testkit::command(binary()).args(arguments).output().unwrap()
 }
 
 /// Returns a base port with free ports for nine replicas, not shared with another test.
 pub(crate) fn free_base_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Stay below the ephemeral range. Each test process starts at a different offset.
-    let start = (std::process::id() % 50) as u16;
-    for _ in 0..50 {
-        let step = NEXT.fetch_add(1, Ordering::Relaxed);
-        let base = 11_000 + (start + step) % 50 * 400;
-        let clients_free = (1..=9).all(|id| TcpListener::bind(("127.0.0.1", base + id)).is_ok());
-        let peers_free = (101..=109).all(|id| {
-            let address = ("127.0.0.1", base + id);
-            UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
-        });
-        if clients_free && peers_free {
-            return base;
-        }
-    }
-    panic!("no free ports");
+    testkit::free_ports(9) - 1
 }
 
-/// A running process whose output is collected. Killed on drop.
-#[derive(Debug)]
-pub(crate) struct Process {
-    child: Child,
-    output: Arc<Mutex<String>>,
-    /// The threads that collect the output.
-    readers: Vec<JoinHandle<()>>,
-}
-
-impl Process {
-    pub(crate) fn start<A: AsRef<OsStr>>(arguments: &[A]) -> Self {
-        Self::spawn(Command::new(binary()).args(arguments))
-    }
-
-    pub(crate) fn spawn(command: &mut Command) -> Self {
-        let mut child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let output = Arc::new(Mutex::new(String::new()));
-        let readers = vec![
-            collect(child.stdout.take().unwrap(), &output),
-            collect(child.stderr.take().unwrap(), &output),
-        ];
-        Self { child, output, readers }
-    }
-
-    /// Starts `kv` with standard output and standard error on `stream`, which is not collected.
-    pub(crate) fn start_writing_to<A: AsRef<OsStr>>(arguments: &[A], stream: &OwnedFd) -> Self {
-        let mut command = Command::new(binary());
-        command.args(arguments).stdin(Stdio::null());
-        command.stdout(stream.try_clone().unwrap()).stderr(stream.try_clone().unwrap());
-        Self { child: command.spawn().unwrap(), output: Arc::default(), readers: Vec::new() }
-    }
-
-    pub(crate) fn output(&self) -> String {
-        self.output.lock().unwrap().clone()
-    }
-
-    /// Sends a signal, such as `TERM`.
-    pub(crate) fn signal(&self, signal: &str) {
-        let status = Command::new("kill")
-            .args([format!("-{signal}"), self.child.id().to_string()])
-            .status()
-            .unwrap();
-        assert!(status.success());
-    }
-
-    /// Sends SIGKILL and waits for the exit.
-    pub(crate) fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-
-    /// Returns whether the process has exited.
-    pub(crate) fn has_ended(&mut self) -> bool {
-        self.child.try_wait().unwrap().is_some()
-    }
-
-    /// Waits for the exit and all output, and returns the exit code.
-    pub(crate) fn wait(&mut self) -> i32 {
-        let status = wait_for("the end of the process", || self.child.try_wait().unwrap());
-        self.readers.drain(..).for_each(|reader| reader.join().unwrap());
-        status.code().unwrap_or(-1)
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _killed = self.child.kill();
-        let _ended = self.child.wait();
-        if thread::panicking() {
-            println!("--- process {}\n{}", self.child.id(), self.output());
-        }
-    }
-}
-
-fn collect(stream: impl Read + Send + 'static, output: &Arc<Mutex<String>>) -> JoinHandle<()> {
-    let output = Arc::clone(output);
-    thread::spawn(move || {
-        for line in BufReader::new(stream).lines() {
-            let Ok(line) = line else { break };
-            let mut output = output.lock().unwrap();
-            output.push_str(&line);
-            output.push('\n');
-        }
-    })
+/// Starts `kv`, and collects its output.
+pub(crate) fn start_kv<A: AsRef<OsStr>>(arguments: &[A]) -> Process {
+    Process::spawn(testkit::command(binary()).args(arguments))
 }
 
 /// A cluster's directories and the replicas that are running.
@@ -203,7 +95,7 @@ impl Cluster {
         let more = more.iter().map(OsStr::new);
         let arguments: Vec<_> =
             ["serve".as_ref(), home.as_os_str()].into_iter().chain(more).collect();
-        let process = Process::start(&arguments);
+        let process = start_kv(&arguments);
         self.processes[usize::from(id) - 1] = Some(process);
     }
 

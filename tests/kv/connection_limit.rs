@@ -1,15 +1,14 @@
 //! Idle clients cannot use up the descriptors that a replica needs.
 
-use std::process::Command;
+use testkit::{PATIENCE, Process, wait_for};
 
 use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, Process, binary};
-use crate::examples::{PATIENCE, wait_for};
+use crate::cluster::{Cluster, binary};
 
 /// Runs `kv` after a shell line that sets its limits.
 fn start_after(setup: &str, arguments: &[&str]) -> Process {
     let script = format!("{setup} && exec \"$0\" \"$@\"");
-    Process::spawn(Command::new("sh").args(["-c", &script]).arg(binary()).args(arguments))
+    Process::spawn(testkit::command("sh").args(["-c", &script]).arg(binary()).args(arguments))
 }
 
 fn clients_max(cluster: &Cluster, id: u16) -> usize {

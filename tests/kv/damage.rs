@@ -7,10 +7,10 @@ use std::path::Path;
 
 use paxos::storage::inspect::Inspection;
 use paxos::storage::report::verify;
+use testkit::wait_for;
 
 use crate::client::Answer;
 use crate::cluster::Cluster;
-use crate::examples::wait_for;
 use crate::paxosctl::{ask, everybody};
 
 /// Returns the next pseudo-random number.

@@ -2,19 +2,20 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
-use std::process::Command;
 
 use paxos::admin::Request;
+use testkit::{PATIENCE, wait_for};
 
 use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
-use crate::examples::{PATIENCE, wait_for};
 
 const WAITING: &str = "out of file descriptors, waiting";
 
 fn set_soft_limit(process: &str, files: u32) {
     let limit = format!("--nofile={files}:");
-    assert!(Command::new("prlimit").args(["--pid", process, &limit]).status().unwrap().success());
+    assert!(
+        testkit::command("prlimit").args(["--pid", process, &limit]).status().unwrap().success()
+    );
 }
 
 /// Starts a replica, lowers its limit below even the reserved descriptors, and writes until the log

@@ -9,9 +9,10 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use testkit::wait_for;
+
 use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, Process, binary, copy_dir};
-use crate::examples::wait_for;
+use crate::cluster::{Cluster, binary, copy_dir, start_kv};
 use crate::paxosctl::{PAXOSCTL, ask, complaint, done, everybody, json, paxosctl, settled, text};
 
 const YES: &str = "--yes-lose-what-only-others-have";
@@ -34,8 +35,8 @@ fn command(words: &[String], within: &Path) -> Command {
         "kv" => binary(),
         other => panic!("{other}"),
     };
-    let mut command = Command::new(program);
-    command.args(&words[1..]).current_dir(within).stdin(Stdio::null());
+    let mut command = testkit::command(program);
+    command.args(&words[1..]).current_dir(within);
     command
 }
 
@@ -173,7 +174,7 @@ fn three_again(cluster: &mut Cluster, told: &BTreeMap<String, String>) {
     let digest = text(&exported).split("digest ").nth(1).map(|rest| rest[..32].to_owned()).unwrap();
     assert!(text(&laid_out).contains(&digest), "{laid_out:?}");
     let homes = [1, 2, 3].map(|id: u16| within.join("new").join(id.to_string()));
-    let processes = homes.map(|home| Process::start(&["serve".as_ref(), home.as_os_str()]));
+    let processes = homes.map(|home| start_kv(&["serve".as_ref(), home.as_os_str()]));
     let mut client = cluster.client(2);
     expect(&mut client, told);
     drop(processes);
@@ -230,7 +231,7 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
     for round in 0..40 {
         let home = cluster.scratch().join(format!("copy-{round}"));
         copy_dir(&cluster.home(1), &home);
-        let mut child = Command::new(PAXOSCTL)
+        let mut child = testkit::command(PAXOSCTL)
             .args(["recover", home.to_str().unwrap(), YES])
             .stdout(Stdio::null())
             .stderr(Stdio::null())

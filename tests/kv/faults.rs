@@ -5,15 +5,15 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use testkit::{PATIENCE, wait_for};
+
 use crate::client::{Answer, Client};
 use crate::cluster::{Cluster, copy_dir};
-use crate::examples::{PATIENCE, wait_for};
 
 /// Writes keys through any replica that answers, and records the acknowledged ones.
 pub(crate) struct Writer {
@@ -242,7 +242,7 @@ fn demo_cluster_keeps_its_data_across_restarts() {
     let (mut last, mut unknown) = (0, 0);
     for (round, links) in (1..).zip(["quic", "memory", "tcp", "tcp-plain"]) {
         let arguments = [&arguments[..], &["--transport", links]].concat();
-        let mut process = crate::cluster::Process::start(&arguments);
+        let mut process = crate::cluster::start_kv(&arguments);
         let mut client = connect(round % 3 + 1);
         let answer = wait_for("an answer", || match client.say("INCR starts").unwrap() {
             Answer::Integer(n) => Some(n),
@@ -274,7 +274,7 @@ impl Mounted {
         fs::rename(dir, &aside).unwrap();
         fs::create_dir(dir).unwrap();
         let size = format!("size={mib}m");
-        let mut mount = Command::new("mount");
+        let mut mount = testkit::command("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir);
         assert!(mount.status().unwrap().success(), "mounting needs privileges");
         let mounted = Self(dir.to_owned());
@@ -294,7 +294,7 @@ impl Mounted {
 impl Drop for Mounted {
     fn drop(&mut self) {
         // Unmount lazily, because a process that was just killed may still use it.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+        let _ = testkit::command("umount").arg("-l").arg(&self.0).status();
     }
 }
 
@@ -335,7 +335,7 @@ fn p31_cluster_survives_one_full_disk_and_the_replica_recovers() {
         wait_for(words, || cluster.process(1).output().contains(words).then_some(()));
     };
     said(&mut cluster, "storage full");
-    assert!(!cluster.process(1).has_ended(), "it waits for space");
+    assert!(!cluster.process(1).has_exited(), "it waits for space");
     write(80, 85);
     fs::remove_file(ballast).unwrap();
     said(&mut cluster, "storage has space again");

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use testkit::wait_for;
+
 use crate::cluster::Cluster;
-use crate::examples::wait_for;
 use crate::paxosctl::{done, everybody, settled};
 
 /// Longer than an election timeout, and than a handshake that gets no answer.

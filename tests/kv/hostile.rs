@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use testkit::wait_for;
+
 use crate::client::Answer;
 use crate::cluster::Cluster;
-use crate::examples::wait_for;
 use crate::source::{PATTERNS, TRAITOR, attack};
 
 /// Number of requests in flight per client.

@@ -7,9 +7,10 @@
 use std::fs;
 use std::path::Path;
 
+use testkit::wait_for;
+
 use crate::client::Answer;
-use crate::cluster::{Cluster, Process, copy_dir, edit, free_base_port, run, setting};
-use crate::examples::wait_for;
+use crate::cluster::{Cluster, copy_dir, edit, free_base_port, run, setting, start_kv};
 
 /// The remedies that a rejection must mention.
 const REMEDIES: [&str; 2] =
@@ -110,7 +111,7 @@ fn copy_of_a_running_replica_is_rejected() {
     for _ in 0..3 {
         write(&cluster, leader);
     }
-    let mut second = Process::start(&["serve".as_ref(), elsewhere(&copy).as_os_str()]);
+    let mut second = start_kv(&["serve".as_ref(), elsewhere(&copy).as_os_str()]);
     assert_ne!(second.wait(), 0);
     let output = second.output();
     assert!(output.contains("stopped by itself"), "{output}");
@@ -140,7 +141,7 @@ fn one_of_two_concurrent_copies_is_rejected() {
     let copy = cluster.scratch().join("copy");
     copy_dir(&cluster.home(victim), &copy);
     cluster.start(victim);
-    let mut second = Process::start(&["serve".as_ref(), elsewhere(&copy).as_os_str()]);
+    let mut second = start_kv(&["serve".as_ref(), elsewhere(&copy).as_os_str()]);
     // The leader accepts one. The other is rejected, by the leader or by the transport.
     let refused = |output: &str| {
         output.contains("runs in two processes") || output.contains("a second process on a copy")

@@ -1,17 +1,16 @@
 //! Operator mistakes that must not lock a cluster out: wrong pins, retired ids, stale addresses.
 
-use std::process::{Command, Stdio};
+use testkit::wait_for;
 
 use crate::client::Answer;
 use crate::cluster::{Cluster, edit, free_base_port, setting};
-use crate::examples::wait_for;
 
 /// Runs `paxosctl` until the leader accepts the change, or refuses it for a reason that lasts.
 fn change(cluster: &Cluster, order: &str) -> Result<(), String> {
     wait_for(order, || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_paxosctl"));
+        let mut command = testkit::command(env!("CARGO_BIN_EXE_paxosctl"));
         command.args(order.split_whitespace()).arg(cluster.scratch().join("c"));
-        let output = command.stdin(Stdio::null()).output().unwrap();
+        let output = command.output().unwrap();
         let errors = String::from_utf8(output.stderr).unwrap();
         if output.status.success() {
             return Some(Ok(()));

@@ -1,8 +1,9 @@
 //! Log lines: their timestamps, replica ids and levels.
 
+use testkit::wait_for;
+
 use crate::client::Answer;
-use crate::cluster::{Cluster, Process, free_base_port};
-use crate::examples::wait_for;
+use crate::cluster::{Cluster, free_base_port, start_kv};
 use crate::paxosctl::settled;
 
 #[test]
@@ -30,7 +31,7 @@ fn control_characters_are_escaped() {
 fn demo_log_lines_name_their_replica() {
     let scratch = tempfile::tempdir().unwrap();
     let (data, port) = (scratch.path().join("d"), free_base_port().to_string());
-    let kv = Process::start(&["--data", data.to_str().unwrap(), "--base-port", &port]);
+    let kv = start_kv(&["--data", data.to_str().unwrap(), "--base-port", &port]);
     let output = wait_for("a leader", || {
         let output = kv.output();
         output.contains(" became leader ").then_some(output)

@@ -2,13 +2,13 @@
 
 use std::fs;
 
+use testkit::{PATIENCE, wait_for};
+
 use crate::client::{Answer, Client};
-use crate::cluster::{Process, free_base_port, run};
-use crate::examples::{PATIENCE, wait_for};
+use crate::cluster::{free_base_port, run, start_kv};
 
 /// Follows docs/low-level-operations.md: create the directories in one place, move them, and start each
 /// replica.
-#[cfg(target_os = "linux")]
 #[test]
 fn each_replica_is_moved_to_its_host_and_started_there() {
     let scratch = tempfile::tempdir().unwrap();
@@ -24,7 +24,7 @@ fn each_replica_is_moved_to_its_host_and_started_there() {
         fs::create_dir(&machine).unwrap();
         let home = machine.join(id.to_string());
         fs::rename(laid.join(id.to_string()), &home).unwrap();
-        Process::start(&["serve".as_ref(), home.as_os_str()])
+        start_kv(&["serve".as_ref(), home.as_os_str()])
     };
     let _processes = [1, 2, 3].map(start);
     let ask = |id: u16, line: &str| {

@@ -11,9 +11,6 @@
     reason = "the example's modules are included whole, and each test uses a part of them"
 )]
 
-#[path = "../programs/examples.rs"]
-mod examples;
-
 #[path = "../../examples/kv/backend.rs"]
 mod backend;
 #[path = "../../examples/kv/cli.rs"]
@@ -57,13 +54,13 @@ mod hosts;
 mod identity;
 mod lockout;
 mod logging;
+#[cfg(target_os = "linux")]
 mod machines;
 mod membership;
 mod mistakes;
 mod options;
 mod parsing;
 mod paxosctl;
-mod recordings;
 mod redis_clients;
 mod refusals;
 mod released_data;

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use testkit::wait_for;
 
 use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, Process, run};
-use crate::examples::wait_for;
+use crate::cluster::{Cluster, run, start_kv};
 
 const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
 /// Time after which a client tries another replica.
@@ -20,7 +20,7 @@ const IMPATIENCE: Duration = Duration::from_secs(3);
 
 fn paxosctl(line: &str) -> Output {
     let arguments = line.split_whitespace();
-    Command::new(PAXOSCTL).args(arguments).stdin(Stdio::null()).output().unwrap()
+    testkit::command(PAXOSCTL).args(arguments).output().unwrap()
 }
 
 fn place(cluster: &Cluster) -> String {
@@ -280,7 +280,7 @@ fn p04_the_three_commands_of_the_guide_replace_a_wiped_replica() {
     let guided = typed(commands[1]).join(" ").replace("KEY", key);
     assert_eq!(second, guided, "the guide shows what is printed");
     wait_for("the change", || paxosctl(second).status.success().then_some(()));
-    let mut third = Process::start(&typed(commands[2]));
+    let mut third = start_kv(&typed(commands[2]));
 
     wait_for_voters(&cluster, &BTreeSet::from([1, 2, 4]));
     let port = cluster.port(4);

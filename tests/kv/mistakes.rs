@@ -5,8 +5,9 @@ use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Output;
 
-use crate::cluster::{Cluster, Process, free_base_port, run};
-use crate::examples::wait_for;
+use testkit::wait_for;
+
+use crate::cluster::{Cluster, free_base_port, run, start_kv};
 
 /// Returns the single error line of a failed run.
 fn line_of(output: &Output) -> String {
@@ -190,7 +191,7 @@ fn demo_with_a_busy_port_fails_before_creating_anything() {
     // The failed start created nothing, so the next one can use other ports.
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
     let other = free_base_port().to_string();
-    let mut kv = Process::start(&["--data", data.to_str().unwrap(), "--base-port", &other]);
+    let mut kv = start_kv(&["--data", data.to_str().unwrap(), "--base-port", &other]);
     wait_for("a start", || kv.output().contains("Ctrl-C").then_some(()));
     kv.signal("INT");
     assert_eq!(kv.wait(), 0);
@@ -261,5 +262,7 @@ fn banner_shows_the_replica_and_its_memory_limit() {
         };
         Some((figure("used_memory_rss:")?, figure("used_memory_rss_bound:")?))
     });
-    assert!(resident.0 > 0 && resident.0 < resident.1, "{resident:?}");
+    // Only Linux reports resident memory.
+    assert_eq!(resident.0 > 0, cfg!(target_os = "linux"), "{resident:?}");
+    assert!(resident.0 < resident.1, "{resident:?}");
 }

@@ -4,18 +4,18 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use testkit::{PATIENCE, wait_for};
 
-use crate::cluster::{Cluster, Process};
-use crate::examples::{PATIENCE, wait_for};
+use crate::cluster::{Cluster, start_kv};
 
 pub(crate) const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
 
 pub(crate) fn paxosctl<A: AsRef<std::ffi::OsStr>>(arguments: &[A]) -> Output {
-    Command::new(PAXOSCTL).args(arguments).stdin(Stdio::null()).output().unwrap()
+    testkit::command(PAXOSCTL).args(arguments).output().unwrap()
 }
 
 /// Runs a subcommand against a node or a directory of nodes.
@@ -114,7 +114,7 @@ fn a_watch_prints_each_change() {
     let mut cluster = Cluster::started(3);
     let leader = settled(&cluster);
     let place = cluster.home(leader as u16);
-    let mut child = Command::new(PAXOSCTL)
+    let mut child = testkit::command(PAXOSCTL)
         .args(["watch", "--json", place.to_str().unwrap()])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -250,7 +250,7 @@ fn admin_socket_is_required_only_when_given_explicitly() {
     let home = cluster.home(1);
     let elsewhere = cluster.scratch().join("elsewhere");
     let serve = |home: &Path, admin: &Path| {
-        Process::start(&["serve".as_ref(), home.as_os_str(), "--admin".as_ref(), admin.as_os_str()])
+        start_kv(&["serve".as_ref(), home.as_os_str(), "--admin".as_ref(), admin.as_os_str()])
     };
     let mut process = serve(&home, &elsewhere);
     wait_for("an answer", || ask("status", &elsewhere, &[]).status.success().then_some(()));
@@ -267,7 +267,7 @@ fn admin_socket_is_required_only_when_given_explicitly() {
     let deep = cluster.scratch().join("d".repeat(100));
     fs::create_dir(&deep).unwrap();
     fs::rename(&home, deep.join("1")).unwrap();
-    let process = Process::start(&["serve".as_ref(), deep.join("1").as_os_str()]);
+    let process = start_kv(&["serve".as_ref(), deep.join("1").as_os_str()]);
     let words = "no admin socket: choose another path with --admin";
     wait_for(words, || process.output().contains(words).then_some(()));
     cluster.processes[0] = Some(process);

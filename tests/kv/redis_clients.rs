@@ -1,8 +1,9 @@
 //! Replays the recorded sessions of real Redis clients against `kv`.
 
+use testkit::recordings::{IOREDIS, NODE_REDIS, REDIS_PY, Recording};
+use testkit::wait_for;
+
 use crate::cluster::Cluster;
-use crate::examples::wait_for;
-use crate::recordings::{IOREDIS, NODE_REDIS, REDIS_PY, Recording};
 
 fn replay(recording: &Recording) {
     let cluster = Cluster::started(1);

@@ -3,14 +3,13 @@
 
 use std::ffi::OsStr;
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::json;
 use tempfile::TempDir;
+use testkit::{PATIENCE, Process, wait_for};
 
 use crate::client::{Answer, Client};
-use crate::cluster::{Process, edit, free_base_port, run};
-use crate::examples::{PATIENCE, wait_for};
+use crate::cluster::{edit, free_base_port, run, start_kv};
 use crate::paxosctl::{done, json, text};
 
 /// The base port in the fixture's configs and memberships. The tests never use it.
@@ -20,12 +19,9 @@ const REPLICAS: [u16; 3] = [1, 2, 3];
 type Contents = Vec<(String, Vec<u8>)>;
 
 fn unpack(archive: &str) -> TempDir {
-    let scratch = tempfile::tempdir().unwrap();
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures").join(archive);
-    let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xzmf"]).arg(archive).arg("-C").arg(scratch.path());
-    assert!(tar.status().unwrap().success(), "{tar:?}");
-    scratch
+    testkit::unpack(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures").join(archive),
+    )
 }
 
 /// Returns the keys left by one round of writes for each prefix, and the counter.
@@ -73,7 +69,7 @@ fn write_through_each(base_port: u16, contents: &mut Contents) {
 }
 
 fn serve_all(dir: &Path) -> [Process; 3] {
-    REPLICAS.map(|id| Process::start(&["serve".as_ref(), dir.join(id.to_string()).as_os_str()]))
+    REPLICAS.map(|id| start_kv(&["serve".as_ref(), dir.join(id.to_string()).as_os_str()]))
 }
 
 /// Returns how many sessions a replica has known since it started: the open ones and the expired
@@ -109,7 +105,7 @@ fn released_directories_keep_keys_sessions_and_membership_and_accept_writes() {
     // The log names the fixture's peer ports, so the replicas first run without sockets.
     let arguments: [&OsStr; 4] =
         ["--data".as_ref(), dir.as_ref(), "--transport".as_ref(), "memory".as_ref()];
-    let mut together = Process::start(&arguments);
+    let mut together = start_kv(&arguments);
     let mut contents = contents(&["snapshot", "log"], 19);
     assert_all_hold(base_port, &contents);
     for id in REPLICAS {

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use testkit::wait_for;
+
 use crate::client::Answer;
 use crate::cluster::{Cluster, copy_dir};
-use crate::examples::wait_for;
 use crate::paxosctl::{ask, done, text};
 
 fn set(cluster: &Cluster, id: u16, value: u32) {

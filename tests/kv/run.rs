@@ -5,17 +5,16 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+use testkit::{PATIENCE, Process, wait_for};
 
 use crate::client::{Answer, Client};
-use crate::cluster::{Process, binary, free_base_port};
-use crate::examples::{PATIENCE, wait_for};
+use crate::cluster::{binary, free_base_port};
 use crate::paxosctl::{ask, complaint, done, json, text};
 
 const SECRET: &str = "5f1c0e9a7b3d48c2a6e0f49d1b7c83e52d90a4f6c1b8e37d05a9f2c64e8b1d73";
@@ -24,11 +23,16 @@ const OTHER_SECRET: &str = "c41e7a0b9d2f6385e1a7c90b4d6f28e3b5a1d7094c8e2f63a0b7
 struct Site {
     scratch: TempDir,
     base: u16,
+    status_base: u16,
 }
 
 impl Site {
     fn new() -> Self {
-        Self { scratch: tempfile::tempdir().unwrap(), base: free_base_port() }
+        Self {
+            scratch: tempfile::tempdir().unwrap(),
+            base: free_base_port(),
+            status_base: free_base_port(),
+        }
     }
 
     fn dir(&self, node: u16) -> PathBuf {
@@ -40,8 +44,7 @@ impl Site {
     }
 
     fn status(&self, node: u16) -> String {
-        // The peers use this port only for UDP.
-        self.peer(node)
+        format!("127.0.0.1:{}", self.status_base + node)
     }
 
     /// Repeats an HTTP request until the response has this status code.
@@ -58,12 +61,12 @@ impl Site {
     }
 
     fn start_with(&self, node: u16, secret: &str) -> Process {
-        let mut kv = Command::new(binary());
+        let mut kv = testkit::command(binary());
         kv.args(["run", "--listen", &self.peer(node), "--dir"]).arg(self.dir(node));
         kv.args(["--clients", &format!("127.0.0.1:{}", self.base + node)]);
         kv.args(["--status", &self.status(node)]);
         kv.args(["--peers", &[1, 2, 3].map(|peer| self.peer(peer)).join(",")]);
-        Process::spawn(kv.env_clear().env("PAXOS_SECRET", secret).env("KV_LOG", "debug"))
+        Process::spawn(kv.env("PAXOS_SECRET", secret).env("KV_LOG", "debug"))
     }
 
     fn start(&self, node: u16) -> Process {
@@ -87,10 +90,6 @@ impl Site {
             (is_settled && voters.eq(expected.iter().copied().map(Some))).then_some(())
         });
     }
-}
-
-fn wait_for_output(process: &Process, expected: &str) {
-    wait_for(expected, || process.output().contains(expected).then_some(()));
 }
 
 #[test]
@@ -137,7 +136,7 @@ fn every_node_is_wiped_in_turn_under_load_and_no_acknowledged_write_is_lost() {
 
     // A restart needs only the directory, and any node takes an operator's request.
     let mut restarted =
-        Process::spawn(Command::new(binary()).env_clear().args(["run", "--dir"]).arg(site.dir(1)));
+        Process::spawn(testkit::command(binary()).args(["run", "--dir"]).arg(site.dir(1)));
     site.wait_for_answer(1, "GET k0", &Answer::bulk("0"));
     for to in [4, 5] {
         let report = done("transfer-leader", &site.dir(3), &["--json", "--to", &to.to_string()]);
@@ -162,7 +161,7 @@ fn two_wiped_nodes_serve_nothing_until_the_logged_recovery_is_done() {
     }
     [nodes[1], nodes[2]] = [2, 3].map(|node| site.start(node));
     for node in &nodes {
-        wait_for_output(node, "paxosctl recover");
+        node.wait_for_output("paxosctl recover");
     }
     for node in [1, 2, 3] {
         assert_eq!(site.say(node, "GET kept").unwrap().error_word(), "NOLEADER");
@@ -280,14 +279,14 @@ fn one_name_with_a_record_per_node_gives_one_cluster() {
     let port = site.base + 101;
 
     let _nodes = [1, 2, 3].map(|node| {
-        let mut kv = Command::new("unshare");
+        let mut kv = testkit::command("unshare");
         kv.args(["--map-root-user", "--mount", "sh", "-c"]);
         kv.arg(r#"mount --bind "$0" /etc/hosts && exec "$@""#).arg(&hosts);
         kv.arg(binary()).args(["run", "--dir"]).arg(site.dir(node));
         kv.args(["--listen", &format!("127.0.0.{node}:{port}")]);
         kv.args(["--clients", &format!("127.0.0.1:{}", site.base + node)]);
         kv.args(["--peers", &format!("ledger:{port}")]);
-        Process::spawn(kv.env_clear().env("PAXOS_SECRET", SECRET).env("RESOLV_MULTI", "on"))
+        Process::spawn(kv.env("PAXOS_SECRET", SECRET).env("RESOLV_MULTI", "on"))
     });
 
     site.wait_for_voters(1, &[1, 2, 3]);

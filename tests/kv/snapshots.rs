@@ -7,10 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use testkit::wait_for;
 
 use crate::client::Answer;
 use crate::cluster::Cluster;
-use crate::examples::wait_for;
 use crate::image::{self, Reader};
 use crate::map::Map;
 use crate::store::{Condition, Op, Store, Write};

@@ -1,16 +1,23 @@
 //! A reader of the output or the trace that stops reading stops no replica.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::Command;
 
 use resp_server::console::Queue;
+use testkit::{PATIENCE, Process, wait_for};
 
 use crate::client::Answer;
-use crate::cluster::{Cluster, Process};
-use crate::examples::{PATIENCE, wait_for};
+use crate::cluster::{Cluster, binary, start_kv};
+
+/// Starts `kv` with standard output and standard error on `stream`.
+fn start_writing_to<A: AsRef<OsStr>>(arguments: &[A], stream: &OwnedFd) -> Process {
+    let mut kv = testkit::command(binary());
+    kv.args(arguments).stdout(stream.try_clone().unwrap()).stderr(stream.try_clone().unwrap());
+    kv.spawn().unwrap().into()
+}
 
 /// Returns a stream whose buffer is full, like the socket of a hung log collector, and its reading
 /// end.
@@ -40,7 +47,7 @@ fn full_or_closed_output_blocks_neither_serving_nor_exit() {
         let (stream, reader) = full_stream();
         let _reader = (!is_closed).then_some(reader);
         let arguments = ["serve".into(), cluster.home(1)];
-        serves_and_exits(&cluster, &mut Process::start_writing_to(&arguments, &stream), 1);
+        serves_and_exits(&cluster, &mut start_writing_to(&arguments, &stream), 1);
     }
 }
 
@@ -49,11 +56,11 @@ fn a_fatal_error_is_written_before_exit_and_does_not_wait_for_ever() {
     let cluster = Cluster::laid_out(1);
     fs::remove_file(cluster.home(1).join("key.pem")).unwrap();
     let arguments = ["serve".into(), cluster.home(1)];
-    let mut kv = Process::start(&arguments);
+    let mut kv = start_kv(&arguments);
     assert_eq!(kv.wait(), 1);
     assert!(kv.output().lines().last().unwrap().contains("key.pem"), "{}", kv.output());
     let (stream, _reader) = full_stream();
-    assert_eq!(Process::start_writing_to(&arguments, &stream).wait(), 1);
+    assert_eq!(start_writing_to(&arguments, &stream).wait(), 1);
 }
 
 #[test]
@@ -61,7 +68,7 @@ fn a_trace_into_a_stalled_or_unopened_pipe_blocks_neither_serving_nor_exit() {
     for has_reader in [true, false] {
         let mut cluster = Cluster::laid_out(1);
         let pipe = cluster.scratch().join("trace");
-        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        assert!(testkit::command("mkfifo").arg(&pipe).status().unwrap().success());
         // Opened for writing too, so that the open does not wait.
         let _reader =
             has_reader.then(|| File::options().read(true).write(true).open(&pipe).unwrap());

@@ -31,15 +31,10 @@ fn number(cluster: &Cluster, section: &str, id: u16, name: &str) -> Option<u64> 
 }
 
 /// Waits for a condition, and returns its value and the time taken.
-fn wait_long<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> (T, Duration) {
+fn wait_long<T>(what: &str, look: impl FnMut() -> Option<T>) -> (T, Duration) {
     let begin = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return (found, begin.elapsed());
-        }
-        assert!(begin.elapsed() < Duration::from_secs(1800), "never happened: {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
+    let found = testkit::wait_for_within(Duration::from_secs(1800), what, look);
+    (found, begin.elapsed())
 }
 
 /// Writes the given keys, pipelined, until all are acknowledged. Writes that fail during an
@@ -275,7 +270,7 @@ fn kill_the_receiver(keys: u64, points: u64, more: &[&str]) -> u64 {
         println!("killed at {held} of {bytes} bytes");
         last = held.max(last);
     }
-    if cluster.process(3).has_ended() {
+    if cluster.process(3).has_exited() {
         cluster.start_with(3, more);
     }
     // The receiver may have been killed after it had the whole snapshot.

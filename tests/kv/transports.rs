@@ -1,8 +1,9 @@
 //! Clusters that use a transport other than QUIC.
 
+use testkit::wait_for;
+
 use crate::client::Answer;
 use crate::cluster::Cluster;
-use crate::examples::wait_for;
 use crate::faults::Writer;
 
 /// Starts all replicas with this transport.

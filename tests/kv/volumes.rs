@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use tempfile::TempDir;
+use testkit::{PATIENCE, Process, wait_for};
 
 use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, Process, binary, free_base_port};
-use crate::examples::{PATIENCE, wait_for};
+use crate::cluster::{Cluster, binary, free_base_port, start_kv};
 
 const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
 const YES: &str = "--yes-lose-what-only-others-have";
@@ -30,7 +30,7 @@ fn set_mode(path: &Path, mode: u32) {
 impl Host {
     fn new() -> Self {
         let scratch = tempfile::tempdir().unwrap();
-        let mut copy = Command::new("cp");
+        let mut copy = testkit::command("cp");
         assert!(copy.arg(binary()).arg(PAXOSCTL).arg(scratch.path()).status().unwrap().success());
         for name in ["", "kv", "paxosctl"] {
             set_mode(&scratch.path().join(name), 0o755);
@@ -52,7 +52,7 @@ impl Host {
 
     fn command(&self, line: &str) -> Command {
         let mut words = line.split(' ');
-        let mut command = Command::new(self.path(words.next().unwrap()));
+        let mut command = testkit::command(self.path(words.next().unwrap()));
         command.args(words).current_dir(self.scratch.path());
         command
     }
@@ -81,7 +81,8 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        let _opened = Command::new("chmod").args(["-R", "u+rwX"]).arg(self.scratch.path()).status();
+        let _opened =
+            testkit::command("chmod").args(["-R", "u+rwX"]).arg(self.scratch.path()).status();
     }
 }
 
@@ -92,7 +93,7 @@ fn succeeds(output: &Output) {
 
 /// Serves a single replica for one `INCR`, and returns the new count.
 fn increment(home: &Path, base_port: u16) -> Answer {
-    let mut process = Process::start(&["serve", home.to_str().unwrap()]);
+    let mut process = start_kv(&["serve", home.to_str().unwrap()]);
     let address = ("127.0.0.1", base_port + 1);
     let mut client = wait_for("a connection", || Client::connect(address, PATIENCE).ok());
     wait_for("a leader", || (client.say("SET ready 1").unwrap() == Answer::ok()).then_some(()));
@@ -188,7 +189,7 @@ fn recovery_in_a_closed_parent_works_in_place_and_resumes_after_every_step() {
 fn leftovers_named_by_this_process_id_block_neither_init_nor_the_admin_socket() {
     let scratch = tempfile::tempdir().unwrap();
     let shell = |script: &str| {
-        let mut command = Command::new("sh");
+        let mut command = testkit::command("sh");
         command.args(["-c", script]).arg(binary()).current_dir(scratch.path());
         command
     };
@@ -197,12 +198,9 @@ fn leftovers_named_by_this_process_id_block_neither_init_nor_the_admin_socket() 
         format!("mkdir .c.unfinished-$$; exec \"$0\" init c --replicas 1 --base-port {port}");
     succeeds(&shell(&init).output().unwrap());
     let serve = "mkdir c/1/.$$-0 c/1/.$$-1; exec \"$0\" serve c/1 --admin c/1/s >/dev/null";
-    let mut child = shell(serve).spawn().unwrap();
+    let mut child = Process::spawn(&mut shell(serve));
     let socket = scratch.path().join("c/1/s");
-    wait_for("a socket or an exit", || {
-        (socket.exists() || child.try_wait().unwrap().is_some()).then_some(())
-    });
-    child.kill().unwrap();
-    child.wait().unwrap();
+    wait_for("a socket or an exit", || (socket.exists() || child.has_exited()).then_some(()));
+    child.kill();
     assert!(socket.exists());
 }

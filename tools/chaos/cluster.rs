@@ -6,19 +6,20 @@
 //! - An exit that no injected fault explains is a violation.
 //! - No process outlives the guard.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::ExitStatus;
+use std::time::Duration;
 
-use crate::capabilities::{Capabilities, STRACE, must};
+use testkit::proxy::Proxy;
+use testkit::{Process, retry_within, send_signal};
+
+use crate::capabilities::{Capabilities, STRACE};
 use crate::info::Info;
 use crate::layout::{Layout, NodePaths, SmallDisk};
 use crate::namespace;
-use crate::proxy::Proxy;
 
 /// The timeout of an `INFO` request.
 const INFO_TIMEOUT: Duration = Duration::from_millis(500);
@@ -42,7 +43,7 @@ pub(crate) struct Injection {
 
 #[derive(Debug)]
 struct Running {
-    child: Child,
+    child: Process,
     injection: Option<Injection>,
     paused: bool,
     /// Started on a full disk, where it cannot even persist its new incarnation.
@@ -117,37 +118,26 @@ impl Cluster {
         words.push(self.kv.display().to_string());
         words.extend(["serve".into(), node.home.dir.display().to_string()]);
         let failed = |error: io::Error| format!("cannot start replica {}: {error}", at + 1);
-        let output = OpenOptions::new().create(true).append(true).open(&node.home.output);
-        let output = output.map_err(failed)?;
-        let errors = output.try_clone().map_err(failed)?;
-        let child = Command::new(&words[0])
-            .args(&words[1..])
-            .stdin(Stdio::null())
-            .stdout(output)
-            .stderr(errors)
-            .spawn()
-            .map_err(failed)?;
+        let mut command = testkit::command(&words[0]);
+        command.args(&words[1..]).envs(std::env::var_os("KV_LOG").map(|level| ("KV_LOG", level)));
+        let child = Process::spawn_logged(&mut command, &node.home.output).map_err(failed)?;
         node.running = Some(Running { child, injection, paused: false, disk_full });
         Ok(())
     }
 
     /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self, at: usize) {
-        if let Some(mut running) = self.nodes[at].running.take() {
-            // The process may already have exited.
-            let _killed = running.child.kill();
-            let _ended = running.child.wait();
-        }
+        self.nodes[at].running = None;
     }
 
     /// Sends SIGSTOP.
     pub(crate) fn pause(&mut self, at: usize) -> Result<(), String> {
-        self.signal(at, "-STOP", true)
+        self.signal(at, "STOP", true)
     }
 
     /// Sends SIGCONT.
     pub(crate) fn resume(&mut self, at: usize) -> Result<(), String> {
-        self.signal(at, "-CONT", false)
+        self.signal(at, "CONT", false)
     }
 
     fn signal(&mut self, at: usize, signal: &str, paused: bool) -> Result<(), String> {
@@ -156,7 +146,7 @@ impl Cluster {
         };
         running.paused = paused;
         // The child has not been reaped, so its pid cannot have been reused.
-        must("kill", &[signal, &running.child.id().to_string()]).map(drop)
+        send_signal(running.child.id(), signal)
     }
 
     /// Makes the kernel drop `permille` of the packets in one direction.
@@ -193,7 +183,7 @@ impl Cluster {
         let mut ends = Vec::new();
         for (at, node) in self.nodes.iter_mut().enumerate() {
             let Some(running) = &mut node.running else { continue };
-            if let Ok(Some(status)) = running.child.try_wait() {
+            if let Some(status) = running.child.exit_status() {
                 let injection = running.injection.as_ref();
                 let text = exit_text(at, status, &node.home.output);
                 let refused = running.disk_full && text.ends_with(NO_SPACE);
@@ -230,20 +220,14 @@ impl Cluster {
 
     /// Waits until all replicas report the same applied slot and state hash.
     pub(crate) fn wait_until_equal(&self, timeout: Duration) -> Result<String, String> {
-        let start = Instant::now();
-        loop {
+        retry_within(timeout, || {
             let images: Vec<_> = self.nodes.iter().map(image).collect();
             let equal = images.iter().all(|image| image.is_some() && *image == images[0]);
             if let (true, Some((applied, hash))) = (equal, &images[0]) {
                 return Ok(format!("applied {applied}, state {hash}"));
             }
-            if start.elapsed() > timeout {
-                return Err(format!(
-                    "the replicas still differ {timeout:?} after the last fault: {images:?}"
-                ));
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
+            Err(format!("the replicas still differ {timeout:?} after the last fault: {images:?}"))
+        })
     }
 
     /// Returns the panic lines in the replicas' output.

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use paxos::core::sim::Preset;
 use resp_client::{Client, Reply};
+use testkit::Rng;
 
 use crate::cluster::Cluster;
 use crate::preset::OnProcesses;
-use crate::rng::Rng;
 use crate::say;
 
 /// The longest time from losing a leader to starting a campaign, with `kv`'s default settings.

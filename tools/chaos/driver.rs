@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use testkit::Rng;
+
 use crate::cluster::Cluster;
 use crate::episode::{self, DrawInput, Episode, Step};
 use crate::fault::Fault;
 use crate::history::Operation;
 use crate::load::{self, Load, Shared};
-use crate::rng::Rng;
 use crate::say;
 
 /// The interval for checking the clock, the processes and the interrupt flag.

@@ -8,11 +8,12 @@
 
 use std::time::Duration;
 
+use testkit::Rng;
+use testkit::proxy::{Rule, edges};
+
 use crate::cluster::Injection;
 use crate::fault::{Class, Fault};
 use crate::preset::Edge;
-use crate::proxy::{Rule, edges};
-use crate::rng::Rng;
 use crate::shape::{Shape, cuts};
 
 /// The range of a process pause, in milliseconds.

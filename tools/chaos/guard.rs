@@ -144,8 +144,8 @@ fn kill_servers(dir: &Path) {
     let mut quiet = 0;
     while quiet < QUIET_LOOKS && start.elapsed() < GONE_WITHIN {
         let servers = servers(dir);
-        for id in &servers {
-            quietly(Command::new("kill").args(["-9", id]));
+        for id in servers.iter().flat_map(|id| id.parse()) {
+            let _may_have_exited = testkit::send_signal(id, "KILL");
         }
         quiet = if servers.is_empty() { quiet + 1 } else { 0 };
         thread::sleep(LOOK_AGAIN);

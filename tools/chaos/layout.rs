@@ -5,13 +5,15 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+
+use testkit::proxy::Proxy;
+use testkit::{PEER_PORT_OFFSET, free_ports};
 
 use crate::capabilities::{Capabilities, must};
 use crate::guard::{Guard, Resource};
 use crate::namespace::{self, Netns};
-use crate::proxy::Proxy;
 
 /// The file that fills the small file system.
 const BALLAST: &str = "ballast";
@@ -79,10 +81,8 @@ pub(crate) fn lay_out(
         spaces.push(space);
     }
     let failed = |error: io::Error| format!("cannot bind: {error}");
-    let addresses: Vec<_> = (0..plan.nodes)
-        .map(|place| addresses(place, spaces[place].as_ref()))
-        .collect::<io::Result<_>>()
-        .map_err(failed)?;
+    let addresses: Vec<_> =
+        (0..plan.nodes).map(|place| addresses(place, spaces[place].as_ref())).collect();
     let listens: Vec<_> = addresses.iter().map(|(_, listen)| *listen).collect();
     let side = |place: usize, space: Option<&Netns>| {
         space.map_or_else(|| loopback(place + 100), |space| space.outside)
@@ -153,19 +153,12 @@ impl SmallDisk {
 }
 
 /// Returns a replica's client and peer addresses. In a namespace, fixed ports are always free.
-/// Otherwise the OS picks ports on a loopback address dedicated to the replica, so that no client's
-/// ephemeral port blocks a restart.
-pub(crate) fn addresses(
-    place: usize,
-    space: Option<&Netns>,
-) -> io::Result<(SocketAddr, SocketAddr)> {
-    if let Some(space) = space {
-        return Ok(((space.inside, 7001).into(), (space.inside, 7101).into()));
-    }
-    let ip = loopback(place);
-    let clients = TcpListener::bind((ip, 0))?.local_addr()?;
-    let peers = UdpSocket::bind((ip, 0))?.local_addr()?;
-    Ok((clients, peers))
+pub(crate) fn addresses(place: usize, space: Option<&Netns>) -> (SocketAddr, SocketAddr) {
+    let (ip, port) = match space {
+        Some(space) => (space.inside, 7001),
+        None => (loopback(place), free_ports(1)),
+    };
+    ((ip, port).into(), (ip, port + PEER_PORT_OFFSET).into())
 }
 
 /// Returns a loopback address derived from the pid, or 127.0.0.1 if the system has no others.

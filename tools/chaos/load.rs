@@ -13,9 +13,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use resp_client::{Client, Reply};
+use testkit::Rng;
 
 use crate::history::{Call, Operation, Outcome};
-use crate::rng::Rng;
 
 /// The number of concurrent clients.
 pub(crate) const CLIENTS: u32 = 12;

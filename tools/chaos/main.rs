@@ -30,9 +30,7 @@ mod namespace;
 mod operator;
 mod preset;
 mod programs;
-mod proxy;
 mod report;
-mod rng;
 mod shape;
 #[cfg(test)]
 mod tests;
@@ -46,6 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use testkit::Rng;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::capabilities::Capabilities;
@@ -58,7 +57,6 @@ use crate::guard::{Guard, Resource};
 use crate::history::Operation;
 use crate::layout::{Plan, lay_out};
 use crate::programs::Program;
-use crate::rng::Rng;
 
 const EXIT_VIOLATION: u8 = 1;
 const EXIT_USAGE: u8 = 2;

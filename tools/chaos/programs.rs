@@ -1,7 +1,6 @@
 //! Finds the programs under test. Under cargo, builds them first.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
 use crate::cli::Options;
 
@@ -46,8 +45,8 @@ impl Program {
             Self::Paxosctl => (profile, "--bin"),
         };
 
-        if let Some(cargo) = std::env::var_os("CARGO") {
-            let mut build = cargo_build(Path::new(&cargo), profile);
+        if std::env::var_os("CARGO").is_some() {
+            let mut build = testkit::cargo_build(profile);
             let status = build.args([selector, self.name()]).status();
             if !status.map_err(|error| format!("cannot run cargo: {error}"))?.success() {
                 return Err(format!("{} does not build", self.name()));
@@ -55,23 +54,4 @@ impl Program {
         }
         Ok(dir.join(self.name()))
     }
-}
-
-/// Returns a `cargo build` whose output goes to the directory `profile`.
-fn cargo_build(cargo: &Path, profile: &Path) -> Command {
-    let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--manifest-path"]);
-    build.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
-    build.arg("--target-dir").arg(profile.parent().expect("target/PROFILE/examples"));
-    if profile.ends_with("release") {
-        build.arg("--release");
-    }
-
-    // Build scripts treat these inherited variables as changes, which would force a large rebuild.
-    let of_package =
-        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-    for (name, _) in std::env::vars().filter(|(name, _)| of_package(name)) {
-        build.env_remove(name);
-    }
-    build
 }

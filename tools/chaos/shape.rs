@@ -1,7 +1,8 @@
 //! The shapes of random partitions, taken from the literature on partial partitions.
 
+use testkit::Rng;
+
 use crate::preset::Edge;
-use crate::rng::Rng;
 
 /// The topology of a partition.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

@@ -6,6 +6,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use testkit::Process;
+
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time a process may keep running after it reports a failure.
@@ -27,43 +29,23 @@ pub(crate) fn run(
     limit: Duration,
     is_finding: impl Fn(&str) -> bool,
 ) -> Result<Ended, String> {
-    let failed = |error| format!("cannot create the output file {}: {error}", log.display());
-    let out = File::create(log).map_err(failed)?;
-    let both = out.try_clone().map_err(failed)?;
-    let mut end = Instant::now() + limit;
-    let (mut length, mut found) = (0, false);
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(out)
-        .stderr(both)
-        .spawn()
+    File::create(log)
+        .map_err(|error| format!("cannot create the output file {}: {error}", log.display()))?;
+    let mut process = Process::spawn_logged(command.stdin(Stdio::null()), log)
         .map_err(|error| format!("cannot start the process: {error}"))?;
-    let success = loop {
-        match child.try_wait() {
-            Ok(Some(status)) => break Some(status.success()),
-            Ok(None) if Instant::now() < end => {
-                thread::sleep(POLL_INTERVAL);
-                let now = fs::metadata(log).map_or(0, |data| data.len());
-                if !found && now != length {
-                    length = now;
-                    found = is_finding(&read(log)?);
-                    end = if found { end.min(Instant::now() + GRACE) } else { end };
-                }
-            }
-            Ok(None) => {
-                // The process may have just exited, which is fine.
-                let _ = child.kill();
-                let _ = child.wait();
-                break None;
-            }
-            Err(error) => return Err(format!("cannot wait for the process: {error}")),
-        }
-    };
-    Ok(Ended { success, output: read(log)? })
-}
 
-fn read(log: &Path) -> Result<String, String> {
-    let output =
-        fs::read(log).map_err(|error| format!("cannot read {}: {error}", log.display()))?;
-    Ok(String::from_utf8_lossy(&output).into_owned())
+    let mut deadline = Instant::now() + limit;
+    let mut checked_length = 0;
+    while !process.has_exited() && Instant::now() < deadline {
+        thread::sleep(POLL_INTERVAL);
+        let length = fs::metadata(log).map_or(0, |metadata| metadata.len());
+        if length != checked_length && is_finding(&process.output()) {
+            deadline = deadline.min(Instant::now() + GRACE);
+        }
+        checked_length = length;
+    }
+
+    let success = process.exit_status().map(|status| status.success());
+    process.kill();
+    Ok(Ended { success, output: process.output() })
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use paxos::quic::Carrier;
+use testkit::free_ports;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Request};
@@ -22,19 +23,13 @@ use crate::messages::{
 use crate::options::Options;
 use crate::replica::Replica;
 
-#[path = "../../../tests/programs/browser.rs"]
-mod browser;
 mod gateway;
 mod http;
 mod json_clients;
 mod monitoring;
-#[path = "../tests/ports/mod.rs"]
-mod ports;
 mod recipes;
 mod semantics;
 mod snapshots;
-
-use ports::free_ports;
 
 const MEMBERS: u16 = 3;
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -264,7 +259,7 @@ async fn status_page_shows_the_members_and_the_leader() {
     let address = format!("http://127.0.0.1:{}/", core.port);
 
     let profile = tempfile::tempdir().unwrap();
-    let mut chromium = browser::dump_dom(&address, profile.path());
+    let mut chromium = testkit::browser::dump_dom(&address, profile.path());
     let text = http::run(chromium.arg("--virtual-time-budget=5000"));
 
     for at in 0..MEMBERS {

@@ -5,42 +5,27 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stderr, reason = "reports the totals of a long run")]
 
-mod ports;
-
-use std::fmt::Write as _;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ports::free_ports;
+use testkit::{PATIENCE, Process, find_program, free_ports, wait_for, wait_for_within};
 
 const MEMBERS: u16 = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn etcdctl() -> Command {
-    let program = std::env::var_os("ETCDCTL").unwrap_or_else(|| "etcdctl".into());
-    let mut command = Command::new(program);
+    let program = find_program("ETCDCTL", &["etcdctl"]);
+    let mut command = testkit::command(program);
     command.env("ETCDCTL_API", "3");
     command
 }
 
-/// A child process that is killed on drop.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _killed = self.0.kill();
-        let _ended = self.0.wait();
-    }
-}
-
 struct Cluster {
-    dir: tempfile::TempDir,
-    port: u16,
     members: Vec<Option<Process>>,
+    port: u16,
+    dir: tempfile::TempDir,
 }
 
 impl Cluster {
@@ -50,14 +35,14 @@ impl Cluster {
         let laid =
             Self::program().arg("init").arg(&core).args(["--port", &port.to_string()]).output();
         assert!(laid.unwrap().status.success());
-        let mut cluster = Self { dir, port, members: (0..MEMBERS).map(|_| None).collect() };
+        let mut cluster = Self { members: (0..MEMBERS).map(|_| None).collect(), port, dir };
         (0..MEMBERS).for_each(|at| cluster.raise(at));
         cluster.await_leader();
         cluster
     }
 
     fn program() -> Command {
-        Command::new(env!("CARGO_BIN_EXE_consistent-core"))
+        testkit::command(env!("CARGO_BIN_EXE_consistent-core"))
     }
 
     fn home(&self, at: u16) -> PathBuf {
@@ -66,8 +51,8 @@ impl Cluster {
 
     fn raise(&mut self, at: u16) {
         let mut member = Self::program();
-        member.arg("serve").arg(self.home(at)).env("CORE_LOG", "error").stdout(Stdio::null());
-        self.members[usize::from(at)] = Some(Process(member.spawn().unwrap()));
+        member.arg("serve").arg(self.home(at)).env("CORE_LOG", "error");
+        self.members[usize::from(at)] = Some(Process::spawn(&mut member));
     }
 
     /// Kills a member with SIGKILL.
@@ -103,8 +88,7 @@ impl Cluster {
     }
 
     fn await_leader(&self) -> u16 {
-        let begin = Instant::now();
-        loop {
+        wait_for("a leader", || {
             for at in (0..MEMBERS).filter(|at| self.members[usize::from(*at)].is_some()) {
                 let mut command = etcdctl();
                 command.args([
@@ -123,18 +107,17 @@ impl Cluster {
                 };
                 let (member, leader) = (number("\"MemberID\""), number("\"Leader\""));
                 if member.is_some() && member == leader {
-                    return at;
+                    return Some(at);
                 }
             }
-            assert!(begin.elapsed() < PATIENCE, "no leader");
-            thread::sleep(Duration::from_millis(50));
-        }
+            None
+        })
     }
 }
 
 /// Reads `count` lines of a process's output.
 fn lines(child: &mut Process, count: usize) -> Vec<String> {
-    let reader = BufReader::new(child.0.stdout.as_mut().unwrap());
+    let reader = BufReader::new(child.stdout());
     reader.lines().take(count).map(Result::unwrap).collect()
 }
 
@@ -146,7 +129,7 @@ fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
     let mut cluster = Cluster::start();
     let mut watch = cluster.ctl();
     watch.args(["watch", "--prefix", "k", "--rev=1"]).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut watch = Process(watch.spawn().unwrap());
+    let mut watch = Process::from(watch.spawn().unwrap());
     let mut put = 0;
     for number in 0..PUTS {
         if number == PUTS / 3 || number == 2 * PUTS / 3 {
@@ -156,10 +139,9 @@ fn a_watch_survives_two_leaders_without_gap_or_duplicate() {
             cluster.raise(leader);
         }
         // Retry a put whose outcome is unknown. The watch may then see both.
-        let begin = Instant::now();
-        while !cluster.run(&["put", "k", &number.to_string()]).status.success() {
-            assert!(begin.elapsed() < PATIENCE, "put {number} fails");
-        }
+        wait_for("a put", || {
+            cluster.run(&["put", "k", &number.to_string()]).status.success().then_some(())
+        });
         put += 1;
     }
     assert_eq!(put, PUTS);
@@ -185,7 +167,7 @@ fn lock_passes_to_the_next_waiter_when_its_holder_is_killed() {
     let lock = || {
         let mut command = cluster.ctl();
         command.args(["lock", "--ttl=3", "m"]).stdout(Stdio::piped()).stderr(Stdio::null());
-        Process(command.spawn().unwrap())
+        Process::from(command.spawn().unwrap())
     };
     let mut first = lock();
     let held = lines(&mut first, 1);
@@ -209,7 +191,7 @@ fn second_candidate_is_elected_when_the_first_is_killed() {
     let elect = |arguments: &[&str]| {
         let mut command = cluster.ctl();
         command.arg("elect").args(arguments).stdout(Stdio::piped()).stderr(Stdio::null());
-        Process(command.spawn().unwrap())
+        Process::from(command.spawn().unwrap())
     };
     let mut listening = elect(&["-l", "chief"]);
     let mut first = elect(&["chief", "first"]);
@@ -231,7 +213,7 @@ fn service_stays_registered_until_it_is_killed() {
     let lease = grant.split(' ').nth(1).unwrap().to_owned();
     let mut service = cluster.ctl();
     service.args(["lease", "keep-alive", &lease]).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut service = Process(service.spawn().unwrap());
+    let mut service = Process::from(service.spawn().unwrap());
     cluster.say(&["put", "services/web/1", "10.0.0.7:8080", &format!("--lease={lease}")]);
     let registry = cluster.say(&["get", "--prefix", "services/web/", "-w", "json"]);
     let (_, revision) = registry.split_once("\"revision\":").unwrap();
@@ -243,7 +225,7 @@ fn service_stays_registered_until_it_is_killed() {
     let from = format!("--rev={}", revision + 1);
     let mut watch = cluster.ctl();
     watch.args(["watch", "--prefix", "services/web/", &from]).stdout(Stdio::piped());
-    let mut watch = Process(watch.spawn().unwrap());
+    let mut watch = Process::from(watch.spawn().unwrap());
     assert_eq!(lines(&mut watch, 2), ["DELETE", "services/web/1"]);
 }
 
@@ -265,16 +247,15 @@ fn killing_the_leader_does_not_shorten_a_lease() {
     cluster.kill(leader);
     cluster.await_leader();
     cluster.raise(leader);
-    while !cluster.say(&["get", "k"]).is_empty() {
-        assert!(killed.elapsed() < ttl + PATIENCE, "the lease never expired");
-        thread::sleep(Duration::from_millis(50));
-    }
+    wait_for_within(ttl + PATIENCE, "the expiry", || {
+        cluster.say(&["get", "k"]).is_empty().then_some(())
+    });
     assert!(killed.elapsed() >= ttl, "early: {:?}", killed.elapsed());
     let mut ends = Vec::new();
     for at in 0..MEMBERS {
         let mut watch = etcdctl();
         watch.args(["--endpoints", &cluster.endpoint(at), "watch", "k", "--rev=3", "-w", "json"]);
-        let mut watch = Process(watch.stdout(Stdio::piped()).spawn().unwrap());
+        let mut watch = Process::from(watch.stdout(Stdio::piped()).spawn().unwrap());
         let line = lines(&mut watch, 1).remove(0);
         let (_, event) = line.split_once("\"Events\":").unwrap();
         ends.push(event.to_owned());
@@ -290,13 +271,11 @@ fn killing_the_leader_does_not_shorten_a_lease() {
 fn minority_fails_writes_and_serves_serializable_reads() {
     let mut cluster = Cluster::start();
     cluster.say(&["put", "k", "v"]);
-    let begin = Instant::now();
-    while cluster
-        .say(&["--endpoints", &cluster.endpoint(0), "get", "k", "--consistency=s"])
-        .is_empty()
-    {
-        assert!(begin.elapsed() < PATIENCE, "the first member did not apply the write");
-    }
+    wait_for("the write at the first member", || {
+        let entry =
+            cluster.say(&["--endpoints", &cluster.endpoint(0), "get", "k", "--consistency=s"]);
+        (!entry.is_empty()).then_some(())
+    });
     cluster.kill(1);
     cluster.kill(2);
     let at_first = cluster.endpoint(0);
@@ -316,16 +295,15 @@ fn minority_fails_writes_and_serves_serializable_reads() {
 #[ignore = "external: needs etcd and etcdctl"]
 fn etcdctl_output_matches_etcd() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut compare = Command::new(here.join("compare"));
+    let mut compare = testkit::command(here.join("compare"));
     compare.arg(env!("CARGO_BIN_EXE_consistent-core"));
     compare.env("PORT", free_ports(10 + MEMBERS).to_string());
-    let mut child = compare.stdout(Stdio::piped()).spawn().unwrap();
-    let mut text = String::new();
-    child.stdout.take().unwrap().read_to_string(&mut text).unwrap();
-    let status = child.wait().unwrap();
-    let mut said = String::new();
-    write!(said, "{status}\n{text}").unwrap();
-    assert!(status.success(), "{said}");
+    compare.env("ETCD", find_program("ETCD", &["etcd"]));
+    compare.env("ETCDCTL", etcdctl().get_program());
+
+    let output = compare.output().unwrap();
+    let text = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&text));
 }
 
 /// Several clients take one lock repeatedly while members are killed and paused. The critical
@@ -372,10 +350,9 @@ fn lock_is_exclusive_under_faults() {
             cluster.raise(leader);
         } else {
             let member = cluster.members[usize::from(leader)].as_ref().unwrap();
-            let id = member.0.id().to_string();
-            assert!(Command::new("kill").args(["-STOP", &id]).status().unwrap().success());
+            member.signal("STOP");
             thread::sleep(Duration::from_secs(2));
-            assert!(Command::new("kill").args(["-CONT", &id]).status().unwrap().success());
+            member.signal("CONT");
         }
         faults += 1;
         thread::sleep(Duration::from_secs(3));

@@ -7,73 +7,51 @@
 mod client;
 #[path = "../src/api/messages.rs"]
 mod messages;
-mod ports;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Stdio;
 
+use testkit::{PATIENCE, Process, eventually, free_ports};
 use tonic::Code;
 
 use crate::client::Client;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_consistent-core");
-const PATIENCE: Duration = Duration::from_secs(60);
-
-async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Ok(Some(found)) = tokio::time::timeout(PATIENCE, look()).await {
-            return found;
-        }
-        assert!(start.elapsed() < PATIENCE, "never happened: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
 
 /// A cluster of one member with a limit of 128 open files. Killed when dropped.
 struct Member {
-    child: Child,
+    process: Process,
     address: String,
     _dir: tempfile::TempDir,
 }
 
 impl Member {
     fn start(output: impl Fn() -> Stdio) -> Self {
-        let (dir, port) = (tempfile::tempdir().unwrap(), ports::free_ports(1));
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(1));
         let home = dir.path().join("core");
-        let mut init = Command::new(PROGRAM);
+        let mut init = testkit::command(PROGRAM);
         init.arg("init").arg(&home).args(["--replicas", "1", "--port", &port.to_string()]);
         assert!(init.output().unwrap().status.success());
-        let mut serve = Command::new("sh");
+        let mut serve = testkit::command("sh");
         serve.args(["-c", "ulimit -n 128 && exec \"$0\" serve \"$1\"", PROGRAM]);
         let child = serve.arg(home.join("1")).stdout(output()).stderr(output()).spawn().unwrap();
-        Self { child, address: format!("127.0.0.1:{port}"), _dir: dir }
+        Self { process: child.into(), address: format!("127.0.0.1:{port}"), _dir: dir }
     }
 
     /// Returns a new connection that has written a key.
     async fn writer(&self) -> Client {
-        wait_for("a write", async || {
+        eventually("a write", async || {
             let client = Client::connect(&self.address).await.ok()?;
             client.put("a", "1").await.ok().map(|_| client)
         })
         .await
     }
 
-    async fn terminate(mut self) {
-        let sent = Command::new("kill").arg(self.child.id().to_string()).status().unwrap();
-        assert!(sent.success());
-        assert!(wait_for("the exit", async || self.child.try_wait().unwrap()).await.success());
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _killed = self.child.kill();
-        let _ended = self.child.wait();
+    fn terminate(mut self) {
+        assert!(self.process.terminate().success());
     }
 }
 
@@ -83,12 +61,12 @@ async fn surplus_clients_get_an_error_and_the_member_keeps_serving() {
     let writer = member.writer().await;
     let idle: Vec<_> = (0..130).map(|_| TcpStream::connect(&member.address).unwrap()).collect();
     // During a burst of refusals, further connections are closed without a reason.
-    let status = wait_for("a refusal over gRPC", async || {
+    let status = eventually("a refusal over gRPC", async || {
         let status = Client::connect(&member.address).await.ok()?.put("a", "2").await.unwrap_err();
         status.message().contains("max number of clients reached").then_some(status)
     });
     assert_eq!(status.await.code(), Code::Unavailable);
-    wait_for("a refusal over HTTP", async || {
+    eventually("a refusal over HTTP", async || {
         let (mut socket, mut page) = (TcpStream::connect(&member.address).ok()?, String::new());
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
         socket.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n").ok()?;
@@ -98,11 +76,11 @@ async fn surplus_clients_get_an_error_and_the_member_keeps_serving() {
     .await;
     // More than a segment of the log.
     for _ in 0..20 {
-        wait_for("a write", async || writer.put("a", vec![0; 1 << 20]).await.ok()).await;
+        eventually("a write", async || writer.put("a", vec![0; 1 << 20]).await.ok()).await;
     }
     drop(idle);
     member.writer().await;
-    member.terminate().await;
+    member.terminate();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,5 +91,5 @@ async fn full_output_blocks_neither_serving_nor_exit() {
     stream.set_nonblocking(false).unwrap();
     let member = Member::start(|| OwnedFd::from(stream.try_clone().unwrap()).into());
     member.writer().await;
-    member.terminate().await;
+    member.terminate();
 }

@@ -2,10 +2,6 @@
 
 #![cfg(unix)]
 
-#[path = "../../../tests/programs/browser.rs"]
-mod browser;
-
-use std::net::UdpSocket;
 use std::time::Duration;
 
 use paxos::{Secret, Settings};
@@ -26,7 +22,8 @@ const KEY_AS_TEXT: &str =
 /// Returns the DOM that Chromium builds from `url`.
 async fn load(url: &str) -> String {
     let profile = TempDir::new().expect("a temporary directory");
-    let output = Command::from(browser::dump_dom(url, profile.path())).kill_on_drop(true).output();
+    let output =
+        Command::from(testkit::browser::dump_dom(url, profile.path())).kill_on_drop(true).output();
     let output = timeout(LIMIT, output).await.expect("Chromium exits").expect("Chromium starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("UTF-8")
@@ -52,8 +49,7 @@ async fn split_at_key(hosted: &Hosted) {
 #[ignore = "external: needs Chromium"]
 async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
     let dir = TempDir::new().expect("a temporary directory");
-    let address = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-    let address = address.expect("a free port").to_string();
+    let address = testkit::free_address().to_string();
     let secret: Secret = "the secret of the status page's test".parse().expect("a secret");
     let settings = Settings::new(dir.path(), [&address], secret).listen(&address);
     let options = Options::new(Duration::from_millis(1));

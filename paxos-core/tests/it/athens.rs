@@ -2,7 +2,7 @@
 //! that is chosen before any server knows it.
 //!
 //! The test delivers each message explicitly to the single-decree core and compares the transcript
-//! with tests/golden/athens.txt (`GOLDEN=write` regenerates it). `athens_log` runs the same
+//! with tests/golden/athens.txt (`REGENERATE=1` regenerates it). `athens_log` runs the same
 //! scenario on the replicated log.
 //!
 //! Source: Joshi, "Patterns of Distributed Systems", the Paxos pattern.
@@ -159,7 +159,7 @@ fn athens_walk_through_matches_golden_transcript() {
     }
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/athens.txt");
-    if std::env::var_os("GOLDEN").is_some() {
+    if testkit::should_regenerate("GOLDEN") {
         std::fs::write(path, &story.transcript).unwrap();
     }
     assert_eq!(story.transcript, std::fs::read_to_string(path).unwrap());

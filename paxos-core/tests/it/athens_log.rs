@@ -1,7 +1,7 @@
 //! The walk-through of athens.rs, run in the first slot of a replicated log.
 //!
 //! The test delivers each message explicitly and compares the transcript with
-//! tests/golden/athens-log.txt (`GOLDEN=write` regenerates it).
+//! tests/golden/athens-log.txt (`REGENERATE=1` regenerates it).
 //!
 //! Source: Joshi, "Patterns of Distributed Systems", the Paxos pattern.
 
@@ -147,7 +147,7 @@ fn athens_walk_through_in_a_log_matches_golden_transcript() {
     }
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/athens-log.txt");
-    if std::env::var_os("GOLDEN").is_some() {
+    if testkit::should_regenerate("GOLDEN") {
         std::fs::write(path, &story.transcript).unwrap();
     }
     assert_eq!(story.transcript, std::fs::read_to_string(path).unwrap());

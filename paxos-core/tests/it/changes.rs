@@ -6,9 +6,7 @@
 //! An independent checker (`Judge`) uses only the disks' contents and each slot's membership to
 //! verify agreement, that proposals are safe, and that no replica stops too early.
 
-#[path = "changes/judge.rs"]
 mod judge;
-#[path = "changes/world.rs"]
 mod world;
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Detects accidental changes to the wire and log encodings.
 //!
 //! Each line of `tests/golden/codec.txt` holds a name and the bytes in hex. After a deliberate
-//! format change and version bump, regenerate it with `GOLDEN_WRITE=1 cargo test -p paxos-core
+//! format change and version bump, regenerate it with `REGENERATE=1 cargo test -p paxos-core
 //! golden`.
 
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ pub(crate) fn stored() -> BTreeMap<String, Bytes> {
 
 #[test]
 fn encoded_samples_match_golden_bytes() {
-    if std::env::var_os("GOLDEN_WRITE").is_some() {
+    if testkit::should_regenerate("GOLDEN_WRITE") {
         let mut text = String::from("# Encoded messages and values: see tests/it/golden.rs.\n");
         for (name, bytes) in encoded() {
             writeln!(text, "{name} {}", hex(&bytes)).expect("writing to a string cannot fail");

@@ -1,10 +1,10 @@
 //! Runs the scenario scripts in tests/scripts and compares the output with their transcripts.
 //!
-//! `SCRIPTS=write cargo test -p paxos-core --test it scripts` regenerates the transcripts. Review
+//! `REGENERATE=1 cargo test -p paxos-core --test it scripts` regenerates the transcripts. Review
 //! the diff before committing it: it shows a change in the library's behaviour.
 
+use std::fs;
 use std::path::PathBuf;
-use std::{env, fs};
 
 use paxos_core::sim::play;
 
@@ -31,7 +31,7 @@ fn difference(expected: &str, told: &str) -> String {
 
 #[test]
 fn every_script_matches_its_transcript() {
-    let write = env::var_os("SCRIPTS").is_some_and(|word| word == "write");
+    let write = testkit::should_regenerate("SCRIPTS");
     let scripts = scripts();
     let mut faults = Vec::new();
     for path in &scripts {

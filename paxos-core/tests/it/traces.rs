@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::process::Command;
 
 use paxos_core::sim::{Limits, run_seed};
 use paxos_core::trace::Event;
@@ -31,7 +30,7 @@ fn a_seed_has_one_hash_twice_in_a_process_and_in_two_processes() {
     let distinct: std::collections::BTreeSet<_> = own.values().collect();
     assert_eq!(distinct.len(), own.len(), "{own:?}");
     let name = "traces::a_seed_has_one_hash_twice_in_a_process_and_in_two_processes";
-    let output = Command::new(env::current_exe().unwrap())
+    let output = testkit::command(env::current_exe().unwrap())
         .args([name, "--exact", "--nocapture"])
         .env(CHILD, "1")
         .output()

@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fs::File;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -20,21 +19,8 @@ use crate::support::{GROUP, Open, format, small, value};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Reruns the calling test in a child process limited to 128 open files. Returns true in the child.
-fn is_limited_child(test: &str) -> bool {
-    const MARK: &str = "PAXOS_TEST_LIMITED";
-    if std::env::var_os(MARK).is_some() {
-        return true;
-    }
-    let output = Command::new("sh")
-        .args(["-c", r#"ulimit -n 128 && exec timeout 120 "$0" --exact "$1""#])
-        .arg(std::env::current_exe().unwrap())
-        .arg(format!("descriptors::{test}"))
-        .env(MARK, "1")
-        .output()
-        .unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && printed.contains("1 passed"), "{printed}");
-    false
+fn is_limited_child() -> bool {
+    testkit::in_child_process(&["sh", "-c", r#"ulimit -n 128 && exec "$0" "$@""#])
 }
 
 fn exhaust() -> Vec<File> {
@@ -52,7 +38,7 @@ fn commit(log: &mut Open<Wal>, number: u64) {
 
 #[test]
 fn rolls_reads_snapshots_and_trims_work_without_a_free_descriptor() {
-    if !is_limited_child("rolls_reads_snapshots_and_trims_work_without_a_free_descriptor") {
+    if !is_limited_child() {
         return;
     }
     let scratch = tempfile::tempdir().unwrap();
@@ -79,8 +65,7 @@ fn rolls_reads_snapshots_and_trims_work_without_a_free_descriptor() {
 
 #[test]
 fn snapshots_wait_for_a_descriptor_until_shutdown_and_do_not_starve_the_log() {
-    if !is_limited_child("snapshots_wait_for_a_descriptor_until_shutdown_and_do_not_starve_the_log")
-    {
+    if !is_limited_child() {
         return;
     }
     let scratch = tempfile::tempdir().unwrap();

@@ -30,7 +30,7 @@ fn dump(name: &str, bytes: &[u8]) -> String {
 }
 
 /// A difference means that logs of the last release cannot be read, and requires a new format
-/// version. `PAXOS_GOLDEN=write` regenerates the file.
+/// version. `REGENERATE=1` regenerates the file.
 #[test]
 fn the_bytes_of_a_small_log_are_pinned() {
     let fs = SimFs::new();
@@ -129,7 +129,7 @@ fn a_newer_version_in_any_header_is_refused() {
 
 fn pin(file: &str, found: &str) {
     let path = format!("{GOLDEN}{file}");
-    if std::env::var("PAXOS_GOLDEN").as_deref() == Ok("write") {
+    if testkit::should_regenerate("PAXOS_GOLDEN") {
         std::fs::write(&path, found).unwrap();
     }
     let expected = std::fs::read_to_string(&path).unwrap();

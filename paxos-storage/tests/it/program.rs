@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 
 use paxos_core::durable::Write;
 use paxos_core::ids::Slot;
@@ -14,8 +14,8 @@ use serde_json::Value;
 use crate::support::{Open, accepted, format, small, value};
 
 fn paxos_wal(arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_paxos-wal"));
-    command.args(arguments).stdin(Stdio::null()).output().unwrap()
+    let mut command = testkit::command(env!("CARGO_BIN_EXE_paxos-wal"));
+    command.args(arguments).output().unwrap()
 }
 
 fn text(output: &Output, code: i32) -> String {

@@ -3,14 +3,14 @@
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use paxos_transport_quic::{Identity, IdentityError};
 
 use super::support::{Host, Seat, life, membership};
 
 fn openssl(arguments: &str, input: &[u8]) -> Vec<u8> {
-    let mut command = Command::new("openssl");
+    let mut command = testkit::command("openssl");
     command.args(arguments.split(' '));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("cannot run openssl");

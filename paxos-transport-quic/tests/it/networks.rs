@@ -1,15 +1,12 @@
 //! Host names, address families and routes. Each test runs itself again in new user, network and
 //! mount namespaces.
 
-use std::process::Command;
-
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::ClientConnector as _;
 use paxos_transport_quic::{Identity, QuicConnector, QuicOptions, QuicTransport, listen_address};
 
 use super::support::{self, Host, id, life, membership};
 
-const INSIDE: &str = "PAXOS_TEST_NAMESPACE";
 const HOSTS: &str = "127.0.0.1 localhost\n::1 localhost\n127.0.1.1 debian\n127.0.1.2 alias\n\
                      10.9.0.1 ipv4\nfd77::1 ipv6\n";
 const SETUP: &str =
@@ -19,24 +16,18 @@ const WITHOUT_IPV6: &str = "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6";
 
 /// Returns true inside the namespaces. Outside, runs the current test in them and returns false.
 fn in_namespaces(setup: &str) -> bool {
-    if std::env::var_os(INSIDE).is_some() {
-        return true;
-    }
     let hosts = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&hosts, HOSTS).unwrap();
 
-    let mut test = Command::new("unshare");
-    test.args(["-rnm", "sh", "-c", &format!("{SETUP} && {setup} && exec \"$@\"")]);
-    test.arg(hosts.path()).env(INSIDE, "1");
-    test.arg(std::env::current_exe().unwrap());
-    let output = test
-        .args(["--ignored", "--exact", std::thread::current().name().unwrap()])
-        .output()
-        .unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && printed.contains("1 passed"), "{printed}{errors}");
-    false
+    let script = format!("{SETUP} && {setup} && exec \"$@\"");
+    testkit::in_child_process(&[
+        "unshare",
+        "-rnm",
+        "sh",
+        "-c",
+        &script,
+        hosts.path().to_str().unwrap(),
+    ])
 }
 
 struct Pair([Identity; 2]);

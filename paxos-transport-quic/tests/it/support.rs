@@ -66,11 +66,11 @@ pub(crate) enum Bound {
 impl Bound {
     pub(crate) fn any() -> (Self, SocketAddr) {
         if CARRIER == Carrier::Quic {
-            let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+            let socket = UdpSocket::bind(testkit::free_address()).unwrap();
             let address = socket.local_addr().unwrap();
             (Self::Udp(socket), address)
         } else {
-            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let listener = TcpListener::bind(testkit::free_address()).unwrap();
             let address = listener.local_addr().unwrap();
             (Self::Tcp(listener), address)
         }
@@ -246,12 +246,8 @@ impl Host {
 }
 
 /// Polls until `holds` returns true, and panics at the deadline.
-pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+pub(crate) async fn eventually(what: &str, holds: impl FnMut() -> bool) {
+    testkit::until_within(PATIENCE, what, holds).await;
 }
 
 /// Creates a transport, retrying while a previous one still holds the address.

@@ -1,7 +1,6 @@
 //! Operators' mistakes that could merge or split clusters.
 
 use std::fs;
-use std::process::Command;
 
 use futures::future::join_all;
 
@@ -23,7 +22,7 @@ async fn loses_conflict(node: &AppNode<Words>) {
 }
 
 fn copy(site: &Site, from: usize, to: usize) {
-    let copied = Command::new("cp").arg("-a").args([site.dir(from), site.dir(to)]).status();
+    let copied = testkit::command("cp").arg("-a").args([site.dir(from), site.dir(to)]).status();
     assert!(copied.unwrap().success());
 }
 

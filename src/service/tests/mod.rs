@@ -25,21 +25,18 @@ mod transports;
 
 use core::time::Duration;
 use std::collections::HashMap;
-use std::net::UdpSocket;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+use testkit::{PATIENCE, eventually, free_ports};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 use super::{AppNode, Health, open};
 use crate::app::{App, Context};
 use crate::settings::{Secret, Settings};
-
-/// Generous, because other tests may be loading the machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How often each word was said.
 #[derive(Default, Deserialize, Serialize)]
@@ -80,12 +77,7 @@ impl Site {
     }
 
     fn free_addresses() -> Vec<String> {
-        static NEXT: AtomicU16 = AtomicU16::new(0);
-        // Below the ephemeral range, so that a port stays free while its node is down.
-        let port =
-            || 9000 + (std::process::id() % 8) as u16 * 240 + NEXT.fetch_add(1, Ordering::Relaxed);
-        let candidates = (0..200).map(|_| format!("127.0.0.1:{}", port()));
-        candidates.filter(|address| UdpSocket::bind(address).is_ok()).take(5).collect()
+        (free_ports(5)..).take(5).map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
     fn dir(&self, node: usize) -> PathBuf {
@@ -134,19 +126,6 @@ impl Site {
 async fn ready(node: &AppNode<Words>) {
     let outcome = timeout(PATIENCE, node.ready()).await;
     outcome.unwrap_or_else(|_| panic!("not ready: {}", node.health())).unwrap();
-}
-
-/// Polls `look` until it returns a value.
-async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let found = async {
-        loop {
-            match look().await {
-                Some(found) => return found,
-                None => sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 async fn say(node: &AppNode<Words>, word: &str) -> u64 {

@@ -33,7 +33,7 @@ impl Deployment {
         let scratch = tempfile::tempdir().unwrap();
         // Keep all sockets open until the last is bound, so that the ports differ.
         let sockets: Vec<_> =
-            (0..REPLICAS).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
+            (0..REPLICAS).map(|_| UdpSocket::bind(testkit::free_address()).unwrap()).collect();
         let members = sockets.iter().enumerate().map(|(place, socket)| {
             let home = scratch.path().join(place.to_string());
             std::fs::create_dir(&home).unwrap();
@@ -60,7 +60,7 @@ impl Deployment {
         let place = self.nodes.len();
         std::fs::create_dir(self.home(place)).unwrap();
         let identity = Identity::load_or_generate(self.home(place).join("key.pem")).unwrap();
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let socket = UdpSocket::bind(testkit::free_address()).unwrap();
         let mut member = Member::new(id(place));
         member.addresses.push(socket.local_addr().unwrap().to_string());
         member.keys.push(identity.pin());

@@ -1,20 +1,19 @@
 //! Starts, signals and queries the host processes.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use testkit::proxy::Proxy;
+use testkit::{Process, Rng, send_signal};
+
 use super::server;
-use crate::capabilities::must;
 use crate::guard::{Guard, Resource};
 use crate::layout::{addresses, loopback};
-use crate::proxy::Proxy;
-use crate::rng::Rng;
 
 /// The number of hosts. Every group has a replica on each.
 pub(super) const HOSTS: usize = 3;
@@ -57,7 +56,7 @@ pub(super) struct Hosts<'run> {
     /// Settings beyond the addresses, as environment variables.
     settings: &'static [(&'static str, &'static str)],
     pub(super) proxy: Option<Proxy>,
-    children: [Option<Child>; HOSTS],
+    children: [Option<Process>; HOSTS],
     pub(super) interrupted: &'run AtomicBool,
 }
 
@@ -71,8 +70,8 @@ impl<'run> Hosts<'run> {
     ) -> Result<Self, String> {
         guard.announce(&Resource::Servers(dir.to_owned()))?;
         let failed = |error: io::Error| format!("cannot bind: {error}");
-        let bound: io::Result<Vec<_>> = (0..HOSTS).map(|place| addresses(place, None)).collect();
-        let (clients, listens): (Vec<_>, Vec<_>) = bound.map_err(failed)?.into_iter().unzip();
+        let (clients, listens): (Vec<_>, Vec<_>) =
+            (0..HOSTS).map(|place| addresses(place, None)).unzip();
         let proxy = proxy_seed.map(|seed| Proxy::start_shared(&listens, loopback(100), seed));
         let (proxy, peers) = proxy.transpose().map_err(failed)?.unzip();
         let mut rng = Rng::new(std::process::id().into(), 0);
@@ -81,7 +80,7 @@ impl<'run> Hosts<'run> {
             clients,
             peers: peers.unwrap_or_else(|| listens.clone()),
             listens,
-            secret: [(); 4].map(|()| format!("{:016x}", rng.next())).concat(),
+            secret: [(); 4].map(|()| format!("{:016x}", rng.next_u64())).concat(),
             settings,
             proxy,
             children: Default::default(),
@@ -101,50 +100,41 @@ impl<'run> Hosts<'run> {
             return Ok(());
         }
         let failed = |error: io::Error| format!("cannot start host {}: {error}", at + 1);
-        let log =
-            OpenOptions::new().create(true).append(true).open(self.log(at)).map_err(failed)?;
         let peers: Vec<_> = self.peers.iter().map(SocketAddr::to_string).collect();
-        let child = Command::new(std::env::current_exe().map_err(failed)?)
+        let mut command = testkit::command(std::env::current_exe().map_err(failed)?);
+        command
             .args([server::ARGUMENT, "serve"])
             .arg(self.dir.join((at + 1).to_string()))
             .arg(self.clients[at].to_string())
             .env("PAXOS_PEERS", peers.join(","))
             .env("PAXOS_ADVERTISE", &peers[at])
             .env("PAXOS_LISTEN", self.listens[at].to_string())
-            .env_remove("PAXOS_SECRET_FILE")
             .env("PAXOS_SECRET", &self.secret)
-            .envs(self.settings.iter().copied())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn();
+            .envs(self.settings.iter().copied());
+        let child = Process::spawn_logged(&mut command, &self.log(at));
         self.children[at] = Some(child.map_err(failed)?);
         Ok(())
     }
 
     pub(super) fn pid(&self, at: usize) -> Option<u32> {
-        self.children[at].as_ref().map(Child::id)
+        self.children[at].as_ref().map(Process::id)
     }
 
     /// Sends SIGKILL and waits for the exit.
     pub(super) fn kill(&mut self, at: usize) {
-        if let Some(mut child) = self.children[at].take() {
-            // The process may already have exited.
-            let _killed = child.kill();
-            let _ended = child.wait();
-        }
+        self.children[at] = None;
     }
 
     pub(super) fn signal(&self, at: usize, signal: &str) -> Result<(), String> {
         // The child has not been reaped, so its pid cannot have been reused.
-        self.pid(at).map_or(Ok(()), |pid| must("kill", &[signal, &pid.to_string()]).map(drop))
+        self.pid(at).map_or(Ok(()), |pid| send_signal(pid, signal))
     }
 
     /// Describes each host that has exited by itself since the last call.
     pub(super) fn exits(&mut self) -> Vec<String> {
         let mut exits = Vec::new();
         for at in 0..HOSTS {
-            if let Some(Ok(Some(status))) = self.children[at].as_mut().map(Child::try_wait) {
+            if let Some(status) = self.children[at].as_mut().and_then(Process::exit_status) {
                 self.children[at] = None;
                 exits.push(format!(
                     "host {} exited ({status}); see {}",
@@ -211,12 +201,6 @@ impl<'run> Hosts<'run> {
                 |of: &Status| (of.running, of.quiescent, of.failed) == (groups, groups, 0);
             leaders(all) == groups && all.iter().all(is_idle)
         })
-    }
-}
-
-impl Drop for Hosts<'_> {
-    fn drop(&mut self) {
-        (0..HOSTS).for_each(|at| self.kill(at));
     }
 }
 

@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use testkit::Rng;
+
 use super::hosts::{HOSTS, ask};
 use crate::history::{Call, Operation, Outcome};
-use crate::rng::Rng;
 
 pub(super) const CLIENTS: u32 = 8;
 /// Longer than a host's request timeout and any pause.

@@ -13,14 +13,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use testkit::Rng;
+use testkit::proxy::edges;
+
 use self::hosts::{HOSTS, Hosts};
 use self::load::{CLIENTS, Load, group_of};
 use crate::checker::judge;
 use crate::cli::Options;
 use crate::guard::Guard;
 use crate::history::Operation;
-use crate::proxy::edges;
-use crate::rng::Rng;
 use crate::shape::{Shape, cuts};
 use crate::{EXIT_INTERRUPTED, EXIT_VOID, report, save, say, verdict};
 
@@ -143,7 +144,7 @@ fn inject(
         match fault {
             Fault::Kill => hosts.kill(at),
             Fault::KillAll => (0..HOSTS).for_each(|at| hosts.kill(at)),
-            Fault::Pause => hosts.signal(at, "-STOP")?,
+            Fault::Pause => hosts.signal(at, "STOP")?,
             Fault::Loss => edges(HOSTS).for_each(|edge| proxy.change(edge, |rule| rule.loss = 200)),
             Fault::Partition(shape) => {
                 for edge in cuts(shape, HOSTS, at, &mut rng) {
@@ -153,8 +154,8 @@ fn inject(
         }
         wait(&mut rng);
         episodes.spans.push((start, load.now()));
-        hosts.proxy.iter().for_each(crate::proxy::Proxy::heal);
-        hosts.signal(at, "-CONT")?;
+        hosts.proxy.iter().for_each(testkit::proxy::Proxy::heal);
+        hosts.signal(at, "CONT")?;
         (0..HOSTS).try_for_each(|at| hosts.restart(at))?;
         wait(&mut rng);
     }

@@ -11,11 +11,11 @@ use std::fs;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use testkit::Rng;
 
 use super::fleet::Fleet;
 use super::{Abort, Target};
 use crate::load::Shared;
-use crate::rng::Rng;
 use crate::say;
 
 /// The time that a server gets for something that it may also refuse, such as founding a cluster.
@@ -103,7 +103,7 @@ impl Operator<'_, '_> {
             self.fleet.members[index].wipe()?;
         }
         if matches!(action, Action::Move | Action::Replace) {
-            self.fleet.members[index].address = self.fleet.provider.peer_address()?;
+            self.fleet.members[index].address = self.fleet.provider.peer_address();
         }
 
         self.fleet.start(index)?;
@@ -195,10 +195,10 @@ impl Operator<'_, '_> {
         seed.address = address;
         self.fleet.members[index].wipe()?;
 
-        others.iter().try_for_each(|other| self.fleet.members[*other].signal("-STOP"))?;
+        others.iter().try_for_each(|other| self.fleet.members[*other].signal("STOP"))?;
         self.fleet.provider.start(&mut seed, &[address])?;
         self.fleet.wait(OPPORTUNITY, |_| seed.is_ready_or_has_exited())?;
-        others.iter().try_for_each(|other| self.fleet.members[*other].signal("-CONT"))?;
+        others.iter().try_for_each(|other| self.fleet.members[*other].signal("CONT"))?;
 
         self.fleet.require(
             "the second cluster to stop, and the first to take writes",

@@ -74,7 +74,7 @@ impl<'run> Fleet<'run> {
     /// Stops a member with SIGTERM.
     pub(super) fn stop(&mut self, index: usize) -> Result<(), Abort> {
         self.members[index].may_exit = true;
-        self.members[index].signal("-TERM")?;
+        self.members[index].signal("TERM")?;
         self.require("an exit after SIGTERM", |fleet| fleet.members[index].has_exited())?;
         self.members[index].kill();
         Ok(())

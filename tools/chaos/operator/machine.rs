@@ -4,13 +4,14 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
+
+use testkit::{Process, Rng, send_signal};
 
 use super::Target;
 use super::probe::{Probe, START_LINE};
 use crate::capabilities::must;
 use crate::layout::addresses;
-use crate::rng::Rng;
 
 /// Small enough that a new replica needs a snapshot, and that a directory is quick to copy.
 const SETTINGS: [(&str, &str); 3] = [
@@ -55,26 +56,25 @@ impl Provider {
             dir: dir.to_owned(),
             has_status_flag: help.contains("--status"),
             has_remove_after,
-            secret: [(); 4].map(|()| format!("{:016x}", rng.next())).concat(),
+            secret: [(); 4].map(|()| format!("{:016x}", rng.next_u64())).concat(),
             addresses_used: 0,
         })
     }
 
-    /// Returns a free TCP address and a free UDP address.
-    fn next_addresses(&mut self) -> Result<(SocketAddr, SocketAddr), String> {
+    /// Returns two free addresses.
+    fn next_addresses(&mut self) -> (SocketAddr, SocketAddr) {
         self.addresses_used += 1;
         addresses(self.addresses_used % ADDRESSES, None)
-            .map_err(|error| format!("cannot bind: {error}"))
     }
 
-    pub(super) fn peer_address(&mut self) -> Result<SocketAddr, String> {
-        self.next_addresses().map(|(_, address)| address)
+    pub(super) fn peer_address(&mut self) -> SocketAddr {
+        self.next_addresses().1
     }
 
     /// Returns a stopped machine without a directory.
     pub(super) fn machine(&mut self, name: &str) -> Result<Machine, String> {
-        let (clients, address) = self.next_addresses()?;
-        let (status, _) = self.next_addresses()?;
+        let (clients, address) = self.next_addresses();
+        let (status, _) = self.next_addresses();
         let probe = Probe {
             name: name.to_owned(),
             clients,
@@ -94,8 +94,8 @@ impl Provider {
         assert!(child.is_none(), "{} is stopped before it is started", probe.name);
         let peers: Vec<_> = peers.iter().map(SocketAddr::to_string).collect();
 
-        let mut command = Command::new(&self.program);
-        command.env_clear().envs(SETTINGS).env("PAXOS_SECRET", &self.secret);
+        let mut command = testkit::command(&self.program);
+        command.envs(SETTINGS).env("PAXOS_SECRET", &self.secret);
         command.envs(self.has_remove_after.then_some(REMOVE_AFTER));
         command.args(["run", "--dir"]).arg(&dir).args(["--peers", &peers.join(",")]);
         command.args([format!("--listen={address}"), format!("--advertise={address}")]);
@@ -110,8 +110,8 @@ impl Provider {
             OpenOptions::new().create(true).append(true).open(&probe.log).map_err(failed)?;
         let state = if dir.exists() { "with a directory" } else { "empty" };
         writeln!(log, "{START_LINE} {} at {address}, {state}", probe.name).map_err(failed)?;
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        *child = Some(command.spawn().map_err(failed)?);
+        command.stdout(Stdio::null()).stderr(log);
+        *child = Some(command.spawn().map_err(failed)?.into());
         Ok(())
     }
 }
@@ -124,13 +124,13 @@ pub(super) struct Machine {
     pub(super) address: SocketAddr,
     /// Whether the operator has given the server a reason to exit.
     pub(super) may_exit: bool,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Machine {
     /// Returns the exit status of a server that has exited, unless it was killed.
     pub(super) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.as_mut()?.try_wait().ok()?
+        self.child.as_mut()?.exit_status()
     }
 
     pub(super) fn has_exited(&mut self) -> bool {
@@ -147,18 +147,14 @@ impl Machine {
         if !self.has_exited()
             && let Some(child) = &self.child
         {
-            must("kill", &[signal, &child.id().to_string()])?;
+            send_signal(child.id(), signal)?;
         }
         Ok(())
     }
 
     /// Sends SIGKILL and waits for the exit.
     pub(super) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // The process may already have exited.
-            let _killed = child.kill();
-            let _ended = child.wait();
-        }
+        self.child = None;
         self.may_exit = false;
     }
 
@@ -185,9 +181,9 @@ impl Machine {
 
     /// Copies the directory while the server is paused, as a disk snapshot does.
     pub(super) fn copy_to(&mut self, other: &Self) -> Result<(), String> {
-        self.signal("-STOP")?;
+        self.signal("STOP")?;
         must("cp", &["-a", &self.dir.to_string_lossy(), &other.dir.to_string_lossy()])?;
-        self.signal("-CONT")
+        self.signal("CONT")
     }
 
     fn volume(&self) -> PathBuf {
@@ -196,11 +192,5 @@ impl Machine {
 
     fn failure(&self, error: &io::Error) -> String {
         format!("{}: {error}", self.dir.display())
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

@@ -17,6 +17,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use testkit::Rng;
 
 pub(crate) use self::actions::Action;
 use self::actions::Operator;
@@ -26,7 +27,6 @@ use crate::cli::Options;
 use crate::guard::{Guard, Resource};
 use crate::history::Operation;
 use crate::load::{self, Load, Shared};
-use crate::rng::Rng;
 use crate::{EXIT_INTERRUPTED, EXIT_VOID, report, save, say, verdict};
 
 /// The longest pause between a client's requests. All clients together send about 24 a second.

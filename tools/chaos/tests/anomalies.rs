@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use testkit::Rng;
+
 use crate::checker::judge;
 use crate::history::{self, Call, Operation, Outcome};
-use crate::rng::Rng;
 
 /// Generates a linearizable history, in which some operations have unknown outcomes.
 pub(crate) fn sound_history(seed: u64, operations: u64) -> Vec<Operation> {

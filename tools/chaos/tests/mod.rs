@@ -1,12 +1,9 @@
 //! Tests of the `chaos` checker, faults, proxy and clean-up.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-#[path = "../../../tests/programs/examples.rs"]
-#[allow(dead_code, reason = "these tests only build programs")]
-mod examples;
-
 mod anomalies;
+// The clean-up process finds servers through /proc.
+#[cfg(target_os = "linux")]
 mod cleanup;
 mod faults;
-mod packets;
 mod program;

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use super::examples::wait_for;
+use testkit::wait_for;
+
 use super::load::{Load, Outcome, judge};
 use super::router::{NODES, Router, Tally};
 

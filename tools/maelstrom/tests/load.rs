@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use paxos_core::sim::Rng;
 use paxos_core::sim::linear::{Budget, Failure, History, Specification, check};
 use serde_json::{Value, json};
+use testkit::PATIENCE;
 
-use super::examples::PATIENCE;
 use super::router::{Client, NODES, Router};
 
 /// Clients per node.

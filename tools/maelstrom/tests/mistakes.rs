@@ -6,8 +6,8 @@ use paxos_core::codec;
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::message::{Message, Origin, Refused};
 use serde_json::{Value, json};
+use testkit::{PATIENCE, wait_for};
 
-use super::examples::{PATIENCE, wait_for};
 use super::process::Process;
 use crate::wire::{self, Body, Incoming};
 

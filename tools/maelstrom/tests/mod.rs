@@ -2,9 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stdout, reason = "a test shows what it did, and what its processes printed")]
 
-#[path = "../../../tests/programs/examples.rs"]
-mod examples;
-
 mod faults;
 mod load;
 mod mapping;

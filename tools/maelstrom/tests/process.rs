@@ -2,12 +2,12 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 
-use super::examples::{built, wait_for};
+use testkit::{built, wait_for};
 
 fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
@@ -17,7 +17,7 @@ fn binary() -> &'static Path {
 /// A running program. Killed when dropped.
 #[derive(Debug)]
 pub(crate) struct Process {
-    child: Child,
+    child: testkit::Process,
     /// Feeds a writer thread, since writing to a paused process would block.
     input: Option<Sender<Vec<u8>>>,
     errors: Arc<Mutex<String>>,
@@ -26,7 +26,7 @@ pub(crate) struct Process {
 impl Process {
     /// Starts the process. Each line of its stdout goes to `on_line`.
     pub(crate) fn start(on_line: impl FnMut(String) + Send + 'static) -> Self {
-        let mut child = Command::new(binary())
+        let mut child = testkit::command(binary())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -49,7 +49,7 @@ impl Process {
             collected.push_str(&line);
             collected.push('\n');
         });
-        Self { child, input: Some(input), errors }
+        Self { child: child.into(), input: Some(input), errors }
     }
 
     /// Returns a sender of complete lines. Lines sent after the process exits are dropped.
@@ -68,24 +68,18 @@ impl Process {
 
     /// Sends a signal by name.
     pub(crate) fn signal(&self, signal: &str) {
-        let status = Command::new("kill")
-            .args([format!("-{signal}"), self.child.id().to_string()])
-            .status()
-            .unwrap();
-        assert!(status.success());
+        self.child.signal(signal);
     }
 
     /// Closes stdin unless another sender exists, waits for the exit, and returns the exit code.
     pub(crate) fn end(&mut self) -> Option<i32> {
         self.input = None;
-        wait_for("the end of the process", || self.child.try_wait().unwrap()).code()
+        wait_for("the end of the process", || self.child.exit_status()).code()
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let _killed = self.child.kill();
-        let _ended = self.child.wait();
         if thread::panicking() {
             println!("--- process {}\n{}", self.child.id(), self.errors());
         }

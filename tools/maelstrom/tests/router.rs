@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use paxos_core::sim::Rng;
 use serde_json::{Value, json};
+use testkit::PATIENCE;
 
-use super::examples::PATIENCE;
 use super::process::Process;
 
 pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];

@@ -1,16 +1,16 @@
 //! The JSON gateway, over HTTP.
 
 use std::convert::Infallible;
-use std::process::Stdio;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
+use testkit::Process;
 use tokio::sync::mpsc;
 use tonic::body::Body;
 
-use super::http::{Lines, Process, call, post, program, request, send, text, wait_until};
+use super::http::{Lines, call, post, program, request, send, text, wait_until};
 use super::{Core, MEMBERS, free_ports};
 use crate::api::methods::METHODS;
 
@@ -35,7 +35,7 @@ async fn responses_match_those_of_etcd() {
     etcd.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
     etcd.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
     etcd.arg(format!("--initial-cluster=default={peers}")).arg("--data-dir").arg(dir.path());
-    let _etcd = Process(etcd.stderr(Stdio::null()).spawn().unwrap());
+    let _etcd = Process::spawn(&mut etcd);
     let core = Core::start(MEMBERS).await;
     for port in [theirs, core.port] {
         wait_until("a healthy server", async || {

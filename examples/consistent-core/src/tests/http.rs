@@ -1,7 +1,6 @@
 //! An HTTP/1.1 client and child processes, for the tests of the gateway and the status pages.
 
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use base64::Engine as _;
 use bytes::Bytes;
@@ -75,19 +74,15 @@ impl Lines {
 }
 
 pub(super) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !holds().await {
-        assert!(start.elapsed() < 4 * PATIENCE, "never happened: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    testkit::eventually_within(4 * PATIENCE, what, async || holds().await.then_some(())).await;
 }
 
 /// Returns a command for an external program. The variable with its name in capitals overrides the
 /// path.
 pub(super) fn program(name: &str) -> Command {
-    let path = std::env::var_os(name.to_uppercase()).unwrap_or_else(|| name.into());
-    let mut command = Command::new(path);
-    command.env("ETCDCTL_API", "3").env("no_proxy", "*").stdin(Stdio::null());
+    let path = testkit::find_program(&name.to_uppercase(), &[name]);
+    let mut command = testkit::command(path);
+    command.env("ETCDCTL_API", "3");
     command
 }
 
@@ -96,14 +91,4 @@ pub(super) fn run(command: &mut Command) -> String {
     let output = tokio::task::block_in_place(|| command.output()).unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
-}
-
-/// A child process that is killed on drop.
-pub(super) struct Process(pub(super) Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _killed = self.0.kill();
-        let _ended = self.0.wait();
-    }
 }

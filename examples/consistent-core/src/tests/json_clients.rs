@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::json;
+use testkit::Process;
 
-use super::http::{Process, base64, call, program, request, run, text, wait_until};
+use super::http::{base64, call, program, request, run, text, wait_until};
 use super::{Core, MEMBERS, free_ports};
 
 /// Postgres refuses to run as root.
@@ -67,10 +67,8 @@ impl Patroni {
             chown(dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
             command.uid(NOBODY).gid(NOBODY);
         }
-        let log = fs::File::create(dir.path().join("log")).unwrap();
         command.arg("patroni.yml").current_dir(dir.path()).env("HOME", dir.path());
-        command.stdout(log.try_clone().unwrap()).stderr(log);
-        let process = Some(Process(command.spawn().expect("an unprivileged user can run Patroni")));
+        let process = Some(Process::spawn(&mut command));
         Self { process, port, programs: programs.to_owned(), dir }
     }
 
@@ -80,7 +78,7 @@ impl Patroni {
 
     /// Returns the output of a statement, or `None` if it fails.
     fn sql(&self, statement: &str) -> Option<String> {
-        let mut psql = Command::new(self.programs.join("psql"));
+        let mut psql = testkit::command(self.programs.join("psql"));
         psql.args(["-XAt", "-h", "127.0.0.1", "-U", "postgres", "-c", statement, "-p"]);
         let output = psql.arg((self.port + 1).to_string()).output().unwrap();
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
@@ -91,11 +89,8 @@ impl Drop for Patroni {
     fn drop(&mut self) {
         self.process = None;
         let pid_file = fs::read_to_string(self.dir.path().join("data/postmaster.pid"));
-        if let Some(server) = pid_file.unwrap_or_default().lines().next() {
-            let _stopped = Command::new("kill").args(["-QUIT", server]).status();
-        }
-        if std::thread::panicking() {
-            eprintln!("{}", fs::read_to_string(self.dir.path().join("log")).unwrap_or_default());
+        if let Some(Ok(server)) = pid_file.unwrap_or_default().lines().next().map(str::parse) {
+            let _stopped = testkit::send_signal(server, "QUIT");
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::process::Stdio;
 
 use serde_json::{Value, json};
+use testkit::Process;
 use tokio::task::JoinHandle;
 
-use super::http::{Lines, Process, base64, call, post, program, run, wait_until};
+use super::http::{Lines, base64, call, post, program, run, wait_until};
 use super::{Core, MEMBERS};
 
 /// Starts a `lock/lock` or `election/campaign` call for the name `q`, with a lease of this id.
@@ -85,7 +86,7 @@ async fn lock_service_and_client_side_recipe_exclude_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let output = std::fs::File::create(dir.path().join("key")).unwrap();
     etcdctl.arg(format!("--endpoints=127.0.0.1:{port}")).args(["lock", "q"]);
-    let recipe = Process(etcdctl.stdout(output).stderr(Stdio::null()).spawn().unwrap());
+    let recipe = Process::from(etcdctl.stdout(output).stderr(Stdio::null()).spawn().unwrap());
     await_contenders(port, 2).await;
     let waiter = contend(port, "lock/lock", 2).await;
     await_contenders(port, 3).await;
@@ -95,7 +96,7 @@ async fn lock_service_and_client_side_recipe_exclude_each_other() {
     wait_until("etcdctl has the lock", async || has_printed_key()).await;
     assert!(!waiter.is_finished());
     // On this signal, `etcdctl` unlocks.
-    run(std::process::Command::new("kill").args(["-INT", &recipe.0.id().to_string()]));
+    recipe.signal("INT");
     assert_eq!(waiter.await.unwrap().1["key"], base64("q/2"));
     core.end().await;
 }

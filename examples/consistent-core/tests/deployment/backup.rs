@@ -4,9 +4,10 @@ use std::fs;
 use std::net::TcpStream;
 
 use serde_json::Value;
+use testkit::find_program;
 
 use crate::cluster::{CLIENT_TLS, Cluster};
-use crate::process::{find, until};
+use crate::process::until;
 
 /// Writes keys with several versions, a lease and a deletion through member 0. Returns the lease.
 fn fill(cluster: &Cluster) -> String {
@@ -72,7 +73,7 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
 #[test]
 #[ignore = "external: needs etcd and etcdctl"]
 fn import_over_tls_keeps_revisions_versions_and_leases() {
-    let etcd = find("ETCD", "etcd");
+    let etcd = find_program("ETCD", &["etcd"]);
     let mut cluster = Cluster::new();
     let etcd = cluster.start_etcd(&etcd);
     let lease = fill(&cluster);
@@ -121,16 +122,16 @@ fn member_restarted_before_it_has_any_state_serves_no_clients() {
     ];
     cluster.start(0, 1, "new");
     cluster.start(1, 2, "existing");
-    cluster.member(1).wait_for_log("joined cluster");
+    cluster.member(1).wait_for_output("joined cluster");
     cluster.members = [None, None, None];
 
     cluster.variables.clear();
     cluster.start(1, 2, "existing");
-    cluster.member(1).wait_for_log("has no state to serve yet");
+    cluster.member(1).wait_for_output("has no state to serve yet");
     let address = cluster.client_url(1).replace("https://", "");
     TcpStream::connect(address).unwrap_err();
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(2);
     assert_eq!(cluster.ctl(1, "get large --keys-only --consistency=s").unwrap().trim(), "large");
-    assert!(!cluster.member(0).log().contains("new, empty cluster"));
+    assert!(!cluster.member(0).output().contains("new, empty cluster"));
 }

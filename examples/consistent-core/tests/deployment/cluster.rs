@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
+use testkit::{Process, find_program, free_ports};
 
 use crate::pki;
-use crate::ports::free_ports;
-use crate::process::{Process, command, ensure, find, output, until};
+use crate::process::{command, ensure, output, until};
 
 pub(crate) const CORE: &str = env!("CARGO_BIN_EXE_consistent-core");
 /// The flags with which `etcdctl` and `consistent-core import` authenticate.
@@ -35,7 +35,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Returns a cluster with no running members.
     pub(crate) fn new() -> Self {
-        let etcdctl = find("ETCDCTL", "etcdctl");
+        let etcdctl = find_program("ETCDCTL", &["etcdctl"]);
         let dir = tempfile::tempdir().unwrap();
         pki::generate(&dir.path().join("pki/etcd"));
         let flags = SERVER_TLS.split_whitespace().map(ToOwned::to_owned).collect();
@@ -79,8 +79,7 @@ impl Cluster {
         );
         let mut core = command(CORE, self.dir());
         core.envs(self.variables.clone()).args(&self.flags).args(line.split_whitespace());
-        let log = self.dir().join(format!("m{at}.log"));
-        self.members[usize::from(at)] = Some(Process::spawn(&mut core, log));
+        self.members[usize::from(at)] = Some(Process::spawn(&mut core));
     }
 
     /// Starts all three members with the same list, and waits until they vote.
@@ -99,7 +98,7 @@ impl Cluster {
         );
         let mut etcd = command(etcd, self.dir());
         etcd.env("ETCD_UNSUPPORTED_ARCH", "arm64").args(line.split_whitespace());
-        let process = Process::spawn(&mut etcd, self.dir().join("etcd.log"));
+        let process = Process::spawn(&mut etcd);
         until("etcd is healthy", || self.ctl(0, "endpoint health"));
         process
     }

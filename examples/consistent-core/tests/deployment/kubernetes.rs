@@ -11,9 +11,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
+use testkit::{Process, find_program};
 
 use crate::cluster::{CLIENT_TLS, Cluster};
-use crate::process::{Process, command, ensure, find, output, until};
+use crate::process::{command, ensure, output, until};
 
 /// The most objects that the load creates, should the test hang.
 const WRITES_MAX: usize = 2000;
@@ -69,7 +70,7 @@ impl Kubernetes {
     }
 
     fn spawn(&self, program: &str, line: &str) -> Process {
-        Process::spawn(&mut self.command(program, line), self.dir.join(format!("{program}.log")))
+        Process::spawn(&mut self.command(program, line))
     }
 
     fn start_apiserver(&self) -> Process {
@@ -132,7 +133,7 @@ impl Drop for Stop<'_> {
 /// watch must report each one once.
 fn replace_members_under_load(cluster: &mut Cluster, kubernetes: &Kubernetes) {
     let watch = kubernetes.spawn("kubectl", "--kubeconfig=kubeconfig get configmaps -w -o name");
-    watch.wait_for_log("configmap/from-etcd");
+    watch.wait_for_output("configmap/from-etcd");
     let (stop, acknowledged) = (AtomicBool::new(false), Mutex::new(BTreeSet::new()));
     let count = || acknowledged.lock().unwrap().len();
     let load_continues = || {
@@ -160,7 +161,7 @@ fn replace_members_under_load(cluster: &mut Cluster, kubernetes: &Kubernetes) {
     let listed: BTreeSet<_> = listed.lines().map(String::from).collect();
     assert!(acknowledged.lock().unwrap().is_subset(&listed));
     until("the watch reports each object once", || {
-        let mut reported: Vec<_> = watch.log().lines().map(String::from).collect();
+        let mut reported: Vec<_> = watch.output().lines().map(String::from).collect();
         reported.sort();
         ensure(reported.iter().eq(&listed), reported)
     });
@@ -169,8 +170,8 @@ fn replace_members_under_load(cluster: &mut Cluster, kubernetes: &Kubernetes) {
 #[test]
 #[ignore = "needs etcd and the programs of a Kubernetes control plane"]
 fn control_plane_moves_from_etcd_and_survives_wiped_members_and_a_restore() {
-    let apiserver = find("KUBE_APISERVER", "kube-apiserver");
-    let etcd = find("ETCD", "etcd");
+    let apiserver = find_program("KUBE_APISERVER", &["kube-apiserver"]);
+    let etcd = find_program("ETCD", &["etcd"]);
     let mut cluster = Cluster::new();
     let kubernetes = Kubernetes {
         bin: apiserver.parent().unwrap().to_owned(),

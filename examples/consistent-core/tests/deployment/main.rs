@@ -2,7 +2,6 @@
 //! mutual TLS. Most need `etcdctl`, so `tools/external-tests` runs them.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(clippy::print_stderr, reason = "prints logs after a failure")]
 
 mod backup;
 #[allow(dead_code, reason = "included whole")]
@@ -15,7 +14,5 @@ mod members;
 #[path = "../../src/api/messages.rs"]
 mod messages;
 mod pki;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod process;
 mod released_data;

@@ -2,9 +2,11 @@
 
 use std::fs;
 
+use testkit::Process;
+
 use crate::cluster::{CLIENT_TLS, Cluster};
 use crate::pki;
-use crate::process::{Process, ensure, output, until};
+use crate::process::{ensure, output, until};
 
 #[test]
 #[ignore = "external: needs etcdctl"]
@@ -12,7 +14,7 @@ fn cluster_grows_as_under_kubeadm_and_replaces_its_wiped_first_member() {
     let mut cluster = Cluster::new();
     cluster.start(0, 1, "new");
     cluster.wait_for_voters(1);
-    cluster.member(0).wait_for_log("founded a new, empty cluster");
+    cluster.member(0).wait_for_output("founded a new, empty cluster");
     cluster.ctl(0, "put key first").unwrap();
 
     let add = format!("member add m1 --learner --peer-urls={}", cluster.peer_url(1));
@@ -57,7 +59,7 @@ fn removed_member_stops_and_rejoins_only_after_member_add() {
 
     cluster.wipe(2);
     cluster.start(2, 3, "new");
-    cluster.member(2).wait_for_log("was removed");
+    cluster.member(2).wait_for_output("was removed");
     assert!(cluster.probe(2, "GET /livez").unwrap().contains(" 200 "));
     assert!(cluster.probe(2, "GET /readyz").unwrap().contains(" 503 "));
     cluster.wait_for_voters(2);
@@ -87,13 +89,13 @@ fn clients_need_a_certificate_and_new_certificates_need_no_restart() {
     };
     put(&cluster, "--cacert=pki/etcd/ca.crt").unwrap_err();
     put(&cluster, &CLIENT_TLS.replace("pki/etcd/health", "other/health")).unwrap_err();
-    cluster.member(0).wait_for_log("TLS handshake failed");
+    cluster.member(0).wait_for_output("TLS handshake failed");
     assert_eq!(cluster.ctl(0, "get intruder").unwrap(), "");
     assert!(cluster.probe(0, "GET /metrics").unwrap().contains("core_revision 1"));
     assert!(cluster.probe(0, "POST /v3/kv/range").unwrap().contains(" 404 "));
 
     fs::write(cluster.dir().join("pki/etcd/server.key"), "").unwrap();
-    cluster.member(0).wait_for_log("keeping the previous certificates");
+    cluster.member(0).wait_for_output("keeping the previous certificates");
     cluster.ctl(0, "put old certificates").unwrap();
 
     // A connected client loses its watch when its authority is replaced.
@@ -102,7 +104,7 @@ fn clients_need_a_certificate_and_new_certificates_need_no_restart() {
     };
     let mut watch = cluster.etcdctl(0);
     watch.args(CLIENT_TLS.split_whitespace()).args(["--dial-timeout=20s", "watch", "new"]);
-    let _watch = Process::spawn(&mut watch, cluster.dir().join("watch.log"));
+    let _watch = Process::spawn(&mut watch);
     wait_for_sample("\ncore_watches 1\n");
     pki::generate(&cluster.dir().join("pki/etcd"));
     wait_for_sample("\ncore_watches 0\n");

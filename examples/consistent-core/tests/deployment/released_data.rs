@@ -4,9 +4,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use tempfile::TempDir;
+use testkit::{Process, free_ports};
 use tonic::{Code, Request, Status};
 
 use crate::client::{Client, revision};
@@ -15,8 +15,7 @@ use crate::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
 };
-use crate::ports::free_ports;
-use crate::process::{Process, command, output};
+use crate::process::{command, output};
 
 /// The first port in the fixture's `core.toml`. The test never uses it.
 const FIXTURE_PORT: u16 = 28_950;
@@ -65,20 +64,16 @@ async fn leases(client: &Client) -> Vec<(i64, Vec<bytes::Bytes>)> {
 }
 
 fn unpack(archive: &str) -> TempDir {
-    let dir = TempDir::new().unwrap();
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/fixtures");
-    let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xzmf"]).arg(fixtures.join(archive));
-    output(tar.arg("-C").arg(dir.path())).unwrap();
-    dir
+    testkit::unpack(fixtures.join(archive))
 }
 
 /// Starts a member with these arguments, checks its keys, history and leases, and
 /// writes to it. Returns the ids of the members.
 async fn assert_serves_fixture(dir: &Path, arguments: &str, port: u16) -> Vec<u64> {
     let address = format!("127.0.0.1:{port}");
-    let member = Process::spawn(command(CORE, dir).args(arguments.split(' ')), dir.join("log"));
-    member.wait_for_log("clients on");
+    let member = Process::spawn(command(CORE, dir).args(arguments.split(' ')));
+    member.wait_for_output("clients on");
     let client = Client::connect(&address).await.unwrap();
 
     let (in_snapshot, in_log) = (round("snapshot", 2), round("log", 16));

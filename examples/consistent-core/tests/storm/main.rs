@@ -15,8 +15,6 @@ mod judge;
 #[allow(dead_code, reason = "only some are sent")]
 mod messages;
 mod nodes;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod work;
 
 use std::sync::Arc;

@@ -1,26 +1,26 @@
 //! Three member processes, and the faults injected into them.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use testkit::{Process, eventually, free_ports};
 
 use crate::Rng;
 use crate::client::Client;
-use crate::ports::free_ports;
 
 const MEMBERS: u16 = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The member processes, which are killed on drop.
 pub(crate) struct Nodes {
+    running: Vec<Option<Process>>,
     dir: tempfile::TempDir,
     port: u16,
-    running: Vec<Option<Child>>,
     faults: usize,
 }
 
 fn program() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_consistent-core"))
+    testkit::command(env!("CARGO_BIN_EXE_consistent-core"))
 }
 
 impl Nodes {
@@ -31,7 +31,7 @@ impl Nodes {
         let laid = program().arg("init").arg(&home).args(["--port", &port.to_string()]).output();
         assert!(laid.unwrap().status.success());
         let running = (0..MEMBERS).map(|_| None).collect();
-        let mut nodes = Self { dir, port, running, faults: 0 };
+        let mut nodes = Self { running, dir, port, faults: 0 };
         nodes.heal().await;
         nodes
     }
@@ -47,9 +47,9 @@ impl Nodes {
     /// Returns a member's resident memory.
     pub(crate) fn memory_mib(&self, at: usize) -> u64 {
         let id = self.running[at].as_ref().expect("it runs").id();
-        let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
+        let output =
+            testkit::command("ps").args(["-o", "rss=", "-p", &id.to_string()]).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).trim().parse::<u64>().unwrap() / 1024
     }
 
     fn home(&self, at: usize) -> PathBuf {
@@ -60,21 +60,16 @@ impl Nodes {
         if self.running[at].is_none() {
             let mut member = program();
             member.arg("serve").arg(self.home(at)).env("CORE_LOG", "error").stdout(Stdio::null());
-            self.running[at] = Some(member.spawn().unwrap());
+            self.running[at] = Some(member.spawn().unwrap().into());
         }
     }
 
     fn kill(&mut self, at: usize) {
-        if let Some(mut member) = self.running[at].take() {
-            member.kill().unwrap();
-            member.wait().unwrap();
-        }
+        self.running[at] = None;
     }
 
     fn signal(&self, at: usize, name: &str) {
-        let member = self.running[at].as_ref().expect("it runs");
-        let sent = Command::new("kill").args([name, &member.id().to_string()]).status().unwrap();
-        assert!(sent.success());
+        self.running[at].as_ref().expect("it runs").signal(name);
     }
 
     /// Injects one fault, followed by a quiet period.
@@ -94,9 +89,9 @@ impl Nodes {
             self.start_member(at);
             self.start_member(other);
         } else {
-            self.signal(at, "-STOP");
+            self.signal(at, "STOP");
             tokio::time::sleep(time).await;
-            self.signal(at, "-CONT");
+            self.signal(at, "CONT");
         }
         self.faults += 1;
         tokio::time::sleep(Duration::from_millis(500 + rng.below(1_500))).await;
@@ -105,23 +100,9 @@ impl Nodes {
     /// Restarts any stopped members and waits until all serve requests.
     pub(crate) async fn heal(&mut self) {
         (0..self.running.len()).for_each(|at| self.start_member(at));
-        let begin = Instant::now();
         for endpoint in self.endpoints() {
-            loop {
-                if let Ok(client) = Client::connect(&endpoint).await
-                    && client.get("anything").await.is_ok()
-                {
-                    break;
-                }
-                assert!(begin.elapsed() < PATIENCE, "{endpoint} does not serve");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            let read = async || Client::connect(&endpoint).await.ok()?.get("anything").await.ok();
+            eventually(&format!("a read at {endpoint}"), read).await;
         }
-    }
-}
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        (0..self.running.len()).for_each(|at| self.kill(at));
     }
 }

@@ -1,17 +1,16 @@
 //! The `shard-store run` processes, their addresses and their logs.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::{self, Child, Command, Stdio};
 use std::time::Duration;
 use std::{env, thread};
 
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::proxy::Proxy;
+use testkit::proxy::Proxy;
+use testkit::{Process, free_address};
 
 pub(crate) const FOUNDERS: usize = 3;
 pub(crate) const HOSTS: usize = 5;
@@ -22,7 +21,7 @@ const DEBUG_TIMERS: [(&str, &str); 2] =
 
 #[derive(Clone, Copy)]
 pub(crate) struct Addresses {
-    pub(crate) listen: SocketAddr,
+    listen: SocketAddr,
     pub(crate) clients: SocketAddr,
     advertise: SocketAddr,
     status: SocketAddr,
@@ -44,7 +43,7 @@ impl Addresses {
 pub(crate) struct Cluster {
     pub(crate) addresses: Vec<Addresses>,
     pub(crate) proxy: Proxy,
-    children: Vec<Option<Child>>,
+    children: Vec<Option<Process>>,
     split_bytes: u64,
     dir: TempDir,
 }
@@ -52,19 +51,17 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Reserves addresses for all hosts and starts the founders.
     pub(crate) fn found(split_bytes: u64) -> Self {
-        // A loopback address of our own, and ports below the ephemeral range, stay free while a
-        // host is down.
-        let [low, middle, high, _] = process::id().to_le_bytes();
-        let ip = Ipv4Addr::new(127, high + 128, middle, low);
-        let mut free = (21_000..32_000)
-            .map(|port| SocketAddr::from((ip, port)))
-            .filter(|at| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok());
-        let proxy = Proxy::default();
-        let reserve = |_| {
-            let [listen, clients, status] = [(); 3].map(|()| free.next().expect("a free port"));
-            Addresses { listen, clients, status, advertise: proxy.add(listen) }
+        let listens = [(); HOSTS].map(|()| free_address());
+        let (proxy, fronts) =
+            Proxy::start_shared(&listens, Ipv4Addr::LOCALHOST.into(), 0).expect("free UDP ports");
+        let reserve = |(listen, advertise)| Addresses {
+            listen,
+            advertise,
+            clients: free_address(),
+            status: free_address(),
         };
-        let addresses = (0..HOSTS).map(reserve).collect();
+        let addresses = listens.into_iter().zip(fronts).map(reserve).collect();
+
         let dir = TempDir::with_prefix("shard-store-chaos-").expect("a temporary directory");
         let mut cluster = Self { addresses, proxy, children: Vec::new(), split_bytes, dir };
         (0..FOUNDERS).for_each(|_| cluster.add_host());
@@ -86,42 +83,37 @@ impl Cluster {
         let is_debug = cfg!(debug_assertions) && program.is_none();
         let at = self.addresses[host];
         let peers = self.addresses[..FOUNDERS].iter().map(|at| at.advertise.to_string());
-        let log = File::options().create(true).append(true).open(self.log(host)).expect("a log");
-        let child = Command::new(program.unwrap_or(env!("CARGO_BIN_EXE_shard-store").into()))
+
+        let mut command =
+            testkit::command(program.unwrap_or(env!("CARGO_BIN_EXE_shard-store").into()));
+        command
             .args(["run", "--clock-bound", "1ms", "--dir"])
             .arg(self.dir.path().join(host.to_string()))
             .args(["--listen", &at.listen.to_string(), "--advertise", &at.advertise.to_string()])
             .args(["--clients", &at.clients.to_string(), "--status", &at.status.to_string()])
             .args(["--peers", &peers.collect::<Vec<_>>().join(",")])
             .args(["--split-bytes", &self.split_bytes.to_string()])
-            .env_remove("PAXOS_SECRET_FILE")
             .env("PAXOS_SECRET", SECRET)
-            .envs(DEBUG_TIMERS.into_iter().filter(|_| is_debug))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a file descriptor"))
-            .stderr(log)
-            .spawn();
+            .envs(DEBUG_TIMERS.into_iter().filter(|_| is_debug));
+        let child = Process::spawn_logged(&mut command, &self.log(host));
         self.children[host] = Some(child.expect("shard-store starts"));
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self, host: usize) {
         self.assert_running();
-        let mut child = self.children[host].take().expect("a running host");
-        child.kill().and_then(|()| child.wait()).expect("the host is killed");
+        self.children[host].take().expect("a running host").kill();
     }
 
-    /// Sends a signal such as `STOP`. The standard library can only send SIGKILL.
+    /// Sends a signal such as `STOP`.
     pub(crate) fn signal(&self, host: usize, signal: &str) {
-        let pid = self.children[host].as_ref().expect("a running host").id();
-        let status = Command::new("sh").arg("-c").arg(format!("kill -{signal} {pid}")).status();
-        assert!(status.expect("sh starts").success(), "cannot send {signal} to host {host}");
+        self.children[host].as_ref().expect("a running host").signal(signal);
     }
 
     /// Fails if a host has exited by itself.
     pub(crate) fn assert_running(&mut self) {
         for (host, child) in self.children.iter_mut().enumerate() {
-            let status = child.as_mut().and_then(|child| child.try_wait().expect("our child"));
+            let status = child.as_mut().and_then(Process::exit_status);
             assert_eq!(status, None, "host {host} exited by itself");
         }
     }
@@ -148,9 +140,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _may_have_exited = child.kill().and_then(|()| child.wait());
-        }
+        self.children.clear();
         if thread::panicking() {
             self.dir.disable_cleanup(true);
             println!("the hosts' logs and data are kept in {}", self.dir.path().display());

@@ -6,10 +6,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use paxos::sim::Rng;
+use testkit::proxy::edges;
 
 use crate::Run;
 use crate::cluster::{Cluster, FOUNDERS, HOSTS};
-use crate::proxy::Cuts;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Fault {
@@ -87,10 +87,9 @@ fn apply(cluster: &mut Cluster, fault: Fault, host: usize, until: Instant, rng: 
 }
 
 fn cut(cluster: &Cluster, wait: impl Fn(), mut is_cut: impl FnMut(usize, usize) -> bool) {
-    let listen = |host: usize| cluster.addresses[host].listen;
-    let links = (0..HOSTS).flat_map(|from| (0..HOSTS).map(move |to| (from, to)));
-    let cuts = links.filter(|&(from, to)| is_cut(from, to));
-    cluster.proxy.set_cuts(cuts.map(|(from, to)| (listen(from), listen(to))).collect());
+    for (from, to) in edges(HOSTS) {
+        cluster.proxy.change((from, to), |rule| rule.cut = is_cut(from, to));
+    }
     wait();
-    cluster.proxy.set_cuts(Cuts::new());
+    cluster.proxy.heal();
 }

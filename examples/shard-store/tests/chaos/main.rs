@@ -9,8 +9,6 @@
 //! | `CHAOS_SEED` | the process id | Selects faults and requests. Timing still differs between runs. |
 //! | `SHARD_STORE_BIN` | this build's | An optimized binary to test. |
 
-// Other systems have only one loopback address.
-#![cfg(target_os = "linux")]
 #![allow(clippy::print_stdout, reason = "the run reports its faults and a summary")]
 
 mod bank;
@@ -18,7 +16,6 @@ mod cluster;
 mod connection;
 mod faults;
 mod lists;
-mod proxy;
 mod shards;
 
 use std::collections::BTreeMap;
@@ -82,14 +79,7 @@ fn spread(kind: &str, index: u64) -> String {
 
 /// Polls until `attempt` succeeds or `limit` has passed.
 fn within<T>(limit: Duration, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + limit;
-    loop {
-        let result = attempt();
-        if result.is_some() || Instant::now() >= deadline {
-            return result;
-        }
-        sleep(Duration::from_millis(100));
-    }
+    testkit::retry_within(limit, || attempt().ok_or(())).ok()
 }
 
 fn variable(name: &str, default: u64) -> u64 {

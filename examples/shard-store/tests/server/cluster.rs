@@ -7,8 +7,12 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use resp_client::Client;
 use tempfile::TempDir;
+use testkit::Process;
 
-use crate::process::{Process, check, connect, free_base_port, program, shown, turn, wait_for};
+use crate::process::{
+    check, connect, free_base_port, host_command, program, shown, start_host, turn, wait_for,
+    wait_until_ready,
+};
 
 /// Repeats an idempotent request while leaders change, and returns its reply.
 pub(crate) fn retry(client: &mut Client, request: &str) -> String {
@@ -31,7 +35,7 @@ fn the_demo_serves_on_three_hosts_and_keeps_its_data_and_ports_across_restarts()
     let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
     let demo = |flags: &[&str]| Process::spawn(program().arg("--data").arg(dir.path()).args(flags));
     let mut first = demo(&["--base-port", &base.to_string()]);
-    first.wait_until_ready();
+    wait_until_ready(&mut first);
     assert_eq!(retry(&mut connect(base + 1), "MSET alice 90 bob 10"), "OK");
     assert_eq!(retry(&mut connect(base + 3), "MGET alice bob"), "['90' '10']");
     assert_eq!(fs::metadata(dir.path().join("secret")).unwrap().permissions().mode() & 0o077, 0);
@@ -39,19 +43,19 @@ fn the_demo_serves_on_three_hosts_and_keeps_its_data_and_ports_across_restarts()
     assert!(first.terminate().success(), "{}", first.output());
 
     let mut moved = demo(&["--base-port", &(base + 1).to_string()]);
-    assert_eq!(moved.wait().code(), Some(1));
+    assert_eq!(moved.wait(), 1);
     assert!(moved.output().contains(&format!("base port {base}")), "{}", moved.output());
 
     let mut second = demo(&[]);
-    second.wait_until_ready();
+    wait_until_ready(&mut second);
     assert_eq!(retry(&mut connect(base + 2), "MGET alice bob"), "['90' '10']");
 }
 
 #[test]
 fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
     let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
-    let mut hosts: Vec<_> = (1..=3).map(|host| Process::run(dir.path(), base, host, 3)).collect();
-    hosts.iter_mut().for_each(Process::wait_until_ready);
+    let mut hosts: Vec<_> = (1..=3).map(|host| start_host(dir.path(), base, host, 3)).collect();
+    hosts.iter_mut().for_each(wait_until_ready);
     let mut client = connect(base + 1);
     assert_eq!(retry(&mut client, "MSET alice 90 bob 10"), "OK");
 
@@ -63,7 +67,7 @@ fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
     assert!(["UNKNOWN", "BUSY"].contains(&reply.error_word()), "{reply:?}");
     check(&mut client, "GET alice => -BUSY\nPING => PONG");
 
-    let _restarted = Process::run(dir.path(), base, 2, 3);
+    let _restarted = start_host(dir.path(), base, 2, 3);
     assert_eq!(retry(&mut client, "MGET alice bob"), "['90' '10']");
     let written = retry(&mut client, "EXISTS a b");
     assert!(written == ":0" || (written == ":2" && reply.error_word() == "UNKNOWN"), "{written}");
@@ -72,10 +76,10 @@ fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
 #[test]
 fn a_host_whose_clock_is_off_refuses_requests_and_the_others_serve() {
     let (_turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
-    let mut hosts: Vec<_> = (1..=2).map(|host| Process::run(dir.path(), base, host, 3)).collect();
-    let mut skewed = Process::command(dir.path(), base, 3, 3);
+    let mut hosts: Vec<_> = (1..=2).map(|host| start_host(dir.path(), base, host, 3)).collect();
+    let mut skewed = host_command(dir.path(), base, 3, 3);
     let skewed = Process::spawn(skewed.args(["--clock-offset-ms", "60000"]));
-    hosts.iter_mut().for_each(Process::wait_until_ready);
+    hosts.iter_mut().for_each(wait_until_ready);
     wait_for("the log line", || skewed.output().contains("refusing requests").then_some(()));
 
     let reply = connect(base + 3).say("SET a 1").unwrap();
@@ -109,7 +113,7 @@ fn mistakes_get_an_error_and_create_nothing() {
         (format!("--base-port {base}"), 1, "choose another with --base-port"),
     ] {
         let mut process = Process::spawn(program().current_dir(&dir).args(arguments.split(' ')));
-        assert_eq!(process.wait().code(), Some(code), "{arguments}: {}", process.output());
+        assert_eq!(process.wait(), code, "{arguments}: {}", process.output());
         assert!(process.output().contains(text), "{arguments}: {}", process.output());
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "{arguments}");
     }

@@ -1,9 +1,9 @@
 //! The commands on strings and lists, alone, pipelined and from real clients.
 
 use resp_client::Reply;
+use testkit::recordings::{IOREDIS, NODE_REDIS, REDIS_PY};
 
 use crate::process::{Single, check, check_pipelined};
-use crate::recordings::{IOREDIS, NODE_REDIS, REDIS_PY};
 
 /// It leaves no keys behind.
 const SCRIPT: &str = "

@@ -4,8 +4,6 @@
 mod cluster;
 mod commands;
 mod process;
-#[path = "../../../../tests/kv/recordings.rs"]
-mod recordings;
 mod released_data;
 mod scans;
 mod transactions;

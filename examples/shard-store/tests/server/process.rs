@@ -1,16 +1,13 @@
 //! Starts and stops `shard-store` processes, and checks their replies.
 
-use std::fs::{self, File};
-use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use resp_client::{Client, Reply};
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
+use testkit::Process;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SECRET: &str = "3f9c1e7ab2d84c56e01f7b93a6d2c8e45b1f0a97d3c6e284";
@@ -21,97 +18,45 @@ pub(crate) fn turn() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        sleep(Duration::from_millis(20));
-    }
+pub(crate) fn wait_for<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
+    testkit::wait_for_within(TIMEOUT, what, poll)
 }
 
-/// Returns a base port whose next 23 ports are free and below the ephemeral range.
+/// Returns a base port whose next 23 ports are free.
 pub(crate) fn free_base_port() -> u16 {
-    static STEP: AtomicU16 = AtomicU16::new(0);
-    let is_free = |port| {
-        let address = ("127.0.0.1", port);
-        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
-    };
-    wait_for("free ports", || {
-        let block =
-            ((std::process::id() % 160) as u16 + STEP.fetch_add(1, Ordering::Relaxed)) % 160;
-        Some(26_000 + block * 25).filter(|base| (base + 1..=base + 23).all(is_free))
-    })
+    testkit::free_ports(23) - 1
 }
 
 pub(crate) fn program() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_shard-store"));
-    command.env_clear();
-    command
+    testkit::command(env!("CARGO_BIN_EXE_shard-store"))
 }
 
 pub(crate) fn connect(port: u16) -> Client {
     Client::connect(("127.0.0.1", port), TIMEOUT).unwrap()
 }
 
-/// A process that is killed when it is dropped.
-pub(crate) struct Process {
-    child: Child,
-    output: NamedTempFile,
+/// Starts host `number` of `founders`, with the ports that the demo would give it.
+pub(crate) fn start_host(dir: &Path, base: u16, number: u16, founders: u16) -> Process {
+    Process::spawn(&mut host_command(dir, base, number, founders))
 }
 
-impl Process {
-    pub(crate) fn spawn(command: &mut Command) -> Self {
-        let output = NamedTempFile::new().unwrap();
-        let file = || File::options().append(true).open(output.path()).unwrap();
-        Self { child: command.stdout(file()).stderr(file()).spawn().unwrap(), output }
-    }
-
-    /// Starts host `number` of `founders`, with the ports that the demo would give it.
-    pub(crate) fn run(dir: &Path, base: u16, number: u16, founders: u16) -> Self {
-        Self::spawn(&mut Self::command(dir, base, number, founders))
-    }
-
-    /// Returns the command that [`Process::run`] starts.
-    pub(crate) fn command(dir: &Path, base: u16, number: u16, founders: u16) -> Command {
-        let address = |port| format!("127.0.0.1:{}", base + port);
-        let peers: Vec<_> = (1..=founders).map(|host| address(20 + host)).collect();
-        let mut command = program();
-        command.env("PAXOS_SECRET", SECRET).args(["run", "--clock-bound", "1ms"]);
-        command.arg("--dir").arg(dir.join(number.to_string()));
-        command.args(["--clients", &address(number), "--listen", &address(20 + number)]);
-        command.args(["--peers", &peers.join(","), "--status", &address(10 + number)]);
-        command
-    }
-
-    pub(crate) fn output(&self) -> String {
-        fs::read_to_string(self.output.path()).unwrap()
-    }
-
-    pub(crate) fn wait_until_ready(&mut self) {
-        wait_for("the ready line", || {
-            assert!(self.child.try_wait().unwrap().is_none(), "{}", self.output());
-            self.output().contains("shard-store: ready").then_some(())
-        });
-    }
-
-    pub(crate) fn wait(&mut self) -> ExitStatus {
-        wait_for("the exit", || self.child.try_wait().unwrap())
-    }
-
-    pub(crate) fn terminate(&mut self) -> ExitStatus {
-        let kill = format!("kill -TERM {}", self.child.id());
-        assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
-        self.wait()
-    }
+/// Returns the command that [`start_host`] starts.
+pub(crate) fn host_command(dir: &Path, base: u16, number: u16, founders: u16) -> Command {
+    let address = |port| format!("127.0.0.1:{}", base + port);
+    let peers: Vec<_> = (1..=founders).map(|host| address(20 + host)).collect();
+    let mut command = program();
+    command.env("PAXOS_SECRET", SECRET).args(["run", "--clock-bound", "1ms"]);
+    command.arg("--dir").arg(dir.join(number.to_string()));
+    command.args(["--clients", &address(number), "--listen", &address(20 + number)]);
+    command.args(["--peers", &peers.join(","), "--status", &address(10 + number)]);
+    command
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        drop((self.child.kill(), self.child.wait()));
-    }
+pub(crate) fn wait_until_ready(host: &mut Process) {
+    wait_for("the ready line", || {
+        assert!(!host.has_exited(), "the host exited before it was ready");
+        host.output().contains("shard-store: ready").then_some(())
+    });
 }
 
 /// A ready cluster of one host, which holds all shards.
@@ -125,8 +70,8 @@ pub(crate) struct Single {
 impl Single {
     pub(crate) fn start() -> Self {
         let (turn, dir, base) = (turn(), TempDir::new().unwrap(), free_base_port());
-        let mut process = Process::run(dir.path(), base, 1, 1);
-        process.wait_until_ready();
+        let mut process = start_host(dir.path(), base, 1, 1);
+        wait_until_ready(&mut process);
         Self { port: base + 1, _process: process, _dir: dir, _turn: turn }
     }
 

@@ -3,26 +3,22 @@
 //! `tests/compat/fixtures/3a366149/make`, under the repository root, has the commands that wrote it.
 
 use std::path::Path;
-use std::process::Command;
-
-use tempfile::TempDir;
 
 use crate::cluster::retry;
-use crate::process::{Process, check, connect, free_base_port, turn, wait_for};
+use crate::process::{
+    check, connect, free_base_port, start_host, turn, wait_for, wait_until_ready,
+};
 
 const ARCHIVE: &str = "../../tests/compat/fixtures/3a366149/shard-store.tar.gz";
 
 #[test]
 fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
     let _turn = turn();
-    let dir = TempDir::new().unwrap();
-    let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xzmf"]).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE));
-    assert!(tar.arg("-C").arg(dir.path()).status().unwrap().success(), "{tar:?}");
+    let dir = testkit::unpack(Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE));
 
     let base = free_base_port();
-    let mut host = Process::run(dir.path(), base, 1, 1);
-    host.wait_until_ready();
+    let mut host = start_host(dir.path(), base, 1, 1);
+    wait_until_ready(&mut host);
     let mut client = connect(base + 1);
 
     assert_eq!(retry(&mut client, "DBSIZE"), ":8");

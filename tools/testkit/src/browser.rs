@@ -1,23 +1,19 @@
 //! Runs headless Chromium on pages served from loopback.
 
-use std::env;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-fn find_on_path() -> Option<PathBuf> {
-    let path = env::var_os("PATH")?;
-    let candidates = |dir: PathBuf| ["chromium", "chromium-browser"].map(|name| dir.join(name));
-    env::split_paths(&path).flat_map(candidates).find(|program| program.is_file())
-}
+use crate::programs::{command, find_program};
 
 /// Returns a command that prints the DOM of `url`. `profile` is a new, empty directory.
-pub(crate) fn dump_dom(url: &str, profile: &Path) -> Command {
-    let program = env::var_os("CHROMIUM").map(PathBuf::from).or_else(find_on_path);
+pub fn dump_dom(url: &str, profile: &Path) -> Command {
+    let program = find_program("CHROMIUM", &["chromium", "chromium-browser"]);
     let is_root = profile.metadata().expect("the profile exists").uid() == 0;
 
-    let mut command = Command::new(program.expect("install chromium, or set CHROMIUM"));
+    let mut command = command(program);
     command
+        .env("HOME", profile)
         .args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"])
         .args(["--disable-background-networking", "--disable-component-update"])
         .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")

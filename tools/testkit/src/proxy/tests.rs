@@ -1,4 +1,5 @@
 //! Tests that the UDP proxy applies its rules exactly.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};

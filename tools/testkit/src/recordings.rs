@@ -1,11 +1,12 @@
-//! What real Redis clients send with their default settings. The tests of `shard-store` use it too.
+//! What real Redis clients send with their default settings.
 //!
 //! The bytes were recorded between each client and Redis 8.8.0.
 
 use resp_client::{Client, Reply};
 
 /// One client's session.
-pub(crate) struct Recording {
+#[derive(Debug)]
+pub struct Recording {
     handshake: &'static str,
     /// The first word of each handshake reply after `HELLO` if it is an error, else "".
     errors: &'static [&'static str],
@@ -14,7 +15,7 @@ pub(crate) struct Recording {
 }
 
 /// redis-py 8.2.1.
-pub(crate) const REDIS_PY: Recording = Recording {
+pub const REDIS_PY: Recording = Recording {
     handshake: "*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n*5\r\n$6\r\nCLIENT\r\n$19\r\n\
         MAINT_NOTIFICATIONS\r\n$2\r\nON\r\n$20\r\nmoving-endpoint-type\r\n$11\r\n\
         internal-ip\r\n*4\r\n$6\r\nCLIENT\r\n$7\r\nSETINFO\r\n$8\r\nLIB-NAME\r\n$8\r\n\
@@ -38,7 +39,7 @@ pub(crate) const REDIS_PY: Recording = Recording {
 };
 
 /// node-redis 6.4.0.
-pub(crate) const NODE_REDIS: Recording = Recording {
+pub const NODE_REDIS: Recording = Recording {
     handshake: "*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n*4\r\n$6\r\nCLIENT\r\n$7\r\nSETINFO\r\n$7\r\n\
         LIB-VER\r\n$5\r\n6.4.0\r\n*4\r\n$6\r\nCLIENT\r\n$7\r\nSETINFO\r\n$8\r\n\
         LIB-NAME\r\n$10\r\nnode-redis\r\n*5\r\n$6\r\nCLIENT\r\n$19\r\n\
@@ -61,7 +62,7 @@ pub(crate) const NODE_REDIS: Recording = Recording {
 };
 
 /// ioredis 6.2.0.
-pub(crate) const IOREDIS: Recording = Recording {
+pub const IOREDIS: Recording = Recording {
     handshake: "*2\r\n$5\r\nhello\r\n$1\r\n3\r\n*4\r\n$6\r\nclient\r\n$7\r\nSETINFO\r\n$7\r\n\
         LIB-VER\r\n$5\r\n6.2.0\r\n*4\r\n$6\r\nclient\r\n$7\r\nSETINFO\r\n$8\r\n\
         LIB-NAME\r\n$7\r\nioredis\r\n*5\r\n$6\r\nclient\r\n$19\r\n\
@@ -85,15 +86,18 @@ pub(crate) const IOREDIS: Recording = Recording {
 
 impl Recording {
     /// Sends the session. After the handshake, the server must answer exactly what Redis did.
-    pub(crate) fn replay(&self, mut client: Client) {
-        client.send_raw(self.handshake.as_bytes()).unwrap();
-        let greeting = client.receive().unwrap();
+    pub fn replay(&self, mut client: Client) {
+        client.send_raw(self.handshake.as_bytes()).expect("the connection is open");
+        let greeting = client.receive().expect("the connection is open");
         let Reply::Map(fields) = &greeting else { panic!("{greeting:?}") };
         assert!(fields.contains(&(Reply::bulk("proto"), Reply::Integer(3))), "{fields:?}");
         for word in self.errors {
-            assert_eq!(client.receive().unwrap().error_word(), *word);
+            assert_eq!(client.receive().expect("the connection is open").error_word(), *word);
         }
-        client.send_raw(self.requests.as_bytes()).unwrap();
-        assert_eq!(client.receive_raw(self.replies.len()).unwrap(), self.replies);
+        client.send_raw(self.requests.as_bytes()).expect("the connection is open");
+        assert_eq!(
+            client.receive_raw(self.replies.len()).expect("the connection is open"),
+            self.replies
+        );
     }
 }

@@ -4,23 +4,29 @@
 //! The packets leave through the back socket, to which `b` replies. Packets from `a` to `b`
 //! therefore enter at the front of (a, b) if `a` dialled, and at the back of (b, a) if `b` did.
 //!
+//! Each socket has a blocking thread, which stays cheap in an unoptimized build.
+//!
 //! # Invariants
 //!
 //! - A packet is never modified, and is forwarded at most twice, only to its destination.
 //! - The number of delayed packets is limited.
 //! - A link without a rule forwards immediately and in order.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr};
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
-use tokio::net::UdpSocket;
-use tokio::runtime::{Builder, Runtime};
-
-use crate::preset::Edge;
 use crate::rng::Rng;
+
+/// A directed link, as the indexes of its sender and its receiver.
+pub type Edge = (usize, usize);
 
 /// The maximum delayed packets per direction. Further packets are dropped.
 const WAITING_MAX: usize = 4096;
@@ -28,23 +34,30 @@ const WAITING_MAX: usize = 4096;
 const PACKET_BYTES_MAX: usize = 65_536;
 /// The pause after a socket error, which is caused by an earlier packet.
 const ERROR_PAUSE: Duration = Duration::from_millis(1);
+/// How often an idle thread checks whether the proxy was dropped.
+const IDLE_CHECK: Duration = Duration::from_millis(500);
 
 /// The faults on one direction of a link. Probabilities are per thousand.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Rule {
-    pub(crate) cut: bool,
-    pub(crate) loss: u64,
-    pub(crate) duplicate: u64,
+pub struct Rule {
+    /// Whether every packet is dropped.
+    pub cut: bool,
+    /// The probability of dropping a packet.
+    pub loss: u64,
+    /// The probability of sending a packet twice.
+    pub duplicate: u64,
     /// The probability of holding a packet until later ones have passed.
-    pub(crate) reorder: u64,
-    pub(crate) delay: Duration,
+    pub reorder: u64,
+    /// The delay of every packet.
+    pub delay: Duration,
     /// The maximum random addition to `delay`.
-    pub(crate) jitter: Duration,
+    pub jitter: Duration,
 }
 
 impl Rule {
     /// Combines two rules, taking the worse of each field.
-    pub(crate) fn and(self, other: Self) -> Self {
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
         Self {
             cut: self.cut || other.cut,
             loss: self.loss.max(other.loss),
@@ -61,15 +74,21 @@ const REORDER_HOLD: (u64, u64) = (2_000, 30_000);
 
 /// Packet counts, by treatment.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Tally {
-    pub(crate) forwarded: u64,
-    pub(crate) cut: u64,
-    pub(crate) lost: u64,
-    pub(crate) duplicated: u64,
-    pub(crate) reordered: u64,
-    pub(crate) delayed: u64,
+pub struct Tally {
+    /// Sent to their destination.
+    pub forwarded: u64,
+    /// Dropped on a cut link.
+    pub cut: u64,
+    /// Dropped at random.
+    pub lost: u64,
+    /// Sent twice.
+    pub duplicated: u64,
+    /// Held so that later ones could pass.
+    pub reordered: u64,
+    /// Held for any reason.
+    pub delayed: u64,
     /// Dropped because the delay queue was full.
-    pub(crate) overflowed: u64,
+    pub overflowed: u64,
 }
 
 #[derive(Debug, Default)]
@@ -95,94 +114,119 @@ struct Link {
 
 /// The addresses of one ordered pair of replicas.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pair {
+pub struct Pair {
     /// The address at which the first replica dials the second.
-    pub(crate) front: SocketAddr,
+    pub front: SocketAddr,
     /// The source address that the second replica sees.
-    pub(crate) back: SocketAddr,
+    pub back: SocketAddr,
 }
 
 /// The running proxy.
 #[derive(Debug)]
-pub(crate) struct Proxy {
+pub struct Proxy {
     nodes: usize,
     links: Vec<Arc<Link>>,
     pairs: Vec<Option<Pair>>,
-    runtime: Option<Runtime>,
+    delayed_tx: Sender<Delayed>,
+    is_stopped: Arc<AtomicBool>,
 }
 
 impl Proxy {
     /// Starts a proxy for replicas that listen at `listens`. `sides[i]` is the proxy's IP address
     /// as seen from replica `i`. The OS picks the ports.
-    pub(crate) fn start(listens: &[SocketAddr], sides: &[IpAddr], seed: u64) -> io::Result<Self> {
-        let nodes = listens.len();
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let links: Vec<_> = (0..nodes * nodes).map(|_| Arc::new(Link::default())).collect();
-        let mut pairs = vec![None; nodes * nodes];
-        let inside = runtime.enter();
-        for (from, to) in edges(nodes) {
-            let front = Arc::new(bind(sides[from])?);
-            let back = Arc::new(bind(sides[to])?);
-            pairs[from * nodes + to] =
+    pub fn start(listens: &[SocketAddr], sides: &[IpAddr], seed: u64) -> io::Result<Self> {
+        let mut proxy = Self::new(listens.len());
+        for (from, to) in edges(proxy.nodes) {
+            let index = from * proxy.nodes + to;
+            let front = bind(sides[from])?;
+            let back = bind(sides[to])?;
+            proxy.pairs[index] =
                 Some(Pair { front: front.local_addr()?, back: back.local_addr()? });
-            let ahead = Route {
-                inlet: Arc::clone(&front),
-                outlet: Arc::clone(&back),
-                source: listens[from],
-                target: listens[to],
-                link: Arc::clone(&links[from * nodes + to]),
-            };
-            let reply = Route {
-                inlet: back,
-                outlet: front,
-                source: listens[to],
-                target: listens[from],
-                link: Arc::clone(&links[to * nodes + from]),
-            };
-            let purpose = 1000 + (from * nodes + to) as u64 * 2;
-            tokio::spawn(pump(vec![ahead], Rng::new(seed, purpose)));
-            tokio::spawn(pump(vec![reply], Rng::new(seed, purpose + 1)));
+
+            let request = proxy.route(listens, from, to, &back);
+            let reply = proxy.route(listens, to, from, &front);
+            let purpose = 1000 + index as u64 * 2;
+            proxy.forward(front, vec![request], Rng::new(seed, purpose));
+            proxy.forward(back, vec![reply], Rng::new(seed, purpose + 1));
         }
-        drop(inside);
-        Ok(Self { nodes, links, pairs, runtime: Some(runtime) })
+        Ok(proxy)
     }
 
     /// Starts a proxy for hosts that all know each other by the same addresses, and returns those.
     /// A packet for `b` from `a` enters at the socket of `b` and leaves through that of `a`.
-    pub(crate) fn start_shared(
+    pub fn start_shared(
         listens: &[SocketAddr],
         side: IpAddr,
         seed: u64,
     ) -> io::Result<(Self, Vec<SocketAddr>)> {
-        let nodes = listens.len();
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let links: Vec<_> = (0..nodes * nodes).map(|_| Arc::new(Link::default())).collect();
-        let inside = runtime.enter();
-        let sockets =
-            (0..nodes).map(|_| bind(side).map(Arc::new)).collect::<io::Result<Vec<_>>>()?;
-        for to in 0..nodes {
+        let proxy = Self::new(listens.len());
+        let sockets = listens.iter().map(|_| bind(side)).collect::<io::Result<Vec<_>>>()?;
+
+        for (to, inlet) in sockets.iter().enumerate() {
             // A host also dials itself, to find out which of the peers it is.
-            let route = |from: usize| Route {
-                inlet: Arc::clone(&sockets[to]),
-                outlet: Arc::clone(&sockets[from]),
-                source: listens[from],
-                target: listens[to],
-                link: Arc::clone(&links[from * nodes + to]),
-            };
-            tokio::spawn(pump((0..nodes).map(route).collect(), Rng::new(seed, 1000 + to as u64)));
+            let routes =
+                (0..proxy.nodes).map(|from| proxy.route(listens, from, to, &sockets[from]));
+            proxy.forward(Arc::clone(inlet), routes.collect(), Rng::new(seed, 1000 + to as u64));
         }
-        drop(inside);
+
         let fronts = sockets.iter().map(|socket| socket.local_addr()).collect::<io::Result<_>>()?;
-        Ok((Self { nodes, links, pairs: Vec::new(), runtime: Some(runtime) }, fronts))
+        Ok((proxy, fronts))
+    }
+
+    fn new(nodes: usize) -> Self {
+        let (delayed_tx, delayed_rx) = mpsc::channel();
+        thread::spawn(move || send_when_due(&delayed_rx));
+
+        Self {
+            nodes,
+            links: (0..nodes * nodes).map(|_| Arc::default()).collect(),
+            pairs: vec![None; nodes * nodes],
+            delayed_tx,
+            is_stopped: Arc::default(),
+        }
+    }
+
+    fn route(
+        &self,
+        listens: &[SocketAddr],
+        from: usize,
+        to: usize,
+        outlet: &Arc<UdpSocket>,
+    ) -> Route {
+        Route {
+            outlet: Arc::clone(outlet),
+            source: listens[from],
+            target: listens[to],
+            link: Arc::clone(&self.links[from * self.nodes + to]),
+        }
+    }
+
+    /// Starts a thread that forwards the packets that arrive at `inlet`.
+    fn forward(&self, inlet: Arc<UdpSocket>, routes: Vec<Route>, mut rng: Rng) {
+        let is_stopped = Arc::clone(&self.is_stopped);
+        let delayed_tx = self.delayed_tx.clone();
+
+        thread::spawn(move || {
+            let mut buffer = vec![0; PACKET_BYTES_MAX];
+            while !is_stopped.load(Ordering::Relaxed) {
+                let Ok((length, source)) = inlet.recv_from(&mut buffer) else {
+                    thread::sleep(ERROR_PAUSE);
+                    continue;
+                };
+                if let Some(route) = routes.iter().find(|route| route.source == source) {
+                    route.treat(&buffer[..length], &mut rng, &delayed_tx);
+                }
+            }
+        });
     }
 
     /// Returns the addresses used when `from` dials `to`.
-    pub(crate) fn pair(&self, from: usize, to: usize) -> Pair {
+    pub fn pair(&self, from: usize, to: usize) -> Pair {
         self.pairs[from * self.nodes + to].expect("every two replicas have a proxy")
     }
 
     /// Changes the rule of one direction.
-    pub(crate) fn change(&self, (from, to): Edge, change: impl FnOnce(&mut Rule)) {
+    pub fn change(&self, (from, to): Edge, change: impl FnOnce(&mut Rule)) {
         let link = &self.links[from * self.nodes + to];
         let mut rule = link.rule.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut rule);
@@ -190,14 +234,14 @@ impl Proxy {
     }
 
     /// Removes all rules.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         for edge in edges(self.nodes) {
             self.change(edge, |rule| *rule = Rule::default());
         }
     }
 
     /// Returns the packet counts over all links.
-    pub(crate) fn tally(&self) -> Tally {
+    pub fn tally(&self) -> Tally {
         let mut tally = Tally::default();
         for link in &self.links {
             let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -215,28 +259,25 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
+        self.is_stopped.store(true, Ordering::Relaxed);
     }
 }
 
 /// Returns every directed link among `nodes` replicas.
-pub(crate) fn edges(nodes: usize) -> impl Iterator<Item = Edge> {
+pub fn edges(nodes: usize) -> impl Iterator<Item = Edge> {
     let all = (0..nodes).flat_map(move |from| (0..nodes).map(move |to| (from, to)));
     all.filter(|(from, to)| from != to)
 }
 
-fn bind(side: IpAddr) -> io::Result<UdpSocket> {
-    let socket = std::net::UdpSocket::bind((side, 0))?;
-    socket.set_nonblocking(true)?;
-    UdpSocket::from_std(socket)
+fn bind(side: IpAddr) -> io::Result<Arc<UdpSocket>> {
+    let socket = UdpSocket::bind((side, 0))?;
+    socket.set_read_timeout(Some(IDLE_CHECK))?;
+    Ok(Arc::new(socket))
 }
 
 /// One path through the proxy.
 #[derive(Clone, Debug)]
 struct Route {
-    inlet: Arc<UdpSocket>,
     outlet: Arc<UdpSocket>,
     /// Packets from any other address are ignored.
     source: SocketAddr,
@@ -244,23 +285,36 @@ struct Route {
     link: Arc<Link>,
 }
 
-/// Forwards the packets of routes that share one inlet.
-async fn pump(routes: Vec<Route>, mut rng: Rng) {
-    let mut buffer = vec![0; PACKET_BYTES_MAX];
-    loop {
-        match routes[0].inlet.recv_from(&mut buffer).await {
-            Ok((length, source)) => {
-                if let Some(route) = routes.iter().find(|route| route.source == source) {
-                    route.treat(&buffer[..length], &mut rng);
-                }
-            }
-            Err(_) => tokio::time::sleep(ERROR_PAUSE).await,
+/// A packet that waits to be sent.
+struct Delayed {
+    due: Instant,
+    route: Route,
+    packet: Vec<u8>,
+}
+
+/// Sends each delayed packet at its time, until the proxy and its other threads are gone.
+fn send_when_due(delayed_rx: &Receiver<Delayed>) {
+    let mut waiting = BTreeMap::<(Instant, u64), Delayed>::new();
+    for sequence in 0..u64::MAX {
+        while let Some(first) = waiting.first_entry()
+            && first.get().due <= Instant::now()
+        {
+            let Delayed { route, packet, .. } = first.remove();
+            route.link.waiting.fetch_sub(1, Ordering::Relaxed);
+            route.send(&packet);
+        }
+
+        let time_left = |first: &Delayed| first.due.saturating_duration_since(Instant::now());
+        match delayed_rx.recv_timeout(waiting.values().next().map_or(IDLE_CHECK, time_left)) {
+            Ok(delayed) => drop(waiting.insert((delayed.due, sequence), delayed)),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
         }
     }
 }
 
 impl Route {
-    fn treat(&self, packet: &[u8], rng: &mut Rng) {
+    fn treat(&self, packet: &[u8], rng: &mut Rng, delayed_tx: &Sender<Delayed>) {
         if !self.link.ruled.load(Ordering::Relaxed) {
             self.send(packet);
             return;
@@ -288,18 +342,18 @@ impl Route {
                 counters.reordered.fetch_add(1, Ordering::Relaxed);
                 hold += Duration::from_micros(rng.within(REORDER_HOLD.0, REORDER_HOLD.1));
             }
-            self.send_after(packet, hold);
+            self.send_after(packet, hold, delayed_tx);
         }
     }
 
     fn send(&self, packet: &[u8]) {
         // A full socket buffer loses the packet, as any network may.
-        if self.outlet.try_send_to(packet, self.target).is_ok() {
+        if self.outlet.send_to(packet, self.target).is_ok() {
             self.link.counters.forwarded.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn send_after(&self, packet: &[u8], hold: Duration) {
+    fn send_after(&self, packet: &[u8], hold: Duration, delayed_tx: &Sender<Delayed>) {
         if hold.is_zero() {
             self.send(packet);
             return;
@@ -311,11 +365,9 @@ impl Route {
             return;
         }
         counters.delayed.fetch_add(1, Ordering::Relaxed);
-        let (route, packet) = (self.clone(), packet.to_vec());
-        tokio::spawn(async move {
-            tokio::time::sleep(hold).await;
-            route.link.waiting.fetch_sub(1, Ordering::Relaxed);
-            route.send(&packet);
-        });
+
+        let due = Instant::now() + hold;
+        let delayed = Delayed { due, route: self.clone(), packet: packet.to_vec() };
+        delayed_tx.send(delayed).expect("the receiver outlives all senders");
     }
 }

@@ -1,0 +1,23 @@
+//! What the tests and tools share: child processes, polling, ports, test data and a UDP proxy.
+//!
+//! It needs a Unix system, but nothing that only Linux has. A function that returns no `Result`
+//! panics on failure, which fails the calling test.
+
+pub mod browser;
+mod data;
+mod poll;
+mod ports;
+mod process;
+mod programs;
+pub mod proxy;
+pub mod recordings;
+mod rng;
+
+pub use crate::data::{should_regenerate, unpack};
+pub use crate::poll::{
+    PATIENCE, eventually, eventually_within, retry_within, until_within, wait_for, wait_for_within,
+};
+pub use crate::ports::{PEER_PORT_OFFSET, free_address, free_ports};
+pub use crate::process::{Process, send_signal};
+pub use crate::programs::{built, cargo_build, command, find_program, in_child_process};
+pub use crate::rng::Rng;

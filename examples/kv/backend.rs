@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-pub(crate) use resp_server::failure::Failure;
+pub use resp_server::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use crate::command::InfoSection;
@@ -11,13 +11,13 @@ use crate::store::{Op, Outcome, Read};
 /// The result of a group of operations. `outcomes` covers a prefix, non-empty unless the group was
 /// empty. `rest` was not executed because the outcomes grew too large for one reply.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Executed<T> {
-    pub(crate) outcomes: Vec<Outcome>,
-    pub(crate) rest: Vec<T>,
+pub struct Executed<T> {
+    pub outcomes: Vec<Outcome>,
+    pub rest: Vec<T>,
 }
 
 /// The replicated map, as seen by a connection.
-pub(crate) trait Backend: Clone + Send + Sync + 'static {
+pub trait Backend: Clone + Send + Sync + 'static {
     /// Executes operations in order, without interleaving others.
     fn execute(&self, ops: Vec<Op>) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send;
 

@@ -32,13 +32,13 @@ The first word of an error reply tells the client what happened to its command:
 
 docs/kv.md lists the Redis commands and the limits.";
 
-pub(crate) const BASE_PORT_DEFAULT: u16 = 7000;
+pub const BASE_PORT_DEFAULT: u16 = 7000;
 
 /// Peer ports start 100 above the client ports, and the last replica's must fit in 16 bits.
 const BASE_PORT_MAX: u16 = u16::MAX - 100 - REPLICAS_MAX;
 
 /// The host of replicas that run on this machine.
-pub(crate) const LOOPBACK: &str = "127.0.0.1";
+pub const LOOPBACK: &str = "127.0.0.1";
 
 /// A replicated key-value server that speaks the Redis protocol
 ///
@@ -54,7 +54,7 @@ struct Cli {
 
 /// A parsed command line.
 #[derive(Clone, Debug, Eq, PartialEq, Subcommand)]
-pub(crate) enum Invocation {
+pub enum Invocation {
     /// The help or version text to print.
     #[command(skip)]
     Print(String),
@@ -88,168 +88,168 @@ pub(crate) enum Invocation {
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
-pub(crate) struct DemoOptions {
+pub struct DemoOptions {
     /// Directory that holds the three replicas
     #[arg(long, value_name = "DIR", default_value = "kv-data")]
-    pub(crate) data: PathBuf,
+    pub data: PathBuf,
     /// Clients connect on ports P+1 to P+3. Stored on the first start [default: 7000]
     #[arg(long, value_name = "P", value_parser = up_to(BASE_PORT_MAX))]
-    pub(crate) base_port: Option<u16>,
+    pub base_port: Option<u16>,
     #[command(flatten)]
-    pub(crate) run: RunOptions,
+    pub run: RunOptions,
     /// Transport between replicas: as for `kv serve`, or `memory` for no sockets
     #[arg(long, value_name = "LIST", default_value = "quic", value_parser = demo_transport)]
-    pub(crate) transport: Carriers,
+    pub transport: Carriers,
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
-pub(crate) struct RunOptions {
+pub struct RunOptions {
     /// Consistency of read-only commands: `linearizable`, `quorum` or `stale:MS`
     ///
     /// `linearizable` sees every acknowledged write. `quorum` does too, but asks a quorum instead of
     /// the leader. `stale:MS` saves that round trip and may miss the last MS milliseconds of writes.
     #[arg(long, value_name = "MODE", default_value = "linearizable", value_parser = reads)]
-    pub(crate) reads: Consistency,
+    pub reads: Consistency,
     /// Write a snapshot and trim the log after N MiB of log (1 to 65536)
     ///
     /// If the last snapshot is larger than N MiB, its size is used instead.
     #[arg(long, value_name = "N", default_value_t = SNAPSHOT_MIB_DEFAULT, value_parser = mib())]
-    pub(crate) snapshot_mib: u64,
+    pub snapshot_mib: u64,
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
-pub(crate) struct NodeOptions {
+pub struct NodeOptions {
     /// The replica's directory, created if it is missing
     #[arg(long, value_name = "DIR")]
-    pub(crate) dir: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
     /// Listen for peers at this address, on UDP unless `PAXOS_TRANSPORT=tcp`
     /// [default: all interfaces, at the port of --peers]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) listen: Option<String>,
+    pub listen: Option<String>,
     /// Listen for Redis clients, which are not authenticated [default: as last time, or
     /// 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) clients: Option<String>,
+    pub clients: Option<String>,
     /// Serve /readyz, /livez and /metrics over HTTP, without authentication
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) status: Option<String>,
+    pub status: Option<String>,
     /// The peer addresses of the replicas that found the cluster, or of some that are members
     #[arg(long, value_name = "HOST:PORT,...", value_parser = addresses)]
-    pub(crate) peers: Option<Hosts>,
+    pub peers: Option<Hosts>,
     /// The address at which peers reach this replica, if it is neither in --peers nor --listen
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) advertise: Option<String>,
+    pub advertise: Option<String>,
     #[command(flatten)]
-    pub(crate) run: RunOptions,
+    pub run: RunOptions,
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
-pub(crate) struct InitOptions {
+pub struct InitOptions {
     /// Where to create DIR/1 to DIR/N, each with a config.toml, a key and a log
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// Number of replicas, all on this machine (1 to 9)
     #[arg(long, value_name = "N", value_parser = up_to(REPLICAS_MAX))]
     #[arg(required_unless_present = "hosts", conflicts_with = "hosts")]
-    pub(crate) replicas: Option<u16>,
+    pub replicas: Option<u16>,
     /// Name or address at which peers reach each replica. Copy DIR/i to host i and nowhere else
     #[arg(long, value_name = "HOST,...", value_parser = hosts)]
-    pub(crate) hosts: Option<Hosts>,
+    pub hosts: Option<Hosts>,
     /// Replica i listens for clients on loopback port P+i, and for peers on port P+100+i
     #[arg(long, value_name = "P", default_value_t = BASE_PORT_DEFAULT)]
     #[arg(value_parser = up_to(BASE_PORT_MAX))]
-    pub(crate) base_port: u16,
+    pub base_port: u16,
     /// Enable leader leases of MS milliseconds (200 to 500)
     ///
     /// Voters elect no other leader during a lease, so the leader serves linearizable reads without
     /// contacting them. Clocks must drift by at most 10% and never stop.
     #[arg(long, value_name = "MS", value_parser = lease)]
-    pub(crate) lease: Option<Duration>,
+    pub lease: Option<Duration>,
     /// Bootstrap from a backup written by `paxosctl export`
     ///
     /// The new cluster has the old one's keys and values. The old cluster's client sessions end.
     #[arg(long, value_name = "FILE")]
-    pub(crate) from: Option<PathBuf>,
+    pub from: Option<PathBuf>,
 }
 
 impl InitOptions {
     /// Returns the host of each replica, in id order.
-    pub(crate) fn hosts(&self) -> Hosts {
+    pub fn hosts(&self) -> Hosts {
         let local = || vec![LOOPBACK.to_owned(); self.replicas.unwrap_or_default().into()];
         self.hosts.clone().unwrap_or_else(local)
     }
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
-pub(crate) struct ServeOptions {
+pub struct ServeOptions {
     /// The replica's directory, such as DIR/1 after `kv init DIR`
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     #[command(flatten)]
-    pub(crate) run: RunOptions,
+    pub run: RunOptions,
     /// Limit writing, sending and fetching snapshots to N MiB per second (1 to 65536)
     #[arg(long, value_name = "N", default_value_t = SNAPSHOT_RATE_DEFAULT, value_parser = mib())]
-    pub(crate) snapshot_rate: u64,
+    pub snapshot_rate: u64,
     /// Transport between replicas: `quic`, `tcp` (TLS, same keys) or `tcp-plain` (no authentication
     /// or encryption)
     ///
     /// Given a comma-separated list, the replica dials with the first and listens on all. To move a
     /// running cluster from TCP to QUIC, do rolling restarts with `tcp,quic`, `quic,tcp` and `quic`.
     #[arg(long, value_name = "LIST", default_value = "quic", value_parser = transport)]
-    pub(crate) transport: Carriers,
+    pub transport: Carriers,
     /// Admin socket for `paxosctl`, instead of DIR/admin.sock (a socket path is limited to about 100
     /// bytes)
     #[arg(long, value_name = "PATH")]
-    pub(crate) admin: Option<PathBuf>,
+    pub admin: Option<PathBuf>,
     /// Write the replica's messages, writes and values to FILE, one JSON object per line
     #[arg(long, value_name = "FILE")]
-    pub(crate) trace_out: Option<PathBuf>,
+    pub trace_out: Option<PathBuf>,
     /// Worker threads for clients, peers and commands (1 to 64) [default: one per CPU]
     ///
     /// One thread gives a single client the lowest latency, but slow commands then delay heartbeats.
     #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::from(THREADS))]
-    pub(crate) threads: Option<usize>,
+    pub threads: Option<usize>,
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
-pub(crate) struct JoinOptions {
+pub struct JoinOptions {
     /// The directory to create
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// Source of the current membership: the directory of a running replica or cluster, or a file with
     /// the output of `paxosctl members --json`
     #[arg(long, value_name = "NODE")]
-    pub(crate) of: PathBuf,
+    pub of: PathBuf,
     /// Id of the new replica. Ids above 9 need --clients and --listen
     #[arg(long, value_name = "N", value_parser = replica)]
-    pub(crate) replica: ReplicaId,
+    pub replica: ReplicaId,
     /// Listen for clients on port P+N and for peers on port P+100+N
     #[arg(long, value_name = "P", default_value_t = BASE_PORT_DEFAULT)]
     #[arg(value_parser = up_to(BASE_PORT_MAX))]
-    pub(crate) base_port: u16,
+    pub base_port: u16,
     /// Client address, instead of the one derived from the base port
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) clients: Option<String>,
+    pub clients: Option<String>,
     /// Peer address, instead of the one derived from the base port
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) listen: Option<String>,
+    pub listen: Option<String>,
     /// Id of the voter that the new replica replaces
     #[arg(long = "replace", value_name = "OLD", value_parser = replica)]
-    pub(crate) replaces: Option<ReplicaId>,
+    pub replaces: Option<ReplicaId>,
 }
 
 /// Peer transports: the first is dialled and all are listened on. Empty for in-process links.
 ///
 /// The alias makes `clap` parse the list as one value, and not as a repeated option.
-pub(crate) type Carriers = Vec<Carrier>;
+pub type Carriers = Vec<Carrier>;
 
 /// One host per replica. An alias for the same reason as [`Carriers`].
-pub(crate) type Hosts = Vec<String>;
+pub type Hosts = Vec<String>;
 
 /// Snapshot frequency and rate limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct SnapshotPolicy {
+pub struct SnapshotPolicy {
     /// MiB of log between snapshots.
-    pub(crate) every_mib: u64,
+    pub every_mib: u64,
     /// Rate limit, applied separately to writing, sending and receiving.
-    pub(crate) mib_per_second: u64,
+    pub mib_per_second: u64,
 }
 
 impl Default for SnapshotPolicy {
@@ -259,7 +259,7 @@ impl Default for SnapshotPolicy {
 }
 
 /// Parses the arguments that follow the program name. The error is one line.
-pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
+pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
     let mut arguments: Vec<_> = arguments.into_iter().collect();
     // `help` works wherever `--help` does.
     if let Some(at) = usage::positionals(&arguments).into_iter().find(|&at| arguments[at] == "help")

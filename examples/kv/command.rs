@@ -14,7 +14,7 @@ use crate::store::{Condition, Op, Outcome, Read, Refusal, Write};
 
 /// A parsed request.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Request {
+pub enum Request {
     /// A command that a transaction can queue. It has an operation on the map exactly if its reply
     /// is [`Deferred::Outcome`].
     Command(Option<Op>, Deferred),
@@ -29,7 +29,7 @@ pub(crate) enum Request {
 
 impl Request {
     /// Returns a request that is answered with a fixed reply.
-    pub(crate) fn ready(reply: Reply) -> Self {
+    pub fn ready(reply: Reply) -> Self {
         Self::Command(None, Deferred::Ready(reply))
     }
 }
@@ -50,7 +50,7 @@ impl From<Builtin> for Request {
 
 /// A reply that is produced when the replies before it have been written.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Deferred {
+pub enum Deferred {
     /// The outcome of the next operation.
     Outcome(Shape),
     Ready(Reply),
@@ -61,7 +61,7 @@ pub(crate) enum Deferred {
 /// How an outcome becomes a reply. Several Redis commands share one replicated operation and differ
 /// only in this, so they need no new command in the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Shape {
+pub enum Shape {
     Plain,
     /// 1 if the write was done, else 0.
     Flag,
@@ -74,7 +74,7 @@ pub(crate) enum Shape {
 }
 
 impl Shape {
-    pub(crate) fn reply(self, outcome: Outcome) -> Reply {
+    pub fn reply(self, outcome: Outcome) -> Reply {
         let bulk = |value: Option<Bytes>| value.map_or(Reply::Nil, Reply::Bulk);
         match (self, outcome) {
             (_, Outcome::Refused(why)) => Reply::Error(refusal(why)),
@@ -96,7 +96,7 @@ impl Shape {
 
 /// A section of `INFO`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum InfoSection {
+pub enum InfoSection {
     All,
     Server,
     Clients,
@@ -111,7 +111,7 @@ pub(crate) enum InfoSection {
 type Shaped = (Op, Shape);
 
 /// Parses a request, taking its arguments.
-pub(crate) fn parse(arguments: &mut [Bytes]) -> Request {
+pub fn parse(arguments: &mut [Bytes]) -> Request {
     let mut upper = [0; NAME_MAX];
     let name = uppercase(&arguments[0], &mut upper);
     dispatch(name, arguments).unwrap_or_else(|error| Request::ready(Reply::Error(error)))

@@ -23,7 +23,7 @@ use crate::store::Outcome;
 use crate::transaction::Transaction;
 
 /// Serves the clients of a replica until `closing` becomes true.
-pub(crate) async fn serve<B: Backend>(
+pub async fn serve<B: Backend>(
     listener: TcpListener,
     backend: B,
     shared: Arc<Shared>,

@@ -23,7 +23,7 @@ const ENTRY_HEAD_LEN: usize = 8;
 const PIECE_BYTES: usize = 128 << 10;
 
 /// Encodes a map and its write count as a sequence of chunks.
-pub(crate) fn write(map: Map, writes: u64) -> impl Iterator<Item = Bytes> + Send {
+pub fn write(map: Map, writes: u64) -> impl Iterator<Item = Bytes> + Send {
     let mut head = BytesMut::with_capacity(HEAD_LEN);
     head.put_slice(&MAGIC);
     head.put_u64_le(writes);
@@ -47,7 +47,7 @@ pub(crate) fn write(map: Map, writes: u64) -> impl Iterator<Item = Bytes> + Send
 
 /// An incremental decoder of an image.
 #[derive(Debug, Default)]
-pub(crate) struct Reader {
+pub struct Reader {
     rest: BytesMut,
     /// The write count and key count, once the header is read.
     head: Option<(u64, u64)>,
@@ -60,11 +60,7 @@ fn invalid(what: &str) -> io::Error {
 
 impl Reader {
     /// Consumes a chunk and passes every complete entry to `each`.
-    pub(crate) fn take(
-        &mut self,
-        piece: &[u8],
-        mut each: impl FnMut(Bytes, Bytes),
-    ) -> io::Result<()> {
+    pub fn take(&mut self, piece: &[u8], mut each: impl FnMut(Bytes, Bytes)) -> io::Result<()> {
         self.rest.extend_from_slice(piece);
         if self.head.is_none() && self.rest.len() >= HEAD_LEN {
             let mut magic = [0; 8];
@@ -95,7 +91,7 @@ impl Reader {
     }
 
     /// Returns the write count, or an error if the image is incomplete.
-    pub(crate) fn finish(self) -> io::Result<u64> {
+    pub fn finish(self) -> io::Result<u64> {
         match self.head {
             Some((writes, keys)) if keys == self.read && self.rest.is_empty() => Ok(writes),
             Some(_) => Err(invalid("the entries do not match the key count in the header")),

@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
+use kv_server::command::InfoSection;
 use paxos::{DiskSpace, Health, Metrics, NodeStatus, Slot, SnapshotStatus};
 use resp_server::info::Section;
 use resp_server::server::Shared;
 use tokio::runtime::Handle;
 
-use crate::command::InfoSection;
 use crate::machine::Summary;
 use crate::memory;
 

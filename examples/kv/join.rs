@@ -9,11 +9,11 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kv_server::cli::JoinOptions;
 use paxos::admin::{Answer, MembersReport, Request};
 use paxos::core::codec::decode_membership;
 use paxos::{Change, Format, KeyPin, Member, Membership, format_pin};
 
-use crate::cli::JoinOptions;
 use crate::setup::{cannot, clients_of, generate_key, listen_of, stage, write_home};
 
 /// A node that does not answer within this time is treated as down.

@@ -4,21 +4,21 @@
 
 use std::ops::RangeInclusive;
 
-pub(crate) use resp_server::limits::*;
+pub use resp_server::limits::*;
 
 /// Maximum size of a log batch: the largest group plus encoding overhead.
-pub(crate) const BATCH_BYTES_MAX: usize = 2 << 20;
+pub const BATCH_BYTES_MAX: usize = 2 << 20;
 /// Once a group's replies hold this many value bytes, its remaining commands form a new group.
-pub(crate) const REPLY_BYTES_SOFT: usize = 1 << 20;
+pub const REPLY_BYTES_SOFT: usize = 1 << 20;
 /// Maximum size of one reply. A larger `MGET` is rejected.
-pub(crate) const REPLY_BYTES_MAX: usize = 1 << 20;
+pub const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of replicas for `kv init`. More would be neither faster nor safer.
-pub(crate) const REPLICAS_MAX: u16 = 9;
+pub const REPLICAS_MAX: u16 = 9;
 /// Allowed lease durations: from twice the renewal interval up to the election timeout.
-pub(crate) const LEASE_MILLIS: RangeInclusive<u64> = 200..=500;
+pub const LEASE_MILLIS: RangeInclusive<u64> = 200..=500;
 /// Clock drift that leases tolerate, in parts per million. It exceeds the slew rate of time
 /// daemons.
-pub(crate) const LEASE_DRIFT_PPM: u32 = 100_000;
+pub const LEASE_DRIFT_PPM: u32 = 100_000;
 
 // The encoding adds at most 16 bytes to each argument: less than its framing in a request.
 const _: () = assert!(
@@ -27,11 +27,11 @@ const _: () = assert!(
 );
 
 /// Allowed worker thread counts. More threads would only contend.
-pub(crate) const THREADS: RangeInclusive<u64> = 1..=64;
+pub const THREADS: RangeInclusive<u64> = 1..=64;
 
 /// Allowed values of `--snapshot-mib` and `--snapshot-rate`.
-pub(crate) const SNAPSHOT_MIB: RangeInclusive<u64> = 1..=65_536;
+pub const SNAPSHOT_MIB: RangeInclusive<u64> = 1..=65_536;
 /// Default MiB of log between snapshots.
-pub(crate) const SNAPSHOT_MIB_DEFAULT: u64 = 64;
+pub const SNAPSHOT_MIB_DEFAULT: u64 = 64;
 /// Default snapshot rate limit in MiB per second. It leaves disk and network bandwidth for the log.
-pub(crate) const SNAPSHOT_RATE_DEFAULT: u64 = 64;
+pub const SNAPSHOT_RATE_DEFAULT: u64 = 64;

@@ -8,12 +8,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::stream::{self, StreamExt};
+use kv_server::backend::Executed;
+use kv_server::image::Reader;
+use kv_server::store::{Op, Read, Store};
 use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
 use serde::{Deserialize, Serialize};
-
-use crate::backend::Executed;
-use crate::image::Reader;
-use crate::store::{Op, Read, Store};
 
 /// A command in the replicated log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -8,30 +8,23 @@
 //! a node stops by itself.
 
 mod admin;
-mod backend;
-mod cli;
-mod command;
 mod config;
-mod digest;
-mod group;
-mod handler;
-mod image;
 mod info;
 mod join;
-mod limits;
 mod machine;
-mod map;
 mod memory;
 mod replica;
 mod run;
 mod setup;
-mod store;
-mod transaction;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
+use kv_server::cli::{
+    self, BASE_PORT_DEFAULT, InitOptions, Invocation, JoinOptions, LOOPBACK, SnapshotPolicy,
+};
+use kv_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use paxos::backup::Backup;
 use paxos::storage::StagedDir;
 use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
@@ -42,12 +35,8 @@ use resp_server::log;
 use resp_server::signals::interrupted;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::{
-    BASE_PORT_DEFAULT, InitOptions, Invocation, JoinOptions, LOOPBACK, SnapshotPolicy,
-};
 use crate::config::Settings;
 use crate::join::JoinInstructions;
-use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::replica::{Prepared, Replica};
 use crate::setup::Plan;
 

@@ -15,8 +15,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::digest;
+use resp_server::digest;
 
 /// Groups in the root.
 const GROUPS: usize = 4096;
@@ -29,7 +28,7 @@ type Table = Vec<Entry>;
 type Group = [Arc<Table>; TABLES];
 
 #[derive(Clone, Debug)]
-pub(crate) struct Map {
+pub struct Map {
     root: Arc<Vec<Arc<Group>>>,
     len: usize,
 }
@@ -53,17 +52,18 @@ fn find(table: &Table, key: &[u8]) -> Result<usize, usize> {
 
 impl Map {
     /// Returns the number of keys.
-    pub(crate) fn len(&self) -> usize {
+    #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Bytes> {
+    pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
         let (group, table) = place(key);
         let table = &self.root[group][table];
         find(table, key).ok().map(|at| &table[at].1)
     }
 
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         self.get(key).is_some()
     }
 
@@ -74,7 +74,7 @@ impl Map {
     }
 
     /// Sets a key and returns its previous value. An existing entry keeps its key allocation.
-    pub(crate) fn insert(&mut self, key: &Bytes, value: Bytes) -> Option<Bytes> {
+    pub fn insert(&mut self, key: &Bytes, value: Bytes) -> Option<Bytes> {
         let table = self.table(key);
         match find(table, key) {
             Ok(at) => {
@@ -94,7 +94,7 @@ impl Map {
     }
 
     /// Removes a key and returns its value.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
+    pub fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
         // Avoid copying shared tables for a missing key.
         if !self.contains(key) {
             return None;
@@ -107,7 +107,7 @@ impl Map {
     }
 
     /// Drops the map one group at a time, yielding the CPU after each.
-    pub(crate) fn drop_gradually(self) {
+    pub fn drop_gradually(self) {
         for group in Arc::unwrap_or_clone(self.root) {
             drop(group);
             std::thread::yield_now();
@@ -117,7 +117,7 @@ impl Map {
     /// Iterates over all entries in an unspecified but deterministic order. Tables are released as
     /// they are visited, so that their memory is not freed in one burst that competes with the
     /// writer.
-    pub(crate) fn into_entries(self) -> impl Iterator<Item = (Bytes, Bytes)> + Send {
+    pub fn into_entries(self) -> impl Iterator<Item = (Bytes, Bytes)> + Send {
         let groups = std::iter::once(self.root).flat_map(Arc::unwrap_or_clone);
         groups.flat_map(Arc::unwrap_or_clone).flat_map(|table: Arc<Table>| {
             let entries = 0..table.len();

@@ -5,9 +5,9 @@
 
 use std::fs;
 
+use kv_server::limits::{BATCH_BYTES_MAX, BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use paxos::quic::Limits;
 
-use crate::limits::{BATCH_BYTES_MAX, BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::machine::Summary;
 use crate::replica::{node_options, protocol_config, wal_options};
 

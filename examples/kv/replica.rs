@@ -8,6 +8,11 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
+use kv_server::backend::{Backend, Executed, Failure};
+use kv_server::command::InfoSection;
+use kv_server::handler;
+use kv_server::limits::{BATCH_BYTES_MAX, CONNECTIONS_MAX};
+use kv_server::store::{Op, Read};
 use paxos::admin::AdminServing;
 use paxos::quic::{Identity, IdentityError, QuicError, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
@@ -25,14 +30,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::admin;
-use crate::backend::{Backend, Executed, Failure};
-use crate::command::InfoSection;
 use crate::config::Settings;
-use crate::handler;
 use crate::info;
-use crate::limits::{BATCH_BYTES_MAX, CONNECTIONS_MAX};
 use crate::machine::{Command, Machine, Published};
-use crate::store::{Op, Read};
 
 /// Returns log options with small segments, suitable for an example.
 pub(crate) fn wal_options() -> WalOptions {

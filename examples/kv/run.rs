@@ -2,6 +2,12 @@
 
 use std::sync::Arc;
 
+use kv_server::backend::{Backend, Executed, Failure};
+use kv_server::cli::NodeOptions;
+use kv_server::command::InfoSection;
+use kv_server::handler;
+use kv_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use kv_server::store::{Op, Read};
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
 use paxos::{Consistency, Settings};
@@ -14,14 +20,8 @@ use resp_server::signals::interrupted;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::backend::{Backend, Executed, Failure};
-use crate::cli::NodeOptions;
-use crate::command::InfoSection;
-use crate::handler;
-use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use crate::machine::{Command, Machine, Published};
 use crate::replica::{self, failure};
-use crate::store::{Op, Read};
 use crate::{info, memory};
 
 /// Runs the replica until a signal arrives or it stops by itself.

@@ -7,18 +7,18 @@
 //! - `digest` is the sum of the entries' hashes.
 
 use bytes::Bytes;
+use resp_server::digest;
 use resp_server::resp::parse_integer;
 use serde::{Deserialize, Serialize};
 
 use crate::backend::Executed;
-use crate::digest;
 use crate::image;
 use crate::limits::{REPLY_BYTES_MAX, REPLY_BYTES_SOFT, VALUE_BYTES_MAX};
 use crate::map::Map;
 
 /// A read-only operation.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Read {
+pub enum Read {
     Get(Bytes),
     Exists(Vec<Bytes>),
     StrLen(Bytes),
@@ -28,7 +28,7 @@ pub(crate) enum Read {
 
 /// The precondition of a `SET`.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Condition {
+pub enum Condition {
     Always,
     /// The key must not exist.
     Absent,
@@ -38,7 +38,7 @@ pub(crate) enum Condition {
 
 /// An operation that may change the map.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Write {
+pub enum Write {
     Set {
         key: Bytes,
         value: Bytes,
@@ -61,14 +61,14 @@ pub(crate) enum Write {
 
 /// One client command.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Op {
+pub enum Op {
     Read(Read),
     Write(Write),
 }
 
 /// The reason why an operation was refused. The map is unchanged.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// The value is not an integer.
     NotAnInteger,
     /// The result would overflow an `i64`.
@@ -81,7 +81,7 @@ pub(crate) enum Refusal {
 
 /// The result of one operation.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Done,
     Integer(i64),
     /// `None` if there is no value to return.
@@ -92,7 +92,7 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// Returns the total size of the values in this outcome.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match self {
             Self::Value(Some(value)) => value.len(),
             Self::Values(values) => values.iter().flatten().map(Bytes::len).sum(),
@@ -103,7 +103,7 @@ impl Outcome {
 
 /// The map, with its size and hash maintained incrementally.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Store {
+pub struct Store {
     values: Map,
     /// Total size of keys and values.
     bytes: u64,
@@ -116,7 +116,7 @@ pub(crate) struct Store {
 impl Store {
     /// Executes operations in order until their outcomes reach [`REPLY_BYTES_SOFT`], and returns
     /// the rest unexecuted.
-    pub(crate) fn execute(&mut self, ops: Vec<Op>) -> Executed<Op> {
+    pub fn execute(&mut self, ops: Vec<Op>) -> Executed<Op> {
         bounded(ops, |op| match op {
             Op::Read(read) => self.read(&read),
             Op::Write(write) => self.write(write),
@@ -124,42 +124,42 @@ impl Store {
     }
 
     /// Like [`Store::execute`], for read-only operations.
-    pub(crate) fn execute_reads(&self, reads: Vec<Read>) -> Executed<Read> {
+    pub fn execute_reads(&self, reads: Vec<Read>) -> Executed<Read> {
         bounded(reads, |read| self.read(&read))
     }
 
     /// Returns a snapshot of the current contents, in chunks. Later writes do not affect it.
-    pub(crate) fn image(&self) -> impl Iterator<Item = Bytes> + Send + use<> {
+    pub fn image(&self) -> impl Iterator<Item = Bytes> + Send + use<> {
         image::write(self.values.clone(), self.writes)
     }
 
     /// Inserts an entry from a snapshot. Restoring starts from an empty store.
-    pub(crate) fn restore_entry(&mut self, key: &Bytes, value: Bytes) {
+    pub fn restore_entry(&mut self, key: &Bytes, value: Bytes) {
         self.put(key, value);
     }
 
     /// Sets the write count recorded in the snapshot, after all its entries are restored.
-    pub(crate) fn restore_write_count(&mut self, writes: u64) {
+    pub fn restore_write_count(&mut self, writes: u64) {
         self.writes = writes;
     }
 
     /// Frees the contents in small steps.
-    pub(crate) fn drop_gradually(self) {
+    pub fn drop_gradually(self) {
         self.values.drop_gradually();
     }
 
     /// Returns the number of keys.
-    pub(crate) fn keys(&self) -> u64 {
+    pub fn keys(&self) -> u64 {
         self.values.len() as u64
     }
 
     /// Returns the total size of keys and values.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Returns a hash of the contents and the write count.
-    pub(crate) fn hash(&self) -> u128 {
+    pub fn hash(&self) -> u128 {
         let counts = u128::from(self.keys()) << 64 | u128::from(self.writes);
         digest::combine([self.digest, counts])
     }

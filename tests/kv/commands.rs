@@ -1,11 +1,10 @@
 //! Command semantics, checked against the replies that Redis gives.
 
 use bytes::Bytes;
+use kv_server::command::{Deferred, Request, parse};
+use kv_server::store::{Op, Outcome, Store, Write};
 use resp_server::resp::Reply;
 use resp_server::session::Session;
-
-use crate::command::{Deferred, Request, parse};
-use crate::store::{Op, Outcome, Store, Write};
 
 /// Executes a command line and returns its reply.
 fn say(store: &mut Store, line: &str) -> Reply {
@@ -170,15 +169,15 @@ fn the_hash_is_the_same_in_every_release() {
 #[test]
 fn group_stops_at_the_reply_limit_and_returns_the_rest() {
     let mut store = Store::default();
-    let big = Bytes::from(vec![0; crate::limits::VALUE_BYTES_MAX]);
+    let big = Bytes::from(vec![0; kv_server::limits::VALUE_BYTES_MAX]);
     let set = Op::Write(Write::Set {
         key: Bytes::from_static(b"k"),
         value: big,
-        condition: crate::store::Condition::Always,
+        condition: kv_server::store::Condition::Always,
         old: false,
     });
     assert_eq!(store.execute(vec![set]).outcomes, [Outcome::Done]);
-    let get = Op::Read(crate::store::Read::Get(Bytes::from_static(b"k")));
+    let get = Op::Read(kv_server::store::Read::Get(Bytes::from_static(b"k")));
     let add = Op::Write(Write::Add { key: Bytes::from_static(b"n"), delta: 1 });
     let executed = store.execute(vec![get.clone(), get.clone(), add.clone(), get.clone()]);
     assert_eq!(executed.outcomes.len(), 2);
@@ -191,10 +190,10 @@ fn log_encoding_of_operations_is_stable() {
     let op = Op::Write(Write::Set {
         key: Bytes::from_static(b"k"),
         value: Bytes::from_static(b"v"),
-        condition: crate::store::Condition::Absent,
+        condition: kv_server::store::Condition::Absent,
         old: true,
     });
-    let ops = vec![op, Op::Read(crate::store::Read::DbSize)];
+    let ops = vec![op, Op::Read(kv_server::store::Read::DbSize)];
     let bytes = postcard::to_stdvec(&ops).unwrap();
     assert_eq!(bytes, [2, 1, 0, 1, b'k', 1, b'v', 1, 1, 0, 4]);
     assert_eq!(postcard::from_bytes::<Vec<Op>>(&bytes).unwrap(), ops);

@@ -6,33 +6,10 @@
     reason = "an unexpected reply is a failed test, whatever its kind"
 )]
 #![allow(clippy::print_stdout, reason = "a failed test shows what its processes printed")]
-#![allow(
-    dead_code,
-    reason = "the example's modules are included whole, and each test uses a part of them"
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, reason = "some helpers serve tests for Linux")
 )]
-
-#[path = "../../examples/kv/backend.rs"]
-mod backend;
-#[path = "../../examples/kv/cli.rs"]
-mod cli;
-#[path = "../../examples/kv/command.rs"]
-mod command;
-#[path = "../../examples/kv/digest.rs"]
-mod digest;
-#[path = "../../examples/kv/group.rs"]
-mod group;
-#[path = "../../examples/kv/handler.rs"]
-mod handler;
-#[path = "../../examples/kv/image.rs"]
-mod image;
-#[path = "../../examples/kv/limits.rs"]
-mod limits;
-#[path = "../../examples/kv/map.rs"]
-mod map;
-#[path = "../../examples/kv/store.rs"]
-mod store;
-#[path = "../../examples/kv/transaction.rs"]
-mod transaction;
 
 mod client;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kv_server::cli::{DemoOptions, Invocation, LOOPBACK, RunOptions, ServeOptions, parse};
 use paxos::Consistency;
 use paxos::quic::Carrier;
 
-use crate::cli::{DemoOptions, Invocation, LOOPBACK, RunOptions, ServeOptions, parse};
 use crate::client::Answer;
 use crate::cluster::Cluster;
 

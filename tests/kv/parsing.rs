@@ -1,9 +1,8 @@
 //! The RESP parser, with arbitrary bytes and arbitrary fragmentation.
 
 use bytes::Bytes;
+use kv_server::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
 use resp_server::resp::{Parser, Protocol, ProtocolError, Reply, parse_integer};
-
-use crate::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 type Requests = Vec<Vec<Bytes>>;
 

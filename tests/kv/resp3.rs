@@ -1,7 +1,8 @@
 //! `HELLO` and the state of a connection.
 
+use kv_server::limits::BUFFERS_BYTES_MAX;
+
 use crate::client::Answer;
-use crate::limits::BUFFERS_BYTES_MAX;
 use crate::wire::Server;
 
 #[test]

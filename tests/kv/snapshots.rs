@@ -7,13 +7,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_server::image::{self, Reader};
+use kv_server::map::Map;
+use kv_server::store::{Condition, Op, Store, Write};
 use testkit::wait_for;
 
 use crate::client::Answer;
 use crate::cluster::Cluster;
-use crate::image::{self, Reader};
-use crate::map::Map;
-use crate::store::{Condition, Op, Store, Write};
 
 fn key(number: u64) -> Bytes {
     Bytes::from(format!("key {number}"))

@@ -1,10 +1,10 @@
 //! `MULTI` and `EXEC` apply all commands or none.
 
+use kv_server::backend::Failure;
+use kv_server::limits::{BUFFERS_BYTES_MAX, VALUE_BYTES_MAX};
 use paxos::core::sim::Rng;
 
-use crate::backend::Failure;
 use crate::client::{Answer, Client};
-use crate::limits::{BUFFERS_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::wire::Server;
 
 /// Sends the lines as a transaction, and returns the reply to `EXEC`.

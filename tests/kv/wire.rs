@@ -5,21 +5,21 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use kv_server::backend::{Backend, Executed, Failure};
+use kv_server::command::InfoSection;
+use kv_server::handler::serve;
+use kv_server::limits::{
+    BUFFERS_BYTES_MAX, CONNECTIONS_MAX, GROUP_COMMANDS_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX,
+    VALUE_BYTES_MAX,
+};
+use kv_server::store::{Op, Read, Store};
 use resp_server::budget::Budget;
 use resp_server::server::Shared;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::backend::{Backend, Executed, Failure};
 use crate::client::{Answer, Client, encode};
-use crate::command::InfoSection;
-use crate::handler::serve;
-use crate::limits::{
-    BUFFERS_BYTES_MAX, CONNECTIONS_MAX, GROUP_COMMANDS_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX,
-    VALUE_BYTES_MAX,
-};
-use crate::store::{Op, Read, Store};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

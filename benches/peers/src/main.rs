@@ -12,10 +12,10 @@ mod load;
 mod partitions;
 
 #[path = "../../../examples/consistent-core/src/client.rs"]
-#[allow(dead_code, reason = "watches are not measured")]
+#[allow(dead_code, unreachable_pub, reason = "watches are not measured")]
 mod client;
-#[path = "../../../examples/consistent-core/src/api/messages.rs"]
-#[allow(dead_code, reason = "only some are sent")]
+#[path = "../../../examples/consistent-core/src/messages.rs"]
+#[allow(dead_code, unreachable_pub, reason = "only some are sent")]
 mod messages;
 #[path = "../../../tools/chaos/preset.rs"]
 #[allow(dead_code, reason = "links that flap are not measured")]

@@ -12,7 +12,6 @@ mod leases;
 mod limits;
 mod lock;
 mod members;
-pub(crate) mod messages;
 pub(crate) mod methods;
 mod queue;
 pub(crate) mod schema;

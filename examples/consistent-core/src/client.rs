@@ -23,11 +23,11 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
 /// A connection to one member. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Client(Channel);
+pub struct Client(Channel);
 
 impl Client {
     /// Connects to `HOST:PORT`.
-    pub(crate) async fn connect(address: &str) -> Result<Self, Status> {
+    pub async fn connect(address: &str) -> Result<Self, Status> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let channel = endpoint.connect_timeout(CONNECT_WITHIN).tcp_nodelay(true).connect().await;
@@ -35,11 +35,7 @@ impl Client {
     }
 
     /// Calls a unary method.
-    pub(crate) async fn call<A, B>(
-        &self,
-        method: &'static str,
-        request: Request<A>,
-    ) -> Result<B, Status>
+    pub async fn call<A, B>(&self, method: &'static str, request: Request<A>) -> Result<B, Status>
     where
         A: Message + 'static,
         B: Message + Default + 'static,
@@ -51,11 +47,7 @@ impl Client {
     }
 
     /// Puts a value and returns its revision.
-    pub(crate) async fn put(
-        &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> Result<i64, Status> {
+    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Status> {
         let (key, value) = (key.into(), value.into());
         let request = Request::new(PutRequest { key, value, ..PutRequest::default() });
         let answer: PutResponse = self.call("/etcdserverpb.KV/Put", request).await?;
@@ -63,18 +55,18 @@ impl Client {
     }
 
     /// Reads a key, linearizably.
-    pub(crate) async fn get(&self, key: impl Into<Bytes>) -> Result<RangeResponse, Status> {
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<RangeResponse, Status> {
         let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
         self.call("/etcdserverpb.KV/Range", Request::new(request)).await
     }
 
     /// Opens a watch stream.
-    pub(crate) async fn watch(&self) -> Result<Watching, Status> {
+    pub async fn watch(&self) -> Result<Watching, Status> {
         self.watch_with(MetadataMap::new()).await
     }
 
     /// Opens a watch stream that fails if its member has no leader for a while.
-    pub(crate) async fn watch_while_led(&self) -> Result<Watching, Status> {
+    pub async fn watch_while_led(&self) -> Result<Watching, Status> {
         let mut metadata = MetadataMap::new();
         metadata.insert("hasleader", MetadataValue::from_static("true"));
         self.watch_with(metadata).await
@@ -99,30 +91,30 @@ impl Client {
 }
 
 /// Returns the revision in a response header.
-pub(crate) fn revision(header: Option<ResponseHeader>) -> i64 {
+pub fn revision(header: Option<ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
 /// A watch stream.
 #[derive(Debug)]
-pub(crate) struct Watching {
+pub struct Watching {
     /// Dropping this closes the sending side. Existing watches continue.
-    pub(crate) requests: mpsc::UnboundedSender<WatchRequest>,
+    pub requests: mpsc::UnboundedSender<WatchRequest>,
     answers: Streaming<WatchResponse>,
 }
 
 impl Watching {
     /// Sends a request. If the stream has ended, [`next`](Self::next) reports it.
-    pub(crate) fn ask(&self, union: WatchRequestUnion) {
+    pub fn ask(&self, union: WatchRequestUnion) {
         let _sent = self.requests.send(WatchRequest { request_union: Some(union) });
     }
 
-    pub(crate) fn create(&self, request: WatchCreateRequest) {
+    pub fn create(&self, request: WatchCreateRequest) {
         self.ask(WatchRequestUnion::CreateRequest(request));
     }
 
     /// Returns the next response. The end of the stream is an error.
-    pub(crate) async fn next(&mut self) -> Result<WatchResponse, Status> {
+    pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         let ended = || Err(Status::unavailable("the stream has ended"));
         self.answers.next().await.unwrap_or_else(ended)
     }

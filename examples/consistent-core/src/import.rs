@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use etcd_api::messages::{
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse,
+};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
 use prost::Message;
@@ -18,10 +22,6 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::api::messages::{
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    RangeRequest, RangeResponse,
-};
 use crate::console;
 use crate::restore::Target;
 use crate::store::Store;

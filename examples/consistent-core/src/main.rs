@@ -15,13 +15,9 @@ mod api;
 mod authority;
 mod backup;
 mod cli;
-#[cfg(test)]
-mod client;
 mod clocks;
 mod coalesce;
 mod deployment;
-#[path = "../../kv/digest.rs"]
-mod digest;
 mod flags;
 mod gateway;
 mod hub;
@@ -58,8 +54,6 @@ use paxos::quic::Carrier;
 use resp_server::{acceptor, console, descriptors, signals, usage};
 use tracing::Level;
 
-#[cfg(test)]
-use crate::api::messages;
 use crate::cli::Invocation;
 use crate::console::{LogWriter, say};
 use crate::descriptors::Allowance;

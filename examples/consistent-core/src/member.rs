@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
+use etcd_api::messages::ResponseHeader;
 use paxos::{Ballot, Client, Consistency, Leadership, Node, Service, Slot};
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 
-use crate::api::messages::ResponseHeader;
 use crate::api::{fault, snapshot};
 use crate::clocks::Clocks;
 use crate::hub::Hub;

@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use etcd_api::messages::RangeRequest;
 use http::StatusCode;
 use paxos::{DiskSpace, StopReason};
 use serde_json::json;
 use tonic::Code;
 
-use crate::api::messages::RangeRequest;
 use crate::api::{fault, keys};
 use crate::member::Member;
 

@@ -23,9 +23,9 @@ pub(crate) mod txn;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use resp_server::digest;
 use serde::{Deserialize, Serialize};
 
-use crate::digest;
 use crate::store::attributes::{Attributes, NO_SPACE};
 use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
 use crate::store::history::History;

@@ -6,20 +6,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd_api::client::{Client, Watching};
+use etcd_api::messages::{
+    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, HashKvRequest,
+    HashKvResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequestUnion, WatchResponse,
+};
 use paxos::quic::Carrier;
 use testkit::free_ports;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Request};
 
-use crate::client::{Client, Watching};
 use crate::descriptors::Allowance;
 use crate::layout::{self, Layout};
-use crate::messages::{
-    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, HashKvRequest,
-    HashKvResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequestUnion, WatchResponse,
-};
 use crate::options::Options;
 use crate::replica::Replica;
 

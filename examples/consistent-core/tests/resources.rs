@@ -1,12 +1,6 @@
 //! Idle clients and a stalled log reader stop no member.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(dead_code, reason = "the client and its messages are included whole")]
-
-#[path = "../src/client.rs"]
-mod client;
-#[path = "../src/api/messages.rs"]
-mod messages;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,10 +8,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
+use etcd_api::client::Client;
 use testkit::{PATIENCE, Process, eventually, free_ports};
 use tonic::Code;
-
-use crate::client::Client;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_consistent-core");
 

@@ -2,7 +2,7 @@
 //!
 //! A server implements [`connection::Handler`] for its own commands, leaves the rest to
 //! [`builtin::parse`], and calls [`server::serve`]. The modules [`acceptor`], [`console`],
-//! [`descriptors`], [`log`], [`signals`] and [`usage`] suit any server process, and
+//! [`descriptors`], [`digest`], [`log`], [`signals`] and [`usage`] suit any server process, and
 //! `consistent-core` uses most of them too.
 
 pub mod acceptor;
@@ -12,6 +12,7 @@ pub mod builtin;
 pub mod connection;
 pub mod console;
 pub mod descriptors;
+pub mod digest;
 pub mod failure;
 pub mod info;
 pub mod limits;

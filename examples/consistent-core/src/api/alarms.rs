@@ -1,9 +1,9 @@
 //! The `Alarm` method of the `Maintenance` service.
 
+use etcd_api::messages::{AlarmMember, AlarmRequest, AlarmResponse};
 use paxos::DiskSpace;
 use tonic::Status;
 
-use crate::api::messages::{AlarmMember, AlarmRequest, AlarmResponse};
 use crate::member::{Freshness, Member};
 use crate::quota;
 

@@ -1,9 +1,9 @@
 //! The `Auth` service of a server that has authentication disabled, and no users or roles.
 
+use etcd_api::messages::ResponseHeader;
 use prost::Message;
 use tonic::Status;
 
-use crate::api::messages::ResponseHeader;
 use crate::member::Member;
 
 #[derive(Clone, Copy, Message, PartialEq)]

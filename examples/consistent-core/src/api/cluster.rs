@@ -1,12 +1,12 @@
 //! The status, state hash and leadership transfer of the `Maintenance` service.
 
-use paxos::Ballot;
-use tonic::Status;
-
-use crate::api::messages::{
+use etcd_api::messages::{
     DowngradeInfo, HashKvRequest, HashKvResponse, MoveLeaderRequest, MoveLeaderResponse,
     StatusRequest, StatusResponse,
 };
+use paxos::Ballot;
+use tonic::Status;
+
 use crate::api::{alarms, fault, members};
 use crate::member::Member;
 

@@ -5,10 +5,10 @@
 //! revision.
 
 use bytes::Bytes;
+use etcd_api::messages::{self as wire, Request, Response, ResponseHeader, TargetUnion};
 use tonic::Status;
 
 use crate::api::fault;
-use crate::api::messages::{self as wire, Request, Response, ResponseHeader, TargetUnion};
 use crate::hub::Event;
 use crate::options::Options;
 use crate::store::Refusal;

@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use etcd_api::messages::{KeyValue, ResponseHeader};
 use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use crate::api::keys;
-use crate::api::messages::{KeyValue, ResponseHeader};
 use crate::api::queue::{self, Changes, Contender, DELETE, Place, Queue};
 use crate::api::services::{HeaderOnly, only_request};
 use crate::api::watch::Needs;

@@ -1,13 +1,13 @@
 //! The `KV` service: reads, writes, deletes, transactions and compaction.
 
-use prost::Message;
-use tonic::Status;
-
-use crate::api::messages::{
+use etcd_api::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, Request, RequestOp, Response, TxnRequest,
     TxnResponse,
 };
+use prost::Message;
+use tonic::Status;
+
 use crate::api::{convert, fault};
 use crate::machine::{Answer, Query};
 use crate::member::{Freshness, Member};

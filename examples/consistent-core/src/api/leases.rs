@@ -3,15 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use futures::stream::{BoxStream, StreamExt};
-use tonic::{Code, Status, Streaming};
-
-use crate::api::keys::unexpected_reply;
-use crate::api::messages::{
+use etcd_api::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use futures::stream::{BoxStream, StreamExt};
+use tonic::{Code, Status, Streaming};
+
+use crate::api::keys::unexpected_reply;
 use crate::machine::{Answer, Query};
 use crate::member::{Freshness, Member};
 use crate::store::entry::LeaseId;

@@ -193,7 +193,7 @@ impl HttpBody for SizeLimited {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::messages::{Compare, Request as Op, RequestOp, TxnRequest};
+    use etcd_api::messages::{Compare, Request as Op, RequestOp, TxnRequest};
 
     fn nest(inner: TxnRequest) -> TxnRequest {
         let op = RequestOp { request: Some(Op::RequestTxn(inner)) };

@@ -1,11 +1,11 @@
 //! The `Lock` service.
 
 use bytes::Bytes;
+use etcd_api::messages::{DeleteRangeRequest, ResponseHeader};
 use prost::Message;
 use tonic::Status;
 
 use crate::api::keys;
-use crate::api::messages::{DeleteRangeRequest, ResponseHeader};
 use crate::api::queue::{self, Contender, Queue};
 use crate::api::services::HeaderOnly;
 use crate::api::watch::Needs;

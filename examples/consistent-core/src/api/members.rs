@@ -6,6 +6,9 @@
 
 use std::time::Duration;
 
+use etcd_api::messages::{
+    Member as WireMember, MemberListRequest, MemberListResponse, ResponseHeader,
+};
 use paxos::service::OperationError;
 use paxos::{Change, ReplicaId};
 use prost::Message;
@@ -14,9 +17,6 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::api::fault;
-use crate::api::messages::{
-    Member as WireMember, MemberListRequest, MemberListResponse, ResponseHeader,
-};
 use crate::member::{Freshness, Member, NodeHandle};
 use crate::roster::{self, Entry};
 use crate::store::entry::Revision;

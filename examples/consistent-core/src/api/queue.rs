@@ -13,16 +13,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd_api::messages::{
+    Compare, DeleteRangeRequest, Event, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest,
+    Request, RequestOp, Response, ResponseHeader, TargetUnion, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchRequest, WatchRequestUnion, WatchResponse,
+};
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use crate::api::keys::{self, unexpected_reply};
-use crate::api::messages::{
-    Compare, DeleteRangeRequest, Event, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest,
-    Request, RequestOp, Response, ResponseHeader, TargetUnion, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchRequest, WatchRequestUnion, WatchResponse,
-};
 use crate::api::watch::{self, Needs};
 use crate::api::{fault, leases};
 use crate::member::Member;

@@ -1,11 +1,11 @@
 //! Routes the auxiliary services: locks, elections, health, authentication and defragmentation.
 
+use etcd_api::messages::ResponseHeader;
 use http::{Request, Response};
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 
-use crate::api::messages::ResponseHeader;
 use crate::api::watch::Needs;
 use crate::api::{auth, election, health, lock, streaming, unary, unknown};
 use crate::member::Member;

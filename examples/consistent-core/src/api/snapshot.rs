@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use etcd_api::messages::ResponseHeader;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::api::cluster::ETCD_VERSION;
-use crate::api::messages::ResponseHeader;
 use crate::backup;
 use crate::machine::{Answer, Query};
 use crate::member::{Freshness, Member};

@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd_api::messages::{WatchCreateRequest, WatchRequest, WatchRequestUnion, WatchResponse};
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
 use tonic::Status;
 
 use crate::api::fault;
-use crate::api::messages::{WatchCreateRequest, WatchRequest, WatchRequestUnion, WatchResponse};
 use crate::hub::{Interest, Kind, Next, Notice, Rejected, Subscription, WatchId};
 use crate::machine::Query;
 use crate::member::{Freshness, Member};

@@ -1,13 +1,13 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+use etcd_api::messages::{
+    Compare, Event, KeyValue, RangeRequest, TargetUnion, TxnRequest, WatchResponse,
+};
 use prost::Message;
 use tonic::Status;
 
 use super::requests::Splitter;
 use super::{from_json, to_json};
-use crate::api::messages::{
-    Compare, Event, KeyValue, RangeRequest, TargetUnion, TxnRequest, WatchResponse,
-};
 use crate::api::schema::{RANGE_REQUEST, Schema, TXN_REQUEST, WATCH_RESPONSE};
 
 fn parse<M: Message + Default>(schema: &Schema, json: &str) -> Result<M, Status> {

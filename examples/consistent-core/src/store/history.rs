@@ -10,8 +10,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use resp_server::digest;
 
-use crate::digest;
 use crate::store::Refusal;
 use crate::store::changelog::Changelog;
 use crate::store::entry::{Change, KeyValue, LeaseId, Revision};

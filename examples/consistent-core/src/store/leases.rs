@@ -7,10 +7,10 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use resp_server::digest;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
-use crate::digest;
 use crate::store::Refusal;
 use crate::store::entry::LeaseId;
 

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use prost::Message;
-use tokio::time::{sleep, timeout};
-use tonic::{Code, Request, Status};
-
-use super::{Core, MEMBERS, PATIENCE, create, next, prefix};
-use crate::client::{Client, revision};
-use crate::messages::{
+use etcd_api::client::{Client, revision};
+use etcd_api::messages::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, Compare,
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse,
     Request as Op, RequestOp, StatusRequest, StatusResponse, TargetUnion, TxnRequest, TxnResponse,
     WatchCreateRequest,
 };
+use prost::Message;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Request, Status};
+
+use super::{Core, MEMBERS, PATIENCE, create, next, prefix};
 use crate::options::{Mode, Options};
 
 const TOO_MANY_OPS: &str = "etcdserver: too many operations in txn request";

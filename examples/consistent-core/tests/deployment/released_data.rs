@@ -5,16 +5,16 @@
 use std::fs;
 use std::path::Path;
 
+use etcd_api::client::{Client, revision};
+use etcd_api::messages::{
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
+};
 use tempfile::TempDir;
 use testkit::{Process, free_ports};
 use tonic::{Code, Request, Status};
 
-use crate::client::{Client, revision};
 use crate::cluster::CORE;
-use crate::messages::{
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
-};
 use crate::process::{command, output};
 
 /// The first port in the fixture's `core.toml`. The test never uses it.

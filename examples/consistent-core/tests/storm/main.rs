@@ -7,13 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::print_stderr, reason = "reports progress")]
 
-#[path = "../../src/client.rs"]
-#[allow(dead_code, reason = "no watch here ends for want of a leader")]
-mod client;
 mod judge;
-#[path = "../../src/api/messages.rs"]
-#[allow(dead_code, reason = "only some are sent")]
-mod messages;
 mod nodes;
 mod work;
 
@@ -21,11 +15,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use etcd_api::client::Client;
+use etcd_api::messages::{CompactionRequest, CompactionResponse, WatchCreateRequest};
 use tonic::Request;
 
-use crate::client::Client;
 use crate::judge::{Event, judge};
-use crate::messages::{CompactionRequest, CompactionResponse, WatchCreateRequest};
 use crate::nodes::Nodes;
 use crate::work::Shared;
 

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use etcd_api::client::Client;
 use testkit::{Process, eventually, free_ports};
 
 use crate::Rng;
-use crate::client::Client;
 
 const MEMBERS: u16 = 3;
 

@@ -7,15 +7,15 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use tonic::{Request, Status};
-
-use crate::Rng;
-use crate::client::{Client, revision};
-use crate::judge::{Event, Operation, Outcome, What};
-use crate::messages::{
+use etcd_api::client::{Client, revision};
+use etcd_api::messages::{
     Compare, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, RangeResponse,
     RequestOp, TargetUnion, TxnRequest, TxnResponse, WatchCreateRequest,
 };
+use tonic::{Request, Status};
+
+use crate::Rng;
+use crate::judge::{Event, Operation, Outcome, What};
 
 const KEYS: u64 = 5;
 /// Longer than the longest pause, so that responses sent after a pause are checked too.
@@ -168,7 +168,7 @@ async fn swap(client: &Client, key: String, value: String) -> (What, Result<i64,
             target_union: Some(TargetUnion::ModRevision(expected)),
             ..Compare::default()
         }],
-        success: vec![RequestOp { request: Some(crate::messages::Request::RequestPut(put)) }],
+        success: vec![RequestOp { request: Some(etcd_api::messages::Request::RequestPut(put)) }],
         failure: Vec::new(),
     };
     let answer = client.call::<_, TxnResponse>("/etcdserverpb.KV/Txn", Request::new(request));

@@ -9,7 +9,7 @@ const K: [u64; 4] =
 
 /// Hashes one entry. A map's hash is the wrapping sum of its entries' hashes, so it is independent
 /// of order and can be updated without reading other entries.
-pub(crate) fn entry(key: &[u8], value: &[u8]) -> u128 {
+pub fn entry(key: &[u8], value: &[u8]) -> u128 {
     let mut lanes = [K[0] ^ key.len() as u64, K[1] ^ value.len() as u64];
     absorb(&mut lanes, key);
     absorb(&mut lanes, value);
@@ -19,7 +19,7 @@ pub(crate) fn entry(key: &[u8], value: &[u8]) -> u128 {
 }
 
 /// Combines two hashes into one.
-pub(crate) fn combine(parts: [u128; 2]) -> u128 {
+pub fn combine(parts: [u128; 2]) -> u128 {
     entry(&parts[0].to_le_bytes(), &parts[1].to_le_bytes())
 }
 

@@ -1,0 +1,4 @@
+//! The messages of etcd's v3 API, which the server and its tests share, and a client for the tests.
+
+pub mod client;
+pub mod messages;

@@ -139,6 +139,21 @@ pub enum Rejection {
     /// This node's state differs from the cluster's, and has not been rebuilt yet.
     #[error("this node's state differs from the cluster's; use another node, or retry later")]
     Diverged,
+    /// The group was never created.
+    #[error("the group does not exist; create it first")]
+    UnknownGroup,
+    /// The group is retired.
+    #[error("the group is retired")]
+    RetiredGroup,
+    /// The group does not serve this caller, for example because it is internal. Holds the reason.
+    #[error("{0}")]
+    GroupRefused(String),
+    /// The read needs a replica of the group in this process, and there is none.
+    #[error("this process has no replica of the group; use `query`, which works anywhere")]
+    NotLocal,
+    /// The group's reachable hosts do not take requests from other hosts yet.
+    #[error("the group's hosts are starting, or run a release without routing; upgrade them")]
+    NotRouted,
 }
 
 /// What some members lack to apply a command. See [`Rejection::Unsupported`].

@@ -209,8 +209,8 @@ pub use crate::service::TestCluster;
 #[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::service::{
-    AppClient, AppNode, HostService, Kinds, Service, ServiceError, connect, open, open_host,
-    open_with,
+    AppClient, AppNode, Group, HostService, Kinds, Service, ServiceError, connect, connect_host,
+    open, open_host, open_with,
 };
 #[cfg(feature = "service")]
 #[doc(inline)]
@@ -248,8 +248,8 @@ pub use crate::{
 pub use crate::{
     codec::Cbor,
     service::{
-        AppGroup, CALL_BYTES_MAX, CallError, GroupError, Health, HostInfo, LOAD_BYTES_MAX,
-        Placement,
+        AppGroup, CALL_BYTES_MAX, CallError, GroupError, Health, HostClient, HostInfo,
+        LOAD_BYTES_MAX, Placement,
     },
     settings::{Credentials, Secret, SettingsError},
 };

@@ -42,6 +42,17 @@ pub(crate) enum Closing {
     AtOnce,
 }
 
+/// A hosted replica's part in a move of its group.
+#[cfg(feature = "service")]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Transition {
+    None,
+    /// It is catching up, and does not vote yet.
+    Joining,
+    /// It will be removed.
+    Leaving,
+}
+
 #[derive(Debug)]
 pub(crate) struct Shared {
     /// Each client's pending requests.
@@ -49,6 +60,8 @@ pub(crate) struct Shared {
     /// The largest command, including its header.
     pub(crate) command_bytes_max: usize,
     closing: AtomicU8,
+    #[cfg(feature = "service")]
+    transition: AtomicU8,
     applied: AtomicU64,
     /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
     call_started: AtomicU64,
@@ -115,6 +128,8 @@ impl Shared {
             known,
             digest_slots: options.digest_slots,
             closing: AtomicU8::new(0),
+            #[cfg(feature = "service")]
+            transition: AtomicU8::new(0),
             applied: AtomicU64::new(applied.number()),
             call_started: AtomicU64::new(u64::MAX),
             level: AtomicU64::new(0),
@@ -221,6 +236,20 @@ impl Shared {
     pub(crate) fn set_level(&self, level: Level) {
         let packed = u64::from(level.library) << 32 | u64::from(level.machine);
         self.level.store(packed, Ordering::Release);
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn transition(&self) -> Transition {
+        match self.transition.load(Ordering::Relaxed) {
+            0 => Transition::None,
+            1 => Transition::Joining,
+            _ => Transition::Leaving,
+        }
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn set_transition(&self, transition: Transition) {
+        self.transition.store(transition as u8, Ordering::Relaxed);
     }
 
     pub(crate) fn closing(&self) -> Closing {

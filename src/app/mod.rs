@@ -14,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::context::Context;
 pub use self::read::{Answer, Query, Read};
-pub(crate) use self::read::{QueryHandler, query_remote, read_with};
+pub(crate) use self::read::{QueryHandler, query_through, read_with};
 pub use self::replicated::Replicated;
 pub use self::reply::Reply;
 use crate::codec::cbor;

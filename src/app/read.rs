@@ -12,7 +12,6 @@ use super::{App, Replicated};
 use crate::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
 use crate::error::{ClientError, Rejection};
 use crate::node::client::Client;
-use crate::remote::client::RemoteClient;
 use crate::request::Consistency;
 
 /// A read-only request that a remote client can send, usually an enum of all the app's queries.
@@ -144,7 +143,8 @@ impl<A> QueryHandler<A> {
 
     fn answer(&self, state: &A, query: &[u8]) -> Result<Vec<u8>, CodecError> {
         let handler = *self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let unset = "this node answers no remote queries; give it a `paxos::app::Query` type";
+        let unset = "this node answers no remote queries; give it a `paxos::app::Query` type with \
+                     `serve_queries` or, for a created group, `Kinds::queries`";
         handler.ok_or_else(|| CodecError(unset.to_owned()))?(state, query)
     }
 }
@@ -180,13 +180,16 @@ pub(crate) async fn read_with<A: App, T: Send + 'static>(
     Ok(result.await.expect("an answered read has run its closure"))
 }
 
-/// Sends `query` to a node whose [`QueryHandler`] is set to `Q`.
-pub(crate) async fn query_remote<A: App, Q: Query<A>>(
-    client: &RemoteClient<Replicated<A>>,
-    consistency: Consistency,
+/// Has `send` take `query` to a node whose [`QueryHandler`] is set to `Q`.
+pub(crate) async fn query_through<
+    A,
+    Q: Query<A>,
+    F: Future<Output = Result<Answer, ClientError>>,
+>(
+    send: impl FnOnce(Read<A>) -> F,
     query: Q,
 ) -> Result<Q::Answer, ClientError> {
     let query = cbor::encode(&query).map_err(|e| ClientError::Rejected(Rejection::Codec(e.0)))?;
-    let answer = client.read(consistency, Read(Source::Remote(ByteString(query)))).await?;
+    let answer = send(Read(Source::Remote(ByteString(query)))).await?;
     answer.decode().map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
 }

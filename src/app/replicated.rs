@@ -82,6 +82,12 @@ impl<A: App> Replicated<A> {
         Arc::clone(&self.state)
     }
 
+    /// Answers remote queries with a handler that other machines share.
+    pub(crate) fn with_queries(mut self, queries: QueryHandler<A>) -> Self {
+        self.queries = queries;
+        self
+    }
+
     /// Returns the handler of remote queries.
     pub(crate) fn queries(&self) -> QueryHandler<A> {
         self.queries.clone()

@@ -174,7 +174,7 @@ async fn remote_client_gets_self_describing_replies_and_answers() {
     assert_eq!(put(json!({"a": 1})).await.into_inner(), Outcome::New);
     assert_eq!(put(Value::Null).await.into_inner(), Outcome::Replaced { old: json!({"a": 1}) });
 
-    let get = |key| query_remote(&client, Consistency::Linearizable, Get(key));
+    let get = |key| query_through(|read| client.query(read), Get(key));
     let unset = get(1).await.unwrap_err().to_string();
     assert!(unset.contains("answers no remote queries"), "{unset}");
     queries.set::<Get>();

@@ -36,6 +36,7 @@ impl Rejection {
             | Self::Diverged
             | Self::Unsettled { .. }
             | Self::Unsupported(_)
+            | Self::NotRouted
             | Self::Unreachable => true,
             Self::TooLarge { .. }
             | Self::Stopped
@@ -46,8 +47,17 @@ impl Rejection {
             | Self::Level { .. }
             | Self::ReservedSessionId
             | Self::ClusterReplaced
+            | Self::UnknownGroup
+            | Self::RetiredGroup
+            | Self::GroupRefused(_)
+            | Self::NotLocal
             | Self::CloseUnsupported => false,
         }
+    }
+
+    /// Returns whether the node could not reach the group or serve it, though another node may.
+    pub(crate) const fn is_unavailable(&self) -> bool {
+        matches!(self, Self::NoLeader | Self::TimedOut | Self::Diverged | Self::Unreachable)
     }
 }
 

@@ -85,7 +85,7 @@ fn reading(mut rest: &[u8], bytes_max: usize) -> Bodies {
 pub fn seeds() -> Seeds {
     let request = |number, operation| {
         let timeout = Duration::from_millis(1500);
-        Frame::Request(Request { number, timeout, operation })
+        Frame::Request(Request { number, timeout, group: None, operation })
     };
     let name = SessionRequest {
         session: SessionId::new(0x5e55),
@@ -106,6 +106,7 @@ pub fn seeds() -> Seeds {
         replica: ReplicaId::new(2),
         leader: Some(ReplicaId::new(3)),
         can_close: false,
+        can_route: false,
     };
     let words = Rejection::Answer("no such key".into());
     let level = Rejection::Level { needed: 7, raised: 6 };

@@ -31,7 +31,7 @@ pub struct GroupBuilder<M: StateMachine> {
     audit_dir: Option<PathBuf>,
     is_main: bool,
     catalog: Option<Arc<dyn CatalogMachine>>,
-    codec: Arc<dyn CommandCodec<M::Command>>,
+    pub(crate) codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
 impl<M: StateMachine> fmt::Debug for GroupBuilder<M> {

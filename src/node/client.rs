@@ -96,9 +96,9 @@ impl<M: StateMachine> Client<M> {
         Self { shared, codec, requests, timeout, bucket }
     }
 
-    /// Returns a client of the same node with its own fair share.
-    pub(crate) fn another(&self) -> Self {
-        Self { bucket: self.shared.next_bucket(), ..self.clone() }
+    /// Returns a client of the same node with the given fair share.
+    pub(crate) fn in_bucket(&self, bucket: ClientBucket) -> Self {
+        Self { bucket, ..self.clone() }
     }
 
     /// Sets this client's request timeout. A timeout is reported at most 100 ms late.
@@ -258,6 +258,20 @@ impl<M: StateMachine> Client<M> {
         self.attempt_encoded(Some(name), payload, ReplyTo::Group).await
     }
 
+    /// Like [`Client::execute_with`], for a caller that has encoded its commands.
+    #[cfg(feature = "service")]
+    pub(crate) async fn execute_encoded<T>(
+        &self,
+        delivery: Delivery,
+        payload: Payload,
+        reply_to: fn(ReplySender<T>) -> ReplyTo<M>,
+    ) -> Result<Applied<T>, ClientError> {
+        match delivery {
+            Delivery::ExactlyOnce => self.execute_once(payload, self.deadline(), reply_to).await,
+            Delivery::AtMostOnce => self.attempt_encoded(None, payload, reply_to).await,
+        }
+    }
+
     /// Sends one attempt of an encoded command, outside any session if `name` is `None`.
     pub(crate) async fn attempt_encoded<T>(
         &self,
@@ -299,14 +313,14 @@ impl<M: StateMachine> Client<M> {
         reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
     }
 
-    fn encode(&self, command: &M::Command) -> Result<Payload, ClientError> {
+    pub(crate) fn encode(&self, command: &M::Command) -> Result<Payload, ClientError> {
         self.admit(command)?;
         let payload = Payload::encode(&*self.codec, command);
         let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
         Ok(Payload { approval: self.approval(core::slice::from_ref(command)), ..payload })
     }
 
-    fn encode_all(&self, commands: &[M::Command]) -> Result<Payload, ClientError> {
+    pub(crate) fn encode_all(&self, commands: &[M::Command]) -> Result<Payload, ClientError> {
         commands.iter().try_for_each(|command| self.admit(command))?;
         let payload = Payload::group(&*self.codec, commands);
         let payload = payload.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;

@@ -29,11 +29,15 @@ pub use self::server::{Serving, ServingStatus};
 /// The size of a link's read buffer.
 const READ_BYTES: usize = 16 * 1024;
 
+/// How long a call waits past its deadline for the node's answer, which is more precise than a
+/// local timeout.
+pub(crate) const GRACE: Duration = Duration::from_millis(150);
+
 /// The cap on timeouts, which keeps `Instant` arithmetic from overflowing.
 const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 86400);
 
 /// Returns `now + time`, without overflowing.
-fn after(now: Instant, time: Duration) -> Instant {
+pub(crate) fn after(now: Instant, time: Duration) -> Instant {
     now + time.min(TIMEOUT_MAX)
 }
 

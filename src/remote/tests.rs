@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod explicit_sessions;
+#[cfg(feature = "service")]
+mod routed;
 
 use core::fmt::Write as _;
 use std::sync::Arc;
@@ -35,16 +37,17 @@ const WELCOME: Welcome = Welcome {
     replica: ReplicaId::new(2),
     leader: Some(ReplicaId::new(1)),
     can_close: false,
+    can_route: false,
 };
 
 fn request(number: u64, payload: &'static [u8]) -> Request {
     let operation = Operation::Command(None, Payload::one(Bytes::from_static(payload)));
-    Request { number, timeout: Duration::from_millis(1500), operation }
+    Request { number, timeout: Duration::from_millis(1500), group: None, operation }
 }
 
 fn read(number: u64, consistency: Consistency) -> Request {
     let operation = Operation::Read(consistency, Bytes::from_static(b"q"));
-    Request { number, timeout: Duration::from_secs(5), operation }
+    Request { number, timeout: Duration::from_secs(5), group: None, operation }
 }
 
 fn done(payload: &'static [u8]) -> Done {
@@ -108,7 +111,7 @@ fn frames() -> Vec<Frame> {
         Operation::Open(session, SessionTtl::from_millis(1000)),
     ] {
         let timeout = Duration::from_millis(1500);
-        frames.push(Frame::Request(Request { number: 1, timeout, operation }));
+        frames.push(Frame::Request(Request { number: 1, timeout, group: None, operation }));
     }
     let levels = [
         Consistency::Linearizable,
@@ -526,7 +529,7 @@ impl Harness {
     fn named(&mut self) -> (u64, SessionRequest) {
         let sent = self.sent();
         match sent.as_slice() {
-            [Request { number, operation: Operation::Command(Some(name), _), timeout }] => {
+            [Request { number, operation: Operation::Command(Some(name), _), timeout, .. }] => {
                 assert_eq!(*timeout, Duration::from_secs(2), "another node can be asked");
                 (*number, *name)
             }

@@ -22,12 +22,16 @@ const VERSION: u16 = 3;
 pub(crate) const LENGTH_BYTES: usize = 4;
 /// The maximum size of a request's or answer's header.
 pub(crate) const HEAD_BYTES: usize = 48;
+/// The size of the group id that a routed request adds to its header.
+pub(crate) const GROUP_BYTES: usize = 8;
 /// The maximum size of a greeting. It leaves space for later versions to add fields.
 pub(crate) const GREETING_BYTES_MAX: usize = 1024;
 /// The bit of a [`Welcome`]'s features that announces [`Operation::Close`].
 const FEATURE_CLOSE: u32 = 1;
 /// The bit of a [`Hello`]'s features that announces [`Hello::removes_defaults`].
 const FEATURE_REMOVES_DEFAULTS: u32 = 2;
+/// The bit of a [`Welcome`]'s features that announces [`Request::group`].
+const FEATURE_ROUTE: u32 = 4;
 /// The bits that a remote client's session id may use. The others are zero (rule C1).
 pub(crate) const SESSION_ID_MASK: u128 = u128::MAX >> 16;
 /// The length at which error messages are truncated.
@@ -63,6 +67,8 @@ pub(crate) struct Welcome {
     pub(crate) leader: Option<ReplicaId>,
     /// Whether the node accepts [`Operation::Close`]. An older node would close the link instead.
     pub(crate) can_close: bool,
+    /// Whether the node accepts requests that name a group.
+    pub(crate) can_route: bool,
 }
 
 /// The operation that a request asks for.
@@ -76,6 +82,23 @@ pub(crate) enum Operation {
     Close(SessionId),
     /// Runs a query.
     Read(Consistency, Bytes),
+    /// Asks for the kind and the type of the group that the request names.
+    Describe,
+}
+
+impl Operation {
+    /// Returns whether the operation changes nothing.
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self, Self::Read(..) | Self::Describe)
+    }
+
+    pub(crate) fn payload_len(&self) -> usize {
+        match self {
+            Self::Command(_, payload) => payload.bytes.len(),
+            Self::Read(_, query) => query.len(),
+            Self::Open(..) | Self::Close(_) | Self::Describe => 0,
+        }
+    }
 }
 
 /// A client's request.
@@ -85,6 +108,8 @@ pub(crate) struct Request {
     pub(crate) number: u64,
     /// How long the node may take, in whole milliseconds.
     pub(crate) timeout: Duration,
+    /// The group to route the request to. `None` means the group of the greeting.
+    pub(crate) group: Option<GroupId>,
     pub(crate) operation: Operation,
 }
 
@@ -97,11 +122,13 @@ pub(crate) struct Done {
     pub(crate) payload: Bytes,
 }
 
+pub(crate) type Outcome = Result<Done, ClientError>;
+
 /// The outcome of the request with this number.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Answer {
     pub(crate) number: u64,
-    pub(crate) outcome: Result<Done, ClientError>,
+    pub(crate) outcome: Outcome,
 }
 
 /// A frame in either direction.
@@ -144,9 +171,10 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
             put_greeting(out, 1, 0, frame_max, features, cluster, group);
         }
         Frame::Welcome(welcome) => {
-            let Welcome { cluster, group, frame_max, requests_max, replica, leader, can_close } =
-                *welcome;
-            let features = if can_close { FEATURE_CLOSE } else { 0 };
+            let Welcome { cluster, group, frame_max, requests_max, replica, leader, .. } = *welcome;
+            let close = if welcome.can_close { FEATURE_CLOSE } else { 0 };
+            let route = if welcome.can_route { FEATURE_ROUTE } else { 0 };
+            let features = close | route;
             put_greeting(out, 2, replica.number(), frame_max, features, cluster, group);
             out.put_u32_le(requests_max);
             out.put_u16_le(u16::from(leader.is_some()));
@@ -154,12 +182,12 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
         }
         Frame::Request(request) => put_request(out, request),
         Frame::Answer(Answer { number, outcome: Ok(done) }) => {
-            put_head(out, 5, 0, 0, *number);
+            put_head(out, 5, 0, *number);
             out.put_u64_le(done.slot.number());
             out.put_slice(&done.payload);
         }
         Frame::Answer(Answer { number, outcome: Err(error) }) => put_error(out, *number, error),
-        Frame::Goodbye => put_head(out, 7, 0, 0, 0),
+        Frame::Goodbye => put_head(out, 7, 0, 0),
     }
     let len = (out.len() - start - LENGTH_BYTES) as u32;
     out[start..start + LENGTH_BYTES].copy_from_slice(&len.to_le_bytes());
@@ -183,38 +211,43 @@ fn put_greeting(
     out.put_u64_le(group.number());
 }
 
-fn put_head(out: &mut BytesMut, kind: u8, detail: u8, timeout: u32, number: u64) {
-    put_head_of(out, [kind, detail, 0], timeout, number);
-}
-
-/// Appends a header whose third byte tells whether the payload is a group of commands.
-fn put_head_of(out: &mut BytesMut, [kind, detail, group]: [u8; 3], timeout: u32, number: u64) {
-    out.put_slice(&[kind, detail, group, 0]);
-    out.put_u32_le(timeout);
+/// Appends the header of a frame from the node.
+fn put_head(out: &mut BytesMut, kind: u8, detail: u8, number: u64) {
+    out.put_slice(&[kind, detail, 0, 0]);
+    out.put_u32_le(0);
     out.put_u64_le(number);
 }
 
+fn put_request_head(out: &mut BytesMut, kind: u8, detail: u8, request: &Request) {
+    let is_group = matches!(&request.operation, Operation::Command(_, payload) if payload.is_group);
+    out.put_slice(&[kind, detail, is_group.into(), request.group.is_some().into()]);
+    out.put_u32_le(u32::try_from(request.timeout.as_millis()).unwrap_or(u32::MAX));
+    out.put_u64_le(request.number);
+    if let Some(group) = request.group {
+        out.put_u64_le(group.number());
+    }
+}
+
 fn put_request(out: &mut BytesMut, request: &Request) {
-    let timeout = u32::try_from(request.timeout.as_millis()).unwrap_or(u32::MAX);
     match &request.operation {
         Operation::Command(None, payload) => {
-            put_head_of(out, [3, 0, payload.is_group.into()], timeout, request.number);
+            put_request_head(out, 3, 0, request);
             out.put_slice(&payload.bytes);
         }
         Operation::Command(Some(name), payload) => {
-            put_head_of(out, [3, 1, payload.is_group.into()], timeout, request.number);
+            put_request_head(out, 3, 1, request);
             out.put_u128_le(name.session.bits());
             out.put_u64_le(name.request.number());
             out.put_u64_le(name.acknowledged_below.number());
             out.put_slice(&payload.bytes);
         }
         Operation::Open(session, ttl) => {
-            put_head(out, 3, 2, timeout, request.number);
+            put_request_head(out, 3, 2, request);
             out.put_u128_le(session.bits());
             out.put_u64_le(ttl.millis());
         }
         Operation::Close(session) => {
-            put_head(out, 3, 3, timeout, request.number);
+            put_request_head(out, 3, 3, request);
             out.put_u128_le(session.bits());
         }
         Operation::Read(consistency, payload) => {
@@ -226,10 +259,11 @@ fn put_request(out: &mut BytesMut, request: &Request) {
                     (2, u64::try_from(lag_max.as_millis()).unwrap_or(u64::MAX))
                 }
             };
-            put_head(out, 4, detail, timeout, request.number);
+            put_request_head(out, 4, detail, request);
             out.put_u64_le(argument);
             out.put_slice(payload);
         }
+        Operation::Describe => put_request_head(out, 4, 4, request),
     }
 }
 
@@ -245,11 +279,12 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Rejected(Rejection::Stopped) => 7,
         ClientError::Rejected(Rejection::Codec(_)) => 8,
         ClientError::Rejected(Rejection::Answer(_)) => 9,
-        // These arise in the client, so no node sends them.
+        // All but the first arise only in the client.
         ClientError::Rejected(
             Rejection::Unreachable
             | Rejection::ReservedSessionId
             | Rejection::CloseUnsupported
+            | Rejection::NotLocal
             | Rejection::ClusterReplaced,
         ) => 10,
         ClientError::Rejected(Rejection::SessionUnknown) => 11,
@@ -258,6 +293,10 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Rejected(Rejection::Unsettled { .. }) => 14,
         ClientError::Rejected(Rejection::Level { .. }) => 15,
         ClientError::Rejected(Rejection::Unsupported(_)) => 16,
+        ClientError::Rejected(Rejection::UnknownGroup) => 17,
+        ClientError::Rejected(Rejection::RetiredGroup) => 18,
+        ClientError::Rejected(Rejection::GroupRefused(_)) => 19,
+        ClientError::Rejected(Rejection::NotRouted) => 20,
         ClientError::ReplyNotKept { .. } => 0x40,
         ClientError::Unknown(Uncertainty::Timeout) => 0x81,
         ClientError::Unknown(Uncertainty::Stopped) => 0x82,
@@ -266,7 +305,7 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Unknown(Uncertainty::SessionLost) => 0x85,
         ClientError::Unknown(Uncertainty::Skipped) => 0x86,
     };
-    put_head(out, 6, detail, 0, number);
+    put_head(out, 6, detail, number);
     match error {
         ClientError::Rejected(Rejection::TooLarge { bytes, bytes_max }) => {
             out.put_u64_le(*bytes as u64);
@@ -276,7 +315,11 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
             out.put_u32_le(*needed);
             out.put_u32_le(*raised);
         }
-        ClientError::Rejected(Rejection::Codec(message) | Rejection::Answer(message)) => {
+        ClientError::Rejected(
+            Rejection::Codec(message)
+            | Rejection::Answer(message)
+            | Rejection::GroupRefused(message),
+        ) => {
             put_message(out, message);
         }
         ClientError::Rejected(Rejection::Unsupported(incompatibility)) => {
@@ -307,15 +350,20 @@ pub(crate) fn decode(mut body: Bytes) -> Result<Frame, ProtocolError> {
     let timeout = u32::from_le_bytes(take(rest)?);
     let number = u64::from_le_bytes(take(rest)?);
     let is_group = a == 1 && kind == 3 && detail < 2;
-    if (a, b) != (u8::from(is_group), 0) {
+    let is_routed = b == 1 && matches!(kind, 3 | 4);
+    if (a, b) != (u8::from(is_group), u8::from(is_routed)) {
         return Err(ProtocolError::Malformed);
     }
-    let after = Duration::from_millis(timeout.into());
+
+    let group =
+        is_routed.then(|| take(rest).map(u64::from_le_bytes).map(GroupId::new)).transpose()?;
+    let request = |operation| {
+        let timeout = Duration::from_millis(timeout.into());
+        Frame::Request(Request { number, timeout, group, operation })
+    };
     match (kind, detail) {
-        (3, detail) => {
-            let operation = command(detail, is_group, rest)?;
-            Ok(Frame::Request(Request { number, timeout: after, operation }))
-        }
+        (3, detail) => command(detail, is_group, rest).map(request),
+        (4, 4) if is_routed => whole(rest, request(Operation::Describe)),
         (4, detail) => {
             let argument = u64::from_le_bytes(take(rest)?);
             let consistency = match (detail, argument) {
@@ -325,8 +373,7 @@ pub(crate) fn decode(mut body: Bytes) -> Result<Frame, ProtocolError> {
                 (2, millis) => Consistency::Stale { lag_max: Duration::from_millis(millis) },
                 _ => return Err(ProtocolError::Malformed),
             };
-            let operation = Operation::Read(consistency, core::mem::take(rest));
-            Ok(Frame::Request(Request { number, timeout: after, operation }))
+            Ok(request(Operation::Read(consistency, core::mem::take(rest))))
         }
         (5, 0) if timeout == 0 => {
             let slot = Slot::new(u64::from_le_bytes(take(rest)?));
@@ -353,6 +400,7 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     let frame_max = u32::from_le_bytes(take(rest)?);
     let features = u32::from_le_bytes(take(rest)?);
     let can_close = features & FEATURE_CLOSE != 0;
+    let can_route = features & FEATURE_ROUTE != 0;
     let cluster = ClusterId::new(u128::from_le_bytes(take(rest)?));
     let group = GroupId::new(u64::from_le_bytes(take(rest)?));
     if kind == 1 {
@@ -363,7 +411,8 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     let known = u16::from_le_bytes(take(rest)?);
     let leader = ReplicaId::new(u16::from_le_bytes(take(rest)?));
     let leader = (known == 1).then_some(leader);
-    let welcome = Welcome { cluster, group, frame_max, requests_max, replica, leader, can_close };
+    let welcome =
+        Welcome { cluster, group, frame_max, requests_max, replica, leader, can_close, can_route };
     Ok(Frame::Welcome(welcome))
 }
 
@@ -418,6 +467,10 @@ fn error(detail: u8, rest: &mut Bytes) -> Result<ClientError, ProtocolError> {
             let members = ids.collect::<Result<_, _>>()?;
             Rejection::Unsupported(Box::new(Incompatibility { what: message(rest)?, members }))
         }
+        17 => Rejection::UnknownGroup,
+        18 => Rejection::RetiredGroup,
+        19 => Rejection::GroupRefused(message(rest)?),
+        20 => Rejection::NotRouted,
         0x40 => {
             let slot = Slot::new(u64::from_le_bytes(take(rest)?));
             return whole(rest, ClientError::ReplyNotKept { slot });

@@ -3,19 +3,19 @@
 use core::fmt;
 use core::time::Duration;
 
-use paxos_core::ids::SessionId;
+use paxos_core::ids::{GroupId, SessionId};
 
-use crate::app::{self, App, Query, Replicated};
+use crate::app::{App, Query, Replicated};
 use crate::error::ClientError;
 use crate::remote::client::RemoteClient;
 use crate::request::{Applied, Consistency, SessionRequest};
-use crate::service::app_node::unwrapped;
+use crate::service::routing::Group;
 
 /// A client of an [`App`] in a program that runs no replica, created by [`super::connect`].
 ///
 /// Cheap to clone; clones share one connection. It fails over to other members, including those that
 /// joined after it connected. Its methods behave like those of [`super::AppNode`].
-pub struct AppClient<A: App>(RemoteClient<Replicated<A>>);
+pub struct AppClient<A: App>(Group<A>);
 
 impl<A: App> Clone for AppClient<A> {
     fn clone(&self) -> Self {
@@ -31,7 +31,12 @@ impl<A: App> fmt::Debug for AppClient<A> {
 
 impl<A: App> AppClient<A> {
     pub(super) fn new(client: RemoteClient<Replicated<A>>) -> Self {
-        Self(client)
+        Self(Group::remote(GroupId::default(), client))
+    }
+
+    /// Returns a handle of the main group.
+    pub fn group(&self) -> Group<A> {
+        self.0.clone()
     }
 
     /// Sets the timeout of this handle's calls.
@@ -46,7 +51,7 @@ impl<A: App> AppClient<A> {
     ///
     /// As [`super::AppNode::execute`].
     pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
-        Ok(self.execute_at(command).await?.reply)
+        self.0.execute(command).await
     }
 
     /// Like [`AppClient::execute`], but also returns the command's slot.
@@ -55,7 +60,7 @@ impl<A: App> AppClient<A> {
     ///
     /// As [`super::AppNode::execute`].
     pub async fn execute_at(&self, command: A::Command) -> Result<Applied<A::Reply>, ClientError> {
-        self.0.execute_at(command).await.map(unwrapped)
+        self.0.execute_at(command).await
     }
 
     /// Applies several commands in order, with no other command between them.
@@ -67,7 +72,7 @@ impl<A: App> AppClient<A> {
         &self,
         commands: Vec<A::Command>,
     ) -> Result<Vec<A::Reply>, ClientError> {
-        Ok(self.0.execute_all(commands).await?.into_iter().map(app::Reply::into_inner).collect())
+        self.0.execute_all(commands).await
     }
 
     /// Runs a linearizable query. The nodes must have called [`super::AppNode::serve_queries`] with
@@ -77,7 +82,7 @@ impl<A: App> AppClient<A> {
     ///
     /// Always [`ClientError::Rejected`].
     pub async fn query<Q: Query<A>>(&self, query: Q) -> Result<Q::Answer, ClientError> {
-        self.query_with(Consistency::Linearizable, query).await
+        self.0.query(query).await
     }
 
     /// Like [`AppClient::query`], with a choice of consistency.
@@ -90,7 +95,7 @@ impl<A: App> AppClient<A> {
         consistency: Consistency,
         query: Q,
     ) -> Result<Q::Answer, ClientError> {
-        app::query_remote(&self.0, consistency, query).await
+        self.0.query_with(consistency, query).await
     }
 
     /// Opens a session, in which a command can be retried through another client or after this
@@ -100,8 +105,7 @@ impl<A: App> AppClient<A> {
     ///
     /// As [`RemoteClient::open_session`]. It is always safe to call again.
     pub async fn open_session(&self, ttl: Duration) -> Result<SessionId, ClientError> {
-        let session = self.0.new_session_id();
-        self.0.open_session(session, ttl).await.map(|_| session)
+        self.0.open_session(ttl).await
     }
 
     /// Sends a command that is applied at most once, however often it is sent with the same
@@ -115,7 +119,7 @@ impl<A: App> AppClient<A> {
         request: SessionRequest,
         command: A::Command,
     ) -> Result<Applied<A::Reply>, ClientError> {
-        self.0.execute_in_session(request, command).await.map(unwrapped)
+        self.0.execute_in_session(request, command).await
     }
 
     /// Closes a session, which frees its records.
@@ -124,6 +128,6 @@ impl<A: App> AppClient<A> {
     ///
     /// As [`RemoteClient::close_session`].
     pub async fn close_session(&self, session: SessionId) -> Result<(), ClientError> {
-        self.0.close_session(session).await.map(drop)
+        self.0.close_session(session).await
     }
 }

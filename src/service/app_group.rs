@@ -3,24 +3,26 @@
 use core::fmt;
 use std::sync::Arc;
 
-use crate::app::{self, App, Replicated};
+use crate::app::{App, Replicated};
 use crate::error::ClientError;
 use crate::node::Node;
-use crate::node::client::Client;
 use crate::request::Consistency;
+use crate::service::routing::Group;
+use crate::service::state::State;
 
 /// This host's replica of a group that runs an [`App`], returned by [`super::HostService::app`].
 /// Cheap to clone. Its methods behave like those of [`super::AppNode`].
 ///
 /// Once the group is retired or has moved away, requests fail with [`crate::Rejection::Stopped`].
+/// A [`Group`] follows the move instead.
 pub struct AppGroup<A: App> {
     node: Arc<Node<Replicated<A>>>,
-    client: Client<Replicated<A>>,
+    group: Group<A>,
 }
 
 impl<A: App> Clone for AppGroup<A> {
     fn clone(&self) -> Self {
-        Self { node: Arc::clone(&self.node), client: self.client.clone() }
+        Self { node: Arc::clone(&self.node), group: self.group.clone() }
     }
 }
 
@@ -31,8 +33,8 @@ impl<A: App> fmt::Debug for AppGroup<A> {
 }
 
 impl<A: App> AppGroup<A> {
-    pub(super) fn new(node: Arc<Node<Replicated<A>>>) -> Self {
-        Self { client: node.client(), node }
+    pub(super) fn new(state: &Arc<State>, node: Arc<Node<Replicated<A>>>) -> Self {
+        Self { group: Group::pinned(state, Arc::clone(&node)), node }
     }
 
     /// Replicates `command`, applies it exactly once and returns the reply.
@@ -41,7 +43,7 @@ impl<A: App> AppGroup<A> {
     ///
     /// As [`super::AppNode::execute`].
     pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
-        self.client.execute(command).await.map(app::Reply::into_inner)
+        self.group.execute(command).await
     }
 
     /// Applies several commands in order, with no other command between them.
@@ -53,8 +55,7 @@ impl<A: App> AppGroup<A> {
         &self,
         commands: Vec<A::Command>,
     ) -> Result<Vec<A::Reply>, ClientError> {
-        let replies = self.client.execute_all(commands).await?;
-        Ok(replies.into_iter().map(app::Reply::into_inner).collect())
+        self.group.execute_all(commands).await
     }
 
     /// Runs `read` on this replica's state, once that includes every acknowledged command.
@@ -66,7 +67,7 @@ impl<A: App> AppGroup<A> {
         &self,
         read: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
-        self.read_with(Consistency::Linearizable, read).await
+        self.group.read(read).await
     }
 
     /// Like [`AppGroup::read`], with a choice of consistency.
@@ -79,7 +80,7 @@ impl<A: App> AppGroup<A> {
         consistency: Consistency,
         read: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
-        app::read_with(&self.client, consistency, read).await
+        self.group.read_with(consistency, read).await
     }
 
     /// Returns the low-level node, for sessions, streams, leadership, snapshots and levels.

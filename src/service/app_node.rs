@@ -6,13 +6,13 @@ use core::time::Duration;
 
 use paxos_core::ids::{SessionId, Slot};
 
-use crate::app::{self, App, Query, QueryHandler, Replicated};
+use crate::app::{App, Query, QueryHandler, Replicated};
 use crate::error::ClientError;
 use crate::node::command_stream::CommandStream;
-use crate::remote::client::session::random_id;
 use crate::request::{Applied, Consistency, SessionRequest};
 use crate::service::error::ServiceError;
 use crate::service::handle::Service;
+use crate::service::routing::Group;
 
 /// A node that replicates an [`App`], started by [`super::open`]. Cheap to clone.
 ///
@@ -22,12 +22,17 @@ use crate::service::handle::Service;
 /// [`shutdown`](Service::shutdown) and the membership.
 pub struct AppNode<A: App> {
     service: Service<Replicated<A>>,
+    group: Group<A>,
     queries: QueryHandler<A>,
 }
 
 impl<A: App> Clone for AppNode<A> {
     fn clone(&self) -> Self {
-        Self { service: self.service.clone(), queries: self.queries.clone() }
+        Self {
+            service: self.service.clone(),
+            group: self.group.clone(),
+            queries: self.queries.clone(),
+        }
     }
 }
 
@@ -45,13 +50,14 @@ impl<A: App> Deref for AppNode<A> {
     }
 }
 
-pub(super) fn unwrapped<R>(applied: Applied<app::Reply<R>>) -> Applied<R> {
-    Applied { slot: applied.slot, reply: applied.reply.into_inner() }
-}
-
 impl<A: App> AppNode<A> {
     pub(super) fn new(service: Service<Replicated<A>>, queries: QueryHandler<A>) -> Self {
-        Self { service, queries }
+        Self { group: Group::main(&service.state), service, queries }
+    }
+
+    /// Returns a handle of the main group.
+    pub fn group(&self) -> Group<A> {
+        self.group.clone()
     }
 
     /// Replicates `command`, applies it exactly once and returns the reply. It is retried through
@@ -67,7 +73,7 @@ impl<A: App> AppNode<A> {
     ///
     /// Dropping the future does not withdraw the command.
     pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
-        Ok(self.execute_at(command).await?.reply)
+        self.group.execute(command).await
     }
 
     /// Like [`AppNode::execute`], but also returns the command's slot.
@@ -76,7 +82,7 @@ impl<A: App> AppNode<A> {
     ///
     /// As [`AppNode::execute`].
     pub async fn execute_at(&self, command: A::Command) -> Result<Applied<A::Reply>, ClientError> {
-        self.client().await?.execute_at(command).await.map(unwrapped)
+        self.group.execute_at(command).await
     }
 
     /// Applies several commands in order, with no other command between them, for about the cost of
@@ -89,8 +95,7 @@ impl<A: App> AppNode<A> {
         &self,
         commands: Vec<A::Command>,
     ) -> Result<Vec<A::Reply>, ClientError> {
-        let replies = self.client().await?.execute_all(commands).await?;
-        Ok(replies.into_iter().map(app::Reply::into_inner).collect())
+        self.group.execute_all(commands).await
     }
 
     /// Runs `read` on this node's state once that includes every command acknowledged before this
@@ -103,7 +108,7 @@ impl<A: App> AppNode<A> {
         &self,
         read: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
-        self.read_with(Consistency::Linearizable, read).await
+        self.group.read(read).await
     }
 
     /// Like [`AppNode::read`], with a choice of consistency.
@@ -116,7 +121,7 @@ impl<A: App> AppNode<A> {
         consistency: Consistency,
         read: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
-        app::read_with(self.client().await?, consistency, read).await
+        self.group.read_with(consistency, read).await
     }
 
     /// Streams the commands that this node applies from now on, each exactly once. Waits until the
@@ -159,8 +164,7 @@ impl<A: App> AppNode<A> {
     ///
     /// As [`AppNode::execute`]. It is always safe to call again.
     pub async fn open_session(&self, ttl: Duration) -> Result<SessionId, ClientError> {
-        let session = random_id();
-        self.client().await?.open_session(session, ttl).await.map(|_| session)
+        self.group.open_session(ttl).await
     }
 
     /// Sends a command that is applied at most once, however often and through whichever nodes it
@@ -174,7 +178,7 @@ impl<A: App> AppNode<A> {
         request: SessionRequest,
         command: A::Command,
     ) -> Result<Applied<A::Reply>, ClientError> {
-        self.client().await?.execute_in_session(request, command).await.map(unwrapped)
+        self.group.execute_in_session(request, command).await
     }
 
     /// Closes a session, which frees its records.
@@ -183,6 +187,6 @@ impl<A: App> AppNode<A> {
     ///
     /// As [`AppNode::execute`]. It is always safe to call again.
     pub async fn close_session(&self, session: SessionId) -> Result<(), ClientError> {
-        self.client().await?.close_session(session).await.map(drop)
+        self.group.close_session(session).await
     }
 }

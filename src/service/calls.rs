@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::error::panic_message;
-use crate::service::gossip;
 use crate::service::state::State;
+use crate::service::{gossip, routing};
 use crate::switch::{CallError, Incoming, Switch};
 use crate::wire::call_frame::CallKind;
 
@@ -22,6 +22,7 @@ pub(super) const APPLICATION: u64 = 0;
 pub(super) const GOSSIP: u64 = 1;
 pub(super) const CENSUS: u64 = 2;
 pub(super) const CONDITIONS: u64 = 3;
+pub(super) const ROUTING: u64 = 4;
 
 type Handler = Arc<dyn Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
@@ -72,7 +73,8 @@ pub(super) async fn call(
 
 /// Answers calls until it is cancelled, which cancels the handlers. The switch limits their number.
 pub(super) async fn serve(state: Arc<State>, switch: Switch) {
-    let (mut requests, mut handlers) = (switch.accept_calls(), JoinSet::new());
+    let mut requests = switch.accept_calls();
+    let mut handlers = JoinSet::new();
     while let Some(call) = requests.recv().await {
         while handlers.try_join_next().is_some() {}
         let slot = state.handler.lock().clone();
@@ -91,6 +93,10 @@ pub(super) async fn serve(state: Arc<State>, switch: Switch) {
             (CONDITIONS, _) => {
                 let groups = state.groups.get().expect("only a running host serves calls");
                 switch.answer(&call, Ok(groups.answer_conditions(&call.request.body)));
+            }
+            (ROUTING, _) => {
+                let groups = state.groups.get().expect("only a running host serves calls");
+                handlers.spawn(routing::answer_call(Arc::clone(groups), call));
             }
             _ => switch.answer(&call, Err(CallKind::NotServed)),
         }

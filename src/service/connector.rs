@@ -18,11 +18,11 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::codec::{Cbor, Postcard};
 use crate::error::Rejection;
 use crate::machine::StateMachine;
 use crate::problem::Problems;
 use crate::remote::client::RemoteClient;
+use crate::remote::client::channel::Connection;
 use crate::remote::client::options::RemoteOptions;
 use crate::service::certificates::{self, Role};
 use crate::service::credentials;
@@ -30,17 +30,34 @@ use crate::service::error::ServiceError;
 use crate::service::message::{self, Description, Request, Response, View, WATCH_TIMEOUT};
 use crate::service::network;
 use crate::service::profile::Names;
+use crate::service::routing::{NO_MAIN_GROUP, command_codec, remote_options};
 use crate::service::runner::blocking;
-use crate::settings::{Codec, Settings, SettingsError};
+use crate::settings::{Settings, SettingsError};
 
 /// The pause after asking all members.
 const REFRESH_PAUSE: Duration = Duration::from_millis(500);
 /// How long a dropped client's socket stays open, so that the nodes learn that it has left.
 const LINGER: Duration = Duration::from_millis(1500);
 
+/// The groups that a client connects for.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Wanted {
+    MainGroup,
+    AnyGroup,
+}
+
 pub(super) async fn connect<M: StateMachine>(
     settings: Settings,
 ) -> Result<RemoteClient<M>, ServiceError> {
+    let codec = command_codec::<M>(settings.codec);
+    let (connection, options) = open(settings, Wanted::MainGroup).await?;
+    Ok(RemoteClient::new(Arc::new(connection), codec, options.request_timeout))
+}
+
+pub(super) async fn open(
+    settings: Settings,
+    wanted: Wanted,
+) -> Result<(Connection, RemoteOptions), ServiceError> {
     settings.check()?;
     if settings.peers.is_empty() {
         return Err(SettingsError::missing("peers").into());
@@ -55,48 +72,49 @@ pub(super) async fn connect<M: StateMachine>(
     })
     .await?;
     let endpoint = ControlEndpoint::dialer_with(credentials.clone(), network::options(&settings))?;
-    let (view, found) = discover(&endpoint, &settings).await?;
+    let (view, Description { codec: found, is_host, .. }) = discover(&endpoint, &settings).await?;
     let configured = settings.codec.name();
     if found != configured {
         return Err(ServiceError::Codec { holder: "the cluster".to_owned(), found, configured });
     }
-    let mut options = RemoteOptions::new(view.cluster);
-    options.request_timeout = settings.node.request_timeout;
-    options.attempt_timeout = options.attempt_timeout.max(settings.config.election_timeout * 4);
-    let (peers, view) = (settings.peers, Mutex::new(view));
+    if is_host && wanted == Wanted::MainGroup {
+        return Err(ServiceError::Unreachable(NO_MAIN_GROUP.to_owned()));
+    }
+
+    let options = remote_options(&settings, view.cluster);
     let members = Arc::new(Members {
         endpoint,
-        peers,
-        view,
+        peers: settings.peers,
+        view: Mutex::new(view),
         outdated: Notify::new(),
         is_replaced: AtomicBool::new(false),
     });
     let mut tasks = JoinSet::new();
     tasks.spawn(certificates::keep_current(credentials, saved, Role::Client, Problems::default()));
     tasks.spawn(Arc::clone(&members).keep_current());
+
     let connector = Connector { members, _tasks: tasks };
-    let connected = match settings.codec {
-        Codec::Cbor => RemoteClient::connect_with(connector, options, Cbor).await,
-        Codec::Postcard => RemoteClient::connect_with(connector, options, Postcard).await,
-    };
-    connected.map_err(|error| ServiceError::Unreachable(error.to_string()))
+    match Connection::open(Arc::new(connector), options.clone()).await {
+        Ok(connection) => Ok((connection, options)),
+        Err(error) => Err(ServiceError::Unreachable(error.to_string())),
+    }
 }
 
-/// Returns the view and the codec of a member. Until the request timeout, only of one that knows a
-/// leader.
+/// Returns the view and the description of a member. Until the request timeout, only of one that
+/// knows a leader.
 async fn discover(
     endpoint: &ControlEndpoint,
     settings: &Settings,
-) -> Result<(View, String), ServiceError> {
+) -> Result<(View, Description), ServiceError> {
     let deadline = Instant::now() + settings.node.request_timeout;
     loop {
         let mut failures = Vec::new();
         let mut probes = probe(endpoint, settings.peers.iter().cloned());
         while let Some((address, probe)) = probes.next().await {
             let probe = probe.and_then(|node| check_names(settings, node));
-            match probe.map(|node| (node.view().cloned(), node.codec)) {
-                Ok((Some(view), codec)) if view.leader.is_some() || Instant::now() >= deadline => {
-                    return Ok((view, codec));
+            match probe.map(|node| (node.view().cloned(), node)) {
+                Ok((Some(view), node)) if view.leader.is_some() || Instant::now() >= deadline => {
+                    return Ok((view, node));
                 }
                 Ok((Some(_), _)) => failures.push(format!("{address}: it knows no leader")),
                 Ok((None, _)) => failures.push(format!("{address}: it is not a member yet")),

@@ -5,11 +5,8 @@ use core::marker::PhantomData;
 use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{ClusterId, ReplicaId};
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::membership::{Change, Membership};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::admin::Probes;
@@ -24,19 +21,15 @@ use crate::service::health::Health;
 use crate::service::host_service::HostService;
 use crate::service::leading::{self, LeaderTask, Leading};
 use crate::service::runner::AbortOnDrop;
-use crate::service::server::ClientQueue;
 use crate::service::state::State;
 use crate::status::{Changed, NodeStatus};
-
-/// The most links of remote clients that wait to be served.
-const CLIENT_BACKLOG: usize = 16;
 
 /// A node started by [`super::open_machine`], or behind an [`super::AppNode`]. Cheap to clone.
 ///
 /// It exists before its replica does, so probes work while the node waits for its peers. Dropping
 /// the last clone stops the node immediately, like a crash; prefer [`Service::shutdown`].
 pub struct Service<M: StateMachine> {
-    state: Arc<State>,
+    pub(super) state: Arc<State>,
     runner: Arc<AbortOnDrop>,
     machine: PhantomData<fn() -> M>,
 }
@@ -185,7 +178,7 @@ impl<M: StateMachine> Service<M> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        leading::spawn(Arc::clone(&self.state), task)
+        leading::spawn(Arc::clone(&self.state), GroupId::default(), task)
     }
 
     /// Changes the membership, on whichever node is the leader. See [`Node::reconfigure`].
@@ -241,29 +234,5 @@ impl<M: StateMachine> Service<M> {
     /// `apply` panics or it is removed from the cluster; the program should then exit. Cancel safe.
     pub async fn stopped(&self) -> ServiceError {
         self.state.stopped().await
-    }
-}
-
-impl<M> Service<M>
-where
-    M: StateMachine,
-    M::Query: DeserializeOwned,
-    M::Answer: Serialize,
-{
-    /// Serves the clients of [`super::connect_machine`] on the peers' port, until the node stops.
-    /// [`super::open`] does this already. Further calls do nothing.
-    pub fn serve_clients(&self) {
-        let (sender, links) = mpsc::channel(CLIENT_BACKLOG);
-        if self.state.clients.set(sender).is_err() {
-            return;
-        }
-        let state = Arc::clone(&self.state);
-        tokio::spawn(async move {
-            let Ok(running) = state.started().await else { return };
-            match running.handles::<M>().node.serve(ClientQueue(links), state.remote.clone()) {
-                Ok(_serving) => drop(state.stopped().await),
-                Err(error) => tracing::error!(%error, "cannot serve remote clients"),
-            }
-        });
     }
 }

@@ -54,7 +54,7 @@ use crate::switch::CallError;
 /// let host = paxos::open_host(Settings::from_env()?, kinds).await?;
 /// host.ready().await?;
 /// host.create(GroupId::new(7), "counter").await?;
-/// host.app::<Counter>(GroupId::new(7)).await?.execute(1).await?;
+/// host.group::<Counter>(GroupId::new(7)).await?.execute(1).await?;
 /// host.shutdown().await?;
 /// # Ok(())
 /// # }
@@ -236,12 +236,13 @@ impl HostService {
     }
 
     /// Returns this host's replica of a group whose kind was registered with [`Kinds::app`].
+    /// Prefer [`HostService::group`], which works on any host and while replicas move.
     ///
     /// # Errors
     ///
     /// As [`HostService::node`].
     pub async fn app<A: App>(&self, group: GroupId) -> Result<AppGroup<A>, GroupError> {
-        self.node(group).await.map(AppGroup::new)
+        self.node(group).await.map(|node| AppGroup::new(&self.state, node))
     }
 
     /// Returns this host's node of a group, and waits if it is still starting. It finds every group

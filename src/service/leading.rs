@@ -5,23 +5,27 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use paxos_core::ballot::Ballot;
+use paxos_core::ids::GroupId;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use crate::error::panic_message;
-use crate::service::running::Running;
+use crate::service::groups::{AnyNode, GroupError, Groups};
 use crate::service::state::State;
 use crate::status::Leadership;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// How often a host without a replica looks whether one has arrived.
+const ARRIVAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// One period in which this node is the leader. See [`super::Service::while_leading`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Leading(Ballot);
 
 impl Leading {
-    /// Returns the fencing token, which is higher for every later leadership of this cluster.
+    /// Returns the fencing token, which is higher for every later leadership of its group.
     ///
     /// Send it with each write to another system, and have that system reject tokens below the
     /// highest that it has seen. Tokens start over in a cluster that was recovered from a survivor
@@ -49,22 +53,46 @@ impl LeaderTask {
 
 pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(
     state: Arc<State>,
-    task: impl FnMut(Leading) -> F + Send + 'static,
+    group: GroupId,
+    mut task: impl FnMut(Leading) -> F + Send + 'static,
 ) -> LeaderTask {
+    spawn_boxed(state, group, Box::new(move |leading| task(leading).boxed()))
+}
+
+type Task = Box<dyn FnMut(Leading) -> BoxFuture<'static, ()> + Send>;
+
+fn spawn_boxed(state: Arc<State>, group: GroupId, task: Task) -> LeaderTask {
     let run = async move {
-        let Ok(running) = state.started().await else { return };
+        let Some(groups) = state.started().await.ok().and_then(|_| state.groups.get()) else {
+            return;
+        };
         tokio::select! {
             biased;
             () = state.closing() => {}
             _ = state.stopped() => {}
-            () = follow(running, task) => {}
+            () = follow_replicas(groups, group, task) => {}
         }
     };
     LeaderTask(tokio::spawn(run).abort_handle())
 }
 
-async fn follow<F: Future<Output = ()>>(node: &Running, mut task: impl FnMut(Leading) -> F) {
-    let mut leadership = node.leadership();
+/// Follows each replica that this host runs of the group, until the group is retired.
+async fn follow_replicas(groups: &Groups, group: GroupId, mut task: Task) {
+    while !matches!(groups.kind_of(group), Err(GroupError::Retired(_))) {
+        if let Some(node) = groups.running(group) {
+            let mut stopped = node.shared().stopped.subscribe();
+            tokio::select! {
+                biased;
+                _ = stopped.wait_for(Option::is_some) => {}
+                () = follow(&*node, &mut task) => {}
+            }
+        }
+        sleep(ARRIVAL_PAUSE).await;
+    }
+}
+
+async fn follow(node: &dyn AnyNode, task: &mut Task) {
+    let mut leadership = node.shared().leadership.subscribe();
     loop {
         let current = *leadership.borrow_and_update();
         let work = async {

@@ -55,6 +55,7 @@ mod profile;
 mod reporter;
 mod restore;
 mod rotation;
+mod routing;
 mod runner;
 mod running;
 mod server;
@@ -76,6 +77,7 @@ pub use self::health::Health;
 pub use self::host_service::{HostService, open_host};
 pub use self::leading::{LeaderTask, Leading};
 pub use self::restore::restore;
+pub use self::routing::{Group, GroupType, HostClient, Machine, connect_host};
 #[cfg(feature = "sim")]
 pub use self::test_cluster::TestCluster;
 use crate::app::{App, Replicated};

@@ -31,6 +31,7 @@ use crate::service::opened::{Opened, open_directory};
 use crate::service::plan::Planner;
 use crate::service::reporter::Reporter;
 use crate::service::rotation::{self, Rotation};
+use crate::service::routing::Routing;
 use crate::service::running::Running;
 use crate::service::startup::{self, FirstStart};
 use crate::service::state::{Phase, State};
@@ -153,6 +154,7 @@ fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) ->
         running: OnceLock::new(),
         groups: OnceLock::new(),
         handler: HandlerSlot::default(),
+        routing: Routing::new(settings),
         gossip: Gossip::new(),
         rotation: Rotation::default(),
         problems: Problems::default(),

@@ -146,10 +146,6 @@ fn client_queue(
     if own != replica {
         return Err(OperationError::Unavailable(format!("this is {own}, not {replica}")));
     }
-    if state.is_host {
-        let reason = "this is a host of many groups, which serves no remote clients";
-        return Err(OperationError::Refused(reason.to_owned()));
-    }
     let refused = || "this node serves no remote clients: call `serve_clients` on it".to_owned();
     state.clients.get().ok_or_else(|| OperationError::Refused(refused()))
 }

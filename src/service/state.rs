@@ -24,6 +24,7 @@ use crate::service::gossip::Gossip;
 use crate::service::groups::Groups;
 use crate::service::message::{self, Description, Probe, Standing, View};
 use crate::service::rotation::Rotation;
+use crate::service::routing::Routing;
 use crate::service::running::Running;
 
 /// How long an empty node allows members to contact it before it agrees to found a cluster
@@ -67,6 +68,7 @@ pub(super) struct State {
     pub(super) groups: OnceLock<Arc<Groups>>,
     /// Answers the calls of other hosts.
     pub(super) handler: HandlerSlot,
+    pub(super) routing: Routing,
     pub(super) gossip: Gossip,
     pub(super) rotation: Rotation,
     pub(super) problems: Problems,

@@ -204,6 +204,11 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::Diverged => "diverged",
             Rejection::Stopped => "node stopped before",
             Rejection::Codec(_) => "codec",
+            Rejection::UnknownGroup
+            | Rejection::RetiredGroup
+            | Rejection::GroupRefused(_)
+            | Rejection::NotLocal
+            | Rejection::NotRouted => "not routed",
             Rejection::Unreachable => "unreachable",
             Rejection::Answer(_) => "answer not carried",
             Rejection::SessionUnknown => "session unknown",

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use paxos_core::ids::{SessionId, SessionTtl};
+use paxos_core::ids::{GroupId, SessionId, SessionTtl};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::error::{ClientError, Rejection, Uncertainty};
+use crate::error::{Rejection, Uncertainty};
 use crate::remote::client::session::Number;
-use crate::remote::wire::Done;
+use crate::remote::wire::{GROUP_BYTES, Operation, Outcome};
 use crate::request::{Consistency, SessionRequest};
 use crate::wire::payload::Payload;
 
@@ -80,6 +80,9 @@ pub(crate) enum CallKind {
     Close(SessionId),
     /// A query.
     Read(Consistency, Bytes),
+    /// One attempt for any group, which the node routes. The caller retries it.
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only hosts route"))]
+    Attempt(GroupId, Operation),
 }
 
 /// A call in progress.
@@ -98,11 +101,14 @@ pub(crate) struct Call {
     pub(crate) uncertainty: Option<Uncertainty>,
 }
 
-pub(crate) type Outcome = Result<Done, ClientError>;
-
 impl Call {
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         self.answer.is_closed() || self.deadline <= now
+    }
+
+    /// Returns the group that the call is routed to, if it is.
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        if let CallKind::Attempt(group, _) = self.kind { Some(group) } else { None }
     }
 
     /// Returns whether the call needs the client's own session.
@@ -111,7 +117,7 @@ impl Call {
     }
 
     pub(crate) fn is_at_most_once(&self) -> bool {
-        matches!(self.kind, CallKind::AtMostOnce(_) | CallKind::Open(..))
+        matches!(self.kind, CallKind::AtMostOnce(_) | CallKind::Open(..) | CallKind::Attempt(..))
     }
 
     /// Returns whether the call writes to the log and may be retried after an unknown outcome.
@@ -126,6 +132,7 @@ impl Call {
             | CallKind::InSession(_, payload) => payload.bytes.len(),
             CallKind::Open(..) | CallKind::Close(_) => 0,
             CallKind::Read(_, query) => query.len(),
+            CallKind::Attempt(_, operation) => GROUP_BYTES + operation.payload_len(),
         }
     }
 }

@@ -18,12 +18,14 @@ use paxos_core::ids::SessionTtl;
 
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::remote::after;
-use crate::remote::client::call::{Call, CallKind, Outcome};
+use crate::remote::client::call::{Call, CallKind};
+use crate::remote::client::options::RemoteOptions;
 use crate::remote::client::session::Session;
 use crate::remote::wire::{
-    self, Answer, Assembler, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation,
+    self, Answer, Assembler, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation, Outcome,
     ProtocolError, Request, Welcome,
 };
+use crate::request::Consistency;
 
 /// The output buffer size at which no more calls are encoded. A buffered call counts as sent, even
 /// if the link fails before it is written.
@@ -61,6 +63,8 @@ struct Link {
     leaves_at: Option<Instant>,
     /// The last time that bytes were transferred. A large answer in transit is not overdue.
     last_io_at: Option<Instant>,
+    /// When the node greeted, or last showed by an answer that it reaches the quorum of some group.
+    served_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +73,12 @@ pub(crate) struct Timeouts {
     pub(crate) attempt: Duration,
     /// How long an unused session lives.
     pub(crate) session_ttl: Duration,
+}
+
+impl Timeouts {
+    pub(crate) fn of(options: &RemoteOptions) -> Self {
+        Self { attempt: options.attempt_timeout, session_ttl: options.session_ttl }
+    }
 }
 
 /// All calls of one client.
@@ -158,6 +168,7 @@ impl Calls {
             out,
             leaves_at: None,
             last_io_at: None,
+            served_at: None,
         });
     }
 
@@ -273,6 +284,14 @@ impl Calls {
                 let error = call.uncertainty.map_or(unsupported, ClientError::Unknown);
                 return self.finish(call, Err(error));
             }
+            CallKind::Attempt(_, operation)
+                if self.welcome().is_some_and(|node| node.can_route) =>
+            {
+                (operation.clone(), left)
+            }
+            CallKind::Attempt(..) => {
+                return self.finish(call, Err(ClientError::Rejected(Rejection::NotRouted)));
+            }
             CallKind::ExactlyOnce(payload) => {
                 let known = call.number.and_then(|number| self.session.header(number));
                 let name = match (known, call.uncertainty) {
@@ -299,7 +318,9 @@ impl Calls {
         let link = self.link.as_mut().expect("the caller checked that the link has capacity");
         let number = self.next_number;
         self.next_number += 1;
-        wire::encode(&mut link.out, &Frame::Request(Request { number, timeout, operation }));
+
+        let group = if let Sent::Call(call) = &sent { call.group() } else { None };
+        wire::encode(&mut link.out, &Frame::Request(Request { number, timeout, group, operation }));
         let due = after(now, timeout.saturating_add(LATE_MAX));
         link.sent.insert(number, InFlight { sent, due });
     }
@@ -317,10 +338,14 @@ impl Calls {
                     }
                     link.assembler.set_frame_max(link.hello.frame_max as usize);
                     link.welcome = Some(welcome);
+                    link.served_at = Some(now);
                 }
                 Frame::Answer(Answer { number, outcome }) => {
                     match link.sent.remove(&number).ok_or(ProtocolError::Number(number))?.sent {
                         Sent::Opening => self.opened(outcome, now),
+                        Sent::Call(call) if call.group().is_some() => {
+                            self.on_routed_answer(call, outcome, now);
+                        }
                         Sent::Call(call) if call.is_idempotent_write() => {
                             self.on_session_answer(call, outcome, now);
                         }
@@ -400,6 +425,31 @@ impl Calls {
             };
             self.finish(call, Err(error));
         }
+    }
+
+    /// Handles the answer to a routed attempt. All groups share the link, so the client leaves it
+    /// only if none of them is being served.
+    fn on_routed_answer(&mut self, call: Call, outcome: Outcome, now: Instant) {
+        let link = self.link.as_mut().expect("an answer arrives on a link");
+        let needs_quorum = !matches!(
+            call.kind,
+            CallKind::Attempt(_, Operation::Describe | Operation::Read(Consistency::AtLeast(_), _))
+        );
+        if outcome.is_ok() && needs_quorum {
+            link.served_at = Some(now);
+        }
+
+        let is_stalled = link.served_at.is_none_or(|at| after(at, self.timeouts.attempt) <= now);
+        let should_leave = match &outcome {
+            Err(ClientError::Rejected(Rejection::Stopped)) => true,
+            Err(ClientError::Rejected(rejection)) => is_stalled && rejection.is_unavailable(),
+            Err(ClientError::Unknown(Uncertainty::Timeout)) => is_stalled,
+            Ok(_) | Err(_) => false,
+        };
+        if should_leave {
+            self.leave(now);
+        }
+        self.finish(call, outcome);
     }
 
     /// Handles the answer to a read or an at-most-once call.

@@ -1,40 +1,35 @@
 //! The remote client's public API. A background task owns the link, and ends with the last clone.
 
 pub(super) mod call;
-pub(super) mod calls;
+pub(crate) mod calls;
+pub(crate) mod channel;
 mod explicit_sessions;
 pub(crate) mod options;
 mod reconnect;
+#[cfg(feature = "service")]
+pub(crate) mod routed;
 pub(crate) mod session;
 
 use core::fmt;
 use core::marker::PhantomData;
 use core::time::Duration;
 use std::sync::Arc;
-use std::time::Instant;
 
+use bytes::Bytes;
 use paxos_core::port::ClientConnector;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::timeout_at;
 
 use crate::codec::{CodecError, CommandCodec, Limits, Postcard, checked};
 use crate::compat::without_defaults;
-use crate::error::{ClientError, Rejection, Uncertainty};
+use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
-use crate::remote::after;
-use crate::remote::client::call::{Call, CallKind, Phase, Progress};
-use crate::remote::client::calls::{Calls, Timeouts};
+use crate::remote::client::call::CallKind;
+use crate::remote::client::channel::{Channel, Connection};
 use crate::remote::client::options::{ConnectError, RemoteOptions};
-use crate::remote::client::reconnect::Reconnector;
 use crate::remote::wire::Done;
 use crate::request::{Applied, Consistency, Delivery};
 use crate::wire::payload::Payload;
-
-/// How long a call waits past its deadline for the node's answer, which is more precise than a
-/// local timeout.
-const GRACE: Duration = Duration::from_millis(150);
 
 /// A client for programs that do not run a node: the remote counterpart of [`crate::Client`].
 ///
@@ -79,8 +74,7 @@ const GRACE: Duration = Duration::from_millis(150);
 /// has not been sent. Otherwise the command is not retried but may still be applied, as after
 /// [`ClientError::Unknown`].
 pub struct RemoteClient<M: StateMachine> {
-    calls: mpsc::UnboundedSender<Call>,
-    permits: Arc<Semaphore>,
+    channel: Arc<dyn Channel>,
     codec: Arc<dyn CommandCodec<M::Command>>,
     timeout: Duration,
     machine: PhantomData<fn(M)>,
@@ -89,8 +83,7 @@ pub struct RemoteClient<M: StateMachine> {
 impl<M: StateMachine> Clone for RemoteClient<M> {
     fn clone(&self) -> Self {
         Self {
-            calls: self.calls.clone(),
-            permits: Arc::clone(&self.permits),
+            channel: Arc::clone(&self.channel),
             codec: Arc::clone(&self.codec),
             timeout: self.timeout,
             machine: PhantomData,
@@ -135,34 +128,17 @@ impl<M: StateMachine> RemoteClient<M> {
         options: RemoteOptions,
         codec: impl CommandCodec<M::Command>,
     ) -> Result<Self, ConnectError> {
-        options.check()?;
-        if connector.replicas().is_empty() {
-            return Err(ConnectError::NoNodes);
-        }
-        let (calls, inbox) = mpsc::unbounded_channel();
-        let (first, linked) = oneshot::channel();
-        let client = Self {
-            calls,
-            permits: Arc::new(Semaphore::new(options.requests_max)),
-            codec: Arc::new(codec),
-            timeout: options.request_timeout,
-            machine: PhantomData,
-        };
-        let timeouts =
-            Timeouts { attempt: options.attempt_timeout, session_ttl: options.session_ttl };
-        let reconnector = Reconnector {
-            connector: Arc::new(connector),
-            calls: Calls::new(timeouts),
-            options,
-            inbox,
-            first: Some(first),
-            greeted_at: None,
-            rejection: None,
-            swept_at: Instant::now(),
-        };
-        tokio::spawn(reconnector.run());
-        linked.await.expect("the task reports its first connection while a client exists")?;
-        Ok(client)
+        let timeout = options.request_timeout;
+        let connection = Connection::open(Arc::new(connector), options).await?;
+        Ok(Self::new(Arc::new(connection), Arc::new(codec), timeout))
+    }
+
+    pub(crate) fn new(
+        channel: Arc<dyn Channel>,
+        codec: Arc<dyn CommandCodec<M::Command>>,
+        timeout: Duration,
+    ) -> Self {
+        Self { channel, codec, timeout, machine: PhantomData }
     }
 
     /// Sets the timeout for this handle's calls. A call returns at most 150 ms after its timeout.
@@ -280,25 +256,7 @@ impl<M: StateMachine> RemoteClient<M> {
     }
 
     async fn call(&self, kind: CallKind) -> Result<Done, ClientError> {
-        let is_read = matches!(kind, CallKind::Read(..));
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit = permit.map_err(|_| ClientError::Rejected(Rejection::Busy))?;
-        let deadline = after(Instant::now(), self.timeout);
-        let (progress, (answer, answered)) = (Progress::new(), oneshot::channel());
-        // Withdraw the call if this future is dropped.
-        let waits = Withdraw(progress.clone());
-        let (number, uncertainty) = (None, None);
-        let call = Call { kind, deadline, progress, answer, permit, number, uncertainty };
-        self.calls.send(call).map_err(|_| ClientError::Rejected(Rejection::Stopped))?;
-        if let Ok(Ok(outcome)) = timeout_at((deadline + GRACE).into(), answered).await {
-            return outcome;
-        }
-        Err(match waits.0.withdraw() {
-            Phase::Sent if is_read => ClientError::Rejected(Rejection::TimedOut),
-            Phase::Sent => ClientError::Unknown(Uncertainty::Timeout),
-            Phase::Waiting(why) => ClientError::Rejected(why),
-            Phase::Withdrawn => unreachable!("only this future withdraws its call"),
-        })
+        self.channel.call(kind, self.timeout).await
     }
 }
 
@@ -329,22 +287,22 @@ where
         consistency: Consistency,
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
-        let rejected = |rejection| Err(ClientError::Rejected(rejection));
-        let query = match checked::encode_one_way(&query, Limits::request(self.codec.nesting_max()))
-        {
-            Ok(bytes) => bytes,
-            Err(error) => return rejected(Rejection::Codec(error.to_string())),
-        };
-        let answer = self.call(CallKind::Read(consistency, query)).await?;
-        self.decode_response(&answer.payload).or_else(|error| rejected(Rejection::Answer(error.0)))
+        let query = self.encode_query(&query)?;
+        self.read_encoded(consistency, query).await
     }
-}
 
-/// A guard that withdraws a call on drop.
-struct Withdraw(Progress);
+    pub(crate) fn encode_query(&self, query: &M::Query) -> Result<Bytes, ClientError> {
+        checked::encode_one_way(query, Limits::request(self.codec.nesting_max()))
+            .map_err(|error| ClientError::Rejected(Rejection::Codec(error.to_string())))
+    }
 
-impl Drop for Withdraw {
-    fn drop(&mut self) {
-        self.0.withdraw();
+    pub(crate) async fn read_encoded(
+        &self,
+        consistency: Consistency,
+        query: Bytes,
+    ) -> Result<M::Answer, ClientError> {
+        let answer = self.call(CallKind::Read(consistency, query)).await?;
+        self.decode_response(&answer.payload)
+            .map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
     }
 }

@@ -15,8 +15,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::error::{ClientError, Rejection};
 use crate::remote::wire::{
-    self, Answer, Assembler, Done, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation,
-    ProtocolError, Request, Welcome,
+    self, Answer, Assembler, Done, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, ProtocolError,
+    Request, Welcome,
 };
 
 /// The backpressure limits of one link.
@@ -133,11 +133,12 @@ impl ServerConn {
     }
 
     fn take(&mut self, request: &Request) -> Result<(), ProtocolError> {
-        let (bytes, is_read) = match &request.operation {
-            Operation::Command(_, payload) => (payload.bytes.len(), false),
-            Operation::Open(..) | Operation::Close(_) => (0, false),
-            Operation::Read(_, payload) => (payload.len(), true),
-        };
+        if request.group.is_some() && !self.welcome.can_route {
+            return Err(ProtocolError::Malformed);
+        }
+
+        let bytes = request.operation.payload_len();
+        let is_read = request.operation.is_read();
         if self.open.insert(request.number, Open { bytes, is_read }).is_some() {
             return Err(ProtocolError::Number(request.number));
         }

@@ -1,48 +1,32 @@
-//! Serves one client link and executes its requests.
-//!
-//! # Invariants
-//!
-//! - Requests go through [`Client`], like local ones, but in sessions that no node uses.
-//! - A command is proposed only after the codec has decoded it.
+//! Serves one client link, and passes its requests to an [`Executor`].
 
 use core::future::{pending, poll_fn};
-use core::time::Duration;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{SessionId, Slot};
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::time::sleep_until;
 
-use crate::codec::{CodecError, CommandCodec, Limits, checked};
 use crate::error::{ClientError, Rejection};
-use crate::machine::StateMachine;
 use crate::node;
-use crate::node::client::Client;
 use crate::remote::server::connection::{LinkLimits, ServerConn};
+use crate::remote::server::executor::{Executor, Requester};
 use crate::remote::server::options::ServeOptions;
 use crate::remote::server::quota::{Counts, Quota};
-use crate::remote::wire::{Done, HEAD_BYTES, Operation, Request, SESSION_ID_MASK, Welcome};
+use crate::remote::wire::{HEAD_BYTES, Operation, Outcome, Request, Welcome};
 use crate::remote::{LinkIo, READ_BYTES, after, poll_link};
-use crate::request::{Consistency, SessionRequest};
 use crate::shared::Shared;
-use crate::wire::payload::Payload;
-use crate::worker::apply::ReplyTo;
 
 /// The state shared by all links of one server.
-pub(crate) struct Server<M: StateMachine> {
+pub(crate) struct Server {
     pub(crate) place: node::Place,
-    pub(crate) client: Client<M>,
-    pub(crate) codec: Arc<dyn CommandCodec<M::Command>>,
+    pub(crate) executor: Arc<dyn Executor>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) options: ServeOptions,
@@ -59,15 +43,7 @@ enum End {
 }
 
 /// Serves one link until it ends, then closes it.
-pub(crate) async fn serve_link<M>(
-    mut link: Box<dyn ClientLink>,
-    quota: Quota,
-    server: Arc<Server<M>>,
-) where
-    M: StateMachine,
-    M::Query: DeserializeOwned,
-    M::Answer: Serialize,
-{
+pub(crate) async fn serve_link(mut link: Box<dyn ClientLink>, quota: Quota, server: Arc<Server>) {
     match run_link(&mut *link, &server).await {
         End::Gone => {}
         End::Stopped => link.close("the node has stopped"),
@@ -80,8 +56,6 @@ pub(crate) async fn serve_link<M>(
     drop(quota);
 }
 
-type Outcome = Result<Done, ClientError>;
-
 enum Event {
     LinkIo(io::Result<LinkIo>),
     Answered(u64, Outcome),
@@ -90,19 +64,15 @@ enum Event {
 }
 
 /// Runs the event loop of one link.
-async fn run_link<M>(link: &mut dyn ClientLink, server: &Server<M>) -> End
-where
-    M: StateMachine,
-    M::Query: DeserializeOwned,
-    M::Answer: Serialize,
-{
+async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     // Each link gets its own fair share of the node's queue, so it cannot starve the others.
-    let client = server.client.another();
+    let bucket = server.shared.next_bucket();
     let mut conn = ServerConn::new(server.welcome(), server.limits());
     let mut running = FuturesUnordered::new();
     let mut buffer = vec![0; READ_BYTES];
     let mut stopped = server.shared.stopped.subscribe();
-    let (mut has_stopped, key) = (false, link.key());
+    let mut has_stopped = false;
+    let key = link.key();
     let greeting_deadline = after(Instant::now(), server.options.greeting_timeout);
     // The time by which the client must read some of its pending answers.
     let mut stall_deadline = None;
@@ -111,12 +81,8 @@ where
             match next {
                 Ok(request) => {
                     server.counts.requests.fetch_add(1, Ordering::Relaxed);
-                    running.push(server.answer(
-                        client.clone(),
-                        request,
-                        key,
-                        conn.removes_defaults,
-                    ));
+                    let requester = Requester { bucket, removes_defaults: conn.removes_defaults };
+                    running.push(server.answer(request, requester, key));
                 }
                 Err(error) => return End::Cut(error.to_string()),
             }
@@ -129,7 +95,8 @@ where
         stall_deadline = has_output.then(|| stall_deadline.unwrap_or(stall));
         let limit = stall_deadline.or((!conn.is_greeted()).then_some(greeting_deadline));
         let mut into = (!has_stopped && conn.wants_bytes()).then_some(&mut buffer[..]);
-        let (is_due, out) = (has_output || into.is_some(), conn.out());
+        let is_due = has_output || into.is_some();
+        let out = conn.out();
         let event = tokio::select! {
             result = poll_fn(|cx| poll_link(link, cx, out, into.as_deref_mut())), if is_due => {
                 Event::LinkIo(result)
@@ -160,12 +127,7 @@ async fn wait_until(limit: Option<Instant>) {
     }
 }
 
-impl<M> Server<M>
-where
-    M: StateMachine,
-    M::Query: DeserializeOwned,
-    M::Answer: Serialize,
-{
+impl Server {
     fn welcome(&self) -> Welcome {
         let leader = self.shared.events.borrow().leader.map(Ballot::leader);
         let frame_max = self.shared.command_bytes_max.saturating_add(HEAD_BYTES);
@@ -177,6 +139,7 @@ where
             replica: self.place.replica,
             leader,
             can_close: true,
+            can_route: self.executor.can_route(),
         }
     }
 
@@ -190,98 +153,26 @@ where
 
     async fn answer(
         &self,
-        client: Client<M>,
-        request: Request,
+        mut request: Request,
+        requester: Requester,
         key: Option<KeyPin>,
-        removes_defaults: bool,
     ) -> (u64, Outcome) {
-        let client = client.with_timeout(request.timeout.min(self.options.timeout_max));
-        let outcome = match request.operation {
-            Operation::Command(name, payload) => match self
-                .execute(&client, name, payload, removes_defaults)
-                .await
-            {
-                // An older client would close the link at an error that it does not know.
-                Err(ClientError::Rejected(Rejection::Unsupported(why))) if !removes_defaults => {
-                    Err(codec_rejection(CodecError(why.to_string())))
-                }
-                outcome => outcome,
-            },
-            Operation::Open(session, ttl) => {
-                let ttl = Duration::from_millis(ttl.millis());
-                self.open(&client, key, session, ttl).await
-            }
-            Operation::Close(session) => {
-                let closed = client.close_session(remote_session_id(session)).await;
-                closed.map(|slot| Done { slot, payload: Bytes::new() })
-            }
-            Operation::Read(consistency, query) => self.read(&client, consistency, &query).await,
-        };
-        (request.number, outcome)
-    }
-
-    /// Validates and executes a command. One that does not decode would stop every node at its slot
-    /// (rule C2).
-    async fn execute(
-        &self,
-        client: &Client<M>,
-        name: Option<SessionRequest>,
-        payload: Payload,
-        removes_defaults: bool,
-    ) -> Outcome {
-        client.wait_for_level().await?;
-        let payload = self.validate(payload, removes_defaults)?;
-        let limits = Limits::response(self.codec.nesting_max());
-        let name =
-            name.map(|name| SessionRequest { session: remote_session_id(name.session), ..name });
-        let (slot, reply) = if payload.is_group {
-            let applied = client.attempt_encoded(name, payload, ReplyTo::Group).await?;
-            (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
-        } else {
-            let applied = client.attempt_encoded(name, payload, ReplyTo::Command).await?;
-            (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
-        };
-        match reply {
-            Ok(payload) => Ok(Done { slot, payload }),
-            Err(error) => {
-                tracing::warn!(%slot, %error, "applied a command, but cannot send its reply");
-                Err(ClientError::ReplyNotKept { slot })
-            }
+        let number = request.number;
+        let group = request.group.unwrap_or(self.place.group);
+        let is_open = matches!(request.operation, Operation::Open(..));
+        let opened_max = self.options.sessions_per_minute_max;
+        if is_open && !self.counts.may_open(key, group, opened_max, Instant::now()) {
+            return (number, Err(ClientError::Rejected(Rejection::Busy)));
         }
-    }
 
-    /// Opens a session, unless the key has exceeded its rate limit.
-    async fn open(
-        &self,
-        client: &Client<M>,
-        key: Option<KeyPin>,
-        session: SessionId,
-        ttl: Duration,
-    ) -> Outcome {
-        if !self.counts.may_open(key, self.options.sessions_per_minute_max, Instant::now()) {
-            return Err(ClientError::Rejected(Rejection::Busy));
+        request.timeout = request.timeout.min(self.options.timeout_max);
+        let is_routed = request.group.is_some();
+        let outcome = self.executor.execute(request, requester).await;
+
+        // A client retries often while a group has no reachable replica, and opens nothing.
+        if is_open && is_routed && outcome == Err(ClientError::Rejected(Rejection::Unreachable)) {
+            self.counts.refund_open(key, group);
         }
-        let slot = client.open_session(remote_session_id(session), ttl).await?;
-        Ok(Done { slot, payload: Bytes::new() })
+        (number, outcome)
     }
-
-    async fn read(&self, client: &Client<M>, consistency: Consistency, query: &[u8]) -> Outcome {
-        let nesting_max = self.codec.nesting_max();
-        let query = checked::decode(query, Some(Limits::request(nesting_max)));
-        let answer = client.read(consistency, query.map_err(codec_rejection)?).await?;
-        match checked::encode_one_way(&answer, Limits::response(nesting_max)) {
-            Ok(payload) => Ok(Done { slot: Slot::ZERO, payload }),
-            Err(error) => Err(ClientError::Rejected(Rejection::Answer(error.to_string()))),
-        }
-    }
-}
-
-pub(super) fn codec_rejection(error: CodecError) -> ClientError {
-    ClientError::Rejected(Rejection::Codec(error.0))
-}
-
-/// Maps a session id into the range of remote clients, whose upper 16 bits are zero. A node's own
-/// sessions have its nonzero replica id there, so clients cannot use them (rule C1).
-fn remote_session_id(session: SessionId) -> SessionId {
-    SessionId::new(session.bits() & SESSION_ID_MASK)
 }

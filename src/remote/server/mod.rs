@@ -4,6 +4,7 @@
 //! hostile client therefore uses limited memory and cannot block other clients.
 
 pub(super) mod connection;
+pub(crate) mod executor;
 mod handler;
 pub(crate) mod options;
 mod quota;
@@ -24,11 +25,12 @@ use tokio::time::timeout;
 use crate::driver;
 use crate::error::StartError;
 use crate::machine::StateMachine;
-use crate::node::Node;
+use crate::node::{self, Node};
+use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
 use crate::remote::server::handler::{Server, serve_link};
 use crate::remote::server::options::ServeOptions;
 use crate::remote::server::quota::{Counts, Quota};
-use crate::shared::EndGuard;
+use crate::shared::{EndGuard, Shared};
 
 /// How long links may still send answers once the node has stopped.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,33 +91,36 @@ where
         listener: impl ClientListener + 'static,
         options: ServeOptions,
     ) -> Result<Serving, StartError> {
-        options.check()?;
-        let counts = Arc::new(Counts::default());
-        let server = Server {
-            place: self.place,
-            client: self.client(),
-            codec: self.codec(),
-            shared: self.shared(),
-            counts: Arc::clone(&counts),
-            options,
-        };
-        let ((stop, dropped), guard) = (oneshot::channel(), server.shared.delay_end());
-        tokio::spawn(run(Box::new(listener), Arc::new(server), dropped, guard));
-        Ok(Serving { _stop: stop, counts })
+        let executor = Arc::new(NodeExecutor::new(self, Some(QueryCodec::new())));
+        serve(self.place, self.shared(), executor, Box::new(listener), options)
     }
 }
 
+/// Passes the requests of `listener`'s clients to `executor`, until the node of `shared` stops.
+pub(crate) fn serve(
+    place: node::Place,
+    shared: Arc<Shared>,
+    executor: Arc<dyn Executor>,
+    listener: Box<dyn ClientListener>,
+    options: ServeOptions,
+) -> Result<Serving, StartError> {
+    options.check()?;
+
+    let counts = Arc::new(Counts::default());
+    let guard = shared.delay_end();
+    let server = Server { place, executor, shared, counts: Arc::clone(&counts), options };
+    let (stop, dropped) = oneshot::channel();
+    tokio::spawn(run(listener, Arc::new(server), dropped, guard));
+    Ok(Serving { _stop: stop, counts })
+}
+
 /// Serves until the node has stopped or [`Serving`] is dropped, then releases the listener.
-async fn run<M>(
+async fn run(
     mut listener: Box<dyn ClientListener>,
-    server: Arc<Server<M>>,
+    server: Arc<Server>,
     dropped: oneshot::Receiver<()>,
     guard: EndGuard,
-) where
-    M: StateMachine,
-    M::Query: DeserializeOwned,
-    M::Answer: Serialize,
-{
+) {
     let mut links = JoinSet::new();
     tokio::select! {
         biased;
@@ -133,15 +138,11 @@ async fn run<M>(
 }
 
 /// Accepts links until the node has stopped, then lets them send their last answers.
-async fn accept_links<M>(
+async fn accept_links(
     listener: &mut dyn ClientListener,
-    server: &Arc<Server<M>>,
+    server: &Arc<Server>,
     links: &mut JoinSet<()>,
-) where
-    M: StateMachine,
-    M::Query: DeserializeOwned,
-    M::Answer: Serialize,
-{
+) {
     let mut stopped = server.shared.stopped.subscribe();
     let mut is_listening = true;
     loop {

@@ -25,9 +25,9 @@ pub struct ServeOptions {
     pub answer_bytes_max: usize,
     /// The cap on the timeout that a client sets for a request. Default 60 s.
     pub timeout_max: Duration,
-    /// The maximum number of sessions that one key may open per minute. Further attempts are
-    /// rejected as busy. The cluster keeps 4,096 sessions and evicts the least recently used.
-    /// Default 60.
+    /// The maximum number of sessions that one key may open in one group per minute. Further
+    /// attempts are rejected as busy. A group keeps 4,096 sessions and evicts the least recently
+    /// used. Default 60.
     pub sessions_per_minute_max: usize,
     /// How long a new link may take to send its greeting. Default 5 s.
     pub greeting_timeout: Duration,

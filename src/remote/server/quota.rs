@@ -5,19 +5,22 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use paxos_core::ids::GroupId;
 use paxos_core::membership::KeyPin;
 
 use crate::remote::server::options::ServeOptions;
 
 /// The window of the rate limit on opening sessions.
 const MINUTE: Duration = Duration::from_secs(60);
+/// The number of groups in which one key may open sessions within a window.
+const GROUPS_PER_MINUTE_MAX: usize = 1 << 16;
 
 /// The resources used by the clients of one key.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct KeyUsage {
     links: usize,
-    /// The number of attempts to open a session in the window that began at `since`.
-    opened: usize,
+    /// The number of attempts to open a session, by group, in the window that began at `since`.
+    opened: BTreeMap<GroupId, usize>,
     since: Instant,
 }
 
@@ -42,15 +45,25 @@ impl Counts {
     }
 
     /// Counts an attempt to open a session, and returns whether it is within the key's rate limit.
-    pub(crate) fn may_open(&self, key: Option<KeyPin>, opened_max: usize, now: Instant) -> bool {
+    pub(crate) fn may_open(
+        &self,
+        key: Option<KeyPin>,
+        group: GroupId,
+        opened_max: usize,
+        now: Instant,
+    ) -> bool {
         let mut by_key = self.by_key();
-        let fresh = KeyUsage { links: 0, opened: 0, since: now };
+        let fresh = KeyUsage { links: 0, opened: BTreeMap::new(), since: now };
         let usage = by_key.entry(key).or_insert(fresh);
         if now.duration_since(usage.since) >= MINUTE {
-            (usage.opened, usage.since) = (0, now);
+            usage.opened.clear();
+            usage.since = now;
         }
-        usage.opened += 1;
-        let opened = usage.opened;
+        if usage.opened.len() >= GROUPS_PER_MINUTE_MAX {
+            return false;
+        }
+
+        let opened = *usage.opened.entry(group).and_modify(|opened| *opened += 1).or_insert(1);
         drop(by_key);
 
         if opened - 1 == opened_max {
@@ -60,6 +73,14 @@ impl Counts {
             );
         }
         opened <= opened_max
+    }
+
+    /// Stops counting an attempt to open a session that reached no replica.
+    pub(crate) fn refund_open(&self, key: Option<KeyPin>, group: GroupId) {
+        let mut by_key = self.by_key();
+        if let Some(opened) = by_key.get_mut(&key).and_then(|usage| usage.opened.get_mut(&group)) {
+            *opened = opened.saturating_sub(1);
+        }
     }
 }
 
@@ -80,7 +101,8 @@ impl Quota {
         // Remember a disconnected key until its rate limit window ends.
         by_key.retain(|_, usage| usage.links > 0 || now.duration_since(usage.since) < MINUTE);
         let all: usize = by_key.values().map(|usage| usage.links).sum();
-        let usage = by_key.entry(key).or_insert(KeyUsage { links: 0, opened: 0, since: now });
+        let usage =
+            by_key.entry(key).or_insert(KeyUsage { links: 0, opened: BTreeMap::new(), since: now });
         if all >= options.links_max || usage.links >= options.links_per_key_max {
             return None;
         }

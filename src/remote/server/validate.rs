@@ -6,10 +6,10 @@ use crate::codec::{CodecError, Encoded};
 use crate::compat::{self, Checker};
 use crate::error::{ClientError, Incompatibility, Rejection};
 use crate::machine::StateMachine;
-use crate::remote::server::handler::{Server, codec_rejection};
+use crate::remote::server::executor::{NodeExecutor, codec_rejection};
 use crate::wire::payload::{self, Payload};
 
-impl<M: StateMachine> Server<M> {
+impl<M: StateMachine> NodeExecutor<M> {
     /// Returns the payload to propose.
     pub(super) fn validate(
         &self,
@@ -57,7 +57,7 @@ impl<M: StateMachine> Server<M> {
     fn unsupported(&self, checker: &Checker, what: String) -> ClientError {
         let membership = self.shared.membership();
         let ids = membership.members().map(|member| member.id);
-        let members = ids.filter(|id| *id == self.place.replica || checker.is_alike(*id)).collect();
+        let members = ids.filter(|id| *id == self.replica || checker.is_alike(*id)).collect();
         ClientError::Rejected(Rejection::Unsupported(Box::new(Incompatibility { what, members })))
     }
 }

@@ -22,7 +22,7 @@ fn reconnect(client: &mut Harness, welcome: Welcome) -> Vec<Request> {
 #[test]
 fn close_and_its_feature_bit_have_the_documented_bytes() {
     let (timeout, operation) = (Duration::from_millis(1500), Operation::Close(SESSION));
-    let close = Frame::Request(Request { number: 1, timeout, operation });
+    let close = Frame::Request(Request { number: 1, timeout, group: None, operation });
     let head = b"\x20\0\0\0\x03\x03\0\0\xdc\x05\0\0\x01\0\0\0\0\0\0\0";
     assert_eq!(bytes_of(&close), [&head[..], b"\xcd\xab", &[0; 14]].concat());
     assert_eq!(wire::decode(bytes_of(&close).slice(LENGTH_BYTES..)), Ok(close));
@@ -31,7 +31,7 @@ fn close_and_its_feature_bit_have_the_documented_bytes() {
     body[12] = 1;
     assert_eq!(bytes_of(&Frame::Welcome(NEWER))[LENGTH_BYTES..], body);
     // Unknown features are ignored.
-    for (features, welcome) in [(0xff, NEWER), (0xfe, WELCOME)] {
+    for (features, welcome) in [(0xfb, NEWER), (0xfa, WELCOME)] {
         body[12] = features;
         assert_eq!(wire::decode(body.clone().into()), Ok(Frame::Welcome(welcome)));
     }

@@ -39,6 +39,14 @@ pub enum GroupError {
     /// safe. Holds the reason.
     #[error("the catalog of groups is unavailable: {0}")]
     Unavailable(String),
+    /// A remote client reached no replica of the group in time.
+    #[error("cannot reach {group}: {reason}")]
+    Unreachable {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        reason: String,
+    },
 }
 
 pub(super) fn numbers(hosts: &[ReplicaId]) -> String {
@@ -48,7 +56,7 @@ pub(super) fn numbers(hosts: &[ReplicaId]) -> String {
 impl GroupError {
     /// Returns whether the same call may succeed later.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unavailable(_))
+        matches!(self, Self::Unavailable(_) | Self::Unreachable { .. })
     }
 
     #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]

@@ -1,21 +1,26 @@
 //! The kinds of groups that an application runs.
 
-use core::any::Any;
+use core::any::{Any, TypeId, type_name};
 use core::fmt;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::GroupId;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::admin::Handler;
-use crate::app::{App, Replicated};
+use crate::app::{App, Query, QueryHandler, Replicated};
 use crate::codec::{Cbor, Postcard};
+use crate::error::ClientError;
 use crate::host::{GroupBuilder, Host};
 use crate::machine::StateMachine;
 use crate::node::Node;
+use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
 use crate::service::first_level;
 use crate::settings::{Codec, Settings};
 use crate::shared::Shared;
@@ -25,6 +30,7 @@ pub(in crate::service) trait AnyNode: Any + Send + Sync {
     fn shared(&self) -> Arc<Shared>;
     fn handler(&self) -> Handler;
     fn raise_to_first_level(&self);
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>>;
 }
 
 impl<M: StateMachine> AnyNode for Node<M> {
@@ -36,6 +42,10 @@ impl<M: StateMachine> AnyNode for Node<M> {
         first_level::raise(self);
     }
 
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>> {
+        async { self.client().barrier().await.map(drop) }.boxed()
+    }
+
     fn handler(&self) -> Handler {
         Handler::new(self, None)
     }
@@ -44,6 +54,31 @@ impl<M: StateMachine> AnyNode for Node<M> {
 type Starting = BoxFuture<'static, Result<Arc<dyn AnyNode>, String>>;
 type Start = Box<dyn Fn(&Host, GroupId, &Settings) -> Starting + Send + Sync>;
 
+/// A registered kind.
+pub(in crate::service) struct Kind {
+    pub(in crate::service) name: String,
+    /// The type of its [`Node`].
+    pub(in crate::service) node_type: TypeId,
+    pub(in crate::service) machine_name: &'static str,
+    pub(in crate::service) is_internal: bool,
+    /// Returns the executor of routed requests for a node of this kind.
+    pub(in crate::service) executor: fn(&Kinds, &dyn AnyNode) -> Box<dyn Executor>,
+    has_own_codec: Arc<AtomicBool>,
+    start: Start,
+}
+
+impl Kind {
+    /// Returns whether a local replica has started with another codec than that of the settings.
+    pub(in crate::service) fn has_own_codec(&self) -> bool {
+        self.has_own_codec.load(Ordering::Relaxed)
+    }
+}
+
+fn executor<M: StateMachine>(kinds: &Kinds, node: &dyn AnyNode) -> Box<dyn Executor> {
+    let node = (node as &dyn Any).downcast_ref().expect("a kind starts nodes of one type");
+    Box::new(NodeExecutor::<M>::new(node, kinds.query_codec().cloned()))
+}
+
 /// The state machine of each kind of group, by the name given to [`crate::HostService::create`].
 ///
 /// Every host needs the same kinds. The function for a kind is called whenever a host starts a
@@ -51,11 +86,17 @@ type Start = Box<dyn Fn(&Host, GroupId, &Settings) -> Starting + Send + Sync>;
 /// Registering a name again replaces its function.
 #[derive(Default)]
 #[must_use = "pass it to `open_host`"]
-pub struct Kinds(BTreeMap<String, Start>);
+pub struct Kinds {
+    by_name: BTreeMap<String, Kind>,
+    /// The [`QueryHandler`] of each type of app.
+    query_handlers: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
+    /// The [`QueryCodec`] of each type of state machine that serves queries.
+    query_codecs: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
+}
 
 impl fmt::Debug for Kinds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.0.keys()).finish()
+        f.debug_set().entries(self.by_name.keys()).finish()
     }
 }
 
@@ -65,19 +106,21 @@ impl Kinds {
         Self::default()
     }
 
-    /// Registers a kind that runs an [`App`]. [`crate::HostService::app`] returns its groups.
+    /// Registers a kind that runs an [`App`]. [`crate::HostService::group`] returns its groups.
     pub fn app<A: App>(
-        self,
+        mut self,
         kind: &str,
         new: impl Fn(GroupId) -> A + Send + Sync + 'static,
     ) -> Self {
-        self.register(kind, move |group, builder, settings| {
+        let queries = self.query_handler();
+        self.machine_queries::<Replicated<A>>().register(kind, move |group, builder, settings| {
             let machine = Replicated::new(new(group)).drop_fields(&settings.drop_fields);
+            let machine = machine.with_queries(queries.clone());
             async { Ok(builder.start(machine).await?) }
         })
     }
 
-    /// Registers a kind that runs a [`StateMachine`]. [`crate::HostService::node`] returns its
+    /// Registers a kind that runs a [`StateMachine`]. [`crate::HostService::group`] returns its
     /// groups.
     pub fn machine<M: StateMachine>(
         self,
@@ -92,6 +135,8 @@ impl Kinds {
 
     /// Like [`Kinds::machine`], for a state machine whose creation is asynchronous or can fail, or
     /// that needs its own options or codec. `start` must end in [`GroupBuilder::start`].
+    ///
+    /// A kind that sets its own codec serves only the hosts that have a replica.
     pub fn custom<M: StateMachine, F>(
         self,
         kind: &str,
@@ -103,6 +148,45 @@ impl Kinds {
         self.register(kind, move |group, builder, _| start(group, builder))
     }
 
+    /// Lets [`crate::Group`] handles send queries of type `Q` to the groups of all kinds that run
+    /// `A`. An app has one query type, usually an enum; a later call replaces it.
+    pub fn queries<A: App, Q: Query<A>>(mut self) -> Self {
+        self.query_handler::<A>().set::<Q>();
+        self
+    }
+
+    /// Lets [`crate::Group`] handles send queries to the groups of all kinds that run `M`.
+    pub fn machine_queries<M>(mut self) -> Self
+    where
+        M: StateMachine<Query: DeserializeOwned, Answer: Serialize>,
+    {
+        self.query_codecs.insert(TypeId::of::<M>(), Box::new(QueryCodec::<M>::new()));
+        self
+    }
+
+    /// Keeps remote clients out of the groups of a kind. Hosts still reach them.
+    ///
+    /// # Panics
+    ///
+    /// Panics unless `kind` has been registered, because a misspelled name would leave them open.
+    pub fn internal(mut self, kind: &str) -> Self {
+        let Some(registered) = self.by_name.get_mut(kind) else {
+            panic!("the kind {kind:?} must be registered before it is made internal");
+        };
+        registered.is_internal = true;
+        self
+    }
+
+    fn query_handler<A: App>(&mut self) -> QueryHandler<A> {
+        let handler = self.query_handlers.entry(TypeId::of::<A>());
+        let handler = handler.or_insert_with(|| Box::new(QueryHandler::<A>::new()));
+        handler.downcast_ref().cloned().expect("handlers are stored by their type")
+    }
+
+    pub(in crate::service) fn query_codec<M: StateMachine>(&self) -> Option<&Arc<QueryCodec<M>>> {
+        self.query_codecs.get(&TypeId::of::<M>())?.downcast_ref()
+    }
+
     fn register<M: StateMachine, F>(
         mut self,
         kind: &str,
@@ -111,6 +195,8 @@ impl Kinds {
     where
         F: Future<Output = Result<Node<M>, Box<dyn Error + Send + Sync>>> + Send + 'static,
     {
+        let has_own_codec = Arc::new(AtomicBool::new(false));
+        let codec_flag = Arc::clone(&has_own_codec);
         let erased = move |host: &Host, group, settings: &Settings| {
             let builder = host.group(group).commit_delay(settings.commit_delay);
             let builder = builder.audit_in(settings.dir.clone());
@@ -118,23 +204,43 @@ impl Kinds {
                 Codec::Cbor => builder.codec(Cbor),
                 Codec::Postcard => builder.codec(Postcard),
             };
-            let erase = |node| Arc::new(node) as Arc<dyn AnyNode>;
+
+            let codec = Arc::clone(&builder.codec);
+            let codec_flag = Arc::clone(&codec_flag);
+            let erase = move |node: Node<M>| {
+                codec_flag.fetch_or(!Arc::ptr_eq(&node.codec(), &codec), Ordering::Relaxed);
+                Arc::new(node) as Arc<dyn AnyNode>
+            };
             start(group, builder, settings)
                 .map(move |node| node.map(erase).map_err(|why| why.to_string()))
                 .boxed()
         };
-        self.0.insert(kind.to_owned(), Box::new(erased));
+
+        let registered = Kind {
+            name: kind.to_owned(),
+            node_type: TypeId::of::<Node<M>>(),
+            machine_name: type_name::<M>(),
+            is_internal: self.by_name.get(kind).is_some_and(|earlier| earlier.is_internal),
+            executor: executor::<M>,
+            has_own_codec,
+            start: Box::new(erased),
+        };
+        self.by_name.insert(kind.to_owned(), registered);
         self
     }
 
     pub(in crate::service) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_name.is_empty()
     }
 
     /// Returns the function that starts a replica of this kind, or why there is none.
     pub(in crate::service) fn find(&self, kind: &str) -> Result<&Start, String> {
+        self.kind(kind).map(|kind| &kind.start)
+    }
+
+    pub(super) fn kind(&self, kind: &str) -> Result<&Kind, String> {
         let missing =
             || format!("the kind {kind:?} is not registered on this host, which has {self:?}");
-        self.0.get(kind).ok_or_else(missing)
+        self.by_name.get(kind).ok_or_else(missing)
     }
 }

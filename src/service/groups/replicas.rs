@@ -32,7 +32,7 @@ use crate::service::groups::health::Monitor;
 use crate::service::groups::kinds::AnyNode;
 use crate::service::groups::{Catalog, Command, GroupError, Kinds};
 use crate::settings::Settings;
-use crate::shared::Shared;
+use crate::shared::{Closing, Shared};
 
 /// The number of replicas that restore their state at once. Each may use a thread for that.
 const STARTS_MAX: usize = 32;
@@ -87,11 +87,11 @@ pub(in crate::service) struct Groups {
     pub(in crate::service) host: Host,
     pub(super) settings: Settings,
     /// The node of group 0.
-    pub(super) hosts: Arc<Shared>,
+    pub(in crate::service) hosts: Arc<Shared>,
     pub(super) moves: Semaphore,
     pub(super) departures: Departures,
     pub(super) monitor: Monitor,
-    kinds: Kinds,
+    pub(in crate::service) kinds: Kinds,
     /// The main group's node, if the cluster has one.
     pub(in crate::service) main: Option<Arc<dyn AnyNode>>,
     pub(super) log: Box<dyn CatalogLog>,
@@ -241,6 +241,16 @@ impl Groups {
         }
     }
 
+    /// Returns this host's node of a group, if it is running now.
+    pub(in crate::service) fn running(&self, group: GroupId) -> Option<Arc<dyn AnyNode>> {
+        let node = if group == GroupId::default() {
+            self.main.clone()?
+        } else {
+            self.local().replicas.get(&group)?.node.borrow().clone()?.ok()?
+        };
+        (node.shared().closing() == Closing::No).then_some(node)
+    }
+
     /// Returns this host's replicas in ascending order, with `None` for those that are starting.
     pub(super) fn replicas(&self) -> Vec<(GroupId, Option<Started>)> {
         self.local().replicas.iter().map(|(group, of)| (*group, of.node.borrow().clone())).collect()
@@ -306,6 +316,7 @@ impl Groups {
                 replica.entry_changed.notified().await;
                 continue;
             };
+            self.note_transition(group, shared);
             Box::pin(self.steer(group, shared)).await;
             tokio::select! {
                 () = replica.entry_changed.notified() => {}

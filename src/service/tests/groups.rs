@@ -12,7 +12,7 @@ use crate::service::{AppGroup, GroupError, HostService, Kinds, OperationError, o
 
 /// A second type of state, which starts at its group's id.
 #[derive(Deserialize, Serialize)]
-pub(super) struct Sum(u64);
+pub(super) struct Sum(pub(super) u64);
 
 impl App for Sum {
     type Command = u64;

@@ -1,11 +1,13 @@
 //! Runs a [`Shard`] as a group's state machine.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use futures::{StreamExt as _, stream};
-use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateMachine, async_trait};
+use paxos::{Batch, GroupId, Slot, SnapshotError, SnapshotStream, StateMachine, async_trait};
 
-use crate::shard::{Command, Reply, Restore, Shard};
+use crate::shard::{Command, Query, Reply, Restore, Shard};
+use crate::store::lock;
 
 /// A shard, shared with the host so that reads need no request to the group.
 #[derive(Clone, Debug, Default)]
@@ -17,19 +19,37 @@ impl Machine {
     }
 }
 
+/// The state machines of this host's replicas. Each is freed when its replica stops.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Machines(Arc<Mutex<BTreeMap<GroupId, Weak<RwLock<Shard>>>>>);
+
+impl Machines {
+    pub(super) fn create(&self, group: GroupId) -> Machine {
+        let machine = Machine::default();
+        lock(&self.0).insert(group, Arc::downgrade(&machine.0));
+        machine
+    }
+
+    pub(super) fn find(&self, group: GroupId) -> Option<Machine> {
+        lock(&self.0).get(&group)?.upgrade().map(Machine)
+    }
+}
+
 #[async_trait]
 impl StateMachine for Machine {
     type Command = Command;
     type Reply = Reply;
-    type Query = ();
-    type Answer = ();
+    type Query = Query;
+    type Answer = Reply;
 
     async fn apply(&mut self, batch: Batch<Command>) -> Vec<Reply> {
         let mut shard = self.0.write().unwrap_or_else(PoisonError::into_inner);
         batch.commands.into_iter().map(|command| shard.apply(command)).collect()
     }
 
-    async fn query(&self, (): ()) {}
+    async fn query(&self, query: Query) -> Reply {
+        self.state().query(&query)
+    }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         Ok(stream::iter(self.state().snapshot()).map(Ok).boxed())

@@ -3,12 +3,12 @@
 mod clock;
 mod machine;
 mod network;
+mod previous_release;
 
 use core::time::Duration;
-use std::sync::Arc;
 
 use futures::FutureExt as _;
-use futures::future::{join_all, join5};
+use futures::future::{join_all, join4};
 use paxos::host::Host;
 use paxos::placement::ShardMap;
 use paxos::settings::Codec;
@@ -17,19 +17,19 @@ use paxos::{HostService, Kinds, Problem, ServiceError, Settings};
 use tokio::time::sleep;
 
 use self::clock::Clock;
-use self::machine::Machine;
+use self::machine::{Machine, Machines};
 pub use self::network::Network;
-use self::network::Started;
+use self::network::WholeMap;
 use crate::environment::Environment as _;
 use crate::handover::{Layout, Placer};
 use crate::key;
 use crate::overview::{self, Overview};
-use crate::store::{Store, lock};
+use crate::store::Store;
 
 const MAP_KIND: &str = "shard-map";
 const SHARD_KIND: &str = "shard";
-/// How often a host looks for new replicas, and compares clocks and publishes its load.
-const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a host tries to create the map, and compares clocks and publishes its load.
+const CREATE_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The settings of the store, besides those of its host.
@@ -71,16 +71,19 @@ impl Hosted {
     pub async fn open(mut settings: Settings, options: Options) -> Result<Self, ServiceError> {
         settings.application.get_or_insert_with(|| "shard-store".to_owned());
         settings.codec = Codec::Postcard;
-        let started = Started::default();
-        let registry = Arc::clone(&started);
-        let kinds = Kinds::new().app(MAP_KIND, |_| ShardMap::default());
-        let kinds = kinds.machine(SHARD_KIND, move |group| {
-            let machine = Machine::default();
-            lock(&registry).insert(group, machine.clone());
-            machine
-        });
+
+        let machines = Machines::default();
+        let registry = machines.clone();
+        let kinds = Kinds::new()
+            .app(MAP_KIND, |_| ShardMap::default())
+            .queries::<ShardMap, WholeMap>()
+            .internal(MAP_KIND)
+            .machine(SHARD_KIND, move |group| registry.create(group))
+            .machine_queries::<Machine>()
+            .internal(SHARD_KIND);
+
         let service = paxos::open_host(settings, kinds).await?;
-        let store = Store::new(Network::new(service.clone(), Clock::new(&options), started));
+        let store = Store::new(Network::new(service.clone(), Clock::new(&options), machines));
         let server = store.clone();
         service.serve_calls(move |_, request| {
             let server = server.clone();
@@ -121,12 +124,6 @@ impl Hosted {
 
     async fn work(self, layout: Layout) {
         let network = self.store.environment();
-        let refresh = async {
-            loop {
-                network.refresh().await;
-                sleep(REFRESH_INTERVAL).await;
-            }
-        };
         let report = async {
             loop {
                 self.report_problems();
@@ -137,11 +134,11 @@ impl Hosted {
         };
         let place = async {
             while network.create_map().await.is_err() {
-                sleep(REFRESH_INTERVAL).await;
+                sleep(CREATE_INTERVAL).await;
             }
             Placer::run(self.store.clone(), layout).await;
         };
-        join5(refresh, report, place, self.guard_clock(), self.store.clone().maintain()).await;
+        join4(report, place, self.guard_clock(), self.store.clone().maintain()).await;
     }
 
     /// Keeps the host unready while the store refuses requests.

@@ -1,52 +1,64 @@
-//! The real [`Environment`]: sends each request to this host's replica, or to a host that has one.
+//! The real [`Environment`], on the library's group handles.
 
 use core::hash::BuildHasher as _;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::hash::RandomState;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use paxos::app::Replicated;
 use paxos::placement::{MAP_GROUP, MapCommand, ShardMap};
 use paxos::time::{ClockFault, Interval, Timestamp};
 use paxos::{
-    Client, ClientError, Consistency, GroupId, HostService, Leadership, Node, ReplicaId, Slot,
+    ClientError, Consistency, Group, GroupId, HostService, Leadership, Node, ReplicaId, Slot,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::clock::Clock;
-use super::machine::Machine;
+use super::machine::{Machine, Machines};
+use super::previous_release::NOT_ROUTED;
 use super::{MAP_KIND, SHARD_KIND};
 use crate::environment::{Environment, Failure};
 use crate::shard::{Command, Query, Reply, Shard};
 use crate::store::lock;
 
-/// The time that a group has for a command, and that another host has for a call.
+/// The time that a group has for a request.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
-const CALL_TIMEOUT: Duration = Duration::from_millis(3300);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The state machines that were started on this host, until [`Network::refresh`] takes them.
-pub(super) type Started = Arc<Mutex<BTreeMap<GroupId, Machine>>>;
+type ShardGroup = Group<paxos::service::Machine<Machine>>;
 
-/// A call between hosts. Its answer is a `Result` with a [`Failure`].
+/// A call between hosts. Its answer is a `Result` with a [`Failure`]. The first three are for
+/// hosts of the [previous release](super::previous_release).
 #[derive(Debug, Deserialize, Serialize)]
-enum Request {
+pub(super) enum Request {
     Execute(GroupId, Command),
     Query(GroupId, Query),
     Map(Option<MapCommand>),
     Clock,
 }
 
+/// Asks for a replica's copy of the map.
+#[derive(Deserialize, Serialize)]
+pub(super) struct WholeMap;
+
+impl paxos::app::Query<ShardMap> for WholeMap {
+    type Answer = ShardMap;
+
+    fn answer(self, map: &ShardMap) -> ShardMap {
+        map.clone()
+    }
+}
+
 /// This host's replica of a shard.
 #[derive(Debug)]
-struct Replica {
-    node: Arc<Node<Machine>>,
-    client: Client<Machine>,
-    machine: Machine,
+pub(super) struct Replica {
+    pub(super) node: Arc<Node<Machine>>,
+    pub(super) machine: Machine,
 }
 
 /// A real host, as the store sees it.
@@ -54,20 +66,18 @@ struct Replica {
 pub struct Network {
     pub(crate) service: HostService,
     pub(super) clock: Clock,
-    started: Started,
-    replicas: Mutex<BTreeMap<GroupId, Arc<Replica>>>,
-    map_leadership: Mutex<bool>,
-    /// Selects the host to ask first, and changes whenever one fails.
-    failures: AtomicU64,
+    machines: Machines,
+    shards: Mutex<BTreeMap<GroupId, ShardGroup>>,
+    map: OnceLock<Group<ShardMap>>,
     random: (RandomState, AtomicU64),
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-fn failure(error: ClientError) -> Failure {
+pub(super) fn failure(error: ClientError) -> Failure {
     Failure { is_unknown: !matches!(error, ClientError::Rejected(_)), reason: error.to_string() }
 }
 
-fn encode(message: &impl Serialize) -> Bytes {
+pub(super) fn encode(message: &impl Serialize) -> Bytes {
     postcard::to_stdvec(message).expect("a message can be encoded").into()
 }
 
@@ -76,30 +86,40 @@ fn is_leader<M: paxos::StateMachine>(node: &Node<M>) -> bool {
 }
 
 impl Network {
-    pub(super) fn new(service: HostService, clock: Clock, started: Started) -> Self {
-        let (replicas, map_leadership, failures, random) = Default::default();
-        Self { service, clock, started, replicas, map_leadership, failures, random }
+    pub(super) fn new(service: HostService, clock: Clock, machines: Machines) -> Self {
+        Self {
+            service,
+            clock,
+            machines,
+            shards: Mutex::default(),
+            map: OnceLock::new(),
+            random: Default::default(),
+        }
     }
 
-    /// Notes the replicas that have started here, and drops those that have stopped or moved away.
-    pub(super) async fn refresh(&self) {
-        let started = core::mem::take(&mut *lock(&self.started));
-        for (group, machine) in started {
-            if let Ok(node) = self.service.node::<Machine>(group).await {
-                let client = node.client().with_timeout(COMMAND_TIMEOUT);
-                lock(&self.replicas).insert(group, Arc::new(Replica { node, client, machine }));
-            } else if self.is_voter(group) {
-                // A start that is being retried still reports its earlier failure.
-                lock(&self.started).entry(group).or_insert(machine);
-            }
+    pub(super) async fn shard(&self, group: GroupId) -> Result<ShardGroup, Failure> {
+        if let Some(shard) = lock(&self.shards).get(&group) {
+            return Ok(shard.clone());
         }
-        lock(&self.replicas).retain(|_, replica| replica.node.status().stopped.is_none());
-        let mut leads = false;
-        if self.is_voter(MAP_GROUP) {
-            let map = self.service.app::<ShardMap>(MAP_GROUP).await;
-            leads = map.is_ok_and(|map| is_leader(map.node()));
+
+        let shard = Box::pin(self.service.group(group)).await.map_err(Failure::rejected)?;
+        Ok(lock(&self.shards).entry(group).or_insert(shard.with_timeout(COMMAND_TIMEOUT)).clone())
+    }
+
+    pub(super) async fn map_group(&self) -> Result<&Group<ShardMap>, Failure> {
+        if let Some(map) = self.map.get() {
+            return Ok(map);
         }
-        *lock(&self.map_leadership) = leads;
+
+        let map = Box::pin(self.service.group(MAP_GROUP)).await.map_err(Failure::rejected)?;
+        Ok(self.map.get_or_init(|| map.with_timeout(COMMAND_TIMEOUT)))
+    }
+
+    fn running(&self, group: GroupId) -> Option<Replica> {
+        Some(Replica {
+            node: self.service.running_node(group)?,
+            machine: self.machines.find(group)?,
+        })
     }
 
     fn is_voter(&self, group: GroupId) -> bool {
@@ -108,9 +128,8 @@ impl Network {
     }
 
     /// Returns this host's replica, unless it is still catching up or is no longer a voter.
-    fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
-        let replica = lock(&self.replicas).get(&group).cloned();
-        replica.filter(|_| self.is_voter(group))
+    pub(super) fn replica(&self, group: GroupId) -> Option<Replica> {
+        self.running(group).filter(|_| self.is_voter(group))
     }
 
     pub(super) async fn create_map(&self) -> Result<(), Failure> {
@@ -129,17 +148,12 @@ impl Network {
 
     /// Answers another host's call.
     pub(super) async fn serve(&self, request: Bytes) -> Bytes {
-        let absent = |group| Failure::rejected(format!("{group} is not running on its host yet"));
-        let replica = |group| self.replica(group).ok_or_else(|| absent(group));
         match postcard::from_bytes(&request) {
-            Ok(Request::Execute(group, command)) => encode(&match replica(group) {
-                Ok(replica) => replica.client.execute(command).await.map_err(failure),
-                Err(failure) => Err(failure),
-            }),
-            Ok(Request::Query(group, query)) => {
-                encode(&replica(group).map(|replica| replica.machine.state().query(&query)))
+            Ok(Request::Execute(group, command)) => {
+                encode(&self.execute_for_old_host(group, command).await)
             }
-            Ok(Request::Map(command)) => encode(&self.local_map(command).await),
+            Ok(Request::Query(group, query)) => encode(&self.query_for_old_host(group, &query)),
+            Ok(Request::Map(command)) => encode(&self.map_for_old_host(command).await),
             Ok(Request::Clock) => {
                 let now = self.clock.now();
                 encode(&Ok::<(Timestamp, Timestamp), Failure>((now.earliest, now.latest)))
@@ -150,15 +164,31 @@ impl Network {
         }
     }
 
-    async fn local_map(&self, command: Option<MapCommand>) -> Result<ShardMap, Failure> {
-        let map = self.service.app::<ShardMap>(MAP_GROUP).await.map_err(Failure::rejected)?;
-        if let Some(command) = command {
-            map.execute(command).await.map_err(failure)?;
-        }
-        map.read_with(Consistency::AtLeast(Slot::ZERO), ShardMap::clone).await.map_err(failure)
+    /// Applies `command`, if any, and returns a map that includes it.
+    pub(super) async fn update_map(
+        &self,
+        map: &Group<ShardMap>,
+        command: Option<MapCommand>,
+    ) -> Result<ShardMap, ClientError> {
+        let slot = match command {
+            Some(command) => map.execute_at(command).await?.slot,
+            None => Slot::ZERO,
+        };
+
+        let consistency = Consistency::AtLeast(slot);
+        let read = match map.node() {
+            Some(_) if self.is_voter(MAP_GROUP) => {
+                map.read_with(consistency, ShardMap::clone).await
+            }
+            _ => map.query_with(consistency, WholeMap).await,
+        };
+        // The command was applied, so it must not count as rejected.
+        read.map_err(
+            |error| if slot == Slot::ZERO { error } else { ClientError::ReplyNotKept { slot } },
+        )
     }
 
-    async fn call<T: DeserializeOwned>(
+    pub(super) async fn call<T: DeserializeOwned>(
         &self,
         host: ReplicaId,
         request: Bytes,
@@ -172,32 +202,6 @@ impl Network {
         let invalid =
             |error| Failure { is_unknown: true, reason: format!("invalid answer: {error}") };
         postcard::from_bytes(&answer).map_err(invalid)?
-    }
-
-    /// Asks a group's other hosts in turn, until one may have acted on the request.
-    async fn remote<T: DeserializeOwned>(
-        &self,
-        group: GroupId,
-        request: Request,
-    ) -> Result<T, Failure> {
-        let mut hosts = self.service.placement(group).map(|of| of.voters).unwrap_or_default();
-        hosts.retain(|host| Some(*host) != self.service.id());
-        let first = group.number().wrapping_add(self.failures.load(Ordering::Relaxed));
-        let first = (first as usize).checked_rem(hosts.len()).unwrap_or(0);
-        hosts.rotate_left(first);
-        let (request, mut last) =
-            (encode(&request), Failure::rejected(format!("{group} is starting")));
-        for host in hosts {
-            match self.call(host, request.clone(), CALL_TIMEOUT).await {
-                Ok(answer) => return Ok(answer),
-                Err(failure) if failure.is_unknown => {
-                    self.failures.fetch_add(1, Ordering::Relaxed);
-                    return Err(failure);
-                }
-                Err(failure) => last = failure,
-            }
-        }
-        Err(last)
     }
 }
 
@@ -227,36 +231,46 @@ impl Environment for Network {
     }
 
     async fn execute(&self, group: GroupId, command: Command) -> Result<Reply, Failure> {
-        match self.replica(group) {
-            Some(replica) => replica.client.execute(command).await.map_err(failure),
-            None => Box::pin(self.remote(group, Request::Execute(group, command))).await,
+        let copy = self.replica(group).is_none().then(|| command.clone());
+        match (self.shard(group).await?.execute(command).await, copy) {
+            (Err(NOT_ROUTED), Some(command)) => {
+                Box::pin(self.ask_old_hosts(group, Request::Execute(group, command))).await
+            }
+            (outcome, _) => outcome.map_err(failure),
         }
     }
 
     async fn query(&self, group: GroupId, query: &Query) -> Result<Reply, Failure> {
-        match self.replica(group) {
-            Some(replica) => Ok(replica.machine.state().query(query)),
-            None => Box::pin(self.remote(group, Request::Query(group, query.clone()))).await,
+        if let Some(replica) = self.replica(group) {
+            return Ok(replica.machine.state().query(query));
+        }
+
+        let shard = self.shard(group).await?;
+        match Box::pin(shard.query_with(Consistency::AtLeast(Slot::ZERO), query.clone())).await {
+            Err(NOT_ROUTED) => {
+                Box::pin(self.ask_old_hosts(group, Request::Query(group, query.clone()))).await
+            }
+            outcome => outcome.map_err(failure),
         }
     }
 
     async fn map(&self, command: Option<MapCommand>) -> Result<ShardMap, Failure> {
-        if self.is_voter(MAP_GROUP) {
-            return Box::pin(self.local_map(command)).await;
+        match Box::pin(self.update_map(self.map_group().await?, command.clone())).await {
+            Err(NOT_ROUTED) => Box::pin(self.ask_old_hosts(MAP_GROUP, Request::Map(command))).await,
+            outcome => outcome.map_err(failure),
         }
-        Box::pin(self.remote(MAP_GROUP, Request::Map(command))).await
     }
 
     fn leads(&self, group: GroupId) -> bool {
         if group == MAP_GROUP {
-            return *lock(&self.map_leadership);
+            let map = self.service.running_node::<Replicated<ShardMap>>(group);
+            return map.is_some_and(|node| is_leader(&node));
         }
-        lock(&self.replicas).get(&group).is_some_and(|replica| is_leader(&replica.node))
+        self.running(group).is_some_and(|replica| is_leader(&replica.node))
     }
 
     fn inspect<T>(&self, group: GroupId, look: impl FnOnce(&Shard) -> T) -> Option<T> {
-        let replica = lock(&self.replicas).get(&group).cloned()?;
-        Some(look(&replica.machine.state()))
+        Some(look(&self.running(group)?.machine.state()))
     }
 
     async fn create(&self, group: GroupId) -> Result<(), Failure> {

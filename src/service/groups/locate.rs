@@ -1,0 +1,53 @@
+//! Tells routing where a group's replicas are, and whether the local one is moving.
+
+use std::sync::Arc;
+
+use paxos_core::ids::{GroupId, ReplicaId};
+
+use crate::service::groups::{GroupError, Groups, Kind};
+use crate::shared::{Shared, Transition};
+
+impl Groups {
+    /// Returns the hosts that have a replica of a created group or are to get one, in ascending
+    /// order. It finds every group whose creation has returned.
+    pub(in crate::service) async fn hosts_of(
+        self: &Arc<Self>,
+        group: GroupId,
+    ) -> Result<Vec<ReplicaId>, GroupError> {
+        let find = || {
+            let catalog = self.catalog();
+            let entry = catalog.entry(group)?;
+            let mut hosts = entry.voters();
+            hosts.extend(&entry.target);
+            hosts.sort_unstable();
+            hosts.dedup();
+            Ok(hosts)
+        };
+
+        match find() {
+            Err(GroupError::Unknown(_)) => Box::pin(self.refresh()).await.and_then(|()| find()),
+            found => found,
+        }
+    }
+
+    /// Returns the kind of a created group. Group 0 has none.
+    pub(in crate::service) fn kind_of(&self, group: GroupId) -> Result<&Kind, GroupError> {
+        self.kinds.kind(&self.catalog().entry(group)?.kind).map_err(GroupError::Refused)
+    }
+
+    /// Records whether the local replica is joining or leaving, according to its group or the catalog.
+    pub(super) fn note_transition(&self, group: GroupId, node: &Shared) {
+        let own = self.host.id();
+        let membership = node.membership();
+        let is_wanted = self.catalog().entry(group).is_ok_and(|entry| entry.target.contains(&own));
+        let is_replaced = membership.joining().iter().any(|new| new.replaces == Some(own));
+
+        node.set_transition(if membership.joining().iter().any(|new| new.id == own) {
+            Transition::Joining
+        } else if !is_wanted || is_replaced || !membership.contains(own) {
+            Transition::Leaving
+        } else {
+            Transition::None
+        });
+    }
+}

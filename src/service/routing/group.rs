@@ -1,0 +1,241 @@
+//! The [`Group`] handle: its commands, sessions and leadership.
+
+use core::fmt;
+use core::time::Duration;
+use std::sync::Arc;
+
+use futures::TryFutureExt as _;
+use futures::future::Either;
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::{GroupId, ReplicaId, SessionId};
+
+use super::target::{Hosted, Pinned, Target};
+use super::{GroupType, MAIN_GROUP};
+use crate::error::ClientError;
+use crate::machine::StateMachine;
+use crate::node::Node;
+use crate::remote::client::RemoteClient;
+use crate::remote::client::session::random_id;
+use crate::request::{Applied, Delivery, SessionRequest};
+use crate::service::groups::GroupError;
+use crate::service::leading::{self, LeaderTask, Leading};
+use crate::service::state::State;
+
+/// A handle of one group, wherever its replicas are. Cheap to clone.
+///
+/// `T` is the group's [`App`](crate::App), or [`Machine<M>`](super::Machine) for a [`StateMachine`].
+///
+/// | From | Reaches |
+/// |---|---|
+/// | [`AppNode::group`](crate::AppNode::group), [`Service::group`](crate::Service::group) | the main group |
+/// | [`HostService::group`](crate::HostService::group) | any group |
+/// | [`HostClient::group`](super::HostClient::group) | any group that is not internal |
+///
+/// Requests use the local replica if there is one, and otherwise go to a host that has one. The
+/// handle stays valid while replicas move and other hosts fail. It does not keep its own node running.
+/// A command, reply or answer that passes between hosts has at most [`crate::service::CALL_BYTES_MAX`] bytes.
+///
+/// # Example
+///
+/// ```
+/// # async fn run<Counter>(host: paxos::HostService) -> Result<(), Box<dyn std::error::Error>>
+/// # where Counter: paxos::App<Command = u64, Reply = u64> {
+/// let counter = host.group::<Counter>(paxos::GroupId::new(7)).await?;
+/// let total = counter.execute(1).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Cancel safety
+///
+/// Dropping the future of a command stops its retries. It may still be applied, at most once.
+pub struct Group<T: GroupType> {
+    id: GroupId,
+    pub(super) target: Arc<Target<T::Machine>>,
+}
+
+impl<T: GroupType> Clone for Group<T> {
+    fn clone(&self) -> Self {
+        Self { id: self.id, target: Arc::clone(&self.target) }
+    }
+}
+
+impl<T: GroupType> fmt::Debug for Group<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Group").field(&self.id).finish()
+    }
+}
+
+impl<T: GroupType> Group<T> {
+    pub(super) fn new(id: GroupId, target: Target<T::Machine>) -> Self {
+        Self { id, target: Arc::new(target) }
+    }
+
+    /// Returns a handle of the main group, which must run `T`.
+    pub(in crate::service) fn main(state: &Arc<State>) -> Self {
+        Self::new(MAIN_GROUP, Target::Pinned(Pinned::new(state, None, None)))
+    }
+
+    /// Returns a handle that uses only this replica.
+    pub(in crate::service) fn pinned(state: &Arc<State>, node: Arc<Node<T::Machine>>) -> Self {
+        Self::new(node.place.group, Target::Pinned(Pinned::new(state, Some(node), None)))
+    }
+
+    pub(in crate::service) fn remote(id: GroupId, client: RemoteClient<T::Machine>) -> Self {
+        Self::new(id, Target::Remote(client))
+    }
+
+    /// Returns the group's id, which is 0 for the main group.
+    pub fn id(&self) -> GroupId {
+        self.id
+    }
+
+    /// Sets the timeout of this handle's requests, five seconds by default. It starts again if the
+    /// local replica stops and rejects a request, which then goes to another host.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self::new(self.id, self.target.with_timeout(timeout))
+    }
+
+    /// Replicates `command`, applies it exactly once and returns the reply. It is retried through
+    /// leader changes, moves and failures of other hosts until the timeout.
+    ///
+    /// # Errors
+    ///
+    /// After [`ClientError::Rejected`] the command was not applied, and
+    /// [`ClientError::is_retryable`] says whether to send it again. After [`ClientError::Unknown`]
+    /// it may have been applied, or may still be. After [`ClientError::ReplyNotKept`] it was.
+    pub fn execute(
+        &self,
+        command: T::Request,
+    ) -> impl Future<Output = Result<T::Response, ClientError>> + Send {
+        // Each `async fn` around the target's future would hold another copy of the command.
+        self.target
+            .execute(Delivery::ExactlyOnce, command)
+            .map_ok(|applied| T::response(applied.reply))
+    }
+
+    /// Like [`Group::execute`], but also returns the command's slot.
+    pub fn execute_at(
+        &self,
+        command: T::Request,
+    ) -> impl Future<Output = Result<Applied<T::Response>, ClientError>> + Send {
+        self.execute_with(Delivery::ExactlyOnce, command)
+    }
+
+    /// Like [`Group::execute_at`], with a choice of delivery guarantee.
+    pub fn execute_with(
+        &self,
+        delivery: Delivery,
+        command: T::Request,
+    ) -> impl Future<Output = Result<Applied<T::Response>, ClientError>> + Send {
+        self.target.execute(delivery, command).map_ok(Self::response)
+    }
+
+    /// Applies several commands in order, with no other command between them, for about the cost of
+    /// one.
+    ///
+    /// # Errors
+    ///
+    /// As [`Group::execute`], for all commands together.
+    pub async fn execute_all(
+        &self,
+        commands: Vec<T::Request>,
+    ) -> Result<Vec<T::Response>, ClientError> {
+        Ok(self.target.execute_all(commands).await?.into_iter().map(T::response).collect())
+    }
+
+    /// Opens a session of this group that lasts until it is closed or idle for `ttl`.
+    ///
+    /// [`Group::execute`] needs none. A session is for retries that the caller makes itself: after
+    /// [`ClientError::Unknown`], through another handle, or after a restart.
+    ///
+    /// # Errors
+    ///
+    /// As [`Group::execute`]. It is always safe to call again.
+    pub async fn open_session(&self, ttl: Duration) -> Result<SessionId, ClientError> {
+        let session = random_id();
+        let opened = match self.target.session_client().await? {
+            Either::Left(local) => local.open_session(session, ttl).await,
+            Either::Right(routed) => routed.open_session(session, ttl).await,
+        };
+        opened.map(|_| session)
+    }
+
+    /// Sends a command that is applied at most once, however often and through whichever handles it
+    /// is sent with the same `request`.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Rejected`] describes only this call, not earlier ones. After
+    /// [`ClientError::Unknown`], send the same command with the same `request` again.
+    pub async fn execute_in_session(
+        &self,
+        request: SessionRequest,
+        command: T::Request,
+    ) -> Result<Applied<T::Response>, ClientError> {
+        let applied = match self.target.session_client().await? {
+            Either::Left(local) => local.execute_in_session(request, command).await,
+            Either::Right(routed) => routed.execute_in_session(request, command).await,
+        };
+        applied.map(Self::response)
+    }
+
+    /// Closes a session, which frees its records.
+    ///
+    /// # Errors
+    ///
+    /// As [`Group::execute`]. It is always safe to call again.
+    pub async fn close_session(&self, session: SessionId) -> Result<(), ClientError> {
+        let closed = match self.target.session_client().await? {
+            Either::Left(local) => local.close_session(session).await,
+            Either::Right(routed) => routed.close_session(session).await,
+        };
+        closed.map(drop)
+    }
+
+    /// Runs `task` whenever this host leads the group, as [`crate::Service::while_leading`] does.
+    ///
+    /// Call it on every host, also on those without a replica: one may move there. The task is
+    /// dropped when the group is retired or the host stops. Fencing tokens are ordered per group.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a remote client, which never leads.
+    pub fn while_leading<F>(
+        &self,
+        task: impl FnMut(Leading) -> F + Send + 'static,
+    ) -> Result<LeaderTask, GroupError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        match &*self.target {
+            Target::Pinned(Pinned { state, .. }) | Target::Hosted(Hosted { state, .. }) => {
+                Ok(leading::spawn(Arc::clone(state), self.id, task))
+            }
+            Target::Remote(_) => Err(GroupError::Refused(
+                "a remote client never leads; call `while_leading` on the hosts".to_owned(),
+            )),
+        }
+    }
+
+    /// Returns the host that probably leads the group. A host without a replica guesses from its
+    /// last request, and a remote client returns `None`.
+    pub fn leader(&self) -> Option<ReplicaId> {
+        match (self.target.replica(), &*self.target) {
+            (Some(replica), _) => replica.shared.events.borrow().leader.map(Ballot::leader),
+            (None, Target::Hosted(hosted)) => hosted.state.routing.hint(self.id),
+            (None, _) => None,
+        }
+    }
+
+    /// Returns the low-level node of the local replica, if there is one now: for streams of
+    /// commands, snapshots and levels.
+    pub fn node(&self) -> Option<Arc<Node<T::Machine>>> {
+        self.target.replica().map(|replica| Arc::clone(&replica.node))
+    }
+
+    fn response(applied: Applied<<T::Machine as StateMachine>::Reply>) -> Applied<T::Response> {
+        Applied { slot: applied.slot, reply: T::response(applied.reply) }
+    }
+}

@@ -1,0 +1,164 @@
+//! [`connect_host`] and the [`HostClient`] handle.
+
+use core::any::type_name;
+use core::fmt;
+use core::time::Duration;
+use std::sync::Arc;
+use std::time::Instant;
+
+use paxos_core::ids::GroupId;
+
+use super::frame::Description;
+use super::types::short_name;
+use super::{Group, GroupType, MAIN_GROUP, command_codec};
+use crate::error::{ClientError, Rejection};
+use crate::remote::after;
+use crate::remote::client::RemoteClient;
+use crate::remote::client::calls::Timeouts;
+use crate::remote::client::channel::{Channel, Connection};
+use crate::remote::client::routed::Sessions;
+use crate::remote::wire::Operation;
+use crate::service::connector::{self, Wanted};
+use crate::service::error::ServiceError;
+use crate::service::groups::GroupError;
+use crate::settings::{Codec, Settings};
+
+/// Half of the requests that a link carries by default, so that a group without a leader leaves
+/// room for the others.
+const GROUP_REQUESTS_MAX: usize = 64;
+
+/// Connects to all groups of a cluster from a program that runs no replica. It takes the same
+/// settings as [`crate::connect`].
+///
+/// # Example
+///
+/// ```no_run
+/// # async fn run<Counter>() -> Result<(), Box<dyn std::error::Error>>
+/// # where Counter: paxos::App<Command = u64> {
+/// let client = paxos::connect_host(paxos::Settings::from_env()?).await?;
+/// let counter = client.group::<Counter>(paxos::GroupId::new(7)).await?;
+/// counter.execute(1).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// As [`crate::connect`].
+pub async fn connect_host(settings: Settings) -> Result<HostClient, ServiceError> {
+    let codec = settings.codec;
+    let (connection, options) = connector::open(settings, Wanted::AnyGroup).await?;
+
+    Ok(HostClient {
+        connection: Arc::new(connection),
+        sessions: Arc::new(Sessions::new(Timeouts::of(&options), GROUP_REQUESTS_MAX)),
+        codec,
+        timeout: options.request_timeout,
+    })
+}
+
+/// A connection to a cluster, created by [`connect_host`]. Cheap to clone.
+///
+/// Its clones and its groups share one link to one host, which passes each request to a replica.
+/// The link fails over to other hosts, and closes when the last of these handles is dropped.
+#[derive(Clone)]
+pub struct HostClient {
+    connection: Arc<Connection>,
+    sessions: Arc<Sessions>,
+    codec: Codec,
+    timeout: Duration,
+}
+
+impl fmt::Debug for HostClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HostClient").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}
+
+/// What the caller expects a group to run.
+#[derive(Clone, Copy)]
+enum Expected<'a> {
+    Machine(&'a str),
+    Kind(&'a str),
+}
+
+impl HostClient {
+    /// Returns a handle of a group, where 0 is the main one. This takes a round trip, so keep it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group does not exist, is internal or has no reachable replica. Also fails unless
+    /// `T` has the name of the type that the group runs, whatever their modules.
+    pub async fn group<T: GroupType>(&self, group: GroupId) -> Result<Group<T>, GroupError> {
+        let channel = self.channel(group, Expected::Machine(type_name::<T::Machine>())).await?;
+        Ok(self.handle(group, channel))
+    }
+
+    /// Like [`HostClient::group`], but checks the group's kind instead of its type's name. Use it if
+    /// the client's type has another name, or the servers' may be renamed. The main group's kind is
+    /// `"main"`.
+    ///
+    /// # Errors
+    ///
+    /// As [`HostClient::group`].
+    pub async fn group_of_kind<T: GroupType>(
+        &self,
+        group: GroupId,
+        kind: &str,
+    ) -> Result<Group<T>, GroupError> {
+        let channel = self.channel(group, Expected::Kind(kind)).await?;
+        Ok(self.handle(group, channel))
+    }
+
+    fn handle<T: GroupType>(&self, group: GroupId, channel: Arc<dyn Channel>) -> Group<T> {
+        let codec = command_codec::<T::Machine>(self.codec);
+        Group::remote(group, RemoteClient::new(channel, codec, self.timeout))
+    }
+
+    /// Checks what a group runs. Once is enough: its kind never changes, and its id is never reused.
+    async fn channel(
+        &self,
+        group: GroupId,
+        expected: Expected<'_>,
+    ) -> Result<Arc<dyn Channel>, GroupError> {
+        let routed = self.sessions.channel(group, self.connection.clone());
+        match routed.send(Operation::Describe, after(Instant::now(), self.timeout)).await {
+            Ok(done) => expected.check(group, &done.payload).map_err(GroupError::Refused)?,
+            // A node of an older release serves its main group, but cannot describe it.
+            Err(ClientError::Rejected(Rejection::NotRouted)) if group == MAIN_GROUP => {}
+            Err(ClientError::Rejected(Rejection::UnknownGroup)) => {
+                return Err(GroupError::Unknown(group));
+            }
+            Err(ClientError::Rejected(Rejection::RetiredGroup)) => {
+                return Err(GroupError::Retired(group));
+            }
+            Err(ClientError::Rejected(rejection)) if !rejection.is_retryable() => {
+                return Err(GroupError::Refused(rejection.to_string()));
+            }
+            Err(error) => return Err(GroupError::Unreachable { group, reason: error.to_string() }),
+        }
+
+        // Every node has a replica of the main group.
+        Ok(if group == MAIN_GROUP { self.connection.clone() } else { routed })
+    }
+}
+
+impl Expected<'_> {
+    fn check(self, group: GroupId, description: &[u8]) -> Result<(), String> {
+        let Description { kind, type_name } = postcard::from_bytes(description)
+            .map_err(|error| format!("the description of {group} is malformed: {error}"))?;
+
+        match self {
+            Self::Kind(wanted) if wanted != kind => {
+                Err(format!("{group} has the kind {kind:?}, not {wanted:?}"))
+            }
+            Self::Machine(wanted) if short_name(wanted) != type_name => Err(format!(
+                "{group} has the kind {kind:?}, which runs {}, not {}; if these are two names for \
+                 one type, use `group_of_kind`",
+                type_name.escape_debug(),
+                short_name(wanted)
+            )),
+            Self::Kind(_) | Self::Machine(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The [`Group`] handle, and the way of its requests to a replica (protocol.md, "Routing").
+//!
+//! A handle's `target` is the local replica if there is one. Otherwise each attempt goes to the
+//! `router`, which picks a host, and there to `serve`. A remote client's attempts reach the router
+//! of its host through the `gateway`.
+
+mod frame;
+mod gateway;
+mod group;
+mod host_client;
+mod lookup;
+mod reads;
+mod router;
+mod serve;
+mod target;
+mod types;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
+use tokio::sync::Semaphore;
+
+use self::gateway::MainGroup;
+pub use self::group::Group;
+pub use self::host_client::{HostClient, connect_host};
+pub(super) use self::serve::answer_call;
+pub use self::types::{GroupType, Machine};
+use crate::codec::{Cbor, CommandCodec, Postcard};
+use crate::machine::StateMachine;
+use crate::remote::client::calls::Timeouts;
+use crate::remote::client::options::RemoteOptions;
+use crate::remote::client::routed::Sessions;
+use crate::settings::{Codec, Settings};
+
+const MAIN_GROUP: GroupId = GroupId::new(0);
+/// The kind of the main group, for [`HostClient::group_of_kind`].
+const MAIN_KIND: &str = "main";
+pub(super) const NO_MAIN_GROUP: &str = "the cluster was started with `open_host` and has no main \
+                                        group; ask a host or `connect_host` for a group from 1 up";
+/// The number of groups for which a host remembers where to send requests.
+const HINTS_MAX: usize = 1 << 16;
+
+/// A host's state for routing.
+pub(super) struct Routing {
+    sessions: Sessions,
+    /// The host to try first for each group, which is usually its leader.
+    hints: Mutex<BTreeMap<GroupId, ReplicaId>>,
+    /// Set once remote clients may use the main group.
+    main: OnceLock<MainGroup>,
+    codec: Codec,
+}
+
+impl Routing {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let timeouts = Timeouts::of(&remote_options(settings, ClusterId::new(0)));
+        Self {
+            sessions: Sessions::new(
+                timeouts,
+                settings.node.requests_max.min(Semaphore::MAX_PERMITS),
+            ),
+            hints: Mutex::default(),
+            main: OnceLock::new(),
+            codec: settings.codec,
+        }
+    }
+
+    fn hints(&self) -> MutexGuard<'_, BTreeMap<GroupId, ReplicaId>> {
+        self.hints.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn hint(&self, group: GroupId) -> Option<ReplicaId> {
+        self.hints().get(&group).copied()
+    }
+
+    fn set_hint(&self, group: GroupId, host: ReplicaId) {
+        let mut hints = self.hints();
+        if hints.len() > HINTS_MAX {
+            hints.clear();
+        }
+        hints.insert(group, host);
+    }
+}
+
+/// Returns the options of a caller that has no replica.
+pub(super) fn remote_options(settings: &Settings, cluster: ClusterId) -> RemoteOptions {
+    let mut options = RemoteOptions::new(cluster);
+    options.request_timeout = settings.node.request_timeout;
+    options.attempt_timeout =
+        options.attempt_timeout.max(settings.config.election_timeout.saturating_mul(4));
+    options
+}
+
+pub(super) fn command_codec<M: StateMachine>(codec: Codec) -> Arc<dyn CommandCodec<M::Command>> {
+    match codec {
+        Codec::Cbor => Arc::new(Cbor),
+        Codec::Postcard => Arc::new(Postcard),
+    }
+}

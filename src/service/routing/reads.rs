@@ -1,0 +1,124 @@
+//! The reads of a [`Group`], which differ between an app and a state machine.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::target::{Target, needs_other_replica};
+use super::{Group, Machine};
+use crate::app::{self, App, Query};
+use crate::error::{ClientError, Rejection};
+use crate::machine::StateMachine;
+use crate::remote::server::executor::NO_QUERIES;
+use crate::request::Consistency;
+
+impl<A: App> Group<A> {
+    /// Runs a query on some replica, once its state includes every command acknowledged before this
+    /// call: the query is linearizable.
+    ///
+    /// The hosts must have registered `Q` with [`crate::Kinds::queries`] or, for the main group,
+    /// [`crate::AppNode::serve_queries`].
+    ///
+    /// # Errors
+    ///
+    /// Always [`ClientError::Rejected`], for example without a leader.
+    pub async fn query<Q: Query<A>>(&self, query: Q) -> Result<Q::Answer, ClientError> {
+        self.query_with(Consistency::Linearizable, query).await
+    }
+
+    /// Like [`query`](Self::query), with a choice of consistency.
+    pub async fn query_with<Q: Query<A>>(
+        &self,
+        consistency: Consistency,
+        query: Q,
+    ) -> Result<Q::Answer, ClientError> {
+        app::query_through(|read| self.target.query(consistency, read), query).await
+    }
+
+    /// Runs `read` on the local replica's state. The read is linearizable. Commands wait while it
+    /// runs, so keep it short.
+    ///
+    /// # Errors
+    ///
+    /// Always [`ClientError::Rejected`]: with [`Rejection::NotLocal`] if there is no local replica.
+    pub async fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&A) -> R + Send + 'static,
+    ) -> Result<R, ClientError> {
+        self.read_with(Consistency::Linearizable, read).await
+    }
+
+    /// Like [`Group::read`], with a choice of consistency.
+    pub async fn read_with<R: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        read: impl FnOnce(&A) -> R + Send + 'static,
+    ) -> Result<R, ClientError> {
+        app::read_with(&self.target.started().await?.client, consistency, read).await
+    }
+}
+
+impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Group<Machine<M>> {
+    /// Runs a linearizable query on some replica. For a created group, the hosts must have called
+    /// [`crate::Kinds::machine_queries`].
+    ///
+    /// # Errors
+    ///
+    /// Always [`ClientError::Rejected`], for example without a leader.
+    pub async fn query(&self, query: M::Query) -> Result<M::Answer, ClientError> {
+        self.query_with(Consistency::Linearizable, query).await
+    }
+
+    /// Like [`query`](Self::query), with a choice of consistency.
+    pub async fn query_with(
+        &self,
+        consistency: Consistency,
+        query: M::Query,
+    ) -> Result<M::Answer, ClientError> {
+        self.target.query(consistency, query).await
+    }
+}
+
+impl<M: StateMachine> Group<Machine<M>> {
+    /// Runs a query on the local replica, so neither it nor its answer needs serde.
+    ///
+    /// # Errors
+    ///
+    /// Always [`ClientError::Rejected`]: with [`Rejection::NotLocal`] if there is no local replica.
+    pub async fn query_local(
+        &self,
+        consistency: Consistency,
+        query: M::Query,
+    ) -> Result<M::Answer, ClientError> {
+        self.target.started().await?.client.read(consistency, query).await
+    }
+}
+
+impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
+    async fn query(
+        &self,
+        consistency: Consistency,
+        query: M::Query,
+    ) -> Result<M::Answer, ClientError> {
+        let hosted = match self {
+            Self::Pinned(pinned) => {
+                return pinned.started().await?.client.read(consistency, query).await;
+            }
+            Self::Remote(client) => return client.read(consistency, query).await,
+            Self::Hosted(hosted) => hosted,
+        };
+
+        // Also with a local replica, so that the mistake does not first show when that moves away.
+        if hosted.state.groups.get().and_then(|groups| groups.kinds.query_codec::<M>()).is_none() {
+            return Err(ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned())));
+        }
+        let encoded = hosted.routed.encode_query(&query)?;
+
+        if let Some(replica) = hosted.settled() {
+            let outcome = replica.client.read(consistency, query).await;
+            if !needs_other_replica(&outcome) {
+                return outcome;
+            }
+        }
+        hosted.routed.read_encoded(consistency, encoded).await
+    }
+}

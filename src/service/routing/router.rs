@@ -1,0 +1,127 @@
+//! Delivers one attempt of a request to a host that has a replica of its group.
+//!
+//! # Invariants
+//!
+//! - The attempt goes to a further host only if it certainly had no effect on the earlier ones.
+//! - The catalog and the hints only choose a host, so it is harmless if they are old.
+
+use core::time::Duration;
+use std::sync::Arc;
+use std::time::Instant;
+
+use async_trait::async_trait;
+use paxos_core::ids::{GroupId, ReplicaId};
+use tokio::time::timeout_at;
+
+use super::frame::{self, Origin, Reply};
+use super::serve;
+use crate::error::{ClientError, Rejection, Uncertainty};
+use crate::pipeline::admission::ClientBucket;
+use crate::remote::client::routed::Route;
+use crate::remote::wire::{Operation, Outcome, Request};
+use crate::remote::{GRACE, after};
+use crate::service::calls;
+use crate::service::groups::{GroupError, Groups};
+use crate::service::state::State;
+use crate::shared::Closing;
+use crate::switch::{CALL_BYTES_MAX, CallError};
+
+/// The [`Route`] of a host, for its own handles or for one remote client.
+pub(super) struct Router {
+    pub(super) state: Arc<State>,
+    pub(super) origin: Origin,
+    /// The caller's fair share of a local replica.
+    pub(super) bucket: ClientBucket,
+}
+
+#[async_trait]
+impl Route for Router {
+    async fn attempt(&self, group: GroupId, operation: Operation, timeout: Duration) -> Outcome {
+        let deadline = after(Instant::now(), timeout);
+        let groups = self.state.groups.get().filter(|groups| groups.hosts.closing() == Closing::No);
+        let groups = groups.ok_or(ClientError::Rejected(Rejection::Stopped))?;
+        let hosts = self.hosts(groups, group, deadline).await.map_err(ClientError::Rejected)?;
+
+        let mut rejection = Rejection::Unreachable;
+        for (index, host) in hosts.iter().copied().enumerate() {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let request =
+                Request { number: 0, timeout, group: Some(group), operation: operation.clone() };
+            let reply = timeout_at((deadline + GRACE).into(), self.send(groups, host, request));
+            let Reply { leader, outcome } =
+                reply.await.unwrap_or_else(|_| failed(ClientError::Unknown(Uncertainty::Timeout)));
+
+            let has_failed = match &outcome {
+                Err(ClientError::Rejected(Rejection::Stopped | Rejection::Unreachable)) => continue,
+                Err(ClientError::Rejected(Rejection::NotRouted)) => {
+                    rejection = Rejection::NotRouted;
+                    continue;
+                }
+                Err(ClientError::Rejected(rejection)) => rejection.is_unavailable(),
+                Err(ClientError::Unknown(_)) => true,
+                Ok(_) | Err(ClientError::ReplyNotKept { .. }) => false,
+            };
+
+            let next = if has_failed {
+                hosts[(index + 1) % hosts.len()]
+            } else {
+                // A local replica reaches the leader by itself.
+                leader.filter(|_| host != groups.host.id()).unwrap_or(host)
+            };
+            self.state.routing.set_hint(group, next);
+            return outcome;
+        }
+        Err(ClientError::Rejected(rejection))
+    }
+}
+
+impl Router {
+    /// Returns the hosts that may have a replica, in the order to try them.
+    async fn hosts(
+        &self,
+        groups: &Arc<Groups>,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<Vec<ReplicaId>, Rejection> {
+        let mut hosts = match timeout_at(deadline.into(), groups.hosts_of(group)).await {
+            Ok(Ok(hosts)) => hosts,
+            Ok(Err(GroupError::Unknown(_))) => return Err(Rejection::UnknownGroup),
+            Ok(Err(GroupError::Retired(_))) => return Err(Rejection::RetiredGroup),
+            Ok(Err(GroupError::Unavailable(_))) | Err(_) => return Err(Rejection::Unreachable),
+            Ok(Err(error)) => return Err(Rejection::GroupRefused(error.to_string())),
+        };
+
+        let first = self.state.routing.hint(group).unwrap_or_else(|| groups.host.id());
+        let position = hosts.iter().position(|host| *host == first);
+        hosts.rotate_left(position.unwrap_or(0));
+        Ok(hosts)
+    }
+
+    async fn send(&self, groups: &Groups, host: ReplicaId, request: Request) -> Reply {
+        if host == groups.host.id() {
+            return serve::execute(groups, request, self.origin, self.bucket).await;
+        }
+
+        let lost = || failed(ClientError::Unknown(Uncertainty::LinkLost));
+        let body = frame::encode_request(self.origin, request);
+        let rejection = match groups.host.resources().switch.call(host, calls::ROUTING, body).await
+        {
+            Ok(body) => return Reply::decode(&body).unwrap_or_else(lost),
+            Err(CallError::Disconnected(_) | CallError::TimedOut(..) | CallError::Failed(_)) => {
+                return lost();
+            }
+            Err(CallError::Unreachable(_)) => Rejection::Unreachable,
+            Err(CallError::NotServed(_)) => Rejection::NotRouted,
+            Err(CallError::Overloaded(_)) => Rejection::Busy,
+            Err(CallError::TooLarge(bytes)) => {
+                // The transport's frames may be smaller than a call's limit.
+                Rejection::TooLarge { bytes, bytes_max: CALL_BYTES_MAX.min(bytes - 1) }
+            }
+        };
+        failed(ClientError::Rejected(rejection))
+    }
+}
+
+fn failed(error: ClientError) -> Reply {
+    Reply { leader: None, outcome: Err(error) }
+}

@@ -1,0 +1,259 @@
+//! Where a [`super::Group`] sends its requests.
+//!
+//! # Invariants
+//!
+//! - A command goes from the local replica to the route only after it was rejected.
+
+use core::time::Duration;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+
+use futures::future::Either;
+use paxos_core::ids::GroupId;
+use tokio::time::timeout;
+
+use super::lookup::running_node;
+use crate::error::{ClientError, Rejection};
+use crate::machine::StateMachine;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::remote::client::RemoteClient;
+use crate::request::{Applied, Delivery};
+use crate::service::groups::GroupError;
+use crate::service::state::State;
+use crate::shared::{Closing, Shared, Transition};
+use crate::worker::apply::ReplyTo;
+
+pub(super) enum Target<M: StateMachine> {
+    Pinned(Pinned<M>),
+    Hosted(Hosted<M>),
+    Remote(RemoteClient<M>),
+}
+
+/// One local replica, for good.
+pub(super) struct Pinned<M: StateMachine> {
+    pub(super) state: Arc<State>,
+    timeout: Option<Duration>,
+    /// Empty only for the main group, until it has started.
+    replica: OnceLock<Arc<Replica<M>>>,
+}
+
+/// A created group, whose replicas move between hosts.
+pub(super) struct Hosted<M: StateMachine> {
+    pub(super) state: Arc<State>,
+    pub(super) routed: RemoteClient<M>,
+    group: GroupId,
+    timeout: Option<Duration>,
+    /// The local replica when it was last looked for.
+    replica: RwLock<Option<Arc<Replica<M>>>>,
+}
+
+pub(super) struct Replica<M: StateMachine> {
+    pub(super) node: Arc<Node<M>>,
+    pub(super) client: Client<M>,
+    pub(super) shared: Arc<Shared>,
+}
+
+impl<M: StateMachine> Replica<M> {
+    fn new(node: Arc<Node<M>>, mut client: Client<M>, timeout: Option<Duration>) -> Arc<Self> {
+        if let Some(timeout) = timeout {
+            client = client.with_timeout(timeout);
+        }
+        Arc::new(Self { shared: node.shared(), node, client })
+    }
+}
+
+impl<M: StateMachine> Target<M> {
+    pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
+        match self {
+            Self::Pinned(pinned) => {
+                let node = pinned.replica.get().map(|replica| Arc::clone(&replica.node));
+                Self::Pinned(Pinned::new(&pinned.state, node, Some(timeout)))
+            }
+            Self::Hosted(Hosted { state, routed, group, .. }) => {
+                let routed = routed.clone().with_timeout(timeout);
+                Self::Hosted(Hosted::new(Arc::clone(state), *group, routed, Some(timeout)))
+            }
+            Self::Remote(client) => Self::Remote(client.clone().with_timeout(timeout)),
+        }
+    }
+
+    /// Returns the local replica, if there is one now.
+    pub(super) fn replica(&self) -> Option<Arc<Replica<M>>> {
+        match self {
+            Self::Pinned(pinned) => pinned.replica().cloned(),
+            Self::Hosted(hosted) => hosted.replica(),
+            Self::Remote(_) => None,
+        }
+    }
+
+    /// Returns the local replica, and waits if it is starting.
+    pub(super) async fn started(&self) -> Result<Arc<Replica<M>>, ClientError> {
+        match self {
+            Self::Pinned(pinned) => pinned.started().await.cloned(),
+            Self::Hosted(hosted) => hosted.started().await.map_err(ClientError::Rejected),
+            Self::Remote(_) => Err(ClientError::Rejected(Rejection::NotLocal)),
+        }
+    }
+
+    /// Returns the client for a session that the caller manages.
+    pub(super) async fn session_client(
+        &self,
+    ) -> Result<Either<&Client<M>, &RemoteClient<M>>, ClientError> {
+        match self {
+            Self::Pinned(pinned) => Ok(Either::Left(&pinned.started().await?.client)),
+            Self::Hosted(Hosted { routed, .. }) | Self::Remote(routed) => Ok(Either::Right(routed)),
+        }
+    }
+
+    pub(super) async fn execute(
+        &self,
+        delivery: Delivery,
+        command: M::Command,
+    ) -> Result<Applied<M::Reply>, ClientError> {
+        let routed = match self {
+            Self::Pinned(pinned) => {
+                return pinned.started().await?.client.execute_with(delivery, command).await;
+            }
+            Self::Hosted(hosted) => {
+                if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
+                    client.wait_for_level().await?;
+                    let payload = client.encode(&command)?;
+                    let outcome = client.execute_encoded(delivery, payload, ReplyTo::Command).await;
+                    if !needs_other_replica(&outcome) {
+                        return outcome;
+                    }
+                }
+                &hosted.routed
+            }
+            Self::Remote(routed) => routed,
+        };
+
+        // Boxed, so that the future of a local command stays small.
+        Box::pin(routed.execute_with(delivery, command)).await
+    }
+
+    pub(super) async fn execute_all(
+        &self,
+        commands: Vec<M::Command>,
+    ) -> Result<Vec<M::Reply>, ClientError> {
+        let routed = match self {
+            Self::Pinned(pinned) => {
+                return pinned.started().await?.client.execute_all(commands).await;
+            }
+            Self::Hosted(_) if commands.is_empty() => return Ok(Vec::new()),
+            Self::Hosted(hosted) => {
+                if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
+                    client.wait_for_level().await?;
+                    let payload = client.encode_all(&commands)?;
+                    let outcome = client
+                        .execute_encoded(Delivery::ExactlyOnce, payload, ReplyTo::Group)
+                        .await;
+                    if !needs_other_replica(&outcome) {
+                        return outcome.map(|applied| applied.reply);
+                    }
+                }
+                &hosted.routed
+            }
+            Self::Remote(routed) => routed,
+        };
+
+        Box::pin(routed.execute_all(commands)).await
+    }
+}
+
+/// Returns whether a request certainly had no effect, for a reason that concerns only this replica.
+pub(super) fn needs_other_replica<T>(outcome: &Result<T, ClientError>) -> bool {
+    matches!(outcome, Err(ClientError::Rejected(Rejection::Stopped | Rejection::Diverged)))
+}
+
+impl<M: StateMachine> Pinned<M> {
+    /// Pins `node`, or the main group's replica if it is `None`.
+    pub(super) fn new(
+        state: &Arc<State>,
+        node: Option<Arc<Node<M>>>,
+        timeout: Option<Duration>,
+    ) -> Self {
+        let replica = node.map(|node| Replica::new(Arc::clone(&node), node.client(), timeout));
+        Self {
+            state: Arc::clone(state),
+            timeout,
+            replica: replica.map(OnceLock::from).unwrap_or_default(),
+        }
+    }
+
+    fn replica(&self) -> Option<&Arc<Replica<M>>> {
+        self.replica.get().or_else(|| {
+            let main = self.state.node()?.handles();
+            let replica =
+                || Replica::new(Arc::clone(&main.node), main.client.clone(), self.timeout);
+            Some(self.replica.get_or_init(replica))
+        })
+    }
+
+    pub(super) async fn started(&self) -> Result<&Arc<Replica<M>>, ClientError> {
+        if let Some(replica) = self.replica() {
+            return Ok(replica);
+        }
+
+        let limit = self.timeout.unwrap_or(self.state.request_timeout);
+        let waited = Box::pin(timeout(limit, self.state.started())).await;
+        let rejection = if waited.is_ok() { Rejection::Stopped } else { Rejection::NoLeader };
+        self.replica().ok_or(ClientError::Rejected(rejection))
+    }
+}
+
+impl<M: StateMachine> Hosted<M> {
+    pub(super) fn new(
+        state: Arc<State>,
+        group: GroupId,
+        routed: RemoteClient<M>,
+        timeout: Option<Duration>,
+    ) -> Self {
+        Self { state, routed, group, timeout, replica: RwLock::new(None) }
+    }
+
+    fn replica(&self) -> Option<Arc<Replica<M>>> {
+        let known = self.replica.read().unwrap_or_else(PoisonError::into_inner).clone();
+        if known.as_ref().is_some_and(|replica| replica.shared.closing() == Closing::No) {
+            return known;
+        }
+
+        let node = running_node(&self.state, self.group);
+        let found = node.map(|node| Replica::new(Arc::clone(&node), node.client(), self.timeout));
+        if known.is_some() || found.is_some() {
+            self.replica.write().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
+        }
+        found
+    }
+
+    /// Returns the local replica unless it is moving. One that is about to stop takes no commands in
+    /// its own session, because no other replica could retry them.
+    pub(super) fn settled(&self) -> Option<Arc<Replica<M>>> {
+        self.replica().filter(|replica| replica.shared.transition() == Transition::None)
+    }
+
+    async fn started(&self) -> Result<Arc<Replica<M>>, Rejection> {
+        if let Some(replica) = self.replica() {
+            return Ok(replica);
+        }
+
+        let rejection = Box::pin(wait_for_start(&self.state, self.group, self.timeout)).await;
+        self.replica().ok_or(rejection)
+    }
+}
+
+/// Waits while the local replica is starting. Returns the rejection in case it does not run then.
+async fn wait_for_start(state: &State, group: GroupId, limit: Option<Duration>) -> Rejection {
+    let groups = state.groups.get().expect("the host has found the group");
+    if groups.hosts.closing() != Closing::No {
+        return Rejection::Stopped;
+    }
+
+    match timeout(limit.unwrap_or(state.request_timeout), groups.node(group)).await {
+        Ok(Ok(node)) if node.shared().transition() != Transition::Leaving => Rejection::Stopped,
+        Ok(Err(GroupError::Retired(_))) => Rejection::RetiredGroup,
+        Ok(Err(error @ GroupError::Failed { .. })) => Rejection::GroupRefused(error.to_string()),
+        Ok(_) => Rejection::NotLocal,
+        Err(_) => Rejection::TimedOut,
+    }
+}

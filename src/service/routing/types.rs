@@ -1,0 +1,76 @@
+//! The types that a [`super::Group`] can have.
+
+use core::marker::PhantomData;
+
+use crate::app::{self, App, Replicated};
+use crate::machine::StateMachine;
+
+/// Names a [`StateMachine`] as the type of a group: `Group<Machine<Kv>>`. An [`App`] needs no such
+/// wrapper.
+#[derive(Debug)]
+pub struct Machine<M>(PhantomData<fn() -> M>);
+
+/// The type of a [`super::Group`]: any [`App`], or a [`Machine`]. It is sealed.
+pub trait GroupType: sealed::Sealed + 'static {
+    /// The state machine that the group's replicas run.
+    type Machine: StateMachine<Command = Self::Request>;
+    /// The command of the app or the state machine.
+    type Request: Send + 'static;
+    /// The reply of the app or the state machine.
+    type Response: Send + 'static;
+
+    #[doc(hidden)]
+    fn response(reply: <Self::Machine as StateMachine>::Reply) -> Self::Response;
+}
+
+mod sealed {
+    pub trait Sealed {}
+}
+
+impl<A: App> sealed::Sealed for A {}
+
+impl<A: App> GroupType for A {
+    type Machine = Replicated<A>;
+    type Request = A::Command;
+    type Response = A::Reply;
+
+    fn response(reply: app::Reply<A::Reply>) -> A::Reply {
+        reply.into_inner()
+    }
+}
+
+impl<M: StateMachine> sealed::Sealed for Machine<M> {}
+
+impl<M: StateMachine> GroupType for Machine<M> {
+    type Machine = M;
+    type Request = M::Command;
+    type Response = M::Reply;
+
+    fn response(reply: M::Reply) -> M::Reply {
+        reply
+    }
+}
+
+/// Turns the full name of a state machine's type into that of its [`GroupType`], without modules,
+/// which differ between programs.
+pub(super) fn short_name(machine: &str) -> String {
+    let paths = machine.split_inclusive(|c: char| !c.is_alphanumeric() && !"_:{}".contains(c));
+    let short: String = paths.filter_map(|path| path.rsplit("::").next()).collect();
+
+    match short.strip_prefix("Replicated<").and_then(|app| app.strip_suffix('>')) {
+        Some(app) => app.to_owned(),
+        None => format!("Machine<{short}>"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_names_omit_modules_and_tell_apps_from_machines() {
+        assert_eq!(short_name("paxos::app::Replicated<a::Map<b_c::Key, u8>>"), "Map<Key, u8>");
+        assert_eq!(short_name("a::Map"), "Machine<Map>");
+        assert_eq!(short_name("paxos::app::Replicated<a::main::{{closure}}::Sum>"), "Sum");
+    }
+}

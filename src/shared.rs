@@ -4,6 +4,7 @@
 //! waiting list and all queues before it.
 
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use core::time::Duration;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures::task::AtomicWaker;
@@ -65,6 +66,8 @@ pub(crate) struct Shared {
     applied: AtomicU64,
     /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
     call_started: AtomicU64,
+    /// The nanoseconds that a loaded host adds between two sweeps for timed-out requests.
+    sweep_delay: AtomicU64,
     /// The log's level, packed.
     level: AtomicU64,
     /// The driver's waker, which all of its sources share.
@@ -132,6 +135,7 @@ impl Shared {
             transition: AtomicU8::new(0),
             applied: AtomicU64::new(applied.number()),
             call_started: AtomicU64::new(u64::MAX),
+            sweep_delay: AtomicU64::new(0),
             level: AtomicU64::new(0),
             changed: Source::new(&driver),
             driver,
@@ -219,6 +223,14 @@ impl Shared {
     pub(crate) fn set_call_started(&self, at: Option<Time>) {
         let nanos = at.map_or(u64::MAX, |at| at.since(Time::ZERO).as_nanos() as u64);
         self.call_started.store(nanos, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_sweep_delay(&self, delay: Duration) {
+        self.sweep_delay.store(delay.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn sweep_delay(&self) -> Duration {
+        Duration::from_nanos(self.sweep_delay.load(Ordering::Relaxed))
     }
 
     #[cfg(all(unix, feature = "ctl"))]

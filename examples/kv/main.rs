@@ -73,7 +73,7 @@ fn run(invocation: Invocation) -> Result<(), String> {
             say(text);
             Ok(())
         }
-        Invocation::Run(options) => runtime(None)?.block_on(run::run(options)),
+        Invocation::Run(options) => runtime(run_threads())?.block_on(run::run(options)),
         Invocation::Init(options) => init(&options),
         Invocation::Adopt { dir } => {
             let Format { cluster, membership, .. } = setup::adopt(&dir)?.format;
@@ -191,6 +191,13 @@ fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, S
         )),
         _ => Ok(settings),
     }
+}
+
+/// Returns the number of worker threads for `kv run`, unless `TOKIO_WORKER_THREADS` sets it. One CPU
+/// is left to the log's thread. On two CPUs, a second worker would mostly be woken in vain.
+fn run_threads() -> Option<usize> {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    std::env::var_os("TOKIO_WORKER_THREADS").is_none().then_some((cpus - 1).max(1))
 }
 
 /// Starts the log, and returns a runtime with one thread per CPU unless `threads` is given.

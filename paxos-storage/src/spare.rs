@@ -21,8 +21,11 @@ use crate::fs::{
 };
 use crate::options::WalOptions;
 
-/// Zeros are written in pieces of this size.
+/// Zeros are synced in pieces of this size.
 const PIECE: usize = 1 << 20;
+/// Zeros are written in calls of this size. Larger ones make Linux cache the file in large folios,
+/// which every later append and fsync has to walk.
+const WRITE_BYTES: usize = 32 << 10;
 /// The extra space in the small segment that is created on a full disk.
 const SMALL_ROOM: u64 = 16 << 10;
 
@@ -334,8 +337,10 @@ fn fill(
             return Err(io::Error::other("the log is closing"));
         }
         let piece = zeros.len().min((size - offset) as usize);
-        write_all(file, &zeros[..piece], offset)?;
-        offset += piece as u64;
+        for part in zeros[..piece].chunks(WRITE_BYTES) {
+            write_all(file, part, offset)?;
+            offset += part.len() as u64;
+        }
         if syncs == Syncs::Often || offset == size {
             sync(file)?;
         }

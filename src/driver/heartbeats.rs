@@ -32,6 +32,11 @@ impl Heartbeats {
         self.0.get(&peer).is_some_and(|last| now.since(*last) >= timeout)
     }
 
+    /// Records that a heartbeat of the peer's host stood in for the peer's own.
+    pub(super) fn renew(&mut self, peer: ReplicaId, at: Time) {
+        self.0.entry(peer).and_modify(|last| *last = at.max(*last));
+    }
+
     /// Forgets a peer whose link was lost or replaced.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
         self.0.remove(&peer);

@@ -17,7 +17,8 @@ impl<W: Waiter> Driver<W> {
     /// Sends the reports that are due and acts on the comparisons. Returns whether this call
     /// verified the history, which releases the requests that were held.
     pub(super) fn check_history(&mut self, now: Time) -> bool {
-        let is_periodic = self.history.tick(now, self.config.heartbeat_interval / 2)
+        let is_periodic = !self.defers_periodic_work(now)
+            && self.history.tick(now, self.config.heartbeat_interval / 2)
             && !self.is_idle_without_leader();
         if !is_periodic && self.history.is_quiet() {
             return false;

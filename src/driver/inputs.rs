@@ -96,6 +96,7 @@ impl<W: Waiter> Driver<W> {
                             self.note_peer_needs(from, message, now);
                             self.trace(now, || Event::Received { from, packet: packet(message) });
                             self.replica.handle_message(from, message, now);
+                            self.note_activity(from, message, now);
                         }
                         Err(error) => {
                             tracing::debug!(replica = %self.id, %from, %error, "dropped a frame");

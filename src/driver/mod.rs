@@ -33,6 +33,7 @@ mod repair;
 mod send;
 #[cfg(feature = "sim")]
 mod sim_access;
+mod slowdown;
 mod snapshot;
 mod snapshot_state;
 mod snapshot_turns;
@@ -249,13 +250,21 @@ impl<W: Waiter> Driver<W> {
     /// Runs the driver until it has to wait, and returns `Ready` when the node stops. Polled by a
     /// tokio task or by the simulator.
     pub(crate) fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<StopReason> {
+        let mut has_stepped = false;
         loop {
             match self.stage {
+                // The other groups of a host take their turns first.
+                Stage::Act if has_stepped && self.hosted.is_some() => {
+                    self.stage = Stage::ListenAgain;
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
                 Stage::Act => {
                     // Read the clock after collecting the inputs: a lease must be checked against a
                     // time later than the read's arrival (protocol.md, R7).
                     let now = self.clock.now();
                     self.step(now);
+                    has_stepped = true;
                     if let Some(reason) = self.stop.take() {
                         self.close();
                         return Poll::Ready(reason);
@@ -305,7 +314,7 @@ impl<W: Waiter> Driver<W> {
         self.screen_requests(now);
         self.take_requests(now);
 
-        if self.timer.wake_at.is_some_and(|at| at <= now) {
+        if self.timers_due().is_some_and(|at| at <= now) {
             self.replica.handle_timeout(now);
         }
 
@@ -332,6 +341,7 @@ impl<W: Waiter> Driver<W> {
         self.settle_transfer(now);
         self.update_transport_members();
         self.tend(now);
+        self.slow_timers_if_steady(now);
         self.quiesce_if_idle(now);
         self.publish(now);
         self.settle_changes();

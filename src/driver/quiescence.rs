@@ -14,6 +14,7 @@ use paxos_core::message::{Body, Heartbeat, Message};
 use paxos_core::port::DiskSpace;
 
 use crate::driver::Driver;
+use crate::driver::slowdown::Slowdown;
 use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 use crate::switch::GroupLink;
@@ -34,7 +35,10 @@ pub(crate) struct Hosted {
     is_quiescent: bool,
     /// Whether this step has run the replica's timers, and whether that sent a heartbeat.
     ran_timers: bool,
-    sent_heartbeat: bool,
+    pub(super) sent_heartbeat: bool,
+    /// The time at which the driver last read its host's state.
+    synced_at: Time,
+    pub(super) slowdown: Slowdown,
     /// The group's share of the host's memory, half for cached values and half for proposals.
     memory_bytes: usize,
 }
@@ -42,6 +46,11 @@ pub(crate) struct Hosted {
 impl Hosted {
     pub(super) fn has_notice(&self) -> bool {
         self.link.has_notice()
+    }
+
+    /// Returns whether the peer's host is unreachable or does not run the group.
+    pub(super) fn is_gone(&self, peer: ReplicaId) -> bool {
+        self.agreements.iter().any(|(id, agreement)| *id == peer && agreement.is_gone())
     }
 
     /// Returns whether the peer is a host of many groups, and so certainly not an old release.
@@ -100,6 +109,8 @@ impl<W: Waiter> Driver<W> {
             is_quiescent: true,
             ran_timers: false,
             sent_heartbeat: false,
+            synced_at: Time::ZERO,
+            slowdown: Slowdown::default(),
             memory_bytes: 0,
         }));
     }
@@ -111,38 +122,60 @@ impl<W: Waiter> Driver<W> {
     /// Brings the replica up to date with its host. The first thing in every step.
     pub(super) fn sync_with_host(&mut self, now: Time) {
         let Some(hosted) = self.hosted.as_deref_mut() else { return };
-        hosted.ran_timers = self.timer.wake_at.is_none_or(|at| at <= now);
+        let has_notice = hosted.has_notice();
+        let was_slowed = hosted.slowdown.is_active();
+        if has_notice || !self.intake.controls.is_empty() {
+            hosted.slowdown.alert(self.config.election_timeout, now);
+        }
+        hosted.ran_timers =
+            self.timer.wake_at.is_none_or(|at| at <= now) && !hosted.slowdown.defers(now);
         hosted.sent_heartbeat = false;
 
         let was_quiescent = core::mem::take(&mut hosted.is_quiescent);
-        if was_quiescent {
+        let is_stale = now.since(hosted.synced_at) >= self.config.heartbeat_interval / 2;
+        if was_quiescent || was_slowed {
             self.replica.resume(now);
+        }
+        if was_quiescent {
             self.timer.published = None;
-        } else if !hosted.ran_timers && !hosted.has_notice() {
+        } else if !hosted.ran_timers && !has_notice && !is_stale {
             return;
         }
 
         let agreements = &mut hosted.agreements;
-        let mut renewals = Vec::new();
+        let mut reaches = Vec::new();
         let peers = self.replica.peers();
         agreements.retain(|(id, _)| peers.contains(id));
 
-        let host = hosted.link.look(peers, |peer, reach| {
+        let slowdown = &mut hosted.slowdown;
+        slowdown.extensions.retain(|id, _| peers.contains(id));
+        let host =
+            hosted.link.look(peers, slowdown.is_busy, |peer, reach| reaches.push((peer, reach)));
+
+        for (peer, reach) in reaches {
             if find_agreement(agreements, peer).is_none() {
                 agreements.push((peer, Agreement::default()));
             }
-            let renewal =
-                find_agreement(agreements, peer).and_then(|agreement| agreement.on_reach(reach));
-            renewals.extend(renewal.map(|renewal| (peer, renewal)));
-        });
+            let agreement = find_agreement(agreements, peer).expect("it was just added");
+            let extension = slowdown.extensions.entry(peer).or_default();
 
-        for (peer, (incarnation, at)) in renewals {
-            self.replica.renew_heartbeat(peer, incarnation, at, now);
-            if find_agreement(agreements, peer).is_some_and(|agreement| agreement.is_complete()) {
-                self.heartbeats.forget(peer);
+            if let Some((incarnation, at)) = agreement.on_reach(reach) {
+                self.replica.renew_heartbeat(peer, incarnation, at, now);
+                extension.confirm(incarnation, at);
+                if agreement.is_complete() {
+                    self.heartbeats.forget(peer);
+                }
+            }
+            if let Some((incarnation, at)) =
+                extension.renew(reach, host.stretch, self.config.election_timeout)
+            {
+                self.replica.renew_heartbeat(peer, incarnation, at, now);
+                self.heartbeats.renew(peer, at);
             }
         }
 
+        slowdown.stretch = host.stretch;
+        hosted.synced_at = now;
         hosted.memory_bytes = host.memory_bytes;
         self.replica.limit_cache(host.memory_bytes / 2);
 
@@ -229,7 +262,7 @@ impl<W: Waiter> Driver<W> {
             }
             SwitchFrame::Absent { epoch, sequence } => agreement.on_absent(epoch, sequence, own),
             // The switch handles these.
-            SwitchFrame::Heartbeat(_) => {}
+            SwitchFrame::Heartbeat(_) | SwitchFrame::Stretch(_) => {}
         }
         true
     }
@@ -253,6 +286,7 @@ impl<W: Waiter> Driver<W> {
         }
 
         hosted.is_quiescent = true;
+        hosted.slowdown.is_busy = false;
         hosted.link.quiesce(self.leader.map(Ballot::leader));
         self.replica.limit_cache(0);
         self.timer.published = None;

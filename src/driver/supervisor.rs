@@ -40,6 +40,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The name of a thread, and a channel that resolves when it has ended.
 type Thread = (&'static str, oneshot::Receiver<()>);
 
+/// The reason why a driver ended, and the release of its transport unless it panicked.
+type Ended = (StopReason, Option<Released>);
+
+impl<W: Waiter> Driver<W> {
+    /// Runs the driver to its end, and catches its panics.
+    pub(crate) fn run(self) -> impl Future<Output = Ended> {
+        // A future would reserve room for the driver once for each move.
+        let mut driver = Box::new(self);
+        // Dropping the driver closes its queues, which ends the other parts.
+        let driving = async move {
+            let reason = poll_fn(|cx| driver.poll_run(cx)).await;
+            let released = driver.transport.release();
+            drop(driver);
+            (reason, Some(released))
+        };
+
+        AssertUnwindSafe(driving).catch_unwind().map(|ended| {
+            ended
+                .unwrap_or_else(|panic| (StopReason::Panicked(panic_message(panic.as_ref())), None))
+        })
+    }
+}
+
 /// Publishes the end of a node when dropped.
 pub(crate) struct Supervisor {
     replica: ReplicaId,
@@ -67,24 +90,17 @@ impl Supervisor {
         driver: Driver<W>,
         applier: JoinHandle<()>,
     ) -> impl Future<Output = ()> {
-        // A future would reserve room for the driver once for each move.
-        self.run_boxed(Box::new(driver), applier)
+        self.supervise(driver.run(), applier)
     }
 
-    async fn run_boxed<W: Waiter>(mut self, mut driver: Box<Driver<W>>, applier: JoinHandle<()>) {
+    /// Like [`Supervisor::run`], for a future that resolves to the result of [`Driver::run`].
+    pub(crate) async fn supervise(
+        mut self,
+        driving: impl Future<Output = Ended>,
+        applier: JoinHandle<()>,
+    ) {
         let replica = self.replica;
-        // Dropping the driver closes its queues, which ends the other parts.
-        let driving = async move {
-            let reason = poll_fn(|cx| driver.poll_run(cx)).await;
-            let released = driver.transport.release();
-            drop(driver);
-            (reason, Some(released))
-        };
-
-        let (reason, released) = AssertUnwindSafe(driving)
-            .catch_unwind()
-            .await
-            .unwrap_or_else(|panic| (StopReason::Panicked(panic_message(panic.as_ref())), None));
+        let (reason, released) = driving.await;
 
         // A host that closes its transport logs the cause once, for all its groups.
         let is_host_stopping = self.is_hosted && matches!(reason, StopReason::Transport);

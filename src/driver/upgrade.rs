@@ -17,7 +17,7 @@ use paxos_core::value::Level;
 use crate::driver::Driver;
 use crate::pipeline::waiters::Waiter;
 use crate::wire::frame::HostFrame;
-use crate::wire::switch_frame::MULTI_GROUP;
+use crate::wire::switch_frame::{MULTI_GROUP, STRETCHES};
 
 /// State digests are compared.
 pub(crate) const DIGESTS: u64 = 1;
@@ -153,7 +153,7 @@ impl<W: Waiter> Driver<W> {
 
     pub(super) fn announce(&mut self, to: ReplicaId, asks: bool) {
         let known = self.shared.known;
-        let features = FEATURES | if self.shares_transport { MULTI_GROUP } else { 0 };
+        let features = FEATURES | if self.shares_transport { MULTI_GROUP | STRETCHES } else { 0 };
         let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
         let features = features | if self.auditor.is_some() { AUDITS } else { 0 };
         let frame = HostFrame::Announce { origin: self.incarnation, features, known, asks };

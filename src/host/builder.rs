@@ -11,6 +11,7 @@ use crate::audit::Budget;
 use crate::clock::{Clock, CoarseClock};
 use crate::error::StartError;
 use crate::host::handle::Resources;
+use crate::host::scheduler::Scheduler;
 use crate::host::store::Store;
 use crate::host::{Host, HostError, HostOptions};
 use crate::metrics::Meters;
@@ -107,9 +108,11 @@ impl HostBuilder {
         tracing::info!(%replica, life = %incarnation, groups = store.groups().len(), "opened a host");
         let time = Arc::clone(&clock);
         let switch = Switch::start(transport, incarnation, time, options.for_switch(&config));
+        let scheduler = Scheduler::start(&switch, &store, &config)?;
         Ok(Host::run(Resources {
             store,
             switch,
+            scheduler,
             clock,
             precise_clock: Arc::new(coarse_clock.precise()),
             meters,

@@ -12,6 +12,7 @@ use tracing::Instrument as _;
 use crate::catalog::CatalogMachine;
 use crate::codec::{CommandCodec, Postcard};
 use crate::driver::Supervisor;
+use crate::host::apply_limit::ApplyLimit;
 use crate::host::handle::Resources;
 use crate::host::isolate::isolated;
 use crate::host::{Host, HostError};
@@ -177,10 +178,14 @@ impl<M: StateMachine> GroupBuilder<M> {
         }
         host.register(node.place, Arc::clone(&shared));
         let applying = isolated(applier.run().in_current_span(), host.slow_threads());
+        let scheduler = &host.resources().scheduler;
+        let applying = tokio::spawn(ApplyLimit::run(scheduler.apply_limit.clone(), applying));
+
         let mut supervisor = Supervisor::new(host.id(), shared, workers);
         // Removal from group 0 is removal from the cluster.
         supervisor.set_hosted(group != GroupId::default());
-        tokio::spawn(supervisor.run(driver, tokio::spawn(applying)).in_current_span());
+        let driving = scheduler.run_driver(driver.run().in_current_span(), is_main);
+        tokio::spawn(supervisor.supervise(driving, applying).in_current_span());
         Ok(node)
     }
 }

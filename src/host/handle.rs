@@ -17,6 +17,7 @@ use crate::audit::Budget;
 use crate::clock::Clock;
 use crate::error::StopReason;
 use crate::host::isolate::SLOW_THREADS_MAX;
+use crate::host::scheduler::Scheduler;
 use crate::host::store::Store;
 use crate::host::totals::Counts;
 use crate::host::{GroupBuilder, HostBuilder, HostError, HostOptions};
@@ -36,6 +37,7 @@ const DRAIN_RETRIES: u32 = 4;
 pub(crate) struct Resources {
     pub(super) store: Store,
     pub(crate) switch: Switch,
+    pub(super) scheduler: Scheduler,
     pub(crate) clock: Arc<dyn Clock>,
     /// The same time with precise alarms, for the main group.
     pub(super) precise_clock: Arc<dyn Clock>,

@@ -5,12 +5,15 @@
 //! becomes *quiescent*: it sends nothing and has no timer, and one heartbeat between each pair of
 //! hosts stands in for all groups. See docs/groups.md.
 
+mod apply_limit;
 mod builder;
 mod error;
 mod group;
 mod handle;
 mod isolate;
 mod options;
+mod rounds;
+mod scheduler;
 mod store;
 mod totals;
 
@@ -19,3 +22,10 @@ pub use self::error::HostError;
 pub use self::group::GroupBuilder;
 pub use self::handle::{GroupStatus, Host};
 pub use self::options::HostOptions;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex. A panic in a storage or a state machine is caught, and reported as a stop reason.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -5,6 +5,9 @@ use paxos_core::config::Config;
 use crate::error::StartError;
 use crate::switch::SwitchOptions;
 
+/// The busy groups of a host together send about as many heartbeats as this many would on time.
+const GROUPS_PER_STRETCH: usize = 32;
+
 /// The budgets that a host's groups share. Start from [`HostOptions::default`].
 ///
 /// The snapshot rates in the host's [`crate::NodeOptions`] are shared by all groups too.
@@ -62,6 +65,7 @@ impl HostOptions {
             heartbeat_interval: config.heartbeat_interval,
             election_timeout: config.election_timeout,
             waking_max: self.waking_max,
+            groups_per_stretch: GROUPS_PER_STRETCH,
             memory_bytes: self.memory_bytes,
         }
     }

@@ -10,19 +10,20 @@ mod snapshots;
 mod tests;
 
 use core::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use paxos_core::ids::{ClusterId, GroupId, Incarnation, ReplicaId};
 use paxos_core::port::{Format, SnapshotStore, Storage, StorageError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use self::journal::SharedJournal;
+pub(super) use self::journal::SharedJournal;
 use self::snapshots::SnapshotPool;
 use crate::clock::Clock;
 use crate::driver::{END_TIMEOUT, SnapshotInit};
 use crate::error::StopReason;
 use crate::host::error::HostError;
+use crate::host::lock;
 use crate::mailbox::permits::Permits;
 use crate::mailbox::{JobQueue, WorkerEvent};
 use crate::metrics::Meters;
@@ -94,6 +95,10 @@ impl Store {
     /// Returns the storage's owner, and the incarnation that all its groups share.
     pub(crate) fn identity(&self) -> Identity {
         self.0.identity
+    }
+
+    pub(super) fn journal(&self) -> Arc<SharedJournal> {
+        Arc::clone(&self.0.journal)
     }
 
     /// Returns the groups that the storage holds, in ascending order.
@@ -214,9 +219,4 @@ impl Drop for GroupJournal {
 /// Returns the error for a request that the storage cannot serve, although it is healthy.
 fn refusal(what: String) -> HostError {
     HostError::Storage(Arc::new(StorageError::Mismatch { what }))
-}
-
-/// Locks a mutex. A panic in a storage or a state machine is caught, and reported as a stop reason.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

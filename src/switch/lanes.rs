@@ -1,12 +1,18 @@
-//! Shares a full transport lane among groups, frame by frame.
+//! Collects a round's frames to one peer, and shares a full transport lane among groups.
 //!
 //! While a lane is full, each group may leave one frame here. The frames go out in arrival order,
-//! so a busy group cannot keep the lane from the others.
+//! so a busy group cannot keep the lane from the others. Collected frames that find their lane full
+//! wait here too.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::port::{Frame, Lane, Sent, Transport};
+
+/// A larger frame fills datagrams by itself. Every transport carries frames of this size.
+const COLLECTED_FRAME_BYTES_MAX: usize = 4096;
+/// The collected frames are sent before the round's end once they reach this size.
+const COLLECTED_BYTES_MAX: usize = 128 << 10;
 
 /// The frames that wait for one lane to one peer.
 #[derive(Debug, Default)]
@@ -16,27 +22,61 @@ struct Waiting {
     groups: BTreeMap<GroupId, bool>,
 }
 
-/// The full lanes to one peer.
+/// The frames that wait to be sent to one peer.
 #[derive(Debug, Default)]
-pub(super) struct Lanes(BTreeMap<Lane, Waiting>);
+pub(super) struct Lanes {
+    full: BTreeMap<Lane, Waiting>,
+    collected: Vec<(GroupId, Frame)>,
+    collected_bytes: usize,
+}
 
 impl Lanes {
+    pub(super) fn can_collect(&self, frame: &Frame) -> bool {
+        frame.len() <= COLLECTED_FRAME_BYTES_MAX
+            && self.collected_bytes < COLLECTED_BYTES_MAX
+            && !self.full.contains_key(&frame.lane)
+    }
+
+    pub(super) fn collect(&mut self, group: GroupId, frame: Frame) {
+        self.collected_bytes += frame.len();
+        self.collected.push((group, frame));
+    }
+
+    pub(super) fn send_collected(&mut self, transport: &mut dyn Transport, to: ReplicaId) {
+        self.collected_bytes = 0;
+        for (group, frame) in self.collected.drain(..) {
+            if frame.lane == Lane::Control {
+                // Control frames are never held. The protocol repeats them.
+                let _ = transport.send(to, frame);
+            } else if self.full.contains_key(&frame.lane)
+                || transport.send(to, frame.clone()) == Sent::Full
+            {
+                let waiting = self.full.entry(frame.lane).or_default();
+                waiting.groups.entry(group).or_default();
+                waiting.frames.push_back((group, frame));
+            }
+        }
+    }
+
+    /// Sends a frame now, after those that were collected.
     pub(super) fn send(
         &mut self,
         transport: &mut dyn Transport,
         (group, to): (GroupId, ReplicaId),
         frame: Frame,
     ) -> Sent {
+        self.send_collected(transport, to);
+
         if frame.lane == Lane::Control {
             return transport.send(to, frame);
         }
-        if !self.0.contains_key(&frame.lane) {
+        if !self.full.contains_key(&frame.lane) {
             let sent = transport.send(to, frame.clone());
             if sent != Sent::Full {
                 return sent;
             }
         }
-        let waiting = self.0.entry(frame.lane).or_default();
+        let waiting = self.full.entry(frame.lane).or_default();
         if let Some(was_refused) = waiting.groups.get_mut(&group) {
             *was_refused = true;
             return Sent::Full;
@@ -54,7 +94,7 @@ impl Lanes {
         to: ReplicaId,
     ) -> Vec<(GroupId, Lane)> {
         let mut drained = Vec::new();
-        self.0.retain(|lane, waiting| {
+        self.full.retain(|lane, waiting| {
             while let Some((group, frame)) = waiting.frames.front() {
                 if transport.send(to, frame.clone()) == Sent::Full {
                     return true;
@@ -67,5 +107,70 @@ impl Lanes {
             false
         });
         drained
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::task::{Context, Poll};
+
+    use paxos_core::ids::Incarnation;
+    use paxos_core::port::{Channel, TransportCounters, TransportEvent};
+
+    use super::*;
+
+    /// Records the lengths of up to `capacity` frames.
+    struct Recorder {
+        lengths: Vec<usize>,
+        capacity: usize,
+    }
+
+    impl Transport for Recorder {
+        fn replica(&self) -> ReplicaId {
+            ReplicaId::new(1)
+        }
+
+        fn start(&mut self, _: Incarnation) {}
+
+        fn send(&mut self, _: ReplicaId, frame: Frame) -> Sent {
+            if self.lengths.len() == self.capacity {
+                return Sent::Full;
+            }
+            self.lengths.push(frame.len());
+            Sent::Queued
+        }
+
+        fn poll_event(&mut self, _: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
+            Poll::Pending
+        }
+
+        fn counters(&self) -> TransportCounters {
+            TransportCounters::default()
+        }
+    }
+
+    fn frame(length: usize) -> Frame {
+        Frame {
+            lane: Lane::Log,
+            key: None,
+            channel: Channel::Core,
+            chunks: vec![vec![0; length].into()],
+        }
+    }
+
+    #[test]
+    fn collected_frames_keep_their_order_through_a_full_lane() {
+        let group = GroupId::new(1);
+        let peer = ReplicaId::new(2);
+        let mut transport = Recorder { lengths: Vec::new(), capacity: 1 };
+        let mut lanes = Lanes::default();
+        (1..=3).for_each(|length| lanes.collect(group, frame(length)));
+
+        assert_eq!(lanes.send(&mut transport, (group, peer), frame(4)), Sent::Full);
+        assert!(!lanes.can_collect(&frame(4)));
+
+        transport.capacity = 9;
+        assert_eq!(lanes.flush(&mut transport, peer), [(group, Lane::Log)]);
+        assert_eq!(transport.lengths, [1, 2, 3]);
     }
 }

@@ -41,6 +41,7 @@ use tokio::sync::oneshot;
 
 use self::state::State;
 use crate::clock::Clock;
+use crate::wire::liveness::Liveness;
 
 /// The transport is not polled while this many received bytes wait for their groups.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
@@ -52,6 +53,8 @@ pub(crate) struct SwitchOptions {
     pub(crate) election_timeout: Duration,
     /// The number of groups that may be starting, or reacting to a change of peers, at once.
     pub(crate) waking_max: usize,
+    /// The number of busy groups for each unit of the host's stretch.
+    pub(crate) groups_per_stretch: usize,
     /// The memory that the active groups share for cached values and proposals in flight.
     pub(crate) memory_bytes: usize,
 }
@@ -92,6 +95,30 @@ impl Switch {
     /// Routes frames and runs the timers. Ready when the transport has stopped or was closed.
     pub(crate) fn poll_run(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.lock().poll_run(cx)
+    }
+
+    /// Collects the groups' small frames until [`Switch::end_round`].
+    pub(crate) fn begin_round(&self) {
+        self.lock().is_in_round = true;
+    }
+
+    /// Sends the collected frames. `delay` is the longest wait of a driver for this round.
+    pub(crate) fn end_round(&self, delay: Duration) {
+        let mut state = self.lock();
+        state.stretch.on_delay(delay);
+        state.send_collected();
+        // A transport may rely on a poll after each send.
+        state.pump();
+    }
+
+    /// Ends the epochs with all peers, so that no heartbeat of this host's groups stands. Rule Z9.
+    pub(crate) fn end_epochs(&self) {
+        let mut state = self.lock();
+        state.peers.values_mut().filter_map(|peer| peer.liveness.as_mut()).for_each(Liveness::end);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().transport.is_none()
     }
 
     /// Resolves when it is the group's turn to start. Fails if the switch closes first.

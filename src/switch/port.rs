@@ -9,6 +9,7 @@ use paxos_core::membership::{FormerMember, Member};
 use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
 
 use crate::switch::Switch;
+use crate::wire::liveness::Liveness;
 use crate::wire::quiescence::Reach;
 
 /// One group's [`Transport`]. Dropping it tells the group's peers that it has stopped here.
@@ -53,11 +54,16 @@ impl Transport for GroupPort {
         let state = &mut *guard;
         let sent = match (&mut state.transport, state.peers.get_mut(&to)) {
             (Some(transport), Some(peer)) if peer.link.is_some() => {
-                peer.lanes.send(transport.as_mut(), (self.group, to), frame)
+                if state.is_in_round && peer.lanes.can_collect(&frame) {
+                    peer.lanes.collect(self.group, frame);
+                    Sent::Queued
+                } else {
+                    self.has_sent = true;
+                    peer.lanes.send(transport.as_mut(), (self.group, to), frame)
+                }
             }
             _ => Sent::Down,
         };
-        self.has_sent = true;
         match sent {
             Sent::Queued => {
                 self.counters.frames_sent += 1;
@@ -147,12 +153,13 @@ impl Drop for GroupPort {
     }
 }
 
-/// The local host's drain state, and a group's share of its memory.
+/// The local host's drain state and stretch, and a group's share of its memory.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct HostView {
     pub(crate) is_draining: bool,
     /// The group's share of the host's memory budget.
     pub(crate) memory_bytes: usize,
+    pub(crate) stretch: u32,
 }
 
 /// The driver's handle to the switch, for quiescence.
@@ -178,6 +185,7 @@ impl GroupLink {
     pub(crate) fn look(
         &self,
         peers: &[ReplicaId],
+        is_busy: bool,
         mut report: impl FnMut(ReplicaId, Reach),
     ) -> HostView {
         let mut guard = self.switch.lock();
@@ -189,6 +197,10 @@ impl GroupLink {
             state.quiescent -= 1;
             state.pacer.dequeue(self.group);
         }
+        if is_busy && !core::mem::replace(&mut route.is_busy, true) {
+            state.busy += 1;
+        }
+
         for &id in peers {
             let reach = state.peers.get(&id).map(|peer| {
                 let stopped_in = route.peer(id).and_then(|peer| peer.stopped_in);
@@ -198,12 +210,13 @@ impl GroupLink {
                     is_plain_node: peer.link.is_some() && liveness.is_none(),
                     epoch: running.and_then(|liveness| liveness.epoch(now)),
                     alive: liveness.and_then(|of| Some((peer.incarnation, of.alive_at(now)?))),
+                    stretch: liveness.map_or(0, Liveness::stretch),
                 }
             });
             report(id, reach.unwrap_or_default());
         }
         let memory_bytes = state.options.memory_bytes / (state.routes.len() - state.quiescent);
-        HostView { is_draining: state.is_draining, memory_bytes }
+        HostView { is_draining: state.is_draining, memory_bytes, stretch: state.stretch.factor() }
     }
 
     /// Marks the group as quiescent. The switch notifies it when a peer's state changes.
@@ -213,6 +226,7 @@ impl GroupLink {
         if let Some(route) = state.routes.get_mut(&self.group).filter(|route| !route.is_quiescent) {
             (route.is_quiescent, route.leader) = (true, leader);
             route.inbox.shrink_to_fit();
+            state.busy -= usize::from(core::mem::take(&mut route.is_busy));
             state.quiescent += 1;
             state.pacer.end_turn(self.group);
             state.pace();

@@ -34,6 +34,8 @@ pub(super) struct Route {
     /// The switch's count of link changes when the group was last told of them.
     pub(super) links_seen: Option<u64>,
     pub(super) is_quiescent: bool,
+    /// Whether the group has had a request since it was last quiescent.
+    pub(super) is_busy: bool,
     /// The leader that the group knew when it became quiescent.
     pub(super) leader: Option<ReplicaId>,
 }
@@ -47,6 +49,7 @@ impl Route {
             peers: Vec::new(),
             links_seen: None,
             is_quiescent: false,
+            is_busy: false,
             leader: None,
         }
     }

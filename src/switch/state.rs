@@ -18,7 +18,10 @@ use crate::switch::route::{Link, Route};
 use crate::switch::{QUEUED_BYTES_MAX, SwitchOptions};
 use crate::wire::call_frame::CallFrame;
 use crate::wire::liveness::Liveness;
-use crate::wire::switch_frame::{HostHeartbeat, SwitchFrame, announced_host, group_of};
+use crate::wire::stretch::Stretch;
+use crate::wire::switch_frame::{
+    HostHeartbeat, SwitchFrame, announced_host, announces_stretches, group_of,
+};
 
 /// The number of events routed before other tasks get the lock and the thread.
 const EVENTS_MAX: usize = 256;
@@ -57,6 +60,11 @@ pub(super) struct State {
     pub(super) calls: Calls,
     /// The number of quiescent routes.
     pub(super) quiescent: usize,
+    /// The number of busy routes.
+    pub(super) busy: usize,
+    pub(super) stretch: Stretch,
+    /// Whether the drivers are in a round, whose small frames wait for its end.
+    pub(super) is_in_round: bool,
     pub(super) is_draining: bool,
     link_changes: u64,
     /// The bytes of the frames in all inboxes.
@@ -90,6 +98,9 @@ impl State {
             pacer: Pacer::new(options.waking_max, options.election_timeout * TURN_TIMEOUTS),
             calls: Calls::new(),
             quiescent: 0,
+            busy: 0,
+            stretch: Stretch::new(),
+            is_in_round: false,
             is_draining: false,
             link_changes: 0,
             queued_bytes: 0,
@@ -171,12 +182,20 @@ impl State {
             if let Some(call) = CallFrame::decode(&bytes) {
                 return self.on_call(from, call);
             }
-            if let Some(origin) = announced_host(&bytes) {
-                self.liveness_of(from, origin);
+            if let Some(origin) = announced_host(&bytes)
+                && let Some(liveness) = self.liveness_of(from, origin)
+            {
+                liveness.knows_stretch = announces_stretches(&bytes);
             }
             match SwitchFrame::decode(&bytes) {
                 Some((origin, SwitchFrame::Heartbeat(heartbeat))) => {
                     return self.on_heartbeat(from, origin, &heartbeat);
+                }
+                Some((origin, SwitchFrame::Stretch(factor))) => {
+                    if let Some(liveness) = self.liveness_of(from, origin) {
+                        liveness.on_stretch(factor);
+                    }
+                    return;
                 }
                 Some((_, SwitchFrame::Offer(offer))) if !self.routes.contains_key(&group) => {
                     let absent =
@@ -243,6 +262,7 @@ impl State {
         if is_beat {
             let next = self.next_heartbeat.after(interval);
             self.next_heartbeat = if next > now { next } else { now.after(interval) };
+            self.stretch.update(self.busy.div_ceil(self.options.groups_per_stretch), interval);
             self.pacer.expire(now);
             let peers = self.peers.values_mut().filter_map(|peer| peer.liveness.as_mut());
             self.pacer.adapt(peers.map(Liveness::take_congestion).max() == Some(true));
@@ -255,6 +275,10 @@ impl State {
                 due = due.min(liveness.expiry().unwrap_or(due));
                 if is_beat {
                     let heartbeat = SwitchFrame::Heartbeat(liveness.next_heartbeat(now));
+                    if liveness.knows_stretch && self.stretch.factor() > 1 {
+                        let stretch = SwitchFrame::Stretch(self.stretch.factor());
+                        self.send_own(id, GroupId::default(), &stretch);
+                    }
                     self.send_own(id, GroupId::default(), &heartbeat);
                 }
             }
@@ -270,6 +294,15 @@ impl State {
         if let Some(transport) = &mut self.transport {
             // Heartbeats and offers are repeated.
             let _ = transport.send(to, frame.encode(group, self.incarnation));
+        }
+    }
+
+    /// Ends a round, and sends the frames that it collected.
+    pub(super) fn send_collected(&mut self) {
+        self.is_in_round = false;
+        let Some(transport) = &mut self.transport else { return };
+        for (id, peer) in &mut self.peers {
+            peer.lanes.send_collected(transport.as_mut(), *id);
         }
     }
 
@@ -350,6 +383,7 @@ impl State {
         let Some(route) = self.routes.remove(&group) else { return };
         route.inbox.iter().for_each(|event| self.release(event));
         self.quiescent -= usize::from(route.is_quiescent);
+        self.busy -= usize::from(route.is_busy);
         for peer in &route.peers {
             let liveness = self.peers.get_mut(&peer.id).and_then(|peer| peer.liveness.as_mut());
             if let Some(liveness) = liveness {
@@ -381,6 +415,7 @@ impl State {
     }
 
     pub(super) fn close(&mut self) -> Released {
+        self.send_collected();
         self.pacer.close();
         self.calls = Calls::new();
         self.routes.values().for_each(Route::notify);

@@ -17,6 +17,8 @@ use crate::wire::switch_frame::HostHeartbeat;
 
 /// With more unacknowledged notices of stopped groups than this, ending the epoch is cheaper.
 const STOPPED_MAX: usize = 1024;
+/// An announced stretch holds for this many of its host's heartbeats.
+const STRETCH_HEARTBEATS: u64 = 16;
 
 /// The heartbeat state for one incarnation of a peer host.
 #[derive(Debug)]
@@ -40,6 +42,10 @@ pub(crate) struct Liveness {
     is_established: bool,
     /// Stopped groups, each with the first heartbeat that names it.
     stopped: Vec<(GroupId, u64)>,
+    /// Whether the peer understands announcements of a stretch.
+    pub(crate) knows_stretch: bool,
+    /// The stretch that the peer last announced, and the sequence number of its newest heartbeat then.
+    stretch: (u32, u64),
 }
 
 impl Liveness {
@@ -57,6 +63,8 @@ impl Liveness {
             is_congested: false,
             is_established: false,
             stopped: Vec::new(),
+            knows_stretch: false,
+            stretch: (0, 0),
         }
     }
 
@@ -73,6 +81,16 @@ impl Liveness {
     /// Returns the last time at which the peer counts as having been alive and connected.
     pub(crate) fn alive_at(&self, now: Time) -> Option<Time> {
         if self.epoch(now).is_some() { Some(self.received.2) } else { self.confirmed }
+    }
+
+    pub(crate) fn on_stretch(&mut self, factor: u32) {
+        self.stretch = (factor, self.received.0);
+    }
+
+    /// Returns the stretch that the peer has recently announced, or zero.
+    pub(crate) fn stretch(&self) -> u32 {
+        let (factor, sequence) = self.stretch;
+        if self.received.0 - sequence < STRETCH_HEARTBEATS { factor } else { 0 }
     }
 
     /// Ends the epoch.

@@ -9,4 +9,5 @@ pub(crate) mod payload;
 pub(crate) mod quiescence;
 pub(crate) mod replay;
 pub(crate) mod router;
+pub(crate) mod stretch;
 pub(crate) mod switch_frame;

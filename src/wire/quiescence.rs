@@ -26,6 +26,8 @@ pub(crate) struct Reach {
     pub(crate) epoch: Option<u64>,
     /// The peer's incarnation, and the last time at which it was alive and connected.
     pub(crate) alive: Option<(Incarnation, Time)>,
+    /// The stretch that the host last announced, or zero.
+    pub(crate) stretch: u32,
 }
 
 /// The newest heartbeat of a replica, and how long it has been the same.

@@ -8,14 +8,18 @@ use paxos_core::ids::{GroupId, Incarnation};
 use paxos_core::port::{Channel, CoalesceKey, Frame, Lane};
 
 use crate::wire::frame::VERSION;
+use crate::wire::stretch::STRETCH_MAX;
 
 /// The feature bit in an announcement that says that its sender is a host of many groups.
 pub(crate) const MULTI_GROUP: u64 = 1 << 8;
+/// The feature bit of a host that understands [`SwitchFrame::Stretch`].
+pub(crate) const STRETCHES: u64 = 1 << 12;
 
 const ANNOUNCE: u8 = 8;
 const OFFER: u8 = 32;
 const ABSENT: u8 = 33;
 const HEARTBEAT: u8 = 34;
+const STRETCH: u8 = 48;
 
 /// A frame between two hosts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -26,6 +30,8 @@ pub(crate) enum SwitchFrame {
     Absent { epoch: u64, sequence: u64 },
     /// A host's heartbeat, which stands in for those of its quiescent groups.
     Heartbeat(HostHeartbeat),
+    /// The factor by which the heartbeats of a loaded host's groups may be slow. Rule Z6.
+    Stretch(u32),
 }
 
 /// An offer to stop repeating a heartbeat. Rule Z3.
@@ -61,6 +67,7 @@ impl SwitchFrame {
             Self::Offer(offer) => (OFFER, offer.sequence),
             Self::Absent { sequence, .. } => (ABSENT, *sequence),
             Self::Heartbeat(heartbeat) => (HEARTBEAT, heartbeat.sequence),
+            Self::Stretch(factor) => (STRETCH, u64::from(*factor)),
         };
         let mut bytes = BytesMut::with_capacity(56);
         bytes.put_slice(&[VERSION, kind, 0, 0, 0, 0, 0, 0]);
@@ -74,6 +81,7 @@ impl SwitchFrame {
                 bytes.put_u8(u8::from(offer.wants_reply));
             }
             Self::Absent { epoch, .. } => bytes.put_u64_le(*epoch),
+            Self::Stretch(_) => {}
             Self::Heartbeat(HostHeartbeat { echo, nonce, stopped, .. }) => {
                 let stopped = stopped.iter().map(|group| group.number());
                 for word in [echo.0.bits(), echo.1, *nonce].into_iter().chain(stopped) {
@@ -102,6 +110,7 @@ impl SwitchFrame {
                 let stopped = words.map(|word| GroupId::new(u64::from_le_bytes(*word))).collect();
                 Self::Heartbeat(HostHeartbeat { sequence, echo, nonce, stopped })
             }
+            (STRETCH, 0) if sequence <= STRETCH_MAX.into() => Self::Stretch(sequence as u32),
             _ => return None,
         };
         Some((origin, frame))
@@ -120,6 +129,12 @@ fn header(bytes: &[u8]) -> Option<(u8, Incarnation, u64, &[u8])> {
 pub(crate) fn announced_host(bytes: &[u8]) -> Option<Incarnation> {
     let (kind, origin, features, _) = header(bytes)?;
     (kind == ANNOUNCE && features & MULTI_GROUP != 0).then_some(origin)
+}
+
+/// Returns whether a frame of the host channel announces [`STRETCHES`].
+pub(crate) fn announces_stretches(bytes: &[u8]) -> bool {
+    header(bytes)
+        .is_some_and(|(kind, _, features, _)| kind == ANNOUNCE && features & STRETCHES != 0)
 }
 
 /// Returns the group of a frame, which every channel has at a fixed offset.

@@ -33,7 +33,7 @@ fn one_port_and_the_same_threads_with_1_and_200_groups() {
         eventually("quiescence", async || is_idle().then_some(())).await;
         let (threads, sockets, files) = footprint();
         // The harness and the runtime have two each.
-        assert!(sockets == 1 && threads <= 4 + 5, "{:?}", footprint());
+        assert!(sockets == 1 && threads <= 4 + 6, "{:?}", footprint());
         create(&host, 2..=200, "counter").await;
         // The log may have a few more segments open.
         let is_same = |now: (_, _, _)| now.0 <= threads && now.1 == 1 && now.2 <= files + 8;

@@ -1,5 +1,7 @@
 //! Many groups on shared hosts: quiescence, failover, balancing, isolation and retirement.
 
+mod load;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -268,7 +268,7 @@ impl Verification {
              start this replica from it: it may have lost votes that the others rely on.\n  \
              2. The others continue while a majority is up. Check with `paxosctl status`.\n  \
              3. Replace the replica with one that has a new id and an empty directory:\n     \
-             `paxosctl replace --old {me} --replica NEW ...` (see docs/operations.md).\n  \
+             `paxosctl replace --old {me} --replica NEW ...` (see docs/membership.md).\n  \
              4. Check the device and the system log before you reuse the disk."
         );
         match &self.start {

@@ -35,7 +35,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 /// The log's size is checked this many times while a budget's worth of bytes is written.
 const CHECKS_PER_BUDGET: u64 = 32;
 
-pub(super) struct SharedJournal {
+pub(in crate::host) struct SharedJournal {
     queues: Mutex<Queues>,
     /// Signalled when an idle journal thread has work.
     work: Condvar,
@@ -127,12 +127,28 @@ impl SharedJournal {
     pub(super) fn submit(&self, change: impl FnOnce(&mut Queues)) {
         let mut queues = self.queues();
         change(&mut queues);
-        let is_idle = core::mem::take(&mut queues.is_idle);
+        let is_idle = queues.is_ready() && core::mem::take(&mut queues.is_idle);
         drop(queues);
         match self.blocking {
             Blocking::Device if is_idle => self.work.notify_one(),
             Blocking::Device => {}
             Blocking::Never => while self.run_round() && self.is_due() {},
+        }
+    }
+
+    /// Makes new jobs wait for [`SharedJournal::release`], so that they share a write.
+    pub(in crate::host) fn hold(&self) {
+        if self.blocking == Blocking::Device {
+            self.queues().is_held = true;
+        }
+    }
+
+    pub(in crate::host) fn release(&self) {
+        if self.blocking == Blocking::Device {
+            self.submit(|queues| {
+                queues.is_held = false;
+                queues.is_released = queues.has_work();
+            });
         }
     }
 
@@ -143,7 +159,7 @@ impl SharedJournal {
 
     fn wait_for_work(&self) {
         let mut queues = self.queues();
-        while !queues.has_work() && !queues.is_closing {
+        while !queues.is_ready() {
             queues.is_idle = true;
             queues = self.work.wait(queues).unwrap_or_else(PoisonError::into_inner);
         }

@@ -79,6 +79,7 @@ pub(super) struct GroupCommit {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Queues {
     groups: BTreeMap<GroupId, Group>,
     /// The groups whose next job is a write, and those whose next job is a read.
@@ -96,6 +97,10 @@ pub(super) struct Queues {
     pub(super) is_closing: bool,
     /// Whether the journal thread waits for work.
     pub(super) is_idle: bool,
+    /// Whether the drivers are in a round, whose jobs wait for its end.
+    pub(super) is_held: bool,
+    /// Whether jobs of a round that has ended are waiting.
+    pub(super) is_released: bool,
 }
 
 impl Queues {
@@ -208,8 +213,14 @@ impl Queues {
         has_jobs || !self.creations.is_empty() || !self.retirements.is_empty()
     }
 
+    /// Returns whether the journal thread should run.
+    pub(super) fn is_ready(&self) -> bool {
+        self.is_closing || self.has_work() && (self.is_released || !self.is_held)
+    }
+
     /// Takes the batches for one write: from each group in line at least one, up to its share.
     pub(super) fn take_writes(&mut self) -> GroupCommit {
+        self.is_released = false;
         let mut commit = GroupCommit::default();
         let share = WRITE_BYTES_MAX / self.writers.len().max(1);
         while commit.bytes < WRITE_BYTES_MAX

@@ -8,6 +8,7 @@ mod permits;
 mod snapshots;
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::mpsc as std_mpsc;
 use std::time::Duration;
 

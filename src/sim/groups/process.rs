@@ -83,7 +83,12 @@ where
         let clock = SimClock::new(moment, rng.bits());
         let (wire, transport) =
             Wire::new(id, clock.clone(), rng.fork(), groups[&MAIN].fleet.full());
-        let (time, settings) = (Arc::new(clock.clone()), options.for_switch(&config));
+        let time = Arc::new(clock.clone());
+        let mut settings = options.for_switch(&config);
+        if seed.is_multiple_of(2) {
+            // A few groups then load the host as hundreds would.
+            settings.groups_per_stretch = 1;
+        }
         let switch = Switch::start(Box::new(transport), recovered.incarnation, time, settings);
         let others = core::mem::take(&mut disk.lock().recovered);
         let mut process = Self {

@@ -35,7 +35,12 @@ fn simulation() -> Simulation<Counter> {
 #[test]
 fn seeds_pass_and_their_faults_strike_quiescent_groups() {
     let (simulation, mut totals) = (simulation().linearizable_as_itself(), Totals::default());
-    for seed in 0..20 {
+    for seed in 0..200 {
+        // Few seeds leave a quiescent group without its leader.
+        if seed >= 20 && totals.met[ELECTED] > 0 {
+            break;
+        }
+
         let outcome = simulation.run_seed_on_hosts(seed, &Limits::default());
         assert_eq!(outcome.violation, None, "seed {seed}");
         totals.add(&outcome.totals);

@@ -16,6 +16,7 @@ fn frames_round_trip_and_truncated_ones_are_rejected() {
     for frame in [
         SwitchFrame::Offer(offer),
         SwitchFrame::Absent { epoch: 8, sequence: 9 },
+        SwitchFrame::Stretch(12),
         SwitchFrame::Heartbeat(heartbeat),
         SwitchFrame::Heartbeat(stopping),
     ] {

@@ -191,7 +191,7 @@ impl<W: Waiter> ApplyInbox<W> {
             self.sweeping = Sweeping::WhileNeeded;
         }
 
-        self.alarm.set(now.after(SWEEP_INTERVAL));
+        self.alarm.set(now.after(SWEEP_INTERVAL + self.shared.sweep_delay()));
         self.alarm_source.mark_due();
     }
 

@@ -31,6 +31,26 @@ async fn groups_share_a_write_and_get_their_own_proofs() {
 }
 
 #[tokio::test]
+async fn writes_of_a_round_wait_for_its_end() {
+    let (store, mut gate) = Gate::open(u64::MAX).await;
+    let mut one = Attached::to(&store, 1).await;
+    let mut two = Attached::to(&store, 2).await;
+    while !store.journal().queues().is_idle {
+        tokio::task::yield_now().await;
+    }
+
+    store.journal().hold();
+    one.write(1);
+    assert!(store.journal().queues().is_idle, "the first write woke the journal");
+    two.write(1);
+    store.journal().release();
+    // The next round does not hold back the writes of this one.
+    store.journal().hold();
+
+    assert_eq!(gate.pass().await, Call::Persist(vec![1, 2]));
+}
+
+#[tokio::test]
 async fn large_backlog_delays_another_group_by_one_bounded_write() {
     let (store, mut gate) = Gate::open(u64::MAX).await;
     let (mut hot, mut small) = (Attached::to(&store, 1).await, Attached::to(&store, 2).await);

@@ -181,6 +181,7 @@ impl State {
         if percent == 0 {
             return false;
         }
+
         let seed = &mut self.faults.seed;
         *seed ^= *seed << 13;
         *seed ^= *seed >> 7;
@@ -213,6 +214,7 @@ impl Queue {
             counters.coalesced += 1;
             return Sent::Queued;
         }
+
         let full = |queue: &Self| {
             queue.bytes + bytes.len() > LANE_BYTES_MAX || queue.frames.len() >= LANE_FRAMES_MAX
         };
@@ -226,6 +228,7 @@ impl Queue {
             let (_, _, old) = self.frames.pop_front().expect("a full lane is not empty");
             self.bytes -= old.len();
         }
+
         self.bytes += bytes.len();
         self.frames.push_back((frame.key, frame.channel, bytes));
         Sent::Queued
@@ -264,13 +267,16 @@ impl MemoryTransport {
         if Some(end.serial) != self.serial {
             return false;
         }
+
         let mut drained = Vec::new();
         self.unread.store(false, Ordering::Release);
         self.waker.clone_from(cx.waker());
         end.waker.clone_from(cx.waker());
+
         if !end.links.is_empty() {
             self.arrived.extend(end.links.drain(..));
         }
+
         // A lane that has refused a frame is not empty.
         for ((lane, from), queue) in end.lanes.iter_mut().filter(|lane| !lane.1.frames.is_empty()) {
             end.counters.frames_received += queue.frames.len() as u64;
@@ -283,6 +289,7 @@ impl MemoryTransport {
                 self.arrived.push_back(TransportEvent::Frame { from: *from, channel, bytes });
             }
         }
+
         for (sender, lane) in drained {
             if let Some(sender) = state.ends.get_mut(&sender) {
                 let peer = self.replica;
@@ -308,9 +315,11 @@ impl Transport for MemoryTransport {
             !state.ends.contains_key(&self.replica),
             "this replica is already on the network: drop its old transport first"
         );
+
         // Incarnations of a replica are unique, so they can identify its endpoints.
         let serial = incarnation.bits();
         self.serial = Some(serial);
+
         let end = End {
             life: incarnation,
             serial,
@@ -321,6 +330,7 @@ impl Transport for MemoryTransport {
             counters: TransportCounters::default(),
         };
         state.ends.insert(self.replica, end);
+
         let peers: Vec<_> = state.ends.keys().copied().collect();
         for peer in peers {
             if peer != self.replica && !state.is_cut(self.replica, peer) {
@@ -334,17 +344,21 @@ impl Transport for MemoryTransport {
         if len > FRAME_BYTES_MAX {
             return Sent::TooLarge;
         }
+
         let bytes = match frame.chunks.as_mut_slice() {
             [one] => core::mem::take(one),
             many => Bytes::from(many.concat()),
         };
+
         let mut state = self.network.lock();
         let up = state.ends.contains_key(&to) && !state.is_cut(self.replica, to);
         let lost = up && {
             let loss = state.faults.loss;
             state.draw(loss)
         };
-        let (duplication, reorder) = (state.faults.duplication, state.faults.reorder);
+
+        let duplication = state.faults.duplication;
+        let reorder = state.faults.reorder;
         let copies = 1 + usize::from(state.draw(duplication));
         let overtakes = state.draw(reorder);
         let mut counters = TransportCounters::default();
@@ -362,6 +376,7 @@ impl Transport for MemoryTransport {
             }
             end.wake();
         }
+
         if let Some(own) = state.ends.get_mut(&self.replica) {
             let total = &mut own.counters;
             total.coalesced += counters.coalesced;
@@ -386,6 +401,7 @@ impl Transport for MemoryTransport {
         if !self.fetch(cx) {
             return Poll::Ready(None);
         }
+
         match self.arrived.pop_front() {
             Some(event) => Poll::Ready(Some(event)),
             None => Poll::Pending,
@@ -406,6 +422,7 @@ impl Drop for MemoryTransport {
         if own.is_none() || own != self.serial {
             return;
         }
+
         state.ends.remove(&self.replica);
         let peers: Vec<_> = state.ends.keys().copied().collect();
         for peer in peers {

@@ -136,6 +136,7 @@ impl NodeOptions {
         if let Some((_, field)) = rules.into_iter().find(|(holds, _)| !holds) {
             return Err(StartError::Options(field));
         }
+
         let fits = [
             (self.backoff_min <= self.backoff_max, "backoff_min must not be above backoff_max"),
             (
@@ -143,6 +144,7 @@ impl NodeOptions {
                 "request_timeout must be above the election timeout, or commands time out during an election",
             ),
         ];
+
         match fits.into_iter().find(|(holds, _)| !holds) {
             Some((_, why)) => Err(StartError::Unfit(why)),
             None => Ok(()),

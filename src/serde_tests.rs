@@ -45,6 +45,7 @@ fn ids_parse_from_their_display_and_their_bare_form() {
         }
         round_trip(value);
     }
+
     check(&ReplicaId::new(3), "3");
     check(&GroupId::new(4), "4");
     check(&Slot::MAX, "18446744073709551615");
@@ -71,6 +72,7 @@ fn pin_is_exactly_64_hexadecimal_digits() {
 fn changes_and_the_memberships_they_produce_round_trip() {
     let mut membership = Membership::majority([1, 2, 3, 4].map(member).into()).unwrap();
     round_trip(&membership);
+
     let initial = membership.digest();
     for change in [
         Change::Quorums(QuorumRule::grid(2, 2).unwrap()),
@@ -93,6 +95,7 @@ fn changes_and_the_memberships_they_produce_round_trip() {
         membership = membership.changed(change).unwrap();
         round_trip(&membership);
     }
+
     assert_eq!((membership.former().len(), membership.joining().len()), (2, 2));
     assert_eq!(membership.initial_digest(), initial);
     round_trip(&Changed { epoch: Epoch::new(2), from: Slot::new(9) });
@@ -145,7 +148,8 @@ async fn node_status_serializes_as_plain_json() {
 
     let replica = ReplicaId::new(1);
     let membership = Membership::voters_only([replica]).unwrap();
-    let (cluster, group) = (ClusterId::new(7), GroupId::default());
+    let cluster = ClusterId::new(7);
+    let group = GroupId::default();
     let format = crate::Format { cluster, group, replica, membership };
     round_trip(&format);
     let builder = crate::Node::builder()

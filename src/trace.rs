@@ -63,7 +63,9 @@ impl TraceFile {
                 tracing::warn!(path = %path.display(), %error, "cannot write the trace file; tracing has stopped");
             }
         })?;
-        let (lost, writer) = (AtomicU64::new(0), Mutex::new(Some(writer)));
+
+        let lost = AtomicU64::new(0);
+        let writer = Mutex::new(Some(writer));
         Ok(Self { lines: Some(lines), lost, writer, is_stream })
     }
 }
@@ -86,6 +88,7 @@ impl TraceSink for TraceFile {
             let text = format!("{lost} events found no room");
             Event::Note { text }.write_json(at, Some(replica), &mut line);
         }
+
         event.write_json(at, Some(replica), &mut line);
         if self.lines.as_ref().is_none_or(|lines| lines.try_send(line).is_err()) {
             self.lost.fetch_add(lost + 1, Ordering::Relaxed);
@@ -97,6 +100,7 @@ impl Drop for TraceFile {
     fn drop(&mut self) {
         // Dropping the sender makes the thread write the queued lines and exit.
         self.lines = None;
+
         let Some(writer) = self.writer.get_mut().ok().and_then(Option::take) else { return };
         let deadline = Instant::now() + READER_TIMEOUT;
         while self.is_stream && !writer.is_finished() {
@@ -106,6 +110,7 @@ impl Drop for TraceFile {
             }
             thread::sleep(Duration::from_millis(5));
         }
+
         let _ = writer.join();
     }
 }

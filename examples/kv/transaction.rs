@@ -63,6 +63,7 @@ impl Transaction {
         for key in &keys {
             group.push(Op::Read(Read::Get(key.clone())));
         }
+
         ops.iter().filter_map(without_values).for_each(|op| group.push(op));
         let mut applied = Vec::new().into_iter();
         if !group.is_empty() {
@@ -76,6 +77,7 @@ impl Transaction {
             }
             applied = outcomes.into_iter();
         }
+
         let mut scratch = (!keys.is_empty()).then(Store::default);
         let mut prefetched_bytes = 0;
         for (key, outcome) in keys.iter().zip(&mut applied) {
@@ -84,6 +86,7 @@ impl Transaction {
                 scratch.restore_entry(key, value);
             }
         }
+
         let ops = ops.into_iter();
         Ok((replies, Outcomes { ops, applied, scratch, prefetched_bytes, _lease: reservation }))
     }

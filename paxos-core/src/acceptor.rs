@@ -54,6 +54,7 @@ impl Acceptor {
             assert!(Some(vote.ballot) <= promised, "a recovered vote implies its promise");
             ring.insert(slot, vote);
         }
+
         // Without a promise there was no vote to lose.
         let lost_votes = lost_votes.filter(|_| promised.is_some()).collect();
         Self { promised, votes: ring, lost_votes, lost_up_to: promised }

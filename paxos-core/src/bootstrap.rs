@@ -95,6 +95,7 @@ impl Bootstrap {
         if start != Start::First || used || committed != Slot::ZERO {
             return Err(BootstrapError::NotEmpty);
         }
+
         let mut bootstrap = Self {
             origin: Origin {
                 cluster: format.cluster,
@@ -111,6 +112,7 @@ impl Bootstrap {
             gathered: Vec::new(),
             gathered_bytes: 0,
         };
+
         if let Some((meta, table)) = snapshot {
             if *meta != rebase_snapshot(meta, format.group, &format.membership) {
                 return Err(BootstrapError::Foreign);
@@ -118,7 +120,8 @@ impl Bootstrap {
             if table.clock() != meta.clock {
                 return Err(BootstrapError::Table);
             }
-            (bootstrap.next, bootstrap.clock) = (meta.slot.next(), meta.clock);
+            bootstrap.next = meta.slot.next();
+            bootstrap.clock = meta.clock;
             bootstrap.sessions.extend(table.ids());
             bootstrap.gathered.push(Write::Trimmed(meta.slot));
         }
@@ -136,6 +139,7 @@ impl Bootstrap {
             Value::Membership(_) => Value::Noop,
             Value::Noop | Value::Batch(_) => value,
         };
+
         if let Value::Batch(batch) = &value {
             self.clock = self.clock.max(batch.clock());
             for command in batch.commands() {
@@ -152,6 +156,7 @@ impl Bootstrap {
                 }
             }
         }
+
         self.gathered_bytes += value.encoded_len();
         self.gathered.push(Write::Chosen { slot: self.next, value });
         self.next = self.next.next();
@@ -181,10 +186,12 @@ impl Bootstrap {
             let commands = sessions.iter().zip(number * CLOSED_PER_BATCH..).map(closing).collect();
             self.fill(Value::Batch(Batch::new(self.clock, commands)));
         }
+
         let last = self.next.previous();
         if last == Slot::ZERO {
             return (last, None);
         }
+
         self.gathered.push(Write::Committed(last));
         (last, self.take_batch())
     }
@@ -243,12 +250,15 @@ pub fn salvage(recovered: &Recovered) -> Vec<Salvaged> {
     for vote in &recovered.votes {
         found.insert(vote.slot, (vote.value.clone(), SalvageReason::Accepted(vote.ballot)));
     }
+
     for (slot, value) in &recovered.chosen {
         found.insert(*slot, (value.clone(), SalvageReason::Chosen));
     }
+
     let Some((last, _)) = found.last_key_value().map(|(last, held)| (*last, held)) else {
         return Vec::new();
     };
+
     let mut salvaged = Vec::new();
     let mut slot = prefix;
     while slot < last {

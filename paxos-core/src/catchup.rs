@@ -141,17 +141,20 @@ impl Catchup {
         if ahead.iter().any(|(peer, _)| usable(*peer)) {
             ahead.retain(|(peer, _)| usable(*peer));
         }
+
         if ahead.iter().all(|(peer, _)| self.unanswered.contains(peer)) {
             self.unanswered.clear();
             if ahead.len() > 1 {
                 ahead.retain(|(peer, _)| Some(*peer) != self.asked);
             }
         }
+
         ahead.retain(|(peer, _)| !self.unanswered.contains(peer));
         let gone = |peer: ReplicaId| self.is_gone_at(peer, committed);
         if ahead.iter().any(|(peer, _)| !gone(*peer)) {
             ahead.retain(|(peer, _)| !gone(*peer));
         }
+
         let proven = ahead.iter().find(|(peer, _)| Some(*peer) == self.answered);
         let (peer, slot) = *proven.or_else(|| ahead.first())?;
         let choice = if gone(peer) { Choice::Snapshot(peer) } else { Choice::Values(peer, slot) };
@@ -261,6 +264,7 @@ impl Loads {
             self.apply = None;
             return Some(Purpose::Apply(from));
         }
+
         if let Some((_, from)) = self.learn.take_if(|(waiting, _)| *waiting == ticket) {
             return Some(Purpose::Learn(from));
         }
@@ -283,10 +287,12 @@ mod tests {
         let end = Slot::new(9);
         catchup.report(FIRST, end);
         catchup.report(SECOND, end);
+
         let ask = |catchup: &mut Catchup| catchup.choose(Slot::ZERO, |_| true);
         assert_eq!(ask(&mut catchup), Some(Choice::Values(FIRST, end)));
         let second = Some(Choice::Values(SECOND, end));
         assert_eq!(ask(&mut catchup), second, "the first peer did not answer");
+
         catchup.answered(SECOND);
         assert_eq!(ask(&mut catchup), second, "the second peer answered");
         assert_eq!(
@@ -304,6 +310,7 @@ mod tests {
         let end = Slot::new(9);
         catchup.report(FIRST, end);
         catchup.note_trimmed(FIRST, Slot::new(7));
+
         let ask = |catchup: &mut Catchup| catchup.choose(Slot::new(4), |_| true);
         assert_eq!(ask(&mut catchup), Some(Choice::Snapshot(FIRST)));
         catchup.on_restart(SECOND);
@@ -320,11 +327,13 @@ mod tests {
         for peer in [FIRST, SECOND, third] {
             catchup.report(peer, end);
         }
+
         let ask = |catchup: &mut Catchup| catchup.choose(Slot::new(4), |_| true);
         catchup.note_trimmed(FIRST, Slot::new(5));
         catchup.note_trimmed(SECOND, Slot::new(4));
         assert_eq!(ask(&mut catchup), Some(Choice::Values(SECOND, end)), "its log holds slot 5");
         assert!(catchup.awaits_values(SECOND));
+
         catchup.note_trimmed(SECOND, Slot::new(7));
         assert_eq!(ask(&mut catchup), Some(Choice::Values(third, end)));
         // The third peer does not answer, so the others are asked for snapshots.
@@ -333,6 +342,7 @@ mod tests {
         assert_eq!(ask(&mut catchup), Some(Choice::Snapshot(SECOND)));
         assert_eq!(ask(&mut catchup), Some(Choice::Values(third, end)));
         catchup.note_trimmed(third, Slot::new(9));
+
         for peer in [FIRST, SECOND, third, FIRST] {
             assert_eq!(ask(&mut catchup), Some(Choice::Snapshot(peer)));
         }
@@ -348,6 +358,7 @@ mod tests {
         for peer in [FIRST, SECOND, third] {
             catchup.report(peer, end);
         }
+
         catchup.note_trimmed(third, end);
         let ask = |catchup: &mut Catchup| catchup.choose(Slot::new(4), |_| true);
         let round =
@@ -368,12 +379,14 @@ mod tests {
     #[test]
     fn removed_peer_is_not_awaited_or_asked() {
         let mut catchup = Catchup::new();
-        let (near, far) = (Slot::new(5), Slot::new(9));
+        let near = Slot::new(5);
+        let far = Slot::new(9);
         catchup.report(FIRST, far);
         catchup.report(SECOND, near);
         assert_eq!(catchup.choose(Slot::ZERO, |_| true), Some(Choice::Values(FIRST, far)));
         catchup.set_peers(&[FIRST, SECOND]);
         assert!(catchup.is_asked() && catchup.target() == far);
+
         catchup.set_peers(&[SECOND]);
         assert!(!catchup.is_asked() && catchup.target() == near);
         assert_eq!(catchup.choose(Slot::ZERO, |_| true), Some(Choice::Values(SECOND, near)));
@@ -389,6 +402,7 @@ mod tests {
         let others =
             [loads.for_apply(two), loads.for_peer(FIRST, four), loads.for_peer(SECOND, four)];
         assert_eq!(others, [None; 3]);
+
         let host = loads.for_host();
         let finished = [tickets[2], Some(host), tickets[0], tickets[1], tickets[0]]
             .map(|ticket| ticket.and_then(|ticket| loads.finish(ticket)));

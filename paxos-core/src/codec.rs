@@ -261,12 +261,14 @@ fn put_heartbeat(head: &mut Vec<u8>, message: &Heartbeat) {
         Connectivity::Partial => 0,
         Connectivity::Quorum => 1,
     });
+
     fields.put_u64_le(message.committed.number());
     fields.put_u64_le(message.durable.number());
     fields.put_u64_le(message.held.number());
     fields.put_u64_le(message.released);
     fields.put_u8(message.priority.number());
     head.put_u32_le(len_u32(message.echoes.len()));
+
     for echo in &message.echoes {
         let mut fields = reserve(head, ECHO_LEN);
         fields.put_u16_le(echo.peer.number());
@@ -490,9 +492,11 @@ fn read(bytes: &[u8], keep: Keep) -> Result<Message, DecodeError> {
     if version != VERSION {
         return Err(DecodeError::Version(version));
     }
+
     let mut head = reader.fixed(HEADER_LEN - size_of_val(&version))?;
     let kind = head.u8()?;
     head.zeros(1, "flags")?;
+
     let epoch = Epoch::new(head.u32()?);
     let cluster = ClusterId::new(head.array().map(u128::from_le_bytes)?);
     let group = GroupId::new(head.u64()?);
@@ -501,6 +505,7 @@ fn read(bytes: &[u8], keep: Keep) -> Result<Message, DecodeError> {
     let membership = MembershipDigest::from_bytes(head.array()?);
     let body = decode_body(kind, &mut reader, keep)?;
     reader.end()?;
+
     let origin = Origin { cluster, group, epoch, membership, replica, incarnation };
     Ok(Message { origin, body })
 }
@@ -522,7 +527,8 @@ fn decode_body(kind: u8, reader: &mut Reader, keep: Keep) -> Result<Body, Decode
         }
         4 => {
             let ballot = reader.ballot()?;
-            let (first, last) = (reader.slot()?, reader.slot()?);
+            let first = reader.slot()?;
+            let last = reader.slot()?;
             if last < first || first == Slot::ZERO {
                 return Err(DecodeError::Field("last"));
             }
@@ -544,13 +550,17 @@ fn decode_body(kind: u8, reader: &mut Reader, keep: Keep) -> Result<Body, Decode
         11 => Confirm { ballot: reader.ballot()?, round: reader.u64()? }.into(),
         12 => Confirmed { ballot: reader.ballot()?, round: reader.u64()? }.into(),
         13 => {
-            let (ballot, committed, released) = (reader.ballot()?, reader.slot()?, reader.u64()?);
+            let ballot = reader.ballot()?;
+            let committed = reader.slot()?;
+            let released = reader.u64()?;
             Transfer { ballot, committed, released }.into()
         }
         14 => Survey { round: reader.u64()? }.into(),
         15 => {
-            let (asker, round) = (reader.incarnation()?, reader.u64()?);
-            let (committed, highest) = (reader.slot()?, reader.slot()?);
+            let asker = reader.incarnation()?;
+            let round = reader.u64()?;
+            let committed = reader.slot()?;
+            let highest = reader.slot()?;
             if highest < committed {
                 return Err(DecodeError::Field("highest"));
             }
@@ -589,6 +599,7 @@ fn decode_heartbeat(reader: &mut Reader) -> Result<Heartbeat, DecodeError> {
         1 => Connectivity::Quorum,
         _ => return Err(DecodeError::Field("connectivity")),
     };
+
     let committed = fields.slot()?;
     let durable = fields.slot()?;
     let held = fields.slot()?;
@@ -596,9 +607,11 @@ fn decode_heartbeat(reader: &mut Reader) -> Result<Heartbeat, DecodeError> {
     let priority = Priority::new(fields.u8()?);
     let echoes = reader.list(ECHO_LEN, |reader| {
         let mut reader = reader.fixed(ECHO_LEN)?;
-        let (peer, incarnation) = (reader.replica()?, reader.incarnation()?);
+        let peer = reader.replica()?;
+        let incarnation = reader.incarnation()?;
         Ok(Echo { peer, incarnation, sequence: reader.u64()? })
     })?;
+
     Ok(Heartbeat {
         sequence,
         echoes,
@@ -631,25 +644,30 @@ fn decode_batch(bytes: Bytes) -> Result<Batch, DecodeError> {
     if commands.is_empty() {
         return Err(DecodeError::Field("count"));
     }
+
     reader.end()?;
     Ok(Batch::decoded(clock, commands, bytes))
 }
 
 fn decode_command(reader: &mut Reader, whole: &Bytes) -> Result<Command, DecodeError> {
-    let (code, version) = (reader.u8()?, reader.u8()?);
+    let code = reader.u8()?;
+    let version = reader.u8()?;
     if code > 4 || version != COMMAND_VERSION {
         return Err(DecodeError::CommandKind(code, version));
     }
+
     let is_group = match reader.u16()? {
         0 => false,
         1 => true,
         _ => return Err(DecodeError::Field("group")),
     };
+
     let len = reader.u32()? as usize;
     let client = ClientId::new(reader.u64()?);
     let request = RequestNumber::new(reader.u64()?);
     let acknowledged_below = RequestNumber::new(reader.u64()?);
     let mut body = reader.fixed(len)?;
+
     let kind = match code {
         0 => CommandKind::Apply,
         1 => CommandKind::OpenSession {
@@ -667,12 +685,14 @@ fn decode_command(reader: &mut Reader, whole: &Bytes) -> Result<Command, DecodeE
             CommandKind::Raise { level: Level { library, machine: body.u32()? } }
         }
     };
+
     if !matches!(kind, CommandKind::Apply | CommandKind::InSession { .. }) {
         body.end()?;
         if is_group {
             return Err(DecodeError::Field("group"));
         }
     }
+
     let payload = whole.slice_ref(body.rest);
     Ok(Command { kind, client, request, acknowledged_below, is_group, payload })
 }

@@ -155,7 +155,8 @@ impl Config {
         let waits =
             membership.lease().is_some_and(|lease| lease.duration() > self.election_timeout);
         if waits {
-            let (field, bound) = ("election_timeout", "at least the lease of the membership");
+            let field = "election_timeout";
+            let bound = "at least the lease of the membership";
             return Err(ConfigError { field, bound });
         }
         self.check()
@@ -172,6 +173,7 @@ impl Config {
             "heartbeat_interval",
             "at most a third of election_timeout",
         )?;
+
         rule(!self.election_jitter.is_zero(), "election_jitter", "above zero")?;
         rule(!self.disk_stall.is_zero(), "disk_stall", "above zero")?;
         rule(!self.retransmit_interval.is_zero(), "retransmit_interval", "above zero")?;
@@ -182,11 +184,13 @@ impl Config {
             "batch_bytes_max",
             "between 1 and 7 MiB",
         )?;
+
         rule(
             (1..=PAGE_BYTES_LIMIT).contains(&self.page_bytes_max),
             "page_bytes_max",
             "between 1 and 7 MiB",
         )?;
+
         rule(
             self.window_bytes_max >= self.batch_bytes_max,
             "window_bytes_max",

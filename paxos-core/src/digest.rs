@@ -51,6 +51,7 @@ impl Hasher for Digest {
         for word in &mut words {
             self.word(u64::from_le_bytes(word.try_into().expect("a chunk has eight bytes")));
         }
+
         let rest = words.remainder();
         if !rest.is_empty() {
             let mut word = [0; 8];
@@ -107,10 +108,12 @@ mod tests {
             bytes[bit / 8] |= 1 << (bit % 8);
             assert!(seen.insert(of(bytes)), "bit {bit} of bytes");
         }
+
         for length in 0..40 {
             assert!(seen.insert(of(vec![0_u8; length])), "{length} zeros");
         }
         assert_ne!(of((1_u64, 2_u64)), of((2_u64, 1_u64)));
+
         // Each 64-bit half is collision-free here too.
         let low: BTreeSet<u64> = seen.iter().map(|digest| *digest as u64).collect();
         let high: BTreeSet<u64> = seen.iter().map(|digest| (*digest >> 64) as u64).collect();

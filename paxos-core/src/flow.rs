@@ -34,9 +34,11 @@ impl Flow {
             self.bytes -= bytes;
             self.sent.pop_front();
         }
+
         if self.sent.front().is_none_or(|(slot, _)| *slot > last) {
             return;
         }
+
         let begin = self.sent.partition_point(|(slot, _)| *slot < first);
         let end = self.sent.partition_point(|(slot, _)| *slot <= last);
         let bytes = &mut self.bytes;
@@ -75,7 +77,8 @@ impl Flows {
     pub(crate) fn reset(&mut self) {
         for flow in &mut self.peers {
             flow.sent.clear();
-            (flow.bytes, flow.probed) = (0, false);
+            flow.bytes = 0;
+            flow.probed = false;
         }
     }
 
@@ -99,6 +102,7 @@ impl Flows {
             flow.bytes += bytes;
             return;
         }
+
         let at = flow.sent.partition_point(|(other, _)| *other < slot);
         if flow.sent.get(at).is_none_or(|(other, _)| *other != slot) {
             flow.sent.insert(at, (slot, bytes));
@@ -163,6 +167,7 @@ mod tests {
         for slot in [2, 1, 2, 1, 2] {
             flows.sent(0, Slot::new(slot), 10);
         }
+
         assert_eq!((flows.status()[0].slots, flows.status()[0].bytes), (2, 20));
         assert!(!flows.admits(0, 1, 81, true) && !flows.resume(0, 1, 81));
         assert_eq!(flows.probed(), [true]);

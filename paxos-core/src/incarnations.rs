@@ -148,6 +148,7 @@ impl PeerIncarnations {
         } else {
             return;
         };
+
         if let Some(report) = report {
             report.promised = report.promised.max(promised);
             report.slot = report.slot.max(slot);
@@ -170,6 +171,7 @@ impl PeerIncarnations {
         let Some(waiting) = self.waiting.get_mut(peer) else {
             return false;
         };
+
         let fits = waiting.held.len() < HELD_MAX;
         if fits {
             waiting.held.push(message.clone());
@@ -204,7 +206,8 @@ mod tests {
     /// Rule D5. Messages beyond the limit are dropped.
     #[test]
     fn holds_limited_messages_until_incarnation_is_durable() {
-        let (peer, incarnation) = (ReplicaId::new(2), Incarnation::first(0));
+        let peer = ReplicaId::new(2);
+        let incarnation = Incarnation::first(0);
         let origin = Origin {
             cluster: ClusterId::new(7),
             group: GroupId::default(),
@@ -213,19 +216,23 @@ mod tests {
             replica: peer,
             incarnation,
         };
+
         let body = Body::from(Prepare { ballot: Ballot::new(1, peer), from: Slot::FIRST });
         let message = Message { origin, body };
         let mut incarnations = PeerIncarnations::recovered([]);
         assert!(!incarnations.hold(peer, &message), "no incarnation record is pending");
+
         let after = WriteSequence::default().next();
         incarnations.remember(peer, incarnation, after);
         for count in 0..HELD_MAX {
             assert_eq!(incarnations.messages_held(), count);
             assert!(incarnations.hold(peer, &message));
         }
+
         assert!(!incarnations.hold(peer, &message));
         assert_eq!(incarnations.messages_held(), HELD_MAX);
         assert_eq!(incarnations.take_ready(|sequence| sequence < after), None);
+
         let ready = incarnations.take_ready(|sequence| sequence <= after);
         assert_eq!(ready, Some((peer, vec![message; HELD_MAX])));
         assert_eq!(incarnations.messages_held(), 0);

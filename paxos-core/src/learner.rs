@@ -125,10 +125,12 @@ impl Learner {
         let Some(tally) = self.tallies.get_mut(slot).filter(|tally| tally.ballot == ballot) else {
             return Counted::Stale;
         };
+
         let place = effective_at.voter_index(voter);
         if !place.is_some_and(|place| tally.accepted_by.insert(place)) {
             return Counted::Stale;
         }
+
         if effective_at.quorums().is_accept_quorum(tally.accepted_by) {
             Counted::Chosen
         } else {
@@ -153,6 +155,7 @@ impl Learner {
         if slot <= self.committed {
             return Ok(false);
         }
+
         match self.ahead.get(slot) {
             Some(known) if known.value == value => Ok(false),
             Some(_) => Err(AgreementBroken(slot)),
@@ -246,9 +249,11 @@ pub(crate) mod tests {
         for slot in 1..=5 {
             learner.open(Slot::new(slot), ballot, value(slot));
         }
+
         assert_eq!(in_flight(&learner), (5, 5 * one));
         assert_eq!(learner.choose(Slot::new(4), value(4), WriteSequence::default()), Ok(true));
         assert_eq!(in_flight(&learner), (4, 4 * one));
+
         learner.skip_to(Slot::new(2));
         assert_eq!(in_flight(&learner), (2, 2 * one), "a snapshot holds slots 1 and 2");
         learner.abandon();

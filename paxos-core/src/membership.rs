@@ -279,6 +279,7 @@ impl Membership {
         if observers.len() > OBSERVERS_MAX || !voters.iter().chain(&observers).all(fits) {
             return Err(MembershipError::TooMany);
         }
+
         let long = |member: &&Member| {
             let mut addresses = member.addresses.iter();
             addresses.any(|address| address.len() > ADDRESS_BYTES_MAX)
@@ -289,18 +290,24 @@ impl Membership {
         if window == 0 || window > WINDOW_MAX {
             return Err(MembershipError::Window(window));
         }
+
         let rule = sort_with_rule(&mut voters, rule);
         observers.sort_by_key(|member| member.id);
+
         let quorums = QuorumSystem::new(voters.len(), rule).map_err(|error| {
             let voters = voters.iter().map(|member| member.id).collect();
             MembershipError::Quorum { error, voters }
         })?;
         let mut ids: Vec<_> = voters.iter().chain(&observers).map(|member| member.id).collect();
         ids.sort_unstable();
+
         if let Some(pair) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(MembershipError::Duplicate(pair[0]));
         }
-        let (lease, joining, former) = (None, Vec::new(), Vec::new());
+
+        let lease = None;
+        let joining = Vec::new();
+        let former = Vec::new();
         let initial_digest = MembershipDigest::default();
         Ok(Self {
             epoch,
@@ -366,6 +373,7 @@ impl Membership {
                 self.former.push(left);
             }
         }
+
         self.former.drain(..self.former.len().saturating_sub(FORMER_MAX));
         self
     }
@@ -454,10 +462,12 @@ impl Membership {
 fn sort_with_rule(voters: &mut Vec<Member>, rule: QuorumRule) -> QuorumRule {
     let mut sorted: Vec<(usize, Member)> = voters.drain(..).enumerate().collect();
     sorted.sort_by_key(|(_, member)| member.id);
+
     let mut places = vec![0; sorted.len()];
     for (place, (given, _)) in sorted.iter().enumerate() {
         places[*given] = place;
     }
+
     voters.extend(sorted.into_iter().map(|(_, member)| member));
     rule.reordered(&places)
 }

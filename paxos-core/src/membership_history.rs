@@ -54,11 +54,13 @@ impl MembershipHistory {
             joins: None,
             window: format.window(),
         };
+
         if format.epoch() == Epoch::FIRST {
             history.spans.push(Span { from: Slot::FIRST, membership: format });
         } else {
             history.joins = Some(format);
         }
+
         history.install(governs);
         history
     }
@@ -90,10 +92,12 @@ impl MembershipHistory {
         let (Some(first), Some(last)) = (meta.governs.first(), meta.governs.last()) else {
             return false;
         };
+
         let follows = meta.governs.windows(2).all(|pair| {
             pair[1].from >= pair[0].from.plus(self.window())
                 && pair[1].membership.epoch() == pair[0].membership.epoch().next()
         });
+
         // Ignore `joins`: a different membership may have been chosen for its epoch.
         let known = |epoch| self.spans.iter().find(|span| span.membership.epoch() == epoch);
         let fits = |EffectiveMembership { membership, .. }: &EffectiveMembership| {
@@ -101,6 +105,7 @@ impl MembershipHistory {
                 && known(membership.epoch())
                     .is_none_or(|known| known.membership.digest() == membership.digest())
         };
+
         let end = meta.slot.plus(self.window());
         first.from <= meta.slot.next()
             && last.from <= end
@@ -146,11 +151,13 @@ impl MembershipHistory {
         if epoch <= self.newest.0 {
             return false;
         }
+
         if epoch != self.newest.0.next() {
             // Epochs were skipped, so all earlier memberships are obsolete (M4).
             self.spans.clear();
             self.past.clear();
         }
+
         self.newest = (epoch, span.from);
         self.spans.push(span);
         if self.joins.take_if(|joins| epoch >= joins.epoch()).is_some() {
@@ -309,6 +316,7 @@ impl MembershipHistory {
         let mut members: Vec<Member> = Vec::new();
         let mut kept: Vec<_> = self.kept().collect();
         kept.reverse();
+
         for member in kept.iter().flat_map(|membership| membership.members()) {
             match members.iter_mut().find(|known| known.id == member.id) {
                 None => members.push(member.clone()),
@@ -372,10 +380,12 @@ mod tests {
         let mut history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
         assert_eq!(history.on_committed(Slot::new(3), &second), Some(Slot::new(11)));
+
         let epoch = |history: &MembershipHistory, slot| {
             history.effective_at(Slot::new(slot)).epoch().number()
         };
         assert_eq!([epoch(&history, 10), epoch(&history, 11), epoch(&history, 99)], [1, 2, 2]);
+
         let open = |history: &MembershipHistory, at: u64| {
             history.open(Slot::new(at)).map(|m| m.epoch().number()).collect::<Vec<_>>()
         };
@@ -397,6 +407,7 @@ mod tests {
         assert_eq!(history.on_committed(Slot::new(3), &third), None, "an epoch is missing");
         assert_eq!(history.on_committed(Slot::new(4), &second), Some(Slot::new(12)));
         assert_eq!(history.on_committed(Slot::new(5), &rival), None, "the epoch is taken");
+
         assert_eq!(
             history.on_committed(Slot::new(11), &third),
             None,
@@ -417,18 +428,22 @@ mod tests {
             !history.is_exact(Slot::new(11)),
             "the second is in effect and the third is not yet committed"
         );
+
         assert_eq!(history.above(Slot::new(4)), None, "the first one was never seen");
         assert_eq!(history.above(Slot::new(11)).map(|above| above.len()), Some(1));
         assert_eq!(history.on_committed(Slot::new(12), &third), Some(Slot::new(20)));
         assert!(history.is_exact(Slot::new(12)));
+
         let written = |from, membership: &Arc<Membership>| {
             let membership = (**membership).clone();
             EffectiveMembership { from: Slot::new(from), membership }
         };
         let half = MembershipHistory::recovered(&third, &[written(12, &second)]);
         assert!(!half.is_exact(Slot::new(12)));
+
         let whole = [written(12, &second), written(20, &third)];
         assert_eq!(MembershipHistory::recovered(&third, &whole), history);
+
         // A replica that joins in the second epoch never sees the first, which covers up to slot
         // 11.
         let mut early = MembershipHistory::recovered(&second, &[]);
@@ -446,6 +461,7 @@ mod tests {
             let membership = (**membership).clone();
             EffectiveMembership { from: Slot::new(from), membership }
         };
+
         let kept = |committed| {
             let governs = [says(9, &second), says(17, &third)];
             let mut history = MembershipHistory::recovered(&first(), &governs);
@@ -467,6 +483,7 @@ mod tests {
         let mut history = MembershipHistory::recovered(&first(), &[]);
         let second = with(&first(), 2);
         history.on_committed(Slot::new(3), &second);
+
         let all = history.above(Slot::new(3));
         assert_eq!(all.as_ref().map(Vec::len), Some(2));
         history.retire_oldest();
@@ -474,6 +491,7 @@ mod tests {
         assert_eq!(history.above(Slot::new(2)).map(|above| above.len()), Some(1));
         history.forget(Slot::new(9));
         assert_eq!(history.above(Slot::new(3)), all);
+
         history.forget(Slot::new(10));
         assert_eq!(history.above(Slot::new(3)), None);
         assert_eq!(history.above(Slot::new(10)).map(|above| above.len()), Some(1));
@@ -488,6 +506,7 @@ mod tests {
             let membership = (**membership).clone();
             EffectiveMembership { from: Slot::new(from), membership }
         };
+
         let epochs = |history: &MembershipHistory| -> Vec<u32> {
             history.spans.iter().map(|span| span.membership.epoch().number()).collect()
         };
@@ -495,9 +514,11 @@ mod tests {
         let learned = history.install(&[says(20, &third), says(30, &fourth)]);
         assert_eq!((learned.len(), epochs(&history)), (2, vec![3, 4]), "the first two are over");
         assert!(history.install(&[says(20, &third)]).is_empty(), "old epochs are ignored");
+
         let mut next = MembershipHistory::recovered(&first(), &[]);
         assert_eq!(next.install(&[says(12, &second)]).len(), 1);
         assert_eq!(epochs(&next), [1, 2], "the first may still be needed");
+
         // A snapshot from before the joiner's epoch leaves it joining.
         let mut joiner = MembershipHistory::recovered(&fourth, &[]);
         joiner.install(&[says(20, &third)]);
@@ -526,6 +547,7 @@ mod tests {
             bytes: 0,
             digest: crate::snapshot::ImageDigest::default(),
         };
+
         let admits = |governs: &[(u64, &Membership)]| history.admits(&meta(governs));
         assert!(admits(&[(1, &first())]));
         assert!(admits(&[(12, &second), (28, &third)]));
@@ -534,10 +556,12 @@ mod tests {
         assert!(!admits(&[(12, &second), (29, &third)]), "slot 29 is beyond the window of slot 20");
         assert!(!admits(&[(14, &second), (21, &third)]), "less than a window apart");
         assert!(!admits(&[(1, &first()), (28, &third)]), "an epoch is missing");
+
         let voters = vec![Member::new(id(9))];
         let rule = crate::quorum::QuorumRule::Majority;
         let other = Membership::new(Epoch::FIRST, voters.clone(), Vec::new(), rule.clone(), 8);
         assert!(!admits(&[(1, &other.unwrap())]), "another first membership");
+
         let wide = Membership::new(Epoch::new(2), voters, Vec::new(), rule, 9);
         assert!(!admits(&[(12, &wide.unwrap())]), "another window");
     }
@@ -556,6 +580,7 @@ mod tests {
         let after = Arc::new(before.changed(Change::Addresses(at("new", 2))).unwrap());
         let mut history = MembershipHistory::recovered(&before, &[]);
         history.on_committed(Slot::new(3), &after);
+
         let both = Member {
             addresses: vec!["new".to_owned(), "old".to_owned()],
             keys: vec![[2; 32], [1; 32]],
@@ -574,6 +599,7 @@ mod tests {
         };
         let mut history = MembershipHistory::recovered(&first(), &[]);
         assert_eq!(history.longest_lease(), None);
+
         let mut newest = Arc::new(first());
         for (number, millis) in (0..20).zip([300, 200].into_iter().cycle()) {
             newest = Arc::new(newest.changed(leases(millis)).unwrap());

@@ -177,6 +177,7 @@ impl Outbox {
                 blocked.push(message);
             }
         }
+
         OutboxState {
             origin: self.origin,
             effects: &self.effects,
@@ -292,6 +293,7 @@ impl Outbox {
             open.last = slot;
             return;
         }
+
         self.close_acknowledgement();
         self.acknowledgement = Some((to, Accepted { ballot, first: slot, last: slot }));
     }
@@ -380,7 +382,8 @@ impl Outbox {
     /// Panics if the proof is for another replica, group or incarnation, or for a batch that was
     /// never issued. The host's durability reports cannot be trusted after such a bug.
     pub(crate) fn release(&mut self, proof: &Durable) {
-        let (ours, theirs) = (self.origin, proof.origin());
+        let ours = self.origin;
+        let theirs = proof.origin();
         assert!(
             (ours.cluster, ours.group, ours.replica, ours.incarnation)
                 == (theirs.cluster, theirs.group, theirs.replica, theirs.incarnation),
@@ -388,6 +391,7 @@ impl Outbox {
         );
         assert!(proof.through() <= self.issued, "only an issued batch can be durable");
         self.proved = self.proved.max(proof.through());
+
         while let Some(pending) = self.pending.front()
             && pending.sequence <= self.proved
         {
@@ -419,15 +423,19 @@ impl Outbox {
         if self.closed {
             return self.poll_closed(now).unwrap_or(Output::Idle { wake_at: None });
         }
+
         self.close_acknowledgement();
+
         // A log read must see earlier writes, so the open batch goes first.
         let reads_log = matches!(self.effects.front(), Some(Effect::Load { .. }));
         if (reads_log || self.effects.is_empty()) && !self.writes.is_empty() {
             return Output::Persist(self.issue_batch(now));
         }
+
         let Some(effect) = self.effects.pop_front() else {
             return Output::Idle { wake_at: wake_at() };
         };
+
         let origin = self.origin;
         let send = |to, body| Output::Send { to, message: Message { origin, body } };
         match effect {
@@ -477,6 +485,7 @@ impl Outbox {
             | Write::Refused { .. }
             | Write::Peer { .. } => None,
         });
+
         let vote = votes.max();
         let bytes = core::mem::take(&mut self.open_bytes);
         self.unproved_bytes += bytes;
@@ -486,8 +495,8 @@ impl Outbox {
 
     /// Sets the membership that later messages and records name in their origin.
     pub(crate) fn set_membership(&mut self, membership: &Membership) {
-        (self.origin.epoch, self.origin.membership) =
-            (membership.epoch(), membership.initial_digest());
+        self.origin.epoch = membership.epoch();
+        self.origin.membership = membership.initial_digest();
     }
 
     pub(crate) fn origin(&self) -> Origin {
@@ -539,6 +548,7 @@ mod tests {
             ballot: ballot(1, 2),
             value: value.clone(),
         };
+
         let value = crate::learner::tests::value(1);
         let one = value.encoded_len();
         let seen = |outbox: &Outbox| {
@@ -547,13 +557,16 @@ mod tests {
         let [early, late] =
             [1, 2].map(|second| Time::ZERO.after(core::time::Duration::from_secs(second)));
         assert!(!outbox.has_writes());
+
         outbox.write(vote(3, &value));
         outbox.write(vote(2, &value));
         assert!(outbox.has_writes());
         assert_eq!(seen(&outbox), (2 * one, 0, None));
+
         let first = batch(&mut outbox, early);
         assert_eq!(seen(&outbox), (2 * one, 1, Some(early)));
         outbox.write(vote(4, &value));
+
         let second = batch(&mut outbox, late);
         assert_eq!(seen(&outbox), (3 * one, 2, Some(early)));
         outbox.release(&first.into_durable());
@@ -575,6 +588,7 @@ mod tests {
         ] {
             outbox.acknowledge(ballot, Slot::new(slot));
         }
+
         let told: Vec<_> = core::iter::repeat_with(|| outbox.poll(Time::ZERO, || None))
             .take_while(|output| !matches!(output, Output::Idle { .. }))
             .map(|output| {
@@ -588,6 +602,7 @@ mod tests {
                 (ballot, first.number(), last.number())
             })
             .collect();
+
         let expected = [
             (ballot(1, 2), 1, 2),
             (ballot(1, 2), 4, 4),
@@ -601,12 +616,15 @@ mod tests {
     #[test]
     fn outbox_is_backlogged_at_the_blocked_message_limit() {
         let mut outbox = outbox();
-        let (to, from) = (Recipients::One(ReplicaId::new(2)), Slot::FIRST);
+        let to = Recipients::One(ReplicaId::new(2));
+        let from = Slot::FIRST;
         outbox.write(Write::Promised(ballot(1, 1)));
+
         for count in 0..BLOCKED_MAX {
             assert_eq!((outbox.messages_waiting(), outbox.is_backlogged()), (count, false));
             outbox.send_after_durable(to, Prepare { ballot: ballot(1, 1), from });
         }
+
         assert!(outbox.is_backlogged());
         outbox.drop_prepares();
         assert_eq!(outbox.messages_waiting(), 0, "the campaign is over");

@@ -164,9 +164,11 @@ impl Pacemaker {
             random: seed,
             leases: Leases::new(history.longest_lease(), now),
         };
+
         pacemaker.set_peers(&history.peers(own), history);
         pacemaker.arm_at(Timer::Heartbeat, now);
         pacemaker.arm_election(now);
+
         if history.newest().voters().len() == 1 {
             // A sole voter need not wait for a leader.
             pacemaker.arm_at(Timer::Election, now);
@@ -387,10 +389,12 @@ impl Pacemaker {
     pub(crate) fn next_heartbeat(&mut self, now: Time) -> (u64, Vec<Echo>) {
         self.sequence += 1;
         self.sent.push_front(now);
+
         let recently = self.recently(now);
         while self.sent.back().is_some_and(|at| *at < recently) {
             self.sent.pop_back();
         }
+
         let mut echoes = Vec::with_capacity(self.peers.len());
         echoes.extend(self.peers.iter().filter_map(|peer| {
             Some(Echo { peer: peer.id, incarnation: peer.incarnation?, sequence: peer.sequence })
@@ -408,20 +412,24 @@ impl Pacemaker {
     ) -> bool {
         self.see(heartbeat.promised);
         self.leases.on_released(from, heartbeat.released);
+
         let echoed = heartbeat
             .echoes
             .iter()
             .find(|echo| echo.peer == self.own && echo.incarnation == self.incarnation)
             .and_then(|echo| self.sent_at(echo.sequence));
+
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else {
             return false;
         };
         if peer.incarnation == Some(incarnation) && heartbeat.sequence <= peer.sequence {
             return false;
         }
+
         if peer.incarnation != Some(incarnation) {
             peer.echoed = None;
         }
+
         peer.incarnation = Some(incarnation);
         peer.sequence = heartbeat.sequence;
         peer.heard_at = Some(now);
@@ -432,6 +440,7 @@ impl Pacemaker {
         peer.priority = heartbeat.priority;
         peer.durable_committed = heartbeat.held;
         self.claims.retain(|(ballot, _)| ballot.leader() != from);
+
         if let Some(ballot) = heartbeat.leader
             && ballot.leader() == from
             && heartbeat.connectivity == Connectivity::Quorum
@@ -624,6 +633,7 @@ impl Pacemaker {
                 reached.insert(voter);
             }
         }
+
         let quorums = membership.quorums();
         quorums.is_prepare_quorum(reached) && quorums.is_accept_quorum(reached)
     }

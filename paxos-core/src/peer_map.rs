@@ -94,11 +94,13 @@ mod tests {
     #[test]
     fn matches_btree_map_on_random_operations() {
         let mut rng = Rng::new(1);
-        let (mut ours, mut tree) = (PeerMap::new(), BTreeMap::new());
+        let mut ours = PeerMap::new();
+        let mut tree = BTreeMap::new();
         for item in 0..2000 {
             let peer = ReplicaId::new(rng.below(if item < 1000 { 6 } else { 60 }) as u16);
             assert_eq!(ours.get(peer), tree.get(&peer));
             assert_eq!(ours.get_mut(peer), tree.get_mut(&peer));
+
             match rng.below(8) {
                 0 | 1 => assert_eq!(ours.remove(peer), tree.remove(&peer)),
                 2 | 3 => assert_eq!(ours.or_default(peer), tree.entry(peer).or_default()),
@@ -111,6 +113,7 @@ mod tests {
                     tree.insert(peer, item);
                 }
             }
+
             assert!(ours.iter().copied().eq(tree.clone()));
             assert_eq!(ours, tree.clone().into_iter().rev().collect());
         }

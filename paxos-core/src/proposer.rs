@@ -232,6 +232,7 @@ impl LeaderState {
             self.reported = self.promises.reported();
             self.next = self.reported.next();
         }
+
         self.promises.forget_below(self.next);
         self.begin = self.begin.max(self.top());
         page
@@ -291,14 +292,17 @@ impl LeaderState {
         {
             self.next = self.next.next();
         }
+
         let slot = self.next;
         if slot > self.promises.named() || !self.may_propose(slot, history, committed) {
             return None;
         }
+
         let adoption = self.promises.adoption(slot);
         if adoption.value.encoded_len() > bytes_max {
             return None;
         }
+
         self.next = slot.next();
         self.promises.forget_below(self.next);
         Some(adoption)
@@ -415,7 +419,8 @@ mod tests {
             slot: Slot::new(*slot),
             state: state.clone(),
         };
-        let (committed, entries) = (Slot::new(committed), said.iter().map(entry).collect());
+        let committed = Slot::new(committed);
+        let entries = said.iter().map(entry).collect();
         Promise { ballot: OWN, committed, from: Slot::FIRST, through: Slot::MAX, entries }
     }
 
@@ -462,6 +467,7 @@ mod tests {
         assert!(leadership.next_adoption(Slot::ZERO, &history, usize::MAX).is_some());
         assert_eq!(leadership.peek_next(&history, Slot::ZERO), Some(Slot::new(2)));
         assert!(leadership.can_serve_reads(&history, Slot::FIRST));
+
         for named in [2, 4] {
             let mut leadership = leadership.clone();
             let page =
@@ -482,12 +488,14 @@ mod tests {
         let named = [1, 2, 3, 4, 5].map(voted);
         let mut leadership = leadership(&history, vec![tells(0, &[]), tells(0, &named)]);
         leadership.settle(Slot::new(2));
+
         let mut next = |committed, bytes_max| {
             let adoption = leadership.next_adoption(Slot::new(committed), &history, bytes_max);
             adoption.map(|adoption| adoption.slot.number())
         };
         assert_eq!(next(0, usize::MAX), Some(1));
         assert_eq!(next(0, usize::MAX), Some(3), "slot 2 is chosen beyond a gap");
+
         let fits = value(5).encoded_len();
         assert_eq!(next(4, fits - 1), None, "it goes in the next message");
         assert_eq!(next(4, fits), Some(5), "slot 4 is committed");
@@ -499,25 +507,29 @@ mod tests {
     fn new_voter_with_lost_vote_does_not_count_for_that_slot() {
         let members =
             |ids: [u16; 3]| ids.iter().map(|id| Member::new(ReplicaId::new(*id))).collect();
-        let (epoch, rule) = (Epoch::FIRST, QuorumRule::Majority);
+        let epoch = Epoch::FIRST;
+        let rule = QuorumRule::Majority;
         let first = Membership::new(epoch, members([1, 2, 3]), Vec::new(), rule.clone(), 8);
         let first = first.unwrap();
         let change = Change::Set { voters: members([1, 4, 5]), observers: Vec::new(), rule };
         let next = Arc::new(first.changed(change).unwrap());
         let mut history = MembershipHistory::recovered(&first, &[]);
         assert_eq!(history.on_committed(Slot::FIRST, &next), Some(Slot::new(9)));
+
         let mut leadership = leadership(&history, vec![tells(0, &[]); 2]);
         while leadership.take_next() < Slot::new(8) {}
         assert!(
             leadership.has_promises_of(&first, &history)
                 && !leadership.has_promises_of(&next, &history)
         );
+
         let lost = tells(8, &[(11, SlotState::Unknown(OLD))]);
         assert_eq!(leadership.on_promise(ReplicaId::new(4), Slot::new(9), lost), Page::Last);
         assert!(
             !leadership.has_promises_of(&next, &history),
             "only replica 1 reports slot 11 as empty"
         );
+
         let none = tells(8, &[]);
         assert_eq!(leadership.on_promise(ReplicaId::new(5), Slot::new(9), none), Page::Last);
         assert!(leadership.has_promises_of(&next, &history));

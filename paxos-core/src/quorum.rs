@@ -169,6 +169,7 @@ impl QuorumSystem {
         if voters == 0 || voters > VOTERS_MAX {
             return Err(QuorumError::VoterCount(voters));
         }
+
         match &mut rule {
             QuorumRule::Majority => {}
             QuorumRule::Counts { prepare, accept } => {

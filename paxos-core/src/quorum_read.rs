@@ -114,7 +114,10 @@ impl QuorumReads {
     pub(crate) fn begin(&mut self, now: Time, epoch: Epoch, committed: Slot) -> u64 {
         assert!(self.open.is_none(), "one round at a time");
         self.rounds += 1;
-        let (through, answered, highest) = (self.asked, VoterSet::EMPTY, committed);
+
+        let through = self.asked;
+        let answered = VoterSet::EMPTY;
+        let highest = committed;
         let began_at = self.again.take().unwrap_or(now);
         self.open = Some(Round { through, began_at, epoch, answered, highest });
         self.rounds
@@ -136,6 +139,7 @@ impl QuorumReads {
         if !open.answered.insert(voter) {
             return false;
         }
+
         open.highest = open.highest.max(highest);
         if quorums.is_prepare_quorum(open.answered)
             && let Some(Round { through, began_at, epoch, highest: point, .. }) = self.open.take()
@@ -202,7 +206,8 @@ impl QuorumReads {
 
     /// Drops all reads when the replica halts.
     pub(crate) fn abandon(&mut self) {
-        (self.open, self.unsettled) = (None, None);
+        self.open = None;
+        self.unsettled = None;
         self.settled = self.asked;
     }
 }
@@ -240,8 +245,10 @@ mod tests {
 
     #[test]
     fn round_serves_only_reads_requested_before_it() {
-        let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
+        let quorums = quorums();
+        let mut quorum_reads = QuorumReads::default();
         assert!(!quorum_reads.wants_round());
+
         let first = quorum_reads.ask();
         let round = quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
         let late = quorum_reads.ask();
@@ -253,9 +260,11 @@ mod tests {
         assert_eq!(quorum_reads.settle(slot(6)), None);
         assert_eq!(quorum_reads.settle(slot(7)), Some((first, slot(7))));
         assert_eq!((quorum_reads.waiting(), quorum_reads.wants_round()), (1, true));
+
         let next = quorum_reads.begin(at(1), Epoch::FIRST, Slot::ZERO);
         assert!(next > round);
         assert!(!quorum_reads.answer(2, round, slot(9), &quorums), "an earlier round");
+
         quorum_reads.answer(1, next, slot(7), &quorums);
         quorum_reads.answer(2, next, slot(7), &quorums);
         assert_eq!(quorum_reads.settle(slot(7)), Some((late, slot(7))));
@@ -264,7 +273,8 @@ mod tests {
 
     #[test]
     fn a_later_round_replaces_a_point_by_a_lower_one_and_never_by_a_higher() {
-        let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
+        let quorums = quorums();
+        let mut quorum_reads = QuorumReads::default();
         let round = |quorum_reads: &mut QuorumReads, highest, now| {
             let round = quorum_reads.begin(at(now), Epoch::FIRST, Slot::ZERO);
             for voter in [0, 1] {
@@ -273,9 +283,11 @@ mod tests {
         };
         quorum_reads.ask();
         round(&mut quorum_reads, 9, 0);
+
         let second = quorum_reads.ask();
         round(&mut quorum_reads, 12, 10);
         assert_eq!(quorum_reads.due(TIMEOUT), Some(at(100)));
+
         round(&mut quorum_reads, 5, 20);
         assert_eq!(quorum_reads.due(TIMEOUT), Some(at(100)), "the deadline is unchanged");
         assert_eq!(quorum_reads.settle(slot(5)), Some((second, slot(5))));
@@ -284,14 +296,17 @@ mod tests {
 
     #[test]
     fn unneeded_round_does_not_block_the_next() {
-        let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
+        let quorums = quorums();
+        let mut quorum_reads = QuorumReads::default();
         let first = quorum_reads.ask();
         let round = quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
         quorum_reads.answer(0, round, slot(4), &quorums);
         quorum_reads.answer(1, round, slot(4), &quorums);
+
         let again = quorum_reads.begin(at(50), Epoch::FIRST, Slot::ZERO);
         assert_eq!(quorum_reads.settle(slot(4)), Some((first, slot(4))));
         assert!(!quorum_reads.answer(0, again, slot(4), &quorums));
+
         quorum_reads.ask();
         assert!(quorum_reads.wants_round());
         assert!(quorum_reads.begin(at(60), Epoch::FIRST, Slot::ZERO) > again);
@@ -299,15 +314,18 @@ mod tests {
 
     #[test]
     fn reads_fail_after_the_timeout() {
-        let (quorums, mut quorum_reads) = (quorums(), QuorumReads::default());
+        let quorums = quorums();
+        let mut quorum_reads = QuorumReads::default();
         let first = quorum_reads.ask();
         let round = quorum_reads.begin(at(0), Epoch::FIRST, Slot::ZERO);
         quorum_reads.answer(0, round, slot(4), &quorums);
         quorum_reads.answer(1, round, slot(2), &quorums);
+
         let second = quorum_reads.ask();
         let round = quorum_reads.begin(at(50), Epoch::FIRST, Slot::ZERO);
         quorum_reads.answer(0, round, slot(4), &quorums);
         assert_eq!(quorum_reads.expire(TIMEOUT, at(99)), None);
+
         let unsettled = QuorumReadLoss::Unsettled { point: slot(4) };
         assert_eq!(quorum_reads.expire(TIMEOUT, at(100)), Some((first, unsettled)));
         assert_eq!(quorum_reads.expire(TIMEOUT, at(149)), None);

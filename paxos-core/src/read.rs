@@ -79,7 +79,8 @@ impl Reads {
     /// Returns the voters that have not confirmed the open round.
     pub(crate) fn awaits(&self) -> impl Iterator<Item = ReplicaId> {
         let voters = |round: &Round| {
-            let (asked, confirmed) = (&round.asked, round.confirmed);
+            let asked = &round.asked;
+            let confirmed = round.confirmed;
             let missing = asked.all_voters().without(confirmed);
             missing.iter().map(|place| asked.voters()[place].id).collect::<Vec<_>>()
         };
@@ -98,7 +99,8 @@ impl Reads {
     ) -> u64 {
         assert!(self.is_idle(), "one round at a time");
         self.rounds += 1;
-        let (through, confirmed) = (self.asked, VoterSet::EMPTY);
+        let through = self.asked;
+        let confirmed = VoterSet::EMPTY;
         self.open = Some(Round { through, point: committed, asked, grantors, confirmed });
         self.rounds
     }
@@ -109,6 +111,7 @@ impl Reads {
         let Some(open) = self.open.as_mut().filter(|_| round == current) else {
             return Confirmation::Stale;
         };
+
         let place = open.asked.voter_index(voter);
         if !place.is_some_and(|place| open.confirmed.insert(place)) {
             return Confirmation::Stale;
@@ -116,12 +119,15 @@ impl Reads {
         if !open.asked.quorums().is_accept_quorum(open.confirmed) {
             return Confirmation::Counted;
         }
-        let (through, point) = (open.through, open.point);
+
+        let through = open.through;
+        let point = open.point;
         let granted = open.confirmed.without(open.confirmed.without(open.grantors));
         let terms = open.asked.lease().filter(|_| open.asked.quorums().is_accept_quorum(granted));
         let by = open.asked.epoch();
         let granted = terms.map(|terms| Granted { by, terms });
         self.open = None;
+
         // Skip reads that a lease has served in the meantime.
         let serves = through > self.settled;
         self.settled = self.settled.max(through);
@@ -185,6 +191,7 @@ mod tests {
         let asked = voters(3);
         let mut reads = Reads::default();
         assert!(!reads.wants_round());
+
         let first = reads.ask();
         let round = reads.begin(Slot::new(7), asked.clone(), VoterSet::EMPTY);
         let late = reads.ask();
@@ -192,10 +199,12 @@ mod tests {
         assert_eq!(reads.confirm(id(0), round), Confirmation::Counted);
         assert_eq!(reads.confirm(id(0), round), Confirmation::Stale, "each voter once");
         assert_eq!(reads.awaits().collect::<Vec<_>>(), [id(1), id(2)]);
+
         let stands =
             Confirmation::Stands { granted: None, serves: Some(first), point: Slot::new(7) };
         assert_eq!(reads.confirm(id(1), round), stands);
         assert_eq!((reads.waiting(), reads.wants_round()), (1, true));
+
         let next = reads.begin(Slot::new(9), asked, VoterSet::EMPTY);
         assert!(next > round);
         assert_eq!(reads.confirm(id(2), round), Confirmation::Stale, "an earlier round");
@@ -212,6 +221,7 @@ mod tests {
         let round = reads.begin(Slot::new(7), asked.clone(), VoterSet::EMPTY);
         assert_eq!(reads.serve(), Some(first));
         assert_eq!((reads.serve(), reads.waiting()), (None, 0));
+
         let stands = Confirmation::Stands { granted: None, serves: None, point: Slot::new(7) };
         assert_eq!(reads.confirm(id(0), round), stands);
         assert!(reads.is_idle() && !reads.wants_round());

@@ -139,6 +139,7 @@ impl Replica {
         config.check_for(&recovered.format.membership).map_err(RecoverError::Config)?;
         let own = recovered.format.replica;
         check_member(own, &recovered.format.membership)?;
+
         let start = StartState::after(&recovered, applied)?;
         let (acceptor, learner) = start.roles(&mut recovered);
         let StartState { committed, applied, trimmed, snapshot, reach, clock, history, .. } = start;
@@ -152,10 +153,12 @@ impl Replica {
             replica: own,
             incarnation,
         };
+
         let window = ApplyWindow {
             slots_max: config.apply_slots_max as usize,
             bytes_max: config.apply_bytes_max,
         };
+
         let mut replica = Self {
             acceptor,
             learner,
@@ -188,9 +191,11 @@ impl Replica {
             config,
         };
         replica.record_memberships(start.learned);
+
         if start.skips {
             replica.record_skip(snapshot);
         }
+
         replica.extend_committed();
         replica.settle();
         Ok(replica)
@@ -209,11 +214,14 @@ impl Replica {
         if self.halted {
             return;
         }
-        let (own, theirs) = (self.outbox.origin(), message.origin);
+
+        let own = self.outbox.origin();
+        let theirs = message.origin;
         if !self.agrees(from, theirs) {
             self.counters.dropped_disagreeing += 1;
             return;
         }
+
         if theirs.cluster != own.cluster
             || theirs.group != own.group
             || theirs.replica != from
@@ -222,10 +230,12 @@ impl Replica {
             self.counters.dropped_foreign += 1;
             return;
         }
+
         if !message.body.is_plausible() {
             self.counters.dropped_absurd += 1;
             return;
         }
+
         match self.incarnations.classify(from, message) {
             Verdict::Known => self.route(from, message),
             Verdict::New => {
@@ -269,9 +279,11 @@ impl Replica {
         self.advance_time(now);
         self.outbox.release(&durable);
         self.note_durable_committed();
+
         if self.halted {
             return;
         }
+
         self.continue_fetch();
         self.settle();
     }
@@ -282,6 +294,7 @@ impl Replica {
         if self.halted {
             return;
         }
+
         let now = self.now;
         if self.pacemaker.was_paused(now) && !matches!(self.proposer, Proposer::Leading(_)) {
             self.pacemaker.arm_election(now);
@@ -289,6 +302,7 @@ impl Replica {
         if self.pacemaker.take_due(Timer::Transfer, now) {
             self.on_transfer_due();
         }
+
         if self.pacemaker.take_due(Timer::Heartbeat, now) {
             self.on_heartbeat_due();
         }
@@ -298,6 +312,7 @@ impl Replica {
         if self.pacemaker.take_due(Timer::Retransmit, now) {
             self.on_retransmit_due();
         }
+
         if self.pacemaker.take_due(Timer::Fetch, now) {
             self.on_fetch_due();
         }
@@ -369,6 +384,7 @@ impl Replica {
         if !matches!(self.proposer, Proposer::Leading(_)) {
             return Err(ReadError::NotLeader { hint: self.leader().map(Ballot::leader) });
         }
+
         self.counters.reads_asked += 1;
         Ok(self.reads.ask())
     }
@@ -510,10 +526,12 @@ impl Replica {
         if (theirs.cluster, theirs.group, theirs.replica) != (own.cluster, own.group, from) {
             return true;
         }
+
         let Some(what) = own.membership.disagreement(theirs.membership) else {
             self.disagreeing.remove(&from);
             return true;
         };
+
         // List non-members too, up to a limit: they may have been intended as members.
         if self.disagreeing.len() < DISAGREEING_MAX || self.disagreeing.contains_key(&from) {
             self.disagreeing.insert(from, what);
@@ -556,6 +574,7 @@ impl Replica {
             if self.halted {
                 return;
             }
+
             if let Some(body) = self.outbox.next_to_self() {
                 let origin = self.outbox.origin();
                 self.route(origin.replica, &Message { origin, body });
@@ -567,6 +586,7 @@ impl Replica {
                 break;
             }
         }
+
         self.notify_transfer_target();
         if self.is_incomplete() || !self.missing.is_empty() {
             self.read_back();
@@ -616,6 +636,7 @@ impl Replica {
         if self.halted {
             return Err(NotProposed::Halted);
         }
+
         let Proposer::Leading(leadership) = &self.proposer else {
             let hint = self.leader().map(Ballot::leader);
             return Err(NotProposed::NotLeader { hint });
@@ -626,16 +647,19 @@ impl Replica {
         if let Some(to) = leadership.transfer_target() {
             return Err(NotProposed::Transferring { to });
         }
+
         let bytes = crate::codec::BATCH_HEADER_LEN
             + commands.iter().map(Command::encoded_len).sum::<usize>();
         let bytes_max = self.config.batch_bytes_max;
         if bytes > bytes_max {
             return Err(NotProposed::TooLarge { bytes, bytes_max });
         }
+
         let in_flight = self.learner.bytes_in_flight().max(self.outbox.bytes_waiting());
         if in_flight + bytes > self.config.window_bytes_max {
             return Err(NotProposed::Busy);
         }
+
         match leadership.peek_next(&self.history, self.learner.committed()) {
             Some(slot) => Ok((slot, leadership.ballot())),
             None => Err(NotProposed::Busy),

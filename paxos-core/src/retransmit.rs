@@ -47,7 +47,8 @@ impl Retransmits {
 
     /// Resets the state for a new leader, with nothing in flight beyond `committed`.
     pub(crate) fn begin(&mut self, committed: Slot) {
-        (self.old, self.recent) = (committed, committed);
+        self.old = committed;
+        self.recent = committed;
         self.voters.clear();
     }
 

@@ -48,19 +48,23 @@ impl<T> SlotRing<T> {
         if self.items.is_empty() {
             self.first = slot;
         }
+
         if self.index(slot) == Some(self.items.len()) {
             self.items.push_back(Some(item));
             self.count += 1;
             return None;
         }
+
         while slot < self.first {
             self.first = self.first.previous();
             self.items.push_front(None);
         }
+
         let index = slot.distance_from(self.first) as usize;
         while self.items.len() <= index {
             self.items.push_back(None);
         }
+
         let old = self.items[index].replace(item);
         self.count += usize::from(old.is_none());
         old
@@ -72,6 +76,7 @@ impl<T> SlotRing<T> {
         if self.count == 0 {
             return None;
         }
+
         let index = self.index(slot)?;
         let item = self.items.get_mut(index)?.take()?;
         self.count -= 1;
@@ -133,6 +138,7 @@ mod tests {
         for slot in [5, 3, 9] {
             ring.insert(Slot::new(slot), ());
         }
+
         assert_eq!(ring.items.len(), 7);
         ring.remove(Slot::new(9));
         ring.drop_through(Slot::new(3));

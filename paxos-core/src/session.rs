@@ -154,7 +154,9 @@ impl SessionTable {
         if self.clock <= self.due {
             return 0;
         }
-        let (now, before) = (self.clock, self.sessions.len());
+
+        let now = self.clock;
+        let before = self.sessions.len();
         self.sessions.retain(|_, session| {
             let lasts = session.lasts_until() >= now;
             if !lasts {
@@ -162,6 +164,7 @@ impl SessionTable {
             }
             lasts
         });
+
         let due = self.sessions.values().map(Session::lasts_until).min();
         self.due = due.unwrap_or(LogClock::from_millis(u64::MAX));
         before - self.sessions.len()
@@ -172,15 +175,18 @@ impl SessionTable {
     pub fn open(&mut self, session: SessionId, ttl: SessionTtl) -> Option<SessionId> {
         self.uses += 1;
         if let Some(known) = self.sessions.get_mut(&session) {
-            (known.used, known.used_at) = (self.uses, self.clock);
+            known.used = self.uses;
+            known.used_at = self.clock;
             return None;
         }
+
         let mut gone = None;
         if self.sessions.len() >= self.bounds.sessions_max {
             let oldest = self.sessions.iter().min_by_key(|(_, session)| session.used);
             gone = oldest.map(|(id, _)| *id);
             gone.inspect(|id| self.close(*id));
         }
+
         let opened = Session {
             ttl,
             used_at: self.clock,
@@ -188,6 +194,7 @@ impl SessionTable {
             requests: Requests::default(),
             replies: Replies::default(),
         };
+
         self.due = self.due.min(opened.lasts_until());
         self.sessions.insert(session, opened);
         gone
@@ -210,8 +217,11 @@ impl SessionTable {
         let Some(known) = self.sessions.get_mut(&session) else {
             return Verdict::NoSession;
         };
+
         self.uses += 1;
-        (known.used, known.used_at) = (self.uses, self.clock);
+        known.used = self.uses;
+        known.used_at = self.clock;
+
         if known.requests.acknowledge(acknowledged_below) {
             self.reply_bytes -= known.replies.forget_below(acknowledged_below);
         }
@@ -225,11 +235,13 @@ impl SessionTable {
         if request < known.requests.acknowledged_below() {
             return;
         }
+
         let before = known.replies.bytes();
         let bounds = self.bounds;
         known.replies.keep(request, reply, bounds.reply_bytes_max);
         known.replies.shrink(bounds.replies_max, bounds.reply_bytes_max);
         self.reply_bytes = self.reply_bytes - before + known.replies.bytes();
+
         while self.reply_bytes > bounds.table_bytes_max {
             let keeping = self.sessions.values_mut().filter(|session| session.replies.bytes() > 0);
             let Some(oldest) = keeping.min_by_key(|session| session.used) else { return };

@@ -55,6 +55,7 @@ impl ImageHasher {
             }
             self.digest.word(u64::from_le_bytes(self.rest));
         }
+
         let whole = bytes.len() / 8 * 8;
         self.digest.write(&bytes[..whole]);
         self.rest[..bytes.len() - whole].copy_from_slice(&bytes[whole..]);
@@ -151,6 +152,7 @@ mod tests {
                 assert_eq!((hasher.finish(), hasher.len()), (digest(&image), 100));
             }
         }
+
         let lengths: BTreeSet<_> = (0..40).map(|length| digest(&vec![0; length])).collect();
         assert_eq!(lengths.len(), 40, "zeros at the end count");
         assert_ne!(digest(&image[1..]), digest(&image[..99]));

@@ -40,6 +40,7 @@ pub(crate) fn parse_bytes<const N: usize>(text: &str) -> Option<[u8; N]> {
     if text.len() != 2 * N {
         return None;
     }
+
     let mut bytes = [0; N];
     for (index, byte) in bytes.iter_mut().enumerate() {
         *byte = hex(text.get(2 * index..2 * index + 2)?)?;

@@ -158,6 +158,7 @@ impl<F: FileSystem> RetryFs<F> {
                 Err(error) if is_out_of_descriptors(&error) => error,
                 result => return result,
             };
+
             let spent = self.reserve.as_ref().and_then(|reserve| reserve.spend(self.floor, &open));
             if let Some(result) = spent {
                 warn(&self.state.warned_of_reserve, path, &error, "using reserved ones");
@@ -166,6 +167,7 @@ impl<F: FileSystem> RetryFs<F> {
             if !self.state.may_wait() {
                 return Err(error);
             }
+
             warn(&self.state.warned_of_wait, path, &error, "waiting for one");
             self.inner.wait(RETRY_INTERVAL);
         }

@@ -27,6 +27,7 @@ fn find(covered: &[u8], salt: u32, checksum: u32) -> Option<Bit> {
         let bit = difference.trailing_zeros();
         return Some(Bit::Checksum { byte: bit as usize / 8, mask: 1 << (bit % 8) });
     }
+
     // The effect on the checksum of flipping the last bit, then the one before it, and so on.
     let mut effect = 1;
     for byte in (0..covered.len()).rev() {
@@ -69,10 +70,12 @@ pub(crate) fn mend_copies(bytes: &mut [u8], len: usize) -> Vec<(usize, Option<(u
         if crc32c::crc32c(covered) == u32::from_le_bytes(*checksum) {
             continue;
         }
+
         let flipped = find_before_checksum(copy);
         if let Some((byte, mask)) = flipped {
             copy[byte] ^= mask;
         }
+
         let begin = number * len;
         damaged.push((begin, flipped.map(|(byte, mask)| (begin + byte, mask))));
     }
@@ -87,10 +90,12 @@ mod tests {
     fn each_copy_is_checked_independently() {
         let mut bytes = b"twice the same".to_vec();
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+
         let len = bytes.len();
         let whole = bytes.repeat(2);
         let mut copies = whole.clone();
         assert_eq!(mend_copies(&mut copies, len), []);
+
         copies[len + 3] ^= 8;
         assert_eq!(mend_copies(&mut copies, len), [(len, Some((len + 3, 8)))]);
         assert_eq!(copies, whole);
@@ -103,6 +108,7 @@ mod tests {
         let bytes: Vec<u8> = (0..90_u8).map(|at| at.wrapping_mul(37)).collect();
         let checksum = crc32c::crc32c_append(7, &bytes);
         assert_eq!(find(&bytes, 7, checksum), None);
+
         for (byte, bit) in (0..bytes.len()).flat_map(|byte| (0..8).map(move |bit| (byte, bit))) {
             let mut flipped = bytes.clone();
             flipped[byte] ^= 1 << bit;
@@ -111,6 +117,7 @@ mod tests {
             flipped[(byte + 9) % bytes.len()] ^= 4;
             assert_eq!(find(&flipped, 7, checksum), None, "{byte} {bit}");
         }
+
         for bit in 0..32 {
             let found = find(&bytes, 7, checksum ^ (1 << bit));
             assert_eq!(found, Some(Bit::Checksum { byte: bit / 8, mask: 1 << (bit % 8) }));

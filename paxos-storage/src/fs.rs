@@ -176,6 +176,7 @@ pub(crate) fn read_around(
         }
         Err(error) => error,
     };
+
     let mut end = None;
     for (number, block) in buffer.chunks_mut(BLOCK_LEN).enumerate() {
         let offset = number * BLOCK_LEN;
@@ -185,6 +186,7 @@ pub(crate) fn read_around(
         });
         block[filled..].fill(0);
     }
+
     match end {
         Some(end) => Ok(Some(Unreadable { end, error })),
         None => Err(error),
@@ -249,6 +251,7 @@ fn open_lock_file(path: &Path) -> io::Result<File> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         opened => return opened,
     }
+
     let file = match private::create_file(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return open(),
         created => created?,

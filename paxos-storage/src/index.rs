@@ -78,6 +78,7 @@ impl Group {
         if slot <= self.trimmed {
             return;
         }
+
         let entry = self.locations.entry(slot);
         segments.gain(location);
         if entry.holds == Holds::Nothing {
@@ -97,6 +98,7 @@ impl Group {
         } else {
             self.later_votes.remove(&slot);
         }
+
         match (old.holds, location.holds) {
             (Holds::Chosen, Holds::Accepted) if slot > self.committed => {
                 if let Some(vote) = self.hidden.insert(slot, location) {
@@ -142,7 +144,8 @@ impl Group {
     /// Estimates the bytes from `location` to the end of the last of the following slots' records
     /// that lie close behind it, up to `bytes_max`.
     pub(crate) fn run_len(&self, slot: Slot, location: Location, bytes_max: u64) -> u64 {
-        let (start, mut end) = (location.offset(), location.offset() + location.bytes());
+        let start = location.offset();
+        let mut end = location.offset() + location.bytes();
         for (_, next) in self.locations.from(slot).filter(|(next, _)| *next > slot) {
             let is_close = (start..=end + RUN_GAP_MAX).contains(&next.offset());
             if next.sequence != location.sequence || !is_close || end - start >= bytes_max {
@@ -167,16 +170,19 @@ impl Group {
     pub(crate) fn relocate(
         &mut self,
         slot: Slot,
-        (from, to): (Location, Location),
+        from: Location,
+        to: Location,
         segments: &mut Segments,
     ) {
         let mut entries =
             [self.locations.entry(slot)].into_iter().chain(self.hidden.get_mut(&slot));
         let entry = entries.find(|entry| **entry == from);
         *entry.expect("the index does not change during a roll") = to;
+
         if to.holds == Holds::Chosen {
             self.later_votes.remove(&slot);
         }
+
         segments.gain(to);
         segments.lose(from);
     }
@@ -246,6 +252,7 @@ impl Group {
             let noted = noted.next_if(|(at, _)| at == slot);
             noted.is_none_or(|(_, location)| location.holds == Holds::Lost)
         };
+
         let committed = self.trimmed.next().number()..=self.committed.number();
         let mut lost: Vec<_> = committed.map(Slot::new).filter(is_lost).collect();
         let above = noted.filter(|(_, location)| location.holds == Holds::Lost);
@@ -267,10 +274,12 @@ impl Group {
         if through <= self.trimmed {
             return;
         }
+
         self.trimmed = through;
         while self.governs.get(2).is_some_and(|governs| governs.from <= through.next()) {
             self.governs.remove(0);
         }
+
         self.later_votes = self.later_votes.split_off(&through.next());
         // Only chosen slots are trimmed.
         self.commit(through, segments);
@@ -305,6 +314,7 @@ impl Group {
             }
             last = Some((slot, bytes.max(progress)));
         }
+
         marks.extend(last);
         marks
     }
@@ -492,6 +502,7 @@ mod tests {
             for ballot in ballots {
                 written.promise(ballot);
                 heard.observe(progress(ballot), &mut Segments::default());
+
                 let checkpoint = GroupCheckpoint {
                     group: GroupId::default(),
                     progress: progress(ballot),

@@ -91,10 +91,12 @@ impl<F: FileSystem> Inspection<F> {
         if !fs.exists(dir).map_err(failed("cannot access", dir))? {
             return Err(not_formatted());
         }
+
         // Check before locking, which would leave a file in an unrelated directory.
         if read_meta(&fs, dir)?.is_none() {
             return Err(not_formatted());
         }
+
         let lock = lock(&fs, dir)?;
         Self::open_locked(fs, dir, lock)
     }
@@ -106,7 +108,8 @@ impl<F: FileSystem> Inspection<F> {
         let found = replay::look(&fs, &dir.join(LOG_DIR), &meta)?;
         let trimmed = found.trimmed();
         let inventories = snapshots::read(&fs, &dir.join(SNAPSHOTS_DIR), &meta, &trimmed)?;
-        let (dir, group) = (dir.to_owned(), meta.format().group);
+        let dir = dir.to_owned();
+        let group = meta.format().group;
         let positions = meta.groups.iter().map(|founded| founded.format.group).zip(0..).collect();
         Ok(Self { fs, dir, meta, found, inventories, positions, group, open: None, _lock: lock })
     }
@@ -212,7 +215,9 @@ impl<F: FileSystem> Inspection<F> {
     /// Reads values back, as [`paxos_core::port::Storage::load`] does.
     pub fn load(&mut self, range: LoadRange) -> Result<Loaded, StorageError> {
         let mut loaded = Loaded { values: Vec::new(), trimmed: self.group().trimmed };
-        let (mut slot, mut bytes, mut chunk) = (range.from, 0, Chunk::default());
+        let mut slot = range.from;
+        let mut bytes = 0;
+        let mut chunk = Chunk::default();
         while slot <= range.through {
             let Some(location) = self.group().find(slot) else { break };
             let (_, value) = self.read(slot, location, &mut chunk)?;

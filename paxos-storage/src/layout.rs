@@ -150,6 +150,7 @@ impl SegmentHead {
             Joint::Roll => 1,
             Joint::Takeover => 2,
         });
+
         out.push(0);
         out.extend_from_slice(&self.owner.replica.number().to_le_bytes());
         out.extend_from_slice(&[0; 2]);
@@ -162,12 +163,14 @@ impl SegmentHead {
         out.extend_from_slice(&self.previous.offset.to_le_bytes());
         out.extend_from_slice(&self.previous.lsn.to_le_bytes());
         out.extend_from_slice(&self.previous.crc.to_le_bytes());
+
         let (kind, slot) = bytes_of(self.previous.last);
         out.extend_from_slice(&[kind, 0, 0, 0]);
         out.extend_from_slice(&self.capacity.to_le_bytes());
         out.extend_from_slice(&slot.to_le_bytes());
         out.extend_from_slice(&self.nonce.to_le_bytes());
         out.resize(start + SEGMENT_CRC_AT, 0);
+
         let crc = crc32c::crc32c(&out[start..]);
         out.extend_from_slice(&crc.to_le_bytes());
     }
@@ -178,6 +181,7 @@ impl SegmentHead {
             let why = format!("the file ends within its header, after {} bytes", bytes.len());
             return Err(HeadError::Damaged(why));
         };
+
         let (first, second) = bytes.split_at(SEGMENT_HEAD_LEN);
         let why = match Self::decode_once(first) {
             Err(HeadError::Damaged(why)) => why,
@@ -192,20 +196,24 @@ impl SegmentHead {
     fn decode_once(bytes: &[u8]) -> Result<Self, HeadError> {
         let damaged = |why: &str| HeadError::Damaged(why.to_owned());
         let (body, mut crc) = bytes.split_at(SEGMENT_CRC_AT);
-        let (stored, computed) = (crc.get_u32_le(), crc32c::crc32c(body));
+        let stored = crc.get_u32_le();
+        let computed = crc32c::crc32c(body);
         if stored != computed {
             return Err(HeadError::Damaged(format!(
                 "the header's checksum is {stored:08x}, computed {computed:08x}"
             )));
         }
+
         let mut rest = body;
         if rest.copy_to_array::<8>() != SEGMENT_MAGIC {
             return Err(damaged("the header has the wrong magic number"));
         }
+
         let version = rest.get_u16_le();
         if version != VERSION {
             return Err(HeadError::Version(version));
         }
+
         let joint = match rest.get_u8() {
             0 => Joint::First,
             1 => Joint::Roll,
@@ -213,17 +221,23 @@ impl SegmentHead {
             _ => return Err(damaged("the header has an unknown joint")),
         };
         rest.advance(1);
+
         let replica = ReplicaId::new(rest.get_u16_le());
         rest.advance(2);
+
         let cluster = ClusterId::new(rest.get_u128_le());
         let sequence = rest.get_u64_le();
         let boot = rest.get_u32_le();
         rest.advance(4);
+
         let first_lsn = rest.get_u64_le();
         let born_lsn = rest.get_u64_le();
-        let (offset, lsn, crc) = (rest.get_u64_le(), rest.get_u64_le(), rest.get_u32_le());
+        let offset = rest.get_u64_le();
+        let lsn = rest.get_u64_le();
+        let crc = rest.get_u32_le();
         let kind = rest.get_u8();
         rest.advance(3);
+
         let capacity = rest.get_u64_le();
         let last = tag_of(kind, rest.get_u64_le());
         let nonce = rest.get_u32_le();
@@ -231,6 +245,7 @@ impl SegmentHead {
         if previous.lsn.checked_add(1) != Some(first_lsn) {
             return Err(damaged("the header's first record does not follow the one before it"));
         }
+
         Ok(Self {
             owner: Owner { cluster, replica },
             sequence,
@@ -409,10 +424,11 @@ pub(crate) fn put_record(out: &mut Vec<u8>, salt: u32, head: &RecordHead, payloa
     let unsynced =
         u32::try_from(head.lsn - head.synced_lsn).expect("a call writes fewer than 2^32 records");
     let halves = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
-    let ([version_0, version_1], [leader_0, leader_1]) =
-        (VERSION.to_le_bytes(), leader.to_le_bytes());
+    let [version_0, version_1] = VERSION.to_le_bytes();
+    let [leader_0, leader_1] = leader.to_le_bytes();
     let kinds = [head.kind.byte(), head.value_kind, version_0, version_1];
     let ballot = [leader_0, leader_1, u8::from(promised.is_some()), previous_kind];
+
     // Assembled as whole words, because reading back narrower stores stalls the processor.
     let words: [u64; RECORD_HEADER_LEN / 8] = [
         halves(0, len),
@@ -429,10 +445,12 @@ pub(crate) fn put_record(out: &mut Vec<u8>, salt: u32, head: &RecordHead, payloa
         previous_slot,
         head.progress.records,
     ];
+
     out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
     out.extend_from_slice(payload);
     out.extend_from_slice(&[0; 8]);
     out.truncate(start + record_len(payload.len()));
+
     let crc = crc32c::crc32c_append(salt, &out[start + 4..]);
     out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
     crc
@@ -466,7 +484,8 @@ pub(crate) fn claimed_len(bytes: &[u8]) -> Option<usize> {
 /// Returns the version of an intact record written in another format version.
 pub(crate) fn foreign_version(bytes: &[u8], salt: u32) -> Option<u16> {
     let mut head: &[u8] = bytes.first_chunk::<12>()?;
-    let (crc, len) = (head.get_u32_le(), head.get_u32_le() as usize);
+    let crc = head.get_u32_le();
+    let len = head.get_u32_le() as usize;
     head.advance(2);
     let version = head.get_u16_le();
     let rest = bytes.get(4..record_len(len))?;
@@ -482,24 +501,30 @@ pub(crate) fn take_record(bytes: &[u8], salt: u32) -> Option<Record<'_>> {
     if crc32c::crc32c_append(salt, rest) != crc {
         return None;
     }
+
     let payload_len = rest.get_u32_le() as usize;
     let kind = Kind::from_byte(rest.get_u8())?;
     let value_kind = rest.get_u8();
     rest.advance(2);
+
     let epoch = rest.get_u32_le();
     let lsn = rest.get_u64_le();
     let synced_lsn = lsn.checked_sub(u64::from(rest.get_u32_le()))?;
     let facts = rest.get_u32_le();
     let group = rest.get_u64_le();
     let slot = rest.get_u64_le();
-    let (round, leader) = (rest.get_u64_le(), ReplicaId::new(rest.get_u16_le()));
+    let round = rest.get_u64_le();
+    let leader = ReplicaId::new(rest.get_u16_le());
     let promised = (rest.get_u8() == 1).then(|| Ballot::new(round, leader));
+
     let previous_kind = rest.get_u8();
     let boot = rest.get_u32_le();
-    let (committed, top) = (Slot::new(rest.get_u64_le()), Slot::new(rest.get_u64_le()));
+    let committed = Slot::new(rest.get_u64_le());
+    let top = Slot::new(rest.get_u64_le());
     let clock = LogClock::from_millis(rest.get_u64_le());
     let previous = tag_of(previous_kind, rest.get_u64_le());
     let progress = Progress { promised, committed, top, clock, records: rest.get_u64_le() };
+
     Some(Record {
         head: RecordHead {
             kind,
@@ -569,6 +594,7 @@ impl Checkpoint {
         out.extend_from_slice(&self.incarnation.bits().to_le_bytes());
         out.extend_from_slice(&self.oldest.to_le_bytes());
         out.extend_from_slice(&count(self.groups.len()));
+
         for group in &self.groups {
             let Progress { promised, committed, top, clock, records } = group.progress;
             let (round, leader) =
@@ -585,10 +611,12 @@ impl Checkpoint {
             out.extend_from_slice(&top.number().to_le_bytes());
             out.extend_from_slice(&records.to_le_bytes());
             out.extend_from_slice(&count(group.governs.len()));
+
             for (peer, incarnation) in group.refused.iter().chain(&group.peers) {
                 out.extend_from_slice(&peer.number().to_le_bytes());
                 out.extend_from_slice(&incarnation.bits().to_le_bytes());
             }
+
             for EffectiveMembership { from, membership } in &group.governs {
                 let membership = encode_membership(membership);
                 out.extend_from_slice(&from.number().to_le_bytes());
@@ -608,6 +636,7 @@ impl Checkpoint {
         if count > rest.len() / GROUP_LEN {
             return None;
         }
+
         let groups = (0..count).map(|_| take_group(rest)).collect::<Option<Vec<_>>>()?;
         rest.is_empty().then_some(Self { incarnation, oldest, groups })
     }
@@ -623,6 +652,7 @@ fn take_group(rest: &mut &[u8]) -> Option<GroupCheckpoint> {
     let committed = Slot::new(rest.try_get_u64_le().ok()?);
     let trimmed = Slot::new(rest.try_get_u64_le().ok()?);
     let clock = LogClock::from_millis(rest.try_get_u64_le().ok()?);
+
     let top = Slot::new(rest.try_get_u64_le().ok()?);
     let records = rest.try_get_u64_le().ok()?;
     let governs = rest.try_get_u32_le().ok()? as usize;
@@ -630,6 +660,7 @@ fn take_group(rest: &mut &[u8]) -> Option<GroupCheckpoint> {
     {
         return None;
     }
+
     let mut incarnation =
         || (ReplicaId::new(rest.get_u16_le()), Incarnation::from_bits(rest.get_u64_le()));
     let refused = is_refused.then(&mut incarnation);

@@ -125,6 +125,7 @@ impl Locations {
             let (_, locations) = self.0.pop_front().expect("the front page exists");
             locations.into_iter().for_each(&mut each);
         }
+
         if let Some((number, locations)) = self.0.front_mut()
             && *number == page
         {
@@ -150,12 +151,14 @@ mod tests {
             *locations.entry(Slot::new(slot)) =
                 Location::new(slot, (8 * slot, 100), Holds::Accepted);
         }
+
         assert_eq!(slots(&locations, 0), [3, 255, 256, 600, 601, 5000]);
         assert_eq!(slots(&locations, 256), [256, 600, 601, 5000]);
         assert_eq!(slots(&locations, 601), [601, 5000]);
         assert_eq!(locations.get(Slot::new(5000)).offset(), 40_000);
         assert_eq!(locations.get(Slot::new(5001)), Location::NONE);
         assert_eq!(locations.get(Slot::new(1 << 40)), Location::NONE);
+
         let mut forgotten = Vec::new();
         let mut forget = |locations: &mut Locations, through| {
             locations.forget(Slot::new(through), |location| {
@@ -164,6 +167,7 @@ mod tests {
         };
         forget(&mut locations, 600);
         assert_eq!(slots(&locations, 0), [601, 5000]);
+
         forget(&mut locations, 6000);
         assert_eq!(forgotten, [3, 255, 256, 600, 601, 5000]);
         assert_eq!(slots(&locations, 0), [0; 0]);

@@ -132,9 +132,11 @@ impl<F: FileSystem> Log<F> {
             incarnation: from.incarnation,
             joint: from.joint,
         };
+
         let checkpoint = checkpoint(from.incarnation, &from.segments, &from.groups, &writer);
         let opened = new_segment.open(&mut from.spares, &mut writer, &checkpoint, 0, moved)?;
         from.segments.push(from.sequence, opened.0.capacity);
+
         let log = Self {
             fs: from.fs,
             dir: from.dir,
@@ -172,17 +174,20 @@ impl<F: FileSystem> Log<F> {
         if need == 0 {
             return Ok(());
         }
+
         if !self.has_room(need) && need > self.spares.size() / 2 && batches.len() > 1 {
             let (first, second) = batches.split_at(batches.len() / 2);
             self.write(first)?;
             self.free_segments()?;
             return self.write(second);
         }
+
         self.make_room(need)?;
         let start = self.writer.end.offset;
         for batches in batches.chunk_by(|one, other| one.origin() == other.origin()) {
             self.gather(batches[0].origin(), batches)?;
         }
+
         assert_eq!(self.writer.end.offset - start, need, "records have the precomputed length");
         self.flush()
     }
@@ -208,11 +213,14 @@ impl<F: FileSystem> Log<F> {
                 ),
             });
         };
+
         let mut writes = batches.iter().flat_map(WriteBatch::writes).peekable();
         if writes.peek().is_some() {
             self.writer.turn_to(origin.group);
         }
-        let (sequence, segments) = (self.current.sequence, &mut self.segments);
+
+        let sequence = self.current.sequence;
+        let segments = &mut self.segments;
         for write in writes {
             self.writer.put_write(write, origin.epoch.number(), sequence, group, segments);
         }
@@ -229,8 +237,10 @@ impl<F: FileSystem> Log<F> {
         if self.has_room(need) {
             return Ok(());
         }
+
         self.writer.put(RecordFields::of_log(Kind::Seal), &[]);
         self.flush()?;
+
         let sequence = self.current.sequence + 1;
         let checkpoint = checkpoint(self.incarnation, &self.segments, &self.groups, &self.writer);
         let left = self.select_rewrites()?;
@@ -242,7 +252,9 @@ impl<F: FileSystem> Log<F> {
             incarnation: self.incarnation,
             joint: Joint::Roll,
         };
-        let (spares, writer) = (&mut self.spares, &mut self.writer);
+
+        let spares = &mut self.spares;
+        let writer = &mut self.writer;
         let opened = new_segment.open(spares, writer, &checkpoint, need, &left.records);
         let ((current, offsets), left) = match opened {
             // The disk is full and nothing was written yet, so retry without the rewrites.
@@ -253,6 +265,7 @@ impl<F: FileSystem> Log<F> {
             }
             opened => (opened?, left),
         };
+
         self.segments.push(sequence, current.capacity);
         self.current = current;
         self.relocate(&left, &offsets);
@@ -277,6 +290,7 @@ impl<F: FileSystem> Log<F> {
         if !self.segments.any_free() {
             return Ok(());
         }
+
         self.make_room(0)?;
         let free = self.segments.take_free();
         let head =
@@ -284,6 +298,7 @@ impl<F: FileSystem> Log<F> {
         self.writer.put(head, &[]);
         self.flush()?;
         self.older = None;
+
         for segment in free {
             let path = self.dir.join(segment_name(segment.sequence));
             let recycled = self.spares.recycle(path, segment.size);
@@ -331,6 +346,7 @@ impl<F: FileSystem> Log<F> {
             | Kind::Refused
             | Kind::Governs => return,
         };
+
         let len = record_len(record.payload.len());
         let location = Location::new(self.current.sequence, (offset, len), holds);
         if let Some(group) = self.groups.get_mut(&record.group()) {
@@ -358,22 +374,27 @@ impl<F: FileSystem> Log<F> {
                 what: format!("{} has no log in {}", range.group, self.dir.display()),
             });
         };
+
         let mut loaded = Loaded { values: Vec::new(), trimmed: group.trimmed };
         if group.is_lost(range.from) {
             loaded.trimmed = loaded.trimmed.max(range.from);
         }
-        let (mut slot, mut bytes) = (range.from, 0);
+
+        let mut slot = range.from;
+        let mut bytes = 0;
         let mut chunk = Chunk::default();
         while slot <= range.through {
             let group = &self.groups[&range.group];
             let Some(location) = group.find(slot) else {
                 break;
             };
+
             let (_, value) = self.read(range.group, slot, location, &mut chunk)?;
             bytes += value.encoded_len();
             if bytes > range.bytes_max && !loaded.values.is_empty() {
                 break;
             }
+
             loaded.values.push(value);
             if slot == Slot::MAX {
                 break;
@@ -396,6 +417,7 @@ impl<F: FileSystem> Log<F> {
             let run = self.groups[&group].run_len(slot, location, CHUNK_LEN as u64);
             chunk.read_ahead = Some(run as usize);
         }
+
         let path = self.segment_path(location);
         let (file, salt) = self.segment(location.sequence)?;
         read_value((file, salt, &path), group, slot, location, chunk)
@@ -409,6 +431,7 @@ impl<F: FileSystem> Log<F> {
         if sequence == self.current.sequence {
             return Ok((&self.current.file, self.writer.salt));
         }
+
         let older = match self.older.take() {
             Some(older) if older.sequence == sequence => older,
             _ => {
@@ -467,6 +490,7 @@ impl<F: FileSystem> NewSegment<'_, F> {
         let head = head_len(&checkpoint);
         let least = (head + need + RESERVE).next_multiple_of(4096);
         let for_head = (HEADS_PER_SEGMENT * head).next_multiple_of(4096);
+
         if least > CAPACITY_MAX {
             return Err(StorageError::Mismatch {
                 what: format!(
@@ -474,6 +498,7 @@ impl<F: FileSystem> NewSegment<'_, F> {
                 ),
             });
         }
+
         let taken = match spares.take(least.max(for_head)) {
             // On a full disk, settle for a smaller segment, which may already exist as a spare.
             Err(error) if is_full(&error) && for_head > least => spares.take(least),
@@ -483,6 +508,7 @@ impl<F: FileSystem> NewSegment<'_, F> {
         let mut file = self.fs.open(&spare).map_err(failed("cannot open", &spare))?;
         let capacity = file.size().map_err(failed("cannot get the size of", &spare))?;
         assert!(capacity >= least, "a spare has the size it was made with");
+
         let head = SegmentHead {
             owner: self.owner,
             sequence: self.sequence,
@@ -493,9 +519,11 @@ impl<F: FileSystem> NewSegment<'_, F> {
             born_lsn: writer.end.lsn + 2 + turns + moved.len() as u64,
             capacity,
         };
+
         let offsets = fill_head(writer, &head, &checkpoint, moved);
         write_all(&mut file, &writer.buffer, 0).map_err(failed("cannot write to", &spare))?;
         sync(&mut file).map_err(failed("cannot sync", &spare))?;
+
         let path = self.dir.join(segment_name(self.sequence));
         self.fs.rename(&spare, &path).map_err(failed("cannot rename a file to", &path))?;
         self.fs.sync_dir(self.dir).map_err(failed("cannot sync", self.dir))?;
@@ -503,6 +531,7 @@ impl<F: FileSystem> NewSegment<'_, F> {
         // segment.
         writer.durable = writer.end.lsn;
         writer.buffer.clear();
+
         let current = Current { file, path, sequence: self.sequence, capacity };
         Ok((current, offsets))
     }
@@ -526,6 +555,7 @@ fn fill_head(
     writer.end.offset = SEGMENT_HEADER_LEN;
     writer.facts = 0;
     writer.put(RecordFields::of_log(Kind::Checkpoint), checkpoint);
+
     let group = writer.group();
     let put = |record: &Moved| {
         writer.turn_to(record.group());
@@ -589,6 +619,7 @@ fn read_record(
     if head.group != group.number() || head.slot != slot.number() {
         return Err(corrupt("belongs to another slot"));
     }
+
     let payload = bytes.slice(RECORD_HEADER_LEN..RECORD_HEADER_LEN + record.payload.len());
     Ok(Moved { head, payload })
 }
@@ -615,6 +646,7 @@ impl Chunk {
         if self.holds(location) {
             return Ok(());
         }
+
         // The read-ahead may hit an unreadable block that this record does not need.
         let mut bytes = read_up_to(file, location.offset(), self.read_ahead.unwrap_or(CHUNK_LEN))
             .or_else(|_| read_up_to(file, location.offset(), RECORD_HEADER_LEN))?;
@@ -624,7 +656,9 @@ impl Chunk {
             let left = file.size()?.saturating_sub(location.offset());
             bytes = read_up_to(file, location.offset(), len.min(left as usize))?;
         }
-        (self.sequence, self.offset) = (location.sequence, location.offset());
+
+        self.sequence = location.sequence;
+        self.offset = location.offset();
         self.bytes = bytes.into();
         Ok(())
     }

@@ -114,15 +114,19 @@ impl Storage for MemoryStorage {
         if let Some((by, remembered)) = log.refused {
             return Err(StorageError::Refused { by, remembered });
         }
+
         let (start, incarnation) = match log.last {
             None => (Start::First, Incarnation::first(nonce)),
             Some(last) => (Start::Again, last.following(nonce)),
         };
+
         log.generation += 1;
         log.last = Some(incarnation);
         log.lose_after = None;
+
         let recovered = log.groups.values().map(|group| group.recovered(start, incarnation));
-        let (generation, recovered) = (log.generation, recovered.collect());
+        let generation = log.generation;
+        let recovered = recovered.collect();
         drop(log);
         self.generation = generation;
         Ok(recovered)
@@ -138,6 +142,7 @@ impl Storage for MemoryStorage {
                 source: io::Error::other("injected power loss"),
             });
         }
+
         for batch in &batches {
             let origin = batch.origin();
             let ours = Owner { cluster: origin.cluster, replica: origin.replica } == log.owner
@@ -155,6 +160,7 @@ impl Storage for MemoryStorage {
                 });
             }
         }
+
         log.take(&batches, usize::MAX);
         drop(log);
         // In memory, a write is durable as soon as it is applied.
@@ -199,6 +205,7 @@ impl Storage for MemoryStorage {
         let existing: BTreeSet<_> =
             groups.iter().filter(|id| log.groups.contains_key(id)).collect();
         check_one_left(&existing.into_iter().copied().collect::<Vec<_>>(), log.groups.len())?;
+
         for group in groups {
             log.retired.insert(*group);
             log.groups.remove(group);
@@ -217,8 +224,10 @@ impl Storage for MemoryStorage {
         if total <= bytes_max {
             return Vec::new();
         }
+
         let mut sizes: Vec<_> = log.groups.iter().map(|(id, group)| (*id, group.bytes)).collect();
         sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+
         let mut groups = Vec::new();
         for (id, bytes) in sizes {
             if total <= bytes_max {

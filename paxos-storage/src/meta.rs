@@ -136,6 +136,7 @@ impl Meta {
         out.extend_from_slice(&self.newest.to_le_bytes());
         out.extend_from_slice(&last.nonce().to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
+
         for MetaGroup { format, since, membership } in self.groups.iter().map(Arc::as_ref) {
             let len = u32::try_from(membership.len()).expect("a membership is far below 4 GiB");
             out.extend_from_slice(&format.group.number().to_le_bytes());
@@ -143,6 +144,7 @@ impl Meta {
             out.extend_from_slice(&len.to_le_bytes());
             out.extend_from_slice(membership);
         }
+
         if version == EXTENDED_VERSION {
             let ranges = self.retired.ranges();
             let count = u32::try_from(ranges.len()).expect("ranges are bounded by their bytes");
@@ -152,6 +154,7 @@ impl Meta {
                 out.extend_from_slice(&range.end().number().to_le_bytes());
             }
         }
+
         let crc = crc32c::crc32c(&out);
         out.extend_from_slice(&crc.to_le_bytes());
         out
@@ -164,6 +167,7 @@ impl Meta {
             Err(MetaError::Damaged(why)) => why,
             read => return read,
         };
+
         // Earlier releases wrote a single copy.
         match Self::decode_once(second).or_else(|_| Self::decode_once(bytes)) {
             Err(MetaError::Damaged(_)) => Err(MetaError::Damaged(why)),
@@ -181,20 +185,25 @@ impl Meta {
         else {
             return Err(damaged("it is truncated"));
         };
-        let (stored, computed) = (crc.get_u32_le(), crc32c::crc32c(body));
+
+        let stored = crc.get_u32_le();
+        let computed = crc32c::crc32c(body);
         if stored != computed {
             return Err(MetaError::Damaged(format!(
                 "its checksum is {stored:08x}, computed {computed:08x}"
             )));
         }
+
         let (magic, mut rest) = body.split_at(MAGIC.len());
         if magic != MAGIC {
             return Err(damaged("it has the wrong magic number"));
         }
+
         let version = rest.get_u16_le();
         if version != VERSION && version != EXTENDED_VERSION {
             return Err(MetaError::Version(version));
         }
+
         let replica = ReplicaId::new(rest.get_u16_le());
         let boot = rest.get_u32_le();
         let cluster = ClusterId::new(rest.get_u128_le());
@@ -209,6 +218,7 @@ impl Meta {
                 .map_err(|error| MetaError::Damaged(format!("its membership: {error}")))?;
             groups.push(MetaGroup::new(Format { cluster, group, replica, membership }, since));
         }
+
         let retired =
             if version == VERSION { Some(Retired::default()) } else { take_retired(&mut rest) };
         let retired = retired
@@ -252,6 +262,7 @@ impl Meta {
         if fs.exists(&temporary)? {
             return Ok(());
         }
+
         let room = vec![0; self.encoded_len()];
         let kept = fs.create(&temporary).and_then(|mut file| write_all(&mut file, &room, 0));
         match kept {

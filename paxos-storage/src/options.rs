@@ -79,11 +79,13 @@ impl WalOptions {
                 ),
             });
         }
+
         if !(1..=SPARES_MAX).contains(&self.spares) {
             return Err(StorageError::Mismatch {
                 what: format!("spares must be 1 to {SPARES_MAX}, not {}", self.spares),
             });
         }
+
         if self.rewrite_below_percent > REWRITE_BELOW_PERCENT_MAX {
             return Err(StorageError::Mismatch {
                 what: format!(
@@ -92,11 +94,13 @@ impl WalOptions {
                 ),
             });
         }
+
         if self.compress_snapshots && !cfg!(feature = "lz4") {
             return Err(StorageError::Mismatch {
                 what: "compress_snapshots requires the feature `lz4`, which is off".into(),
             });
         }
+
         if !block_bytes_fit(self.snapshot_block_bytes) {
             return Err(StorageError::Mismatch {
                 what: format!(
@@ -106,6 +110,7 @@ impl WalOptions {
                 ),
             });
         }
+
         Ok(())
     }
 }

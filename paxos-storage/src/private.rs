@@ -42,13 +42,15 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 /// Does nothing to entries of other users, to symbolic links and to files with several hard links,
 /// or if the process may not change owners.
 pub fn inherit_owner(path: &Path) -> io::Result<()> {
-    let (parent, entry) = (parent_of(path), fs::symlink_metadata(path)?);
+    let parent = parent_of(path);
+    let entry = fs::symlink_metadata(path)?;
     let is_foreign = |path: &Path| fs::metadata(path).is_ok_and(|found| found.uid() != ROOT);
     let is_ours = entry.uid() == ROOT && !entry.is_symlink();
     let Some(name) = path.file_name().filter(|_| is_ours) else { return Ok(()) };
     if !is_foreign(parent) && !is_foreign(&parent.join(META)) {
         return Ok(());
     }
+
     // The paths above may have been swapped since, so decide again from descriptors.
     let change = || {
         let dir = File::open(parent)?;
@@ -80,6 +82,7 @@ pub(crate) fn restrict(path: &Path) -> io::Result<()> {
     if mode == private || !(entry.is_file() || entry.is_dir()) {
         return Ok(());
     }
+
     let file = open_no_follow(path);
     ignore_refusal(file.and_then(|file| file.set_permissions(Permissions::from_mode(private))))
 }

@@ -109,6 +109,7 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
         oldest: 0,
         damage: Damage::default(),
     };
+
     let sequences = sequences(fs, dir)?;
     let mut tail = reading.read_all(&sequences, meta.newest)?;
     let Reading { groups, mut segments, runs, .. } = reading;
@@ -117,6 +118,7 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
     for group in retired.into_values() {
         group.release(&mut segments);
     }
+
     tail.moved.retain(|record| groups.contains_key(&record.group()));
     Ok(Found { groups, segments, runs, tail, sequences })
 }
@@ -149,12 +151,14 @@ pub(crate) fn begin<F: FileSystem>(
         let path = dir.join(segment_name(*leftover));
         fs.remove(&path).map_err(failed("cannot remove", &path))?;
     }
+
     let spares = open_spares(fs, dir, options)?;
     if spares.is_empty() && !tail.ends_with_loss {
         // On a full disk, this frees space for the new segment. Evidence of a loss at the end must
         // stay until the new segment records it.
         cut(fs, dir, &tail)?;
     }
+
     let from = LogInit {
         fs: fs.clone(),
         dir: dir.to_owned(),
@@ -168,13 +172,16 @@ pub(crate) fn begin<F: FileSystem>(
         previous: tail.durable,
         rewrite_below_percent: options.rewrite_below_percent,
     };
+
     let (mut log, offsets) = Log::begin(from, &tail.moved)?;
     for (record, offset) in tail.moved.iter().zip(offsets) {
         log.note_moved(record, offset);
     }
+
     log.cut(tail.sequence, tail.durable.offset)?;
     log.free_segments()?;
     log.refill()?;
+
     let recovered = meta.groups.iter().map(|founded| report(&mut log, founded, incarnation));
     let recovered = recovered.collect::<Result<_, _>>()?;
     Ok((log, recovered))
@@ -210,7 +217,8 @@ fn open_spares<F: FileSystem>(
     dir: &Path,
     options: &WalOptions,
 ) -> Result<Spares<F>, StorageError> {
-    let (fs, path) = (fs.clone(), dir.to_owned());
+    let fs = fs.clone();
+    let path = dir.to_owned();
     Spares::open(fs, path, options).map_err(failed("cannot list the spare segments in", dir))
 }
 
@@ -263,6 +271,7 @@ impl<F: FileSystem> Reading<'_, F> {
             );
             return Err(corrupt(self.dir.display(), why));
         };
+
         // Segments below a gap should be leftovers from freeing, which is verified once the newest
         // segment has been read.
         let run = sequences
@@ -271,24 +280,29 @@ impl<F: FileSystem> Reading<'_, F> {
             .zip((0..=last).rev())
             .take_while(|(found, expected)| *found == expected)
             .count();
+
         let run = &sequences[sequences.len() - run..];
         let heads =
             run.iter().map(|sequence| self.read_head(*sequence)).collect::<Result<Vec<_>, _>>()?;
         // One buffer for all segments, as faulting in new memory is slower than the read.
         let mut bytes = Vec::new();
+
         for (at, head) in heads.iter().enumerate() {
             let unreadable = self.read_segment(head.sequence, &mut bytes)?;
             self.segments.push(head.sequence, bytes.len() as u64);
+
             let next = heads.get(at + 1);
             let mut records = Vec::new();
             let scan = self.scan(&bytes, head, next, &mut records)?;
             self.runs.push((*head, scan.end));
+
             if next.is_none() {
                 if run[0] > self.oldest.max(1) && self.damage.lost_fact().is_none() {
                     let missing = segment_name(run[0] - 1);
                     let why = format!("segment {missing} is missing, and the log needs it");
                     return Err(corrupt(self.dir.display(), why));
                 }
+
                 let tail = self.end_of_log(&bytes, head, &scan, &records, run[0]);
                 return match unreadable {
                     // The unreadable blocks may hold the end of the log or a lost fact.
@@ -298,6 +312,7 @@ impl<F: FileSystem> Reading<'_, F> {
                     Some(_) | None => tail,
                 };
             }
+
             // A fact lost in this segment is repeated by the next checkpoint.
             let vouched = if scan.is_damaged { Vouched::Doubtful } else { Vouched::Present };
             self.check(head, &scan, successor(&scan, next), vouched)?;
@@ -322,9 +337,11 @@ impl<F: FileSystem> Reading<'_, F> {
                 ),
             });
         }
+
         if head.sequence != sequence {
             return Err(corrupt(format!("it is segment {}", head.sequence)));
         }
+
         if head.boot > self.boot {
             return Err(corrupt(format!(
                 "incarnation {} wrote it, but META has only reached {}: META is an old copy",
@@ -381,11 +398,13 @@ impl<F: FileSystem> Reading<'_, F> {
             None => Vouched::Present,
         };
         self.check(head, scan, Successor::None, vouched)?;
+
         let rest = bytes.get(scan.end.offset as usize..).unwrap_or_default();
         let torn = (scan.ending == Ending::Open && scan.torn > 0).then(|| Torn {
             lsn: scan.end.lsn + 1,
             bytes: rest[..scan.torn.min(TORN_BYTES_MAX)].to_vec(),
         });
+
         let read = records.iter().rposition(|(_, record)| record.head.lsn <= scan.vouched);
         let after = &records[read.map_or(0, |at| at + 1)..];
         // Lost records at the end keep their numbers, so the next start detects the same loss.
@@ -393,6 +412,7 @@ impl<F: FileSystem> Reading<'_, F> {
         let ends = read.map(|at| end_of(&records[at])).into_iter().chain(lost);
         let durable = ends.max_by_key(|end| end.lsn);
         let durable = durable.expect("a header declares its checkpoint durable");
+
         let moved = after
             .iter()
             .filter(|(_, record)| is_moved(record))
@@ -401,18 +421,21 @@ impl<F: FileSystem> Reading<'_, F> {
                 payload: Bytes::copy_from_slice(record.payload),
             })
             .collect();
+
         // Rewind each group's record count, as the copies are counted again.
         for (_, record) in after.iter().rev() {
             if let Some(group) = self.groups.get_mut(&GroupId::new(record.head.group)) {
                 group.records = record.head.progress.records;
             }
         }
+
         // If the segment is truncated at a loss, the next start will not see the record after it,
         // so it cannot infer the Watermark that this start counted.
         let turned = self.damage.turned.filter(|_| scan.lost == Some(durable));
         if let Some(group) = turned.and_then(|id| self.groups.get_mut(&id)) {
             group.records = group.records.saturating_sub(1);
         }
+
         let end = scan.end.offset;
         let ends_with_loss = scan.ends_with_loss;
         Ok(Tail { first, sequence: head.sequence, durable, end, ends_with_loss, moved, torn })
@@ -450,6 +473,7 @@ fn save_torn<F: FileSystem>(
             fs.remove(&path).map_err(failed("cannot remove", &path))?;
         }
     }
+
     let path = dir.join(name);
     let saved = fs.create(&path).and_then(|mut file| {
         write_all(&mut file, &torn.bytes, 0)?;
@@ -505,6 +529,7 @@ pub(crate) fn outline(
         governs: group.governs.clone(),
         snapshot: None,
     };
+
     let locations = group.undecided().into_iter().map(|slot| {
         let chosen = group.find(slot).filter(|location| location.holds == Holds::Chosen);
         (slot, group.find_vote(slot), chosen)

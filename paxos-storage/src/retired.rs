@@ -52,6 +52,7 @@ mod tests {
         for id in [5, 3, u64::MAX, 0, 4, 7, 4, u64::MAX - 1, 1] {
             retired.insert(GroupId::new(id));
         }
+
         let ranges = vec![(0, 1), (3, 5), (7, 7), (u64::MAX - 1, u64::MAX)];
         assert_eq!(Retired::from_ranges(ranges).as_ref(), Some(&retired));
         let found: Vec<_> = (0..10).filter(|id| retired.contains(GroupId::new(*id))).collect();

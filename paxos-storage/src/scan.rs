@@ -75,12 +75,7 @@ struct Gap {
 
 impl Gap {
     /// Applies the loss of these copies to a group. A slot that already has a value loses nothing.
-    fn take_copies(
-        &self,
-        (id, above): (GroupId, Slot),
-        group: &mut Group,
-        segments: &mut Segments,
-    ) {
+    fn take_copies(&self, id: GroupId, above: Slot, group: &mut Group, segments: &mut Segments) {
         let parted = self.parted.filter(|(of, _)| *of == id).map(|(_, slot)| slot);
         let (slots, parted) = match self.only {
             Some(RecordTag { kind, slot }) => {
@@ -145,14 +140,18 @@ impl Damage {
 
     /// Resets the per-record state for a segment that starts after record `lsn`.
     fn begin_after(&mut self, lsn: u64) {
-        (self.lsn, self.home, self.parted) = (lsn, None, None);
+        self.lsn = lsn;
+        self.home = None;
+        self.parted = None;
         self.come_back();
     }
 
     /// Notes the end of a segment's initial records. The next record belongs to the checkpoint's
     /// group.
     fn come_back(&mut self) {
-        (self.group, self.turns, self.awaits_copy) = (self.home, false, false);
+        self.group = self.home;
+        self.turns = false;
+        self.awaits_copy = false;
     }
 
     /// Returns whether the group changed since the last record read, which implies a missing
@@ -175,6 +174,7 @@ impl Damage {
         self.awaits_copy = follows && head.kind.is_fact() && head.facts > self.facts;
         self.turns = head.kind == Kind::Watermark;
         self.lsn = head.lsn;
+
         if head.kind == Kind::Checkpoint {
             self.lost_fact = None;
         } else if head.facts > self.expected(head) {
@@ -224,9 +224,11 @@ impl<F: FileSystem> Reading<'_, F> {
         next: Option<&SegmentHead>,
         records: &mut Vec<(u64, Record<'b>)>,
     ) -> Result<Scan, StorageError> {
-        let (salt, successor) = (head.salt(), next.map(|next| next.previous));
+        let salt = head.salt();
+        let successor = next.map(|next| next.previous);
         let limit = successor.map_or(bytes.len(), |end| bytes.len().min(end.offset as usize));
         let bytes = &bytes[..limit];
+
         let mut scan = Scan {
             end: End { offset: SEGMENT_HEADER_LEN, ..head.previous },
             ending: Ending::Open,
@@ -236,12 +238,15 @@ impl<F: FileSystem> Reading<'_, F> {
             ends_with_loss: false,
             torn: 0,
         };
+
         self.damage.facts = 0;
         self.damage.begin_after(scan.end.lsn);
         self.damage.before = self.prefixes();
+
         let mut looked_ahead = false;
         loop {
-            let (offset, missing) = (scan.end.offset, scan.end.lsn + 1);
+            let offset = scan.end.offset;
+            let missing = scan.end.lsn + 1;
             let rest = bytes.get(offset as usize..).unwrap_or_default();
             let record = take_record(rest, salt).filter(|record| record.head.lsn == missing);
             let found = if let Some(record) = record {
@@ -256,18 +261,22 @@ impl<F: FileSystem> Reading<'_, F> {
                     None => break,
                 }
             };
+
             self.read(head, found.0, &found.1)?;
             scan.vouched = scan.vouched.max(found.1.head.synced_lsn);
             scan.end = end_of(&found);
+
             let is_seal = found.1.head.kind == Kind::Seal;
             if next.is_none() {
                 records.push(found);
             }
+
             if is_seal {
                 scan.ending = Ending::Sealed;
                 break;
             }
         }
+
         if next.is_none() {
             self.mark_silent_groups_lost(head);
         }
@@ -300,12 +309,14 @@ impl<F: FileSystem> Reading<'_, F> {
         scan: &mut Scan,
         looked_ahead: &mut bool,
     ) -> Option<(u64, Record<'b>)> {
-        let (salt, missing) = (head.salt(), scan.end.lsn + 1);
+        let salt = head.salt();
+        let missing = scan.end.lsn + 1;
         let first = find_record(rest, salt, &plausible(rest, missing));
         if first.is_some() && !*looked_ahead {
             *looked_ahead = true;
             scan.vouched = scan.vouched.max(look_ahead(rest, salt, missing).vouched);
         }
+
         if let Some((_, record)) = &first
             && missing <= scan.vouched
         {
@@ -313,6 +324,7 @@ impl<F: FileSystem> Reading<'_, F> {
             // been acknowledged, and so may everything before that record.
             scan.vouched = scan.vouched.max(record.head.lsn - 1);
         }
+
         match first {
             first if missing <= scan.vouched => self.step_over(head, successor, scan, first),
             Some((at, record)) if self.damage.misses_a_copy(missing, &record.head) => {
@@ -339,18 +351,23 @@ impl<F: FileSystem> Reading<'_, F> {
         scan: &mut Scan,
         first: Option<(usize, Record<'b>)>,
     ) -> Option<(u64, Record<'b>)> {
-        let (offset, missing) = (scan.end.offset, scan.end.lsn + 1);
+        let offset = scan.end.offset;
+        let missing = scan.end.lsn + 1;
         scan.is_damaged = true;
+
         if let Some((at, record)) = first {
-            let (through, last) = (record.head.lsn - 1, record.head.previous);
+            let through = record.head.lsn - 1;
+            let last = record.head.previous;
             let next = GroupId::new(record.head.group);
-            self.miss(head, offset, (missing, through), (last, Some(next)));
+            self.miss(head, offset, missing, through, last, Some(next));
             scan.lost = Some(End { offset, lsn: through, crc: 0, last });
             return Some((offset + at as u64, record));
         }
+
         scan.ends_with_loss = true;
         let last = successor.and_then(|end| end.last);
-        self.miss(head, offset, (missing, scan.vouched), (last, None));
+        self.miss(head, offset, missing, scan.vouched, last, None);
+
         let end = End { offset, lsn: scan.vouched, crc: 0, last };
         scan.end = successor.filter(|end| end.lsn == scan.vouched).unwrap_or(end);
         None
@@ -367,6 +384,7 @@ impl<F: FileSystem> Reading<'_, F> {
         self.track_if_retired(id);
         self.damage.count(&record.head);
         self.damage.group = Some(id);
+
         // A checkpoint reports on all groups in its payload, as of before its first copy.
         if record.head.kind == Kind::Checkpoint {
             self.damage.home = Some(id);
@@ -374,9 +392,11 @@ impl<F: FileSystem> Reading<'_, F> {
             self.observe(id, record.head.progress, 1);
             self.damage.settle();
         }
+
         if record.head.lsn == head.born_lsn {
             self.damage.come_back();
         }
+
         let is_copy = head.joint == Joint::Roll && record.head.lsn <= head.born_lsn;
         let vote =
             (is_copy && record.head.kind == Kind::Accepted).then(|| Slot::new(record.head.slot));
@@ -385,6 +405,7 @@ impl<F: FileSystem> Reading<'_, F> {
             group.is_some_and(|group| *slot > group.committed && group.find(*slot).is_none())
         };
         self.damage.parted = vote.filter(is_new).map(|slot| (id, slot));
+
         if self.take(head.sequence, offset, record).is_none() {
             let path = self.path(head.sequence);
             return Err(corrupt(
@@ -401,16 +422,19 @@ impl<F: FileSystem> Reading<'_, F> {
         &mut self,
         head: &SegmentHead,
         offset: u64,
-        (from, through): (u64, u64),
-        (last, next): (Option<RecordTag>, Option<GroupId>),
+        from: u64,
+        through: u64,
+        last: Option<RecordTag>,
+        next: Option<GroupId>,
     ) {
         let born = head.born_lsn;
         if from <= born && born < through {
-            self.miss(head, offset, (from, born), (None, None));
+            self.miss(head, offset, from, born, None, None);
             self.damage.come_back();
-            self.miss(head, offset, (born + 1, through), (last, next));
+            self.miss(head, offset, born + 1, through, last, next);
             return;
         }
+
         let home = self.damage.home.filter(|_| through == born);
         let next = home.or(next);
         // Zero if the next record has the expected number but lies further on.
@@ -419,13 +443,15 @@ impl<F: FileSystem> Reading<'_, F> {
         let copies = count.min(u64::from(self.damage.awaits_copy));
         let known = copies + (count - copies).min(u64::from(self.damage.turned_to(next)));
         self.damage.turned = self.damage.group.filter(|_| known > copies && home.is_none());
+
         if let Some(group) = self.damage.group.and_then(|id| self.groups.get_mut(&id)) {
             group.records = group.records.saturating_add(known);
         }
+
         self.damage.missing = self.damage.missing.saturating_add(count - known);
         let from = (from + copies).max(head.first_lsn() + CHECKPOINTS);
         if known < count && from <= through {
-            let gap = self.gap(head, offset, (from, through), (last, next));
+            let gap = self.gap(head, offset, from, through, last, next);
             self.damage.gaps.push(gap);
         }
     }
@@ -435,10 +461,13 @@ impl<F: FileSystem> Reading<'_, F> {
         &self,
         head: &SegmentHead,
         offset: u64,
-        (from, through): (u64, u64),
-        (last, next): (Option<RecordTag>, Option<GroupId>),
+        from: u64,
+        through: u64,
+        last: Option<RecordTag>,
+        next: Option<GroupId>,
     ) -> Gap {
-        let (is_single, is_roll) = (from == through, head.joint == Joint::Roll);
+        let is_single = from == through;
+        let is_roll = head.joint == Joint::Roll;
         let is_moved = from <= head.born_lsn && !is_roll;
         let mut silent = if is_moved { self.damage.before.clone() } else { self.prefixes() };
         // A single record belongs to the same group as its neighbours, unless a Watermark lies
@@ -447,6 +476,7 @@ impl<F: FileSystem> Reading<'_, F> {
         if let Some(group) = group.filter(|_| is_single) {
             silent.retain(|id, _| *id == group);
         }
+
         Gap {
             location: Location::new(head.sequence, (offset, 0), Holds::Lost),
             through,
@@ -464,23 +494,27 @@ impl<F: FileSystem> Reading<'_, F> {
         let Some(group) = self.groups.get_mut(&id) else {
             return;
         };
+
         let lost = progress.records.saturating_sub(group.records);
         group.records = progress.records.saturating_add(own);
         self.damage.missing = self.damage.missing.saturating_sub(lost);
+
         if self.damage.gaps.is_empty() {
             return;
         }
+
         group.observe(progress, &mut self.segments);
         let mut records = Vec::new();
         for gap in &mut self.damage.gaps {
             match gap.silent.remove(&id) {
                 Some(above) if lost > 0 && gap.are_copies => {
-                    gap.take_copies((id, above), group, &mut self.segments);
+                    gap.take_copies(id, above, group, &mut self.segments);
                 }
                 Some(above) if lost > 0 => records.push((gap.location, gap.only, above)),
                 Some(_) | None => {}
             }
         }
+
         match records[..] {
             [(location, Some(RecordTag { kind: Kind::Accepted | Kind::Chosen, slot }), _)] => {
                 let slot = Slot::new(slot);
@@ -505,14 +539,16 @@ impl<F: FileSystem> Reading<'_, F> {
         if missing == 0 {
             return;
         }
+
         for gap in core::mem::take(&mut self.damage.gaps) {
             if gap.through > head.born_lsn && !gap.silent.is_empty() {
                 self.damage.lost_fact.get_or_insert(gap.through);
             }
+
             for (id, above) in &gap.silent {
                 let Some(group) = self.groups.get_mut(id) else { continue };
                 if gap.are_copies {
-                    gap.take_copies((*id, *above), group, &mut self.segments);
+                    gap.take_copies(*id, *above, group, &mut self.segments);
                 } else {
                     let top = group.progress().top;
                     group.lose(above.next(), top, gap.location, &mut self.segments);
@@ -541,6 +577,7 @@ impl<F: FileSystem> Reading<'_, F> {
                     let group = self.groups.get_mut(&state.group)?;
                     group.restore(state, &mut self.segments);
                 }
+
                 let group = self.groups.get_mut(&GroupId::new(head.group))?;
                 group.records = head.progress.records.saturating_add(1);
                 self.damage.gaps.clear();
@@ -556,6 +593,7 @@ impl<F: FileSystem> Reading<'_, F> {
             | Kind::Governs
             | Kind::Refused => {}
         }
+
         let group = self.groups.get_mut(&GroupId::new(head.group))?;
         let slot = Slot::new(head.slot);
         match head.kind {

@@ -67,7 +67,8 @@ impl SharedLog {
     pub fn new(storage: impl Storage + 'static) -> Self {
         let blocking = storage.blocking();
         let shared = Inner { storage: Box::new(storage), recovered: None };
-        let (queue, free) = (Mutex::default(), Condvar::new());
+        let queue = Mutex::default();
+        let free = Condvar::new();
         Self { state: Arc::new(SharedState { shared: Mutex::new(shared), queue, free, blocking }) }
     }
 
@@ -143,9 +144,11 @@ impl SharedState {
         if queue.state == State::Failed {
             return Err(StorageError::Poisoned);
         }
+
         let own = queue.next;
         queue.next += 1;
         queue.waiting.push((own, batches));
+
         let mut queue = self
             .free
             .wait_while(queue, |queue| {
@@ -158,15 +161,18 @@ impl SharedState {
         if queue.state == State::Failed {
             return Err(StorageError::Poisoned);
         }
+
         queue.state = State::Writing;
         let calls = core::mem::take(&mut queue.waiting);
         drop(queue);
+
         let mut turn = WriteGuard { state: self, ended: false };
         let lengths: Vec<_> = calls.iter().map(|(call, batches)| (*call, batches.len())).collect();
         let mut shared = self.shared()?;
         let proofs = shared.storage.persist(calls.into_iter().flat_map(|(_, b)| b).collect())?;
         let room = shared.storage.room();
         drop(shared);
+
         let mut proofs = proofs.into_iter();
         let written = lengths
             .into_iter()
@@ -207,6 +213,7 @@ impl Storage for GroupLog {
             let by_group = recovered.into_iter().map(|found| (found.format.group, found));
             shared.recovered = Some(by_group.collect());
         }
+
         self.room = shared.storage.room();
         let found = shared.recovered.as_mut().and_then(|found| found.remove(&self.group));
         let found = found.ok_or_else(|| StorageError::Mismatch {

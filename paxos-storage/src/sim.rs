@@ -249,6 +249,7 @@ impl SimFs {
         let Some(inode) = disk.names.get(path.as_ref().as_os_str()) else {
             return;
         };
+
         let file = &mut disk.inodes[*inode];
         for contents in [&mut file.cache, &mut file.durable] {
             let contents = Arc::make_mut(contents);
@@ -269,6 +270,7 @@ impl SimFs {
         });
         disk.names.insert(path.into(), inode);
         disk.durable_names.insert(path.into(), inode);
+
         let bytes = Arc::new(bytes);
         let cache = Arc::clone(&bytes);
         disk.inodes[inode] = Inode { cache, durable: bytes, ..Inode::default() };

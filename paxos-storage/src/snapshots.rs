@@ -97,6 +97,7 @@ impl<F: FileSystem> Snapshots<F> {
         let groups = inventories
             .into_iter()
             .map(|(group, inventory)| (group, GroupSnapshots::of(inventory)));
+
         let mut kept = StoreState {
             fs: setup.fs,
             dir,
@@ -112,6 +113,7 @@ impl<F: FileSystem> Snapshots<F> {
             ready: false,
             _lock: setup.lock,
         };
+
         kept.set_damaged_aside()?;
         kept.sweep(retired)?;
         Ok(Self { kept: Arc::new(Mutex::new(kept)) })
@@ -132,11 +134,13 @@ impl<F: FileSystem> Snapshots<F> {
             files.extend(note::names(*group));
             kept.groups.remove(group);
         }
+
         kept.suspects.retain(|file, group| {
             let is_retired = group.is_some_and(|group| !kept.groups.contains_key(&group));
             files.extend(is_retired.then(|| file.clone()));
             !is_retired
         });
+
         if !files.is_empty() {
             kept.removal.add(&kept.fs, &kept.dir, files);
         }
@@ -161,8 +165,11 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         let kept = &mut *self.kept();
         kept.group_state(group)?.making = None;
         kept.make_ready()?;
-        let (number, turn) = (kept.number(), kept.turn(group));
+
+        let number = kept.number();
+        let turn = kept.turn(group);
         kept.group_state(group)?.making = Some((turn, number));
+
         let created = kept.create(Name::Image(number));
         let file = kept.forget_on_error(turn, created)?;
         let blocks = Blocks::new(kept.owner, group, number, kept.block_bytes);
@@ -177,11 +184,14 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         let same = own.receiving.take().filter(|(_, manifest)| manifest.meta == *meta);
         own.receiving = same.map(|(_, manifest)| (turn, manifest));
         kept.make_ready()?;
+
         let begun = kept.resume_receiving(meta, turn);
         let (manifest, file) = kept.forget_on_error(turn, begun)?;
         let compress = kept.compress;
         drop(kept);
-        let (number, block_bytes) = (manifest.number, manifest.block_bytes);
+
+        let number = manifest.number;
+        let block_bytes = manifest.block_bytes;
         let blocks = Blocks::new(manifest.owner, meta.group, number, block_bytes);
         let blocks = blocks.compressed(compress);
         let kept = Arc::clone(&self.kept);
@@ -240,9 +250,10 @@ fn open_image<F: FileSystem>(
 ) -> Result<Box<dyn SnapshotReader>, StorageError> {
     let path = dir.join(Name::Image(manifest.number).to_string());
     let file = fs.open(&path).map_err(failed("cannot open", &path))?;
-    let (group, number) = (manifest.meta.group, manifest.number);
+    let group = manifest.meta.group;
+    let number = manifest.number;
     let blocks = Blocks::new(manifest.owner, group, number, manifest.block_bytes);
-    Ok(Box::new(Reader::new((file, path), blocks, &manifest.meta)))
+    Ok(Box::new(Reader::new(file, path, blocks, &manifest.meta)))
 }
 
 /// Identifies a writer, so that a superseded one can be rejected.
@@ -380,7 +391,9 @@ impl<F: FileSystem> StoreState<F> {
         let manifest = if let Some((_, manifest)) = receiving {
             manifest.clone()
         } else {
-            let (owner, number, block_bytes) = (self.owner, self.number(), self.block_bytes);
+            let owner = self.owner;
+            let number = self.number();
+            let block_bytes = self.block_bytes;
             let manifest = Manifest { owner, number, block_bytes, meta: meta.clone() };
             self.group_state(meta.group)?.receiving = Some((turn, manifest.clone()));
             self.create(Name::Image(number))?;
@@ -388,6 +401,7 @@ impl<F: FileSystem> StoreState<F> {
             manifest
         };
         self.sync_manifest(&manifest, State::Receiving)?;
+
         let file = self.open(Name::Image(manifest.number))?;
         Ok((manifest, file))
     }
@@ -402,6 +416,7 @@ impl<F: FileSystem> StoreState<F> {
                 ),
             });
         };
+
         let (mut file, path) = self.open(manifest.name(state))?;
         write_all(&mut file, &bytes, 0).map_err(failed("cannot write", &path))?;
         sync(&mut file).map_err(failed("cannot sync", &path))?;
@@ -419,11 +434,13 @@ impl<F: FileSystem> StoreState<F> {
             let what = format!("an image of {} was finished for {}", turn.group, meta.group);
             return Err(StorageError::Mismatch { what });
         }
+
         let own = self.group_state(meta.group)?;
         let making = own.making.filter(|(making, _)| *making == turn);
         let (manifest, state) = match (making, &own.receiving) {
             (Some((_, number)), _) => {
-                let (owner, block_bytes) = (self.owner, self.block_bytes);
+                let owner = self.owner;
+                let block_bytes = self.block_bytes;
                 let manifest = Manifest { owner, number, block_bytes, meta: meta.clone() };
                 self.suspect(meta.group, manifest.name(State::Making));
                 drop(self.create(manifest.name(State::Making))?);
@@ -434,8 +451,9 @@ impl<F: FileSystem> StoreState<F> {
             (None, None) => unreachable!("the caller checked that the writer is current"),
         };
         self.suspect(meta.group, manifest.name(State::Finished));
-        let (from, to) =
-            (self.path(manifest.name(state)), self.path(manifest.name(State::Finished)));
+
+        let from = self.path(manifest.name(state));
+        let to = self.path(manifest.name(State::Finished));
         self.fs.rename(&from, &to).map_err(failed("cannot rename a file to", &to))?;
         self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))?;
         self.take_finished(manifest);
@@ -444,7 +462,8 @@ impl<F: FileSystem> StoreState<F> {
 
     /// Registers a durable snapshot and drops the images it makes obsolete.
     fn take_finished(&mut self, manifest: Manifest) {
-        let (slot, number) = (manifest.meta.slot, manifest.number);
+        let slot = manifest.meta.slot;
+        let number = manifest.number;
         if let Ok(group_state) = self.group_state(manifest.meta.group) {
             group_state.finished.retain(|older| older.meta.slot != slot);
             group_state.finished.push(manifest);
@@ -453,6 +472,7 @@ impl<F: FileSystem> StoreState<F> {
             group_state.receiving =
                 group_state.receiving.take().filter(|(_, other)| other.meta.slot > slot);
         }
+
         // The snapshot is already durable. A failed cleanup is retried later.
         let _ = self.clear();
     }
@@ -493,9 +513,11 @@ impl<F: FileSystem> StoreState<F> {
             let surplus = group_state.damaged.len().saturating_sub(1);
             group_state.damaged.drain(..surplus);
         }
+
         for at in self.groups.values().flat_map(|group_state| &group_state.damaged) {
             let name = |state| self.path(Name::Manifest { state, at: *at });
-            let (from, to) = (name(State::Finished), name(State::Damaged));
+            let from = name(State::Finished);
+            let to = name(State::Damaged);
             if self.fs.exists(&from).map_err(failed("cannot access", &from))? {
                 self.fs.rename(&from, &to).map_err(failed("cannot rename a file to", &to))?;
             }

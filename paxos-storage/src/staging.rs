@@ -58,6 +58,7 @@ impl StagedDir {
             let _lock = lock(&finished)?;
             move_up(&finished, dir)?;
         }
+
         check_vacant(dir)?;
         let inside = dir.is_dir();
         let staging = if inside { dir.join(UNFINISHED) } else { sibling(dir)? };
@@ -65,12 +66,14 @@ impl StagedDir {
             let _lock = lock(&staging)?;
             fs::remove_dir_all(&staging)?;
         }
+
         private::create_dir(&staging)?;
         let staged = Self { target: dir.to_owned(), lock: lock(&staging)?, staging, inside };
         // Another process may have committed since the first check.
         if finished.exists() {
             return Err(busy());
         }
+
         check_vacant(dir)?;
         Ok(staged)
     }
@@ -87,6 +90,7 @@ impl StagedDir {
             fs::rename(&self.staging, &self.target)?;
             return sync_dir(parent_of(&self.target));
         }
+
         let finished = self.target.join(FINISHED);
         fs::rename(&self.staging, &finished)?;
         sync_dir(&self.target)?;
@@ -129,6 +133,7 @@ fn move_up(finished: &Path, dir: &Path) -> io::Result<()> {
         }
         fs::rename(finished.join(name), to)?;
     }
+
     sync_dir(dir)?;
     fs::remove_dir(finished)?;
     sync_dir(dir)

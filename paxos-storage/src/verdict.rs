@@ -103,6 +103,7 @@ mod tests {
             (E::Open, S::Disagrees, V::Doubtful, "corrupt"),
             (E::Open, S::Disagrees, V::Missing, "corrupt"),
         ];
+
         let mut seen = Vec::new();
         for ending in [E::Sealed, E::Open] {
             for successor in [S::None, S::Follows, S::TakesOver, S::Disagrees] {

@@ -172,6 +172,7 @@ impl<F: FileSystem> Wal<F> {
         if !fs.exists(dir).map_err(failed("cannot access", dir))? {
             return Err(StorageError::NotFormatted { path: dir.to_owned() });
         }
+
         let lock = lock(&fs, dir)?;
         let Some(meta) = read_meta(&fs, dir)? else {
             return Err(StorageError::NotFormatted { path: dir.to_owned() });
@@ -189,6 +190,7 @@ impl<F: FileSystem> Wal<F> {
         let dir = dir.as_ref();
         options.check()?;
         make_dir(&fs, dir)?;
+
         let lock = lock(&fs, dir)?;
         match read_meta(&fs, dir)? {
             Some(meta) => Self::with_meta(fs, dir, lock, meta, format, options),
@@ -230,15 +232,18 @@ impl<F: FileSystem> Wal<F> {
             matches!(self.phase, Phase::Opened),
             "groups are added before a storage is recovered"
         );
+
         if self.meta.groups.iter().any(|founded| founded.format.group == format.group)
             || self.meta.owner() != (Owner { cluster: format.cluster, replica: format.replica })
         {
             return check_format(&self.dir, &self.meta, format);
         }
+
         check_new(core::slice::from_ref(format), self.meta.owner(), &self.meta.retired, |_| false)?;
         let since = self.meta.last.map_or(0, Incarnation::boot).saturating_add(1);
         let mut meta = self.meta.clone();
         meta.groups.push(MetaGroup::new(format.clone(), since));
+
         // Adding a group this way never changes the format version.
         if meta.is_extended() != self.meta.is_extended() || meta.encoded_len() > LEN_MAX {
             let groups = self.meta.groups.len();
@@ -250,6 +255,7 @@ impl<F: FileSystem> Wal<F> {
                 ),
             });
         }
+
         meta.write(&self.fs, &self.dir).map_err(failed("cannot write META in", &self.dir))?;
         self.meta = meta;
         self.reserve_meta_space()
@@ -271,14 +277,17 @@ impl<F: FileSystem> Wal<F> {
             }
         }
         check_orphaned_log(&fs, dir)?;
+
         // An interrupted attempt may have created the directory without this fsync.
         match sync_name(&fs, dir) {
             // The parent of a volume may be inaccessible or read-only.
             Err(StorageError::Io { source, .. }) if is_off_limits(source.kind()) => {}
             synced => synced?,
         }
+
         fs.create_dir(&log_dir).map_err(failed("cannot create", &log_dir))?;
         clear_first_attempt(&fs, dir, &log_dir)?;
+
         let meta = Meta::formatted(format);
         replay::found(&fs, &log_dir, &meta)?;
         fs.sync_dir(dir).map_err(failed("cannot sync", dir))?;
@@ -294,10 +303,12 @@ impl<F: FileSystem> Wal<F> {
         let log_dir = self.dir.join(LOG_DIR);
         // A crashed process may have left directory entries that are not durable yet.
         self.fs.sync_dir(&log_dir).map_err(failed("cannot sync", &log_dir))?;
+
         let snapshots_dir = self.dir.join(SNAPSHOTS_DIR);
         for dir in [&log_dir, &snapshots_dir] {
             self.fs.make_private(dir).map_err(failed("cannot restrict access to", dir))?;
         }
+
         let found = replay::read(&self.fs, &log_dir, &self.meta)?;
         let inventory = snapshots::read(&self.fs, &snapshots_dir, &self.meta, &found.trimmed())?;
         let incarnation = match self.meta.last {
@@ -309,17 +320,21 @@ impl<F: FileSystem> Wal<F> {
             }
             Some(last) => last.following(nonce),
         };
+
         self.meta.last = Some(incarnation);
         self.meta.newest = found.newest();
         self.meta.write(&self.fs, &self.dir).map_err(failed("cannot write META in", &self.dir))?;
         // Reserve before a new segment takes the remaining space.
         self.reserve_meta_space()?;
+
         let (log, mut recovered) =
             replay::begin(&self.fs, &log_dir, &self.meta, incarnation, found, &self.options)?;
         self.require_segment(log.newest())?;
+
         for group in &mut recovered {
             group.snapshot = inventory[&group.format.group].newest().cloned();
         }
+
         let setup = StoreSetup {
             fs: self.fs.for_snapshots(),
             root: self.dir.clone(),
@@ -328,6 +343,7 @@ impl<F: FileSystem> Wal<F> {
             compress: self.options.compress_snapshots,
             lock: Arc::clone(&self.lock),
         };
+
         let snapshots = Snapshots::begin(setup, inventory, &self.meta.retired)?;
         let log = Box::new(log);
         Ok((Phase::Running { _permit: self.fs.permit_waiting(), log, snapshots }, recovered))
@@ -341,6 +357,7 @@ impl<F: FileSystem> Wal<F> {
         if newest == self.meta.newest {
             return Ok(());
         }
+
         let meta = Meta { newest, ..self.meta.clone() };
         match meta.write(&self.fs, &self.dir) {
             Ok(()) => self.meta = meta,
@@ -379,6 +396,7 @@ impl<F: FileSystem> Storage for Wal<F> {
             Phase::Running { .. } => panic!("a storage is recovered once"),
             Phase::Poisoned => return Err(StorageError::Poisoned),
         }
+
         let begun = self.begin_incarnation(nonce);
         let (phase, recovered) = self.poison(begun)?;
         self.phase = phase;
@@ -461,10 +479,12 @@ fn make_dir<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageError> {
     if fs.exists(dir).map_err(failed("cannot access", dir))? {
         return Ok(());
     }
+
     // Create missing parents durably too.
     if let Some(parent) = dir.parent().filter(|parent| parent.file_name().is_some()) {
         make_dir(fs, parent)?;
     }
+
     fs.create_dir(dir).map_err(failed("cannot create", dir))?;
     sync_name(fs, dir)
 }
@@ -516,6 +536,7 @@ fn check_orphaned_log<F: FileSystem>(fs: &F, dir: &Path) -> Result<(), StorageEr
     if !fs.exists(&log_dir).map_err(failed("cannot access", &log_dir))? {
         return Ok(());
     }
+
     match replay::sequences(fs, &log_dir)?.last() {
         Some(newest) if *newest > 1 => {
             let why = format!("it is missing, and there is a log in {}", log_dir.display());
@@ -534,6 +555,7 @@ pub(crate) fn read_meta<F: FileSystem>(fs: &F, dir: &Path) -> Result<Option<Meta
         }
         MetaError::Damaged(why) => corrupt(dir.join(META).display(), why),
     })?;
+
     if meta.is_none() {
         check_orphaned_log(fs, dir)?;
     }
@@ -576,10 +598,13 @@ fn check_format(dir: &Path, meta: &Meta, format: &Format) -> Result<(), StorageE
     if owner == meta.owner() && meta.retired.contains(format.group) {
         return Ok(());
     }
+
     let founded = meta.groups.iter().find(|founded| founded.format.group == format.group);
     let found = founded.map_or(meta.format(), |founded| &founded.format);
-    let (made_for, named) = (ids_of(&found.membership), ids_of(&format.membership));
+    let made_for = ids_of(&found.membership);
+    let named = ids_of(&format.membership);
     let whose = |format: &Format| (format.cluster, format.group, format.replica);
+
     if whose(found) != whose(format) {
         return Err(StorageError::Mismatch {
             what: format!(
@@ -595,6 +620,7 @@ fn check_format(dir: &Path, meta: &Meta, format: &Format) -> Result<(), StorageE
             ),
         });
     }
+
     if made_for != named {
         return Err(StorageError::Mismatch {
             what: format!(

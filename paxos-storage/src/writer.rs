@@ -51,7 +51,9 @@ impl Writer {
         let mut others: BTreeMap<_, _> =
             groups.iter().map(|(id, group)| (*id, group.progress())).collect();
         let (group, progress) = others.pop_first().expect("a log is that of a group");
-        let (buffer, salt, facts) = (Vec::new(), 0, 0);
+        let buffer = Vec::new();
+        let salt = 0;
+        let facts = 0;
         Self { buffer, salt, boot, end, durable: end.lsn, facts, group, progress, others }
     }
 
@@ -128,6 +130,7 @@ impl Writer {
             previous: self.end.last,
             boot,
         };
+
         let offset = self.end.offset;
         let crc = put_record(&mut self.buffer, self.salt, &head, payload);
         self.progress.records = self.progress.records.saturating_add(1);
@@ -155,6 +158,7 @@ impl Writer {
             slot: slot.number(),
             ..RecordFields::of_log(kind)
         };
+
         match write {
             Write::Promised(ballot) => {
                 self.put(

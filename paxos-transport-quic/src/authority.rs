@@ -111,10 +111,12 @@ impl Authority {
             let name = ServerName::try_from(name);
             name.is_ok_and(|name| certificate.verify_is_valid_for_subject_name(&name).is_ok())
         };
+
         let mut ids = members.keys().copied();
         if !self.accepts_hosts || names.iter().any(|name| name.ends_with(REPLICA_DOMAIN)) {
             return ids.find(|id| is_for(&Self::name_of(self.cluster, *id)));
         }
+
         // `is_for` alone would also match a wildcard.
         let has_host = |host: &String| {
             names.contains(host) || (host.parse::<IpAddr>().is_ok() && is_for(host))

@@ -71,11 +71,13 @@ pub(crate) fn reachable(address: &str, replica: ReplicaId, members: &Addresses) 
     {
         return address.to_owned();
     }
+
     let peers = members.iter().filter(|(id, _)| **id != replica);
     let mut peers = peers.flat_map(|(_, addresses)| addresses).peekable();
     if peers.peek().is_some() && peers.all(|peer| resolves_to_loopback(peer)) {
         return address.to_owned();
     }
+
     tracing::info!(%replica, address, "own host name resolves to loopback; listening on all interfaces");
     all_interfaces
 }
@@ -100,7 +102,9 @@ pub(crate) fn each<S>(
     let mut addresses: Vec<SocketAddr> = name.to_socket_addrs().map_err(unresolved)?.collect();
     addresses.sort_unstable();
     addresses.dedup();
-    let (mut bound, mut skipped) = (Vec::new(), Vec::new());
+
+    let mut bound = Vec::new();
+    let mut skipped = Vec::new();
     for address in addresses {
         match bind(address) {
             Ok(socket) => bound.push(socket),
@@ -115,9 +119,11 @@ pub(crate) fn each<S>(
             Err(error) => skipped.push(failure(address, error)),
         }
     }
+
     if bound.is_empty() && !skipped.is_empty() {
         return Err(skipped.remove(0));
     }
+
     for error in skipped {
         tracing::warn!(name, %error, "skipping one of the name's addresses");
     }

@@ -35,10 +35,12 @@ pub(crate) fn welcome(
     let Some(link) = slot.as_mut().filter(|link| link.incarnation == hello.incarnation) else {
         return Err(Close::ours(Code::NotLinked, "no link to this incarnation of the peer"));
     };
+
     // Checked under the lock, so that either this or a concurrent membership change sees the other.
     if !is_of(shared, peer, connection) {
         return Err(Close::ours(Code::Key, "its key was removed from the membership"));
     }
+
     if let Some(old) = link.bulk_in.replace(connection.clone()) {
         old.close(Code::Superseded, "superseded by another connection");
     }
@@ -78,6 +80,7 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64)
                 continue;
             }
         };
+
         let (connection, mut stream) = match open.take() {
             Some((connection, stream)) if connection.close_reason().is_none() => {
                 (connection, stream)
@@ -120,6 +123,7 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64)
                 tokio::time::sleep(backoff.next()).await;
             },
         };
+
         match write(&shared, &mut stream, taken).await {
             Ok(()) => {
                 backoff.reset();

@@ -169,6 +169,7 @@ impl ConnectorState {
             let link = dial::first_that_answers(roster, to, dial).await?;
             return Ok(Box::new(link));
         }
+
         let connection =
             dial::reach(identity, roster, limits, endpoints, send_errors, to, Purpose::Client)
                 .await?;
@@ -220,7 +221,8 @@ impl Stream {
 
     fn close_with(&mut self, code: Code, reason: &str) {
         let Some(mut send) = self.send.take() else { return };
-        let (connection, guard) = (self.connection.clone(), self.guard.take());
+        let connection = self.connection.clone();
+        let guard = self.guard.take();
         let reason = reason.to_owned();
         let closing = async move {
             if send.finish().is_ok() {
@@ -229,6 +231,7 @@ impl Stream {
             connection.close(code.number(), reason.as_bytes());
             drop(guard);
         };
+
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(closing)),
             // Without a runtime, the connection closes without a reason.
@@ -263,6 +266,7 @@ impl ClientLink for Stream {
         if self.ending.is_some() {
             return self.poll_ending(cx);
         }
+
         match self.receive.poll_read(cx, into) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Ok(0)) => self.poll_ending(cx),
@@ -278,6 +282,7 @@ impl ClientLink for Stream {
         let Some(send) = &mut self.send else {
             return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
         };
+
         match Pin::new(send).poll_write(cx, bytes) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Ok(count)) => Poll::Ready(Ok(count)),

@@ -83,6 +83,7 @@ impl Close {
             let ended = error.kind() == io::ErrorKind::UnexpectedEof;
             return Self::lost(if ended { GONE.into() } else { error.to_string() });
         };
+
         if let TlsError::AlertReceived(alert) = tls {
             let code = CRYPTO_ERRORS.start + u64::from(u8::from(*alert));
             let (code, text) = crypto(code, tls.to_string());
@@ -156,6 +157,7 @@ fn crypto(code: u64, text: String) -> (Option<Code>, String) {
     let Some(alert) = CRYPTO_ERRORS.contains(&code).then(|| code - CRYPTO_ERRORS.start) else {
         return (None, text);
     };
+
     match alert {
         ALERT_HANDSHAKE_FAILURE => (Some(Code::Key), NO_COMMON_PROOF.into()),
         ALERT_CERTIFICATE_UNKNOWN => (Some(Code::Key), pin_text(&text)),

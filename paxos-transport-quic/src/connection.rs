@@ -231,6 +231,7 @@ impl RecvStream {
                         | ReadError::ZeroRttRejected),
                     ) => return Err(Close::ours(Code::Protocol, error.to_string())),
                 };
+
                 for chunk in &mut chunks[..count] {
                     // Taken out, so that the packet buffer is freed promptly.
                     let chunk = core::mem::take(chunk);

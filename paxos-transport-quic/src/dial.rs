@@ -62,6 +62,7 @@ impl Backoff {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
+
         let spread = (self.last * 3).saturating_sub(self.shortest);
         let part = (self.random >> 40) as u32;
         self.last = self.shortest + spread / (1 << 12) * (part >> 12);
@@ -235,6 +236,7 @@ pub(crate) async fn connect_to(
             "no socket of this address family: listen on IPv6, or give the peer an IPv4 address"
         })
     })?;
+
     let send_error = send_errors.next(remote);
     let connecting = endpoint
         .connect_with(config, remote, SERVER_NAME)
@@ -264,6 +266,7 @@ mod tests {
         let pauses: Vec<_> = (0..10_000).map(|_| (one.next(), other.next())).collect();
         assert!(pauses.iter().all(|(pause, _)| (shortest..=longest).contains(pause)));
         assert!(pauses.iter().any(|(pause, _)| *pause == longest), "it grows");
+
         // Two peers must not keep retrying in lockstep.
         let equal = pauses.iter().filter(|(one, other)| one == other && *one < longest).count();
         assert!(equal < 500, "{equal} of 10,000 are equal");

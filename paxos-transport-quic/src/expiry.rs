@@ -64,7 +64,8 @@ impl Identity {
 }
 
 async fn watch(identity: Identity, owner: String) {
-    let (mut logged, mut logged_at) = (None, 0);
+    let mut logged = None;
+    let mut logged_at = 0;
     loop {
         let mut pause = CHECK_SECONDS;
         if let Some(validity) = identity.validity() {
@@ -73,7 +74,8 @@ async fn watch(identity: Identity, owner: String) {
             let repeat = state != State::Valid && now.abs_diff(logged_at) >= REPEAT_SECONDS;
             if logged != Some((validity, state)) || repeat {
                 log(&owner, state, &timestamp(validity.not_after));
-                (logged, logged_at) = (Some((validity, state)), now);
+                logged = Some((validity, state));
+                logged_at = now;
             }
             pause = pause.min(lasts);
         }

@@ -76,6 +76,7 @@ impl Assembler {
                     self.group.extend_from_slice(now);
                     *missing -= count;
                     rest = after;
+
                     if *missing == 0 {
                         self.ends.push((*channel, self.group.len()));
                         self.state = State::START;
@@ -91,6 +92,7 @@ impl Assembler {
                     buffer.extend_from_slice(now);
                     *missing -= count;
                     rest = after;
+
                     if *missing == 0 {
                         let whole = (*channel, core::mem::take(buffer).into());
                         self.frames.push_back(whole);
@@ -138,6 +140,7 @@ impl Assembler {
         let Some(&(_, end)) = self.ends.last() else {
             return;
         };
+
         let shared = Bytes::copy_from_slice(&self.group[..end]);
         let mut start = 0;
         for (channel, end) in self.ends.drain(..) {

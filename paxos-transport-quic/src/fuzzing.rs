@@ -36,6 +36,7 @@ fn handshake(data: &[u8], greeting: Greeting) {
         return;
     };
     assert_eq!(wire::prelude(lane), *first, "a lane has one prelude");
+
     let Some((header, rest)) = rest.split_first_chunk::<HEADER_LEN>() else {
         return;
     };
@@ -43,6 +44,7 @@ fn handshake(data: &[u8], greeting: Greeting) {
         return;
     };
     assert!(len <= wire::HELLO_BYTES_MAX, "the length of a Hello is limited");
+
     let other = match greeting {
         Greeting::Hello => Greeting::Ack,
         Greeting::Ack => Greeting::Hello,
@@ -52,13 +54,16 @@ fn handshake(data: &[u8], greeting: Greeting) {
         Err(WireError::Hello),
         "Hello and Ack are distinct"
     );
+
     let Some(body) = rest.get(..len) else {
         return;
     };
+
     let hello = Hello::decode(body).expect("a body of an accepted length is read");
     let encoded = hello.encode(greeting);
     let again = Hello::decode(&encoded[HEADER_LEN..]);
     assert_eq!(again, Ok(hello), "a Hello round-trips");
+
     // The last eight bytes need not round-trip: two hold the oldest version, which is zero if it
     // equals the newest, and six are reserved.
     let fields = encoded.len() - HEADER_LEN - 8;
@@ -72,6 +77,7 @@ fn stream(input: &mut Input<'_>) {
     let expected = reading(data, frame_max);
     let whole = assembled([data], frame_max);
     assert_eq!(whole, expected, "in one piece");
+
     let pieces = data.chunks(step);
     assert_eq!(assembled(pieces, frame_max), expected, "in pieces of {step}");
     let (front, back) = data.split_at(step.min(data.len()));
@@ -103,9 +109,11 @@ fn reading(mut rest: &[u8], frame_max: u32) -> (Frames, Option<WireError>) {
             Err(error) => return (frames, Some(error)),
         };
         assert!(header.len <= frame_max, "an oversized frame is refused");
+
         let Some((body, after)) = after.split_at_checked(header.len as usize) else {
             break;
         };
+
         if let Some(channel) = header.channel {
             let again = wire::parse_header(wire::header(header.len, channel), frame_max);
             assert_eq!(again, Ok(header), "a header round-trips");
@@ -121,15 +129,18 @@ fn close(data: &[u8]) {
     let Some((bytes, reason)) = data.split_first_chunk::<4>() else {
         return;
     };
-    let (number, reason) =
-        (VarInt::from_u32(u32::from_le_bytes(*bytes)), Bytes::copy_from_slice(reason));
+
+    let number = VarInt::from_u32(u32::from_le_bytes(*bytes));
+    let reason = Bytes::copy_from_slice(reason);
     if let Some(code) = Code::parse(number) {
         assert_eq!(code.number(), number, "a code has one number");
     }
+
     let closed = |error_code| {
         let reason = reason.clone();
         ConnectionError::ConnectionClosed(ConnectionClose { error_code, frame_type: None, reason })
     };
+
     let of_program = ApplicationClose { error_code: number, reason: reason.clone() };
     for error in [
         ConnectionError::ApplicationClosed(of_program),
@@ -154,6 +165,7 @@ pub fn seeds() -> Seeds {
         cluster: ClusterId::new(0xc1),
         incarnation: Incarnation::new(4, 9),
     };
+
     let greet = |form: u8, lane, greeting| {
         [&[form][..], &wire::prelude(lane), &hello.encode(greeting)].concat()
     };
@@ -164,10 +176,12 @@ pub fn seeds() -> Seeds {
         stream.extend_from_slice(header);
         stream.extend_from_slice(&vec![b'x'; len]);
     };
+
     let lens = [(Channel::Core, 5), (Channel::Host, 1100), (Channel::Snapshot, 0)];
     for (channel, len) in lens {
         put(&wire::header(len, channel), len as usize);
     }
+
     put(&[3, 0, 0, 0, 0x7f, 1, 1, 0], 3);
     put(&wire::header(9, Channel::Core), 4);
     [

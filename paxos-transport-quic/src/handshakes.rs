@@ -54,6 +54,7 @@ impl Handshakes {
         if all >= self.max || own >= self.half() {
             return None;
         }
+
         taken.insert(from, own + 1);
         Some(Handshake { limiter: Arc::clone(self), from })
     }
@@ -71,6 +72,7 @@ impl Handshakes {
             let _ = incoming.retry();
             return None;
         }
+
         let remote = incoming.remote_address();
         let Some(handshake) = self.begin(remote) else {
             incoming.ignore();
@@ -115,9 +117,11 @@ mod tests {
         let greedy = [from("10.0.0.1"), from("10.0.0.1")];
         assert!(greedy.iter().all(Option::is_some) && limiter.are_scarce());
         assert!(from("10.0.0.1").is_none() && from("::ffff:10.0.0.1").is_none());
+
         let others = [from("2001:db8::1"), from("2001:db8::2")];
         assert!(others.iter().all(Option::is_some));
         assert!(from("10.0.0.2").is_none(), "there are no more than four");
+
         drop(greedy);
         assert!(from("2001:db8::3").is_none() && from("2001:db8:1::1").is_some());
         drop(others);

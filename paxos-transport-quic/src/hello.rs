@@ -34,7 +34,8 @@ pub(crate) async fn answer(
     remote: SocketAddr,
     connecting: impl Future<Output = Result<Option<Connection>, Close>>,
 ) {
-    let (limit, remote) = (shared.limits.handshake_timeout, unmapped(remote));
+    let limit = shared.limits.handshake_timeout;
+    let remote = unmapped(remote);
     let connection = match timeout(limit, connecting).await {
         Ok(Ok(Some(connection))) => connection,
         Ok(Ok(None)) => return,
@@ -49,11 +50,13 @@ pub(crate) async fn answer(
             return;
         }
     };
+
     let left = connection.key().and_then(|pin| shared.roster.farewell(&pin));
     if let Some((former, words)) = left {
         dismiss(&shared, &connection, former, &words).await;
         return;
     }
+
     let mut known = None;
     let greeted = match timeout(limit, handshake_incoming(&shared, &connection, &mut known)).await {
         Ok(greeted) => greeted,
@@ -84,11 +87,13 @@ async fn dismiss(shared: &Shared, connection: &Connection, former: ReplicaId, wo
         // The former member stops on reading the notice, which closes the connection.
         Err::<(), Close>(connection.closed().await)
     };
+
     if connection.purpose() == Purpose::Main
         && let Ok(_place) = shared.dismissals.try_acquire()
     {
         let _told = timeout(shared.limits.handshake_timeout, told).await;
     }
+
     let close = Close::ours(Code::Removed, format!("{former} was removed from the membership"));
     connection.close(Code::Removed, &close.text);
     tracing::debug!(%former, "not linked: removed from the membership");
@@ -107,17 +112,20 @@ async fn handshake_incoming(
         let text = format!("it dialled {sought}, but this is {}", shared.replica);
         return Err(Close::ours(Code::Replica, text));
     }
+
     let purpose = connection.purpose();
     let (lane, mut receive) = accept_lane(connection).await?;
     let expected = if purpose == Purpose::Bulk { Lane::Bulk } else { Lane::Control };
     if lane != expected {
         return Err(Close::ours(Code::Protocol, "the first stream has the wrong lane"));
     }
+
     let hello = read_hello(&mut receive, Greeting::Hello).await?;
     // Without TLS, the id in Hello is taken on trust.
     let owner = known.unwrap_or(hello.replica);
     *known = shared.roster.current().contains(owner).then_some(owner);
     shared.check(&hello, owner)?;
+
     let peer = shared
         .peer(owner)
         .ok_or_else(|| Close::ours(Code::Key, format!("{owner} is not a member")))?;
@@ -125,13 +133,16 @@ async fn handshake_incoming(
     if purpose == Purpose::Bulk {
         let gate = bulk::welcome(shared, &peer, &hello, connection)?;
         let _ack = open_lane(connection, Lane::Bulk, &ack).await?;
-        let (shared, connection) = (Arc::clone(shared), connection.clone());
+        let shared = Arc::clone(shared);
+        let connection = connection.clone();
         tokio::spawn(receive_lane(shared, peer, connection, receive, Lane::Bulk, gate));
         return Ok(());
     }
+
     if owner < shared.replica {
         let _ = timeout(shared.limits.initial_rtt * 3, peer.dialled()).await;
     }
+
     let pin = proven.map(|(_, pin)| pin);
     let candidate = Candidate { connection: connection.clone(), hello, pin, dialled_by: owner };
     let installed = shared.install(&peer, candidate)?;
@@ -154,8 +165,10 @@ pub(crate) async fn handshake_outgoing(
     if lane != Lane::Control {
         return Err(Close::ours(Code::Protocol, "the first stream has the wrong lane"));
     }
+
     let hello = read_hello(&mut receive, Greeting::Ack).await?;
     shared.check(&hello, peer.id)?;
+
     let log = open_lane(connection, Lane::Log, &[]).await?;
     let candidate =
         Candidate { connection: connection.clone(), hello, pin, dialled_by: shared.replica };
@@ -170,6 +183,7 @@ pub(crate) async fn handshake_outgoing(
         }
         Err(close) => return Err(close),
     };
+
     let streams = Streams { control, log, receive };
     run(shared, peer, connection, installed, streams);
     Ok(())
@@ -184,12 +198,16 @@ fn linger(
     gate: &Arc<Gate>,
 ) {
     let receive = |stream, lane| {
-        let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
+        let shared = Arc::clone(shared);
+        let peer = Arc::clone(peer);
         receive_lane(shared, peer, connection.clone(), stream, lane, Arc::clone(gate))
     };
     tokio::spawn(receive(control, Lane::Control));
-    let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
-    let (accepting, gate) = (connection.clone(), Arc::clone(gate));
+
+    let shared = Arc::clone(shared);
+    let peer = Arc::clone(peer);
+    let accepting = connection.clone();
+    let gate = Arc::clone(gate);
     tokio::spawn(async move {
         if let Ok((Lane::Log, stream)) = accept_lane(&accepting).await {
             receive_lane(shared, peer, accepting, stream, Lane::Log, gate).await;
@@ -215,9 +233,11 @@ fn run(
 ) {
     let number = installed.connection_number;
     for (lane, stream) in [(Lane::Control, streams.control), (Lane::Log, streams.log)] {
-        let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
+        let shared = Arc::clone(shared);
+        let peer = Arc::clone(peer);
         tokio::spawn(send_lane(shared, peer, stream, lane, number));
     }
+
     tokio::spawn(receive_lane(
         Arc::clone(shared),
         Arc::clone(peer),
@@ -226,6 +246,7 @@ fn run(
         Lane::Control,
         Arc::clone(&installed.gate),
     ));
+
     if let Some(link_number) = installed.new_link {
         let task = tokio::spawn(bulk::send(Arc::clone(shared), Arc::clone(peer), link_number));
         let handle = task.abort_handle();
@@ -234,7 +255,9 @@ fn run(
             Some(_) | None => handle.abort(),
         }
     }
-    let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
+
+    let shared = Arc::clone(shared);
+    let peer = Arc::clone(peer);
     let connection = connection.clone();
     tokio::spawn(async move {
         let close = watch(&shared, &peer, &connection, installed.gate).await;
@@ -253,13 +276,15 @@ async fn watch(
 ) -> Close {
     let close = match accept_lane(connection).await {
         Ok((Lane::Log, stream)) => {
-            let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
+            let shared = Arc::clone(shared);
+            let peer = Arc::clone(peer);
             receive_lane(shared, peer, connection.clone(), stream, Lane::Log, gate).await;
             connection.closed().await
         }
         Ok(_) => Close::ours(Code::Protocol, "a stream has the wrong lane"),
         Err(close) => close,
     };
+
     let code = close.code.unwrap_or(Code::Protocol);
     connection.close(code, &close.text);
     close

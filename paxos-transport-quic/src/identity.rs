@@ -93,16 +93,20 @@ impl Identity {
             }
             Err(error) => return Err(io_error("open key file", path, error)),
         };
+
         let metadata = file.metadata().map_err(failed("inspect key file"))?;
         if metadata.is_dir() {
             return Err(io_error("read key file", path, io::ErrorKind::IsADirectory.into()));
         }
+
         refuse_exposed(path, &metadata)?;
         let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed("read key file"))?;
+
         if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(IdentityError::TooLarge { path: path.into() });
         }
+
         let malformed = |source| IdentityError::Malformed { path: path.into(), source };
         Self::parse(&pem_text::from_bytes(&bytes), malformed)
     }
@@ -115,6 +119,7 @@ impl Identity {
             Err(IdentityError::Missing { .. }) => {}
             other => return other,
         }
+
         let identity = Self::generate()?;
         match identity.create(path) {
             Ok(()) => Ok(identity),
@@ -159,6 +164,7 @@ impl Identity {
             None => refused("the certificates are not for this key".into()),
         })?;
         chain[..=own].rotate_right(1);
+
         let certified = Arc::new(CertifiedKey::new(chain, Arc::clone(&proof.certified.key)));
         Ok(Self(Arc::new(RwLock::new(KeyMaterial { certified, is_issued: true, ..proof }))))
     }
@@ -214,7 +220,8 @@ impl Identity {
         })?;
         let public = public_key_of(&certificate).expect("a certificate made here parses");
         let shown = |bytes| Arc::new(CertifiedKey::new(vec![bytes], Arc::clone(&signing)));
-        let (certified, raw) = (shown(certificate), shown(public.to_vec().into()));
+        let certified = shown(certificate);
+        let raw = shown(public.to_vec().into());
         let proof = KeyMaterial { key: Arc::new(key), certified, raw, pin, is_issued: false };
         Ok(Self(Arc::new(RwLock::new(proof))))
     }
@@ -224,6 +231,7 @@ impl Identity {
         let mut name = path.as_os_str().to_owned();
         // Named after the new key: a process id repeats at every start of a container.
         name.push(format!(".new-{}", fingerprint(&self.pin())));
+
         let beside = PathBuf::from(name);
         let failed = |what| move |source| io_error(what, path, source);
         let written = write_private(&beside, self.proof().key.serialize_pem().as_bytes())
@@ -232,6 +240,7 @@ impl Identity {
         let removed =
             fs::remove_file(&beside).map_err(failed("remove the temporary copy of key file"));
         written.and(removed)?;
+
         let directory = match path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),

@@ -144,6 +144,7 @@ impl Inbox {
         // An empty frame costs memory as well.
         let bytes = frames.iter().map(|(_, bytes)| bytes.len() + 64).sum();
         credit.used.fetch_add(bytes, Ordering::AcqRel);
+
         let frames = Frames { from, rest: frames, bytes, credit: Arc::clone(credit) };
         let mut state = self.lock();
         let open = !gate.0.load(Ordering::Relaxed);
@@ -195,6 +196,7 @@ impl Outlet {
                 }
                 self.current = None;
             }
+
             match self.taken.pop_front() {
                 Some(Item::Event(event)) => return Poll::Ready(Some(event)),
                 Some(Item::Frames(frames)) => {
@@ -203,6 +205,7 @@ impl Outlet {
                 }
                 None => {}
             }
+
             let mut state = self.inbox.lock();
             if state.items.is_empty() {
                 if state.stopped {
@@ -214,6 +217,7 @@ impl Outlet {
                 }
                 return Poll::Pending;
             }
+
             core::mem::swap(&mut state.items, &mut self.taken);
             state.refusals = 0;
         }
@@ -230,13 +234,16 @@ mod tests {
     fn frames_are_rejected_after_link_down() {
         let inbox = Arc::new(Inbox::default());
         let mut outlet = Outlet::new(Arc::clone(&inbox));
-        let (gate, credit) = (Gate::default(), Credit::new(100));
+        let gate = Gate::default();
+        let credit = Credit::new(100);
         let peer = ReplicaId::new(2);
         let frames = || VecDeque::from([(Channel::Core, Bytes::from_static(b"frame"))]);
         assert!(inbox.push_frames(&gate, peer, frames(), &credit));
+
         let down = TransportEvent::Down { peer, reason: "the link fell".to_owned() };
         inbox.push_events(Some(&gate), [down]);
         assert!(!inbox.push_frames(&gate, peer, frames(), &credit));
+
         let mut next = || outlet.poll(&mut Context::from_waker(Waker::noop()));
         assert!(matches!(next(), Poll::Ready(Some(TransportEvent::Frame { .. }))));
         assert!(matches!(next(), Poll::Ready(Some(TransportEvent::Down { .. }))));

@@ -67,10 +67,13 @@ pub(crate) async fn write(
     stream: &mut SendStream,
     taken: Taken,
 ) -> Result<(), Close> {
-    let (count, bytes) = (taken.frames, taken.bytes);
+    let count = taken.frames;
+    let bytes = taken.bytes;
     stream.write(taken.into_chunks()).await?;
+
     let counts = &shared.counts;
     counts.frames_sent.fetch_add(count as u64, Ordering::Relaxed);
+
     let bytes = bytes - count * HEADER_LEN;
     counts.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
     Ok(())
@@ -135,14 +138,17 @@ async fn receive(
         if !stream.read(&mut assembler).await? {
             return Ok(());
         }
+
         let frames = assembler.take();
         if frames.is_empty() {
             continue;
         }
+
         let bytes: usize = frames.iter().map(|(_, bytes)| bytes.len()).sum();
         let counts = &shared.counts;
         counts.frames_received.fetch_add(frames.len() as u64, Ordering::Relaxed);
         counts.bytes_received.fetch_add(bytes as u64, Ordering::Relaxed);
+
         if !shared.inbox.push_frames(gate, peer.id, frames, credit) {
             return Ok(());
         }

@@ -65,11 +65,13 @@ impl Listeners {
             Self { endpoints: Vec::new(), sockets, send_errors, tcp: Vec::new(), first: None };
         let members = roster.current();
         let mut tcp = spec.tcp;
+
         let names = |has_socket: bool| match members.addresses(replica) {
             _ if has_socket || !names.is_empty() => Ok(members.listen_addresses(replica, &names)),
             [] => Err(QuicError::NoAddress),
             own => Ok(members.listen_addresses(replica, &own[..1])),
         };
+
         for carrier in carriers {
             let first = match carrier {
                 Carrier::Quic => {

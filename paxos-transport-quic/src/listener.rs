@@ -223,7 +223,8 @@ impl Shared {
 
     /// Logs a failed handshake. Certificate problems are warnings, at a limited rate.
     fn log_failure(&self, remote: SocketAddr, close: &Close) {
-        let (remote, reason) = (bind::unmapped(remote), &close.text);
+        let remote = bind::unmapped(remote);
+        let reason = &close.text;
         let mut warned = self.warned.lock().expect("no holder of this lock panics");
         let is_due = warned.is_none_or(|at| at.elapsed() >= self.limits.refused_interval);
         if close.is_about_certificate() && is_due {
@@ -247,43 +248,54 @@ impl QuicListener {
     /// alive.
     pub fn new(options: ListenOptions) -> Result<Self, QuicError> {
         let ListenOptions { replica, membership, identity, clients, listen, sockets, .. } = options;
-        let (connections_max, limits) = (options.connections_max, options.limits);
+        let connections_max = options.connections_max;
+        let limits = options.limits;
         limits.check()?;
+
         let members = Roster::new(&membership, options.authority.as_ref());
         let members = members.map_err(QuicError::Roster)?;
         members.check_own(replica, &identity)?;
         refuse_members(&members, &clients)?;
+
         if connections_max == 0 {
             return Err(QuicError::Limits { rule: "connections_max must be above zero" });
         }
+
         let runtime = Handle::try_current().map_err(|_| QuicError::NoRuntime)?;
         let closable = Sockets::new(SendErrors::new().runtime());
         let mut sockets = sockets;
         for name in &members.listen_addresses(replica, &listen) {
             sockets.extend(bind::udp(name)?);
         }
+
         let endpoints = sockets
             .into_iter()
             .map(|socket| endpoint::endpoint(socket, &limits, Some(closable.runtime())))
             .collect::<Result<Vec<_>, _>>()?;
+
         let clients = SharedClients::new(clients);
         let mut listeners = Vec::new();
         for name in &members.listen_addresses(replica, &options.listen_tcp) {
             listeners.extend(tcp::client::Acceptor::open(name, &identity, &clients, &limits)?);
         }
+
         let address = endpoints.first().and_then(|endpoint| endpoint.local_addr().ok());
         let address =
             address.or_else(|| listeners.first().and_then(tcp::client::Acceptor::local_addr));
         if address.is_none() {
             return Err(QuicError::NoAddress);
         }
+
         let trust = Trust::Clients(clients.clone());
         let crypto = tls::server_config(&identity, trust, &[tls::ALPN_CLIENT]);
         let server =
             endpoint::server_config(crypto.map_err(QuicError::tls)?, &limits, Purpose::Client);
         let (sender, links) = mpsc::channel(BACKLOG);
         let connections = (Arc::new(Semaphore::new(connections_max)), connections_max);
-        let (numbers, live, warned) = (AtomicU64::new(0), Mutex::default(), Mutex::default());
+        let numbers = AtomicU64::new(0);
+
+        let live = Mutex::default();
+        let warned = Mutex::default();
         let shared =
             Arc::new(Shared { clients, members, limits, endpoints, numbers, live, warned });
         let context = AcceptContext {
@@ -291,6 +303,7 @@ impl QuicListener {
             connections: Arc::clone(&connections.0),
             links: sender,
         };
+
         let mut acceptors = Vec::new();
         for endpoint in &shared.endpoints {
             endpoint.set_server_config(Some(server.clone()));
@@ -299,6 +312,7 @@ impl QuicListener {
         for acceptor in listeners {
             acceptors.push(tokio::spawn(accept_tcp(context.clone(), acceptor)));
         }
+
         let watch = |_| ExpiryWatch::start(&identity, format!("client listener of {replica}"));
         Ok(Self {
             shared,
@@ -337,12 +351,14 @@ impl ListenerHandle {
     pub fn set_clients(&self, clients: ClientKeys) -> Result<(), QuicError> {
         refuse_members(&self.shared.members, &clients)?;
         self.shared.clients.replace(clients);
+
         let mut live = self.shared.live.lock().expect("no holder of this lock panics");
         let all = core::mem::take(&mut *live).into_iter();
         let (stay, go): (BTreeMap<_, _>, BTreeMap<_, _>) =
             all.partition(|(_, (client, _))| self.shared.clients.recheck(client).is_ok());
         *live = stay;
         drop(live);
+
         for (_, line) in go.into_values() {
             line.cut();
         }
@@ -356,21 +372,26 @@ impl ClientListener for QuicListener {
     }
 
     fn release(&mut self) -> Released {
-        let (sockets, acceptors) = (self.sockets.take(), core::mem::take(&mut self.acceptors));
+        let sockets = self.sockets.take();
+        let acceptors = core::mem::take(&mut self.acceptors);
         acceptors.iter().for_each(JoinHandle::abort);
         self.links.close();
         while self.links.try_recv().is_ok() {}
-        let (shared, (connections, count)) = (Arc::clone(&self.shared), self.connections.clone());
+
+        let shared = Arc::clone(&self.shared);
+        let (connections, count) = self.connections.clone();
         let closing = self.runtime.spawn(async move {
             for task in acceptors {
                 // An acceptor holds its TCP listener until the abort takes effect.
                 let _ = task.await;
             }
+
             let all = connections.acquire_many(u32::try_from(count).unwrap_or(u32::MAX));
             drop(timeout(LINKS_TIMEOUT, all).await);
             for endpoint in &shared.endpoints {
                 endpoint.close(Code::Shutdown.number(), b"the node has stopped");
             }
+
             let idle = async {
                 for endpoint in &shared.endpoints {
                     endpoint.wait_idle().await;
@@ -379,6 +400,7 @@ impl ClientListener for QuicListener {
             let _ = timeout(DRAIN_TIMEOUT, idle).await;
             drop(sockets);
         });
+
         // A task that its runtime cancelled has closed the sockets too.
         Box::pin(async move { drop(closing.await) })
     }
@@ -389,6 +411,7 @@ impl Drop for QuicListener {
         for task in self.acceptors.drain(..) {
             task.abort();
         }
+
         // Accepted links stay open until their holders drop them.
         if let Some(sockets) = self.sockets.take() {
             sockets.keep_open();
@@ -438,6 +461,7 @@ async fn accept(context: AcceptContext, endpoint: Endpoint) {
             incoming.refuse();
             continue;
         };
+
         let context = context.clone();
         tokio::spawn(async move {
             let welcomed = welcome(&context.shared, incoming, connection).await;
@@ -458,6 +482,7 @@ async fn accept_tcp(context: AcceptContext, acceptor: tcp::client::Acceptor) {
             tracing::debug!(%remote, "too many handshakes or connections");
             continue;
         };
+
         let context = context.clone();
         tokio::spawn(async move {
             let limits = &context.shared.limits;
@@ -469,6 +494,7 @@ async fn accept_tcp(context: AcceptContext, acceptor: tcp::client::Acceptor) {
                 };
                 authenticated.welcome(admit).await
             };
+
             let late = |_| Close::ours(Code::Timeout, "handshake timed out");
             let welcomed = timeout(limits.handshake_timeout, welcoming).await;
             let welcomed = welcomed.map_err(late).and_then(core::convert::identity);
@@ -491,6 +517,7 @@ async fn welcome(
         connection.close(code.number(), close.text.as_bytes());
         close
     };
+
     let client = Credentials::of(connection::certificates_of(&connection).as_deref());
     let client = client.map_err(refused)?;
     let opened = timeout(limit, connection.accept_bi()).await;

@@ -180,6 +180,7 @@ impl Peer {
                         "the existing connection takes precedence",
                     ));
                 }
+
                 Ok(at_once)
             }
         }
@@ -200,6 +201,7 @@ impl Peer {
         let incarnation = candidate.hello.incarnation;
         self.frame_max
             .store(limits.frame_bytes_max.min(candidate.hello.frame_max), Ordering::Relaxed);
+
         let mut link = Link {
             connection_number,
             number: connection_number,
@@ -213,6 +215,7 @@ impl Peer {
             bulk_to: None,
             installed: Instant::now(),
         };
+
         let old = slot.take();
         let mut events = Vec::with_capacity(2);
         let mut closing = None;
@@ -235,21 +238,26 @@ impl Peer {
                     closing = Some(self.end(old, Code::Superseded, &reason));
                     events.push(self.down(reason));
                 }
+
                 self.queue(Lane::Bulk).open(link.number);
                 events.push(TransportEvent::Up { peer: self.id, incarnation });
             }
         }
+
         // Open the queues first, so that the host can send as soon as it sees `Up`.
         for lane in [Lane::Control, Lane::Log] {
             self.queue(lane).open(connection_number);
         }
+
         inbox.push_events(closing.as_deref(), events);
         tracing::debug!(peer = %self.id, %incarnation, same_link, "connection installed");
+
         let installed = Installed {
             connection_number,
             gate: Arc::clone(&link.gate),
             new_link: (!same_link).then_some(link.number),
         };
+
         *slot = Some(link);
         self.linked.send_replace(true);
         Ok(installed)
@@ -311,6 +319,7 @@ impl Peer {
                 tracing::debug!(peer = %self.id, ?lane, lost, "queued frames dropped");
             }
         }
+
         link.connection.close(code, text);
         if let Some(bulk) = link.bulk_in {
             bulk.close(code, text);

@@ -40,6 +40,7 @@ pub(crate) fn parse(text: &str) -> Result<KeyPair, String> {
     if block.label.starts_with("OPENSSH") {
         return Err("the key is in OpenSSH format; convert it to PKCS#8".into());
     }
+
     let der = block.decode()?;
     // Some tools write the wrong label, so every encoding is tried.
     let encodings = [
@@ -79,6 +80,7 @@ fn explain_absence(text: &str) -> String {
     let mut labels: Vec<_> =
         pem_text::blocks(text).map(|block| block.label.escape_debug().to_string()).collect();
     labels.dedup();
+
     let found = if labels.is_empty() {
         "it is not PEM (convert DER or PKCS#12 with openssl)".to_owned()
     } else {

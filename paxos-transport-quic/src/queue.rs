@@ -140,10 +140,12 @@ impl LaneQueue {
         if self.owner == 0 {
             return Pushed::refused(Sent::Down);
         }
+
         let len = frame.len();
         if len > frame_max {
             return Pushed::refused(Sent::TooLarge);
         }
+
         let cost = len + HEADER_LEN;
         let place = frame
             .key
@@ -158,15 +160,18 @@ impl LaneQueue {
                 self.refused = true;
                 return Pushed::refused(Sent::Full);
             }
+
             self.bytes = bytes;
             *old = Item::One(frame);
             let dropped = self.shrink_to(self.bytes_max);
             return Pushed { sent: Sent::Queued, dropped, coalesced: true };
         }
+
         let fits = |queue: &Self| {
             queue.frames == 0
                 || (queue.bytes + cost <= queue.bytes_max && queue.frames < queue.frames_max)
         };
+
         let mut dropped = 0;
         if !fits(self) {
             if self.overflow == Overflow::RefuseNewest {
@@ -178,10 +183,12 @@ impl LaneQueue {
                 dropped += 1;
             }
         }
+
         if let Some(key) = frame.key {
             let number = self.first + self.items.len() as u64;
             self.number_by_key.insert(key, number);
         }
+
         self.frames += 1;
         self.bytes += cost;
         if frame.key.is_none() && self.overflow == Overflow::RefuseNewest && len < GATHER_BELOW {
@@ -189,6 +196,7 @@ impl LaneQueue {
         } else {
             self.items.push_back(Item::One(frame));
         }
+
         self.wake();
         Pushed { sent: Sent::Queued, dropped, coalesced: false }
     }
@@ -201,6 +209,7 @@ impl LaneQueue {
             }
             last => matches!(last, Some(Item::Packed(..))),
         };
+
         // After a full buffer, another full one is likely. Otherwise allocate only what is needed.
         let mut bytes = Vec::with_capacity(if full { PACKED_BYTES } else { cost });
         append(&mut bytes, frame);
@@ -218,6 +227,7 @@ impl LaneQueue {
         if self.owner != owner {
             return Poll::Ready(None);
         }
+
         let mut taken = Taken::default();
         while taken.bytes < bytes {
             let Some(item) = self.pop() else { break };
@@ -226,10 +236,12 @@ impl LaneQueue {
             taken.bytes += bytes;
             taken.items.push(item);
         }
+
         if taken.frames == 0 {
             self.waiter = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         let half_empty = self.bytes <= self.bytes_max / 2 && self.frames <= self.frames_max / 2;
         if self.refused && half_empty {
             self.refused = false;
@@ -253,6 +265,7 @@ impl LaneQueue {
         if let Item::One(Frame { key: Some(key), .. }) = &item {
             self.number_by_key.remove(key);
         }
+
         self.first += 1;
         let (frames, bytes) = item.size();
         self.frames -= frames;
@@ -289,6 +302,7 @@ impl Taken {
                 }
             };
             gathered.extend_from_slice(&header_of(&frame));
+
             for chunk in frame.chunks {
                 if chunk.len() < GATHER_BELOW {
                     gathered.extend_from_slice(&chunk);
@@ -297,6 +311,7 @@ impl Taken {
                 }
             }
         }
+
         chunks.push(gathered.freeze());
         chunks.retain(|chunk| !chunk.is_empty());
         chunks
@@ -319,14 +334,17 @@ mod tests {
             channel: Channel::Core,
             chunks: vec![Bytes::from(vec![byte; 8])],
         };
+
         queue.open(1);
         assert_eq!(queue.push(frame(1), 100).sent, Sent::Queued);
         assert_eq!(queue.close(), 1);
         assert_eq!(queue.push(frame(2), 100).sent, Sent::Down);
         queue.open(2);
+
         let cx = &mut Context::from_waker(Waker::noop());
         assert!(queue.poll_take(2, 1000, cx).is_pending());
         assert_eq!(queue.push(frame(3), 100).sent, Sent::Queued);
+
         let Poll::Ready(Some(taken)) = queue.poll_take(2, 1000, cx) else {
             panic!("there is a frame");
         };
@@ -338,12 +356,14 @@ mod tests {
     fn packing_and_coalescing_preserve_order_and_count() {
         let mut queue = LaneQueue::new(Overflow::RefuseNewest, 1 << 20, 3000);
         queue.open(1);
+
         let frame = |number: u16, len: usize, key: Option<u64>| {
             let mut bytes = vec![0; len];
             bytes[..2].copy_from_slice(&number.to_le_bytes());
             let chunks = vec![Bytes::from(bytes)];
             Frame { lane: Lane::Log, key: key.map(CoalesceKey), channel: Channel::Core, chunks }
         };
+
         let lens = [2, 100, 1500, 3000, 40];
         let mut expected = Vec::new();
         for number in 0..1000_u16 {
@@ -352,10 +372,14 @@ mod tests {
             assert_eq!(queue.push(frame(number, len, key), 4000).sent, Sent::Queued);
             expected.push((number, len));
         }
+
         // Replace the first keyed frame that follows packed ones.
         assert!(queue.push(frame(5000, 50, Some(7)), 4000).coalesced);
         expected[7] = (5000, 50);
-        let (cx, mut frames, mut sent) = (&mut Context::from_waker(Waker::noop()), 0, Vec::new());
+
+        let cx = &mut Context::from_waker(Waker::noop());
+        let mut frames = 0;
+        let mut sent = Vec::new();
         while let Poll::Ready(Some(taken)) = queue.poll_take(1, 10_000, cx) {
             frames += taken.frames;
             let bytes = taken.bytes;
@@ -363,6 +387,7 @@ mod tests {
             assert_eq!(chunks.len(), bytes);
             sent.extend(chunks);
         }
+
         assert_eq!((frames, queue.frames, queue.bytes), (1000, 0, 0));
         let mut rest = &sent[..];
         for (number, len) in expected {

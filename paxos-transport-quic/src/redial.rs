@@ -36,20 +36,24 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
                 // A peer that announced its shutdown is expected to be away for a while.
                 failures = Failures(Some(Instant::now()));
             }
+
             peer.set_dialling(true);
             let attempted = attempt(&shared, &peer).await;
             peer.set_dialling(false);
+
             match attempted {
                 Ok(()) => continue,
                 Err(close) => {
                     shared.refused(Some(peer.id), &close);
                     failures.log(&close, |reason| {
-                        let (replica, peer) = (shared.replica, peer.id);
+                        let replica = shared.replica;
+                        let peer = peer.id;
                         tracing::warn!(%replica, %peer, reason, "peer not reached");
                     });
                 }
             }
         }
+
         let pause = backoff.next();
         let _ = timeout(pause, linked.wait_for(|linked| *linked)).await;
     }

@@ -13,7 +13,9 @@ pub(crate) async fn lookup(name: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = name.parse() {
         return Ok(vec![address]);
     }
-    let (name, (sender, result)) = (name.to_owned(), oneshot::channel());
+
+    let name = name.to_owned();
+    let (sender, result) = oneshot::channel();
     std::thread::Builder::new().name("paxos-resolve".to_owned()).spawn(move || {
         // The caller may have given up.
         let _ = sender.send(name.to_socket_addrs().map(Iterator::collect));

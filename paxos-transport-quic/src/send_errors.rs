@@ -92,7 +92,8 @@ struct Socket {
 
 impl Socket {
     fn report(&self, remote: SocketAddr, error: &io::Error) {
-        let (local, remote) = (self.local, unmapped(remote));
+        let local = self.local;
+        let remote = unmapped(remote);
         // The send fails only if no task is dialling, and then the error is not needed.
         let _ =
             self.errors.0.send((remote, format!("this machine cannot send from {local}: {error}")));
@@ -178,6 +179,7 @@ impl UdpPoller for Poller {
             *writable = None;
             return Poll::Ready(Ok(()));
         }
+
         let waiting = writable.get_or_insert_with(|| {
             let socket = Arc::clone(socket);
             Box::pin(async move { socket.io.writable().await })

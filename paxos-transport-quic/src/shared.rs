@@ -176,12 +176,14 @@ impl Shared {
             );
             return refuse(Code::Version, text);
         }
+
         if hello.cluster != self.cluster {
             return refuse(
                 Code::Cluster,
                 format!("cluster {} does not match cluster {}", hello.cluster, self.cluster),
             );
         }
+
         if hello.replica != owner {
             return refuse(
                 Code::Replica,
@@ -216,11 +218,13 @@ impl Shared {
         if let Some(reason) = candidate.connection.close_reason() {
             return Err(reason);
         }
+
         let number = || self.numbers.fetch_add(1, Ordering::Relaxed) + 1;
         let installed = peer.install(candidate, &self.limits, &self.inbox, number)?;
         if installed.new_link.is_some() {
             self.counts.links_up.fetch_add(1, Ordering::Relaxed);
         }
+
         // Checked after the link is visible, so that either this or a concurrent membership change
         // sees the other.
         let known =
@@ -230,6 +234,7 @@ impl Shared {
             peer.lost(installed.connection_number, &close, &self.inbox);
             return Err(close);
         }
+
         Ok(installed)
     }
 
@@ -263,11 +268,13 @@ impl Shared {
             return;
         };
         self.counts.handshakes_refused.fetch_add(1, Ordering::Relaxed);
+
         let kind = Reported { peer, code, by_peer: close.by_peer };
         let now = Instant::now();
         if self.is_part_of_replacement(peer, close, now) {
             return tracing::debug!(reason = %close.text, "a member is being replaced");
         }
+
         {
             let mut reported = self.reported.lock().expect("no holder of this lock panics");
             let due = reported
@@ -278,6 +285,7 @@ impl Shared {
             }
             reported.insert(kind, now);
         }
+
         let what = match code {
             Code::Cluster => "wrong cluster",
             Code::Replica => "wrong replica id",
@@ -294,6 +302,7 @@ impl Shared {
                 "protocol violation"
             }
         };
+
         let reason = if close.by_peer {
             format!("{what}: refused by the peer, which says: {}", close.text)
         } else {
@@ -312,6 +321,7 @@ pub(crate) fn proven(
     if !connection.asks_for_keys() {
         return Ok(None);
     }
+
     let unknown = || {
         Close::ours(Code::Key, format!("its key is not pinned for any member; {NEW_REPLICA_HINT}"))
     };

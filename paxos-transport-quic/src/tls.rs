@@ -84,6 +84,7 @@ impl Roster {
             if member.keys.is_empty() && authority.is_none() {
                 return Err(RosterError::NoKey(member.id));
             }
+
             for pin in &member.keys {
                 match owner_by_pin.insert(*pin, member.id) {
                     Some(other) if other != member.id => {
@@ -138,9 +139,11 @@ impl Roster {
         if matches!(verdict, Some(Ok(owner)) if owner == replica) {
             return Ok(());
         }
+
         let (None, Some(authority)) = (self.owner_by_pin.get(&pin), &self.authority) else {
             return Err(wrong_key());
         };
+
         let names = authority.names_for(replica, &self.addresses);
         let reason = match verdict.filter(|_| identity.is_issued()) {
             Some(Ok(owner)) => {
@@ -408,6 +411,7 @@ impl Verifier {
             Form::Certificate => pin_of(certificate)?,
             Form::Raw => pin_of_key(certificate)?,
         };
+
         let refused = match &self.trust {
             Trust::Members { roster, expected } => {
                 match (roster.current().judge(&pin, (certificate, more), now), *expected) {

@@ -105,7 +105,8 @@ impl QuicTransport {
     /// alive.
     pub fn new(mut options: QuicOptions) -> Result<Self, QuicError> {
         if let Some(control) = &options.control {
-            (options.carriers, options.form) = (vec![Carrier::Quic], Form::Certificate);
+            options.carriers = vec![Carrier::Quic];
+            options.form = Form::Certificate;
             options.limits = control.limits().clone();
         }
         let QuicOptions { cluster, replica, membership, identity, carriers, limits, .. } = options;
@@ -210,11 +211,13 @@ impl Transport for QuicTransport {
     fn start(&mut self, incarnation: Incarnation) {
         let server = self.server.take().expect("a transport is started once");
         self.shared.incarnation.set(incarnation).expect("a transport is started once");
+
         let roster = self.shared.roster.current();
         let peers = roster.members().filter(|id| *id != self.shared.replica);
         for id in peers {
             add_peer(&self.shared, id);
         }
+
         // Accept only now that the peers are registered.
         let control = self.control.as_ref().map(ControlEndpoint::stop_accepting);
         for endpoint in &self.shared.endpoints {
@@ -222,6 +225,7 @@ impl Transport for QuicTransport {
             let accepting = accept(Arc::clone(&self.shared), endpoint.clone(), control.clone());
             self.tasks.push(tokio::spawn(accepting));
         }
+
         if let Some((port, handler)) = self.shared.port.as_ref().zip(self.handler.take()) {
             port.replicas.get_or_init(|| handler);
         }
@@ -238,6 +242,7 @@ impl Transport for QuicTransport {
             counts.refused_down.fetch_add(1, Ordering::Relaxed);
             return Sent::Down;
         };
+
         let pushed = peer.queue(frame.lane).push(frame, peer.frame_max());
         match pushed.sent {
             Sent::Full => {
@@ -248,6 +253,7 @@ impl Transport for QuicTransport {
             }
             Sent::Queued | Sent::TooLarge => {}
         }
+
         if pushed.dropped > 0 {
             counts.dropped_oldest.fetch_add(pushed.dropped, Ordering::Relaxed);
             tracing::debug!(peer = %to, dropped = pushed.dropped, "control lane is full");
@@ -282,6 +288,7 @@ impl Transport for QuicTransport {
         let Ok(roster) = Roster::of(members, shared.roster.current().authority()) else {
             return Vec::new();
         };
+
         let peers = shared.peers.read().expect("no holder of this lock panics");
         let proven =
             peers.iter().filter_map(|(id, entry)| Some((*id, entry.peer.link().as_ref()?.pin?)));
@@ -343,7 +350,8 @@ impl QuicTransport {
             // Never started, so there is no peer to notify.
             return None;
         }
-        let (handle, tasks) = (self.handle(), core::mem::take(&mut self.tasks));
+        let handle = self.handle();
+        let tasks = core::mem::take(&mut self.tasks);
         Some(self.shared.runtime.spawn(async move {
             for task in tasks {
                 // An acceptor holds its TCP listener until the abort takes effect.
@@ -360,10 +368,12 @@ impl QuicTransport {
         for endpoint in &self.shared.endpoints {
             endpoint.close(Code::Shutdown.number(), close.text.as_bytes());
         }
+
         self.shared.tcp.stop(Code::Shutdown, &close.text);
         for task in &self.tasks {
             task.abort();
         }
+
         let mut peers = self.shared.peers.write().expect("no holder of this lock panics");
         for entry in peers.values() {
             if let Some(dialer) = &entry.dialer {
@@ -371,6 +381,7 @@ impl QuicTransport {
             }
             entry.peer.cut(&close, &self.shared.inbox, |_| true);
         }
+
         peers.clear();
         // Stops a surviving handle from starting new dialers.
         self.shared.stopped.store(true, Ordering::Relaxed);
@@ -459,6 +470,7 @@ fn apply_roster(shared: &Arc<Shared>, roster: Roster) {
             entry.peer.cut(&close, &shared.inbox, |link| !roster.knows(id, link.pin.as_ref()));
             entry.peer.cut_bulk(&close, |pin| roster.knows(id, pin));
         }
+
         peers.retain(|id, entry| {
             let stays = wanted.contains(id);
             if let (false, Some(dialer)) = (stays, &entry.dialer) {
@@ -477,6 +489,7 @@ fn add_peer(shared: &Arc<Shared>, id: ReplicaId) {
     if shared.stopped.load(Ordering::Relaxed) {
         return;
     }
+
     peers.entry(id).or_insert_with(|| {
         let peer = Peer::new(id, &shared.limits, Arc::clone(&shared.counts.dropped_down));
         let dialing = redial::keep(Arc::clone(shared), Arc::clone(&peer));
@@ -495,6 +508,7 @@ async fn accept(shared: Arc<Shared>, endpoint: Endpoint, control: Option<Arc<Adm
         let Some((incoming, handshake)) = handshakes.admit(incoming, reject_handshake) else {
             continue;
         };
+
         let control = control.clone();
         let connecting = async move {
             let connection = incoming.await?;
@@ -504,12 +518,14 @@ async fn accept(shared: Arc<Shared>, endpoint: Endpoint, control: Option<Arc<Adm
             tokio::spawn(async move { control.deliver(connection).await });
             Ok(None)
         };
+
         let answering = hello::answer(Arc::clone(&shared), remote, connecting);
         tokio::spawn(async move {
             answering.await;
             drop(handshake);
         });
     }
+
     // The endpoint was closed, or its driver died of a socket error or with its runtime.
     shared.inbox.stop();
 }
@@ -524,6 +540,7 @@ async fn accept_tcp(shared: Arc<Shared>, acceptor: tcp::Acceptor) {
             shared.reject_handshake(remote, "too many handshakes");
             continue;
         };
+
         let joining = acceptor.handshake(stream, remote, &shared.tcp, shared.limits.clone());
         let connecting = async move { Ok(joining.await?.map(Connection::Tcp)) };
         let answering = hello::answer(Arc::clone(&shared), remote, connecting);

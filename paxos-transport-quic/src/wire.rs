@@ -102,10 +102,12 @@ pub(crate) fn parse_header(bytes: [u8; HEADER_LEN], max: u32) -> Result<Header, 
     if len > max {
         return Err(WireError::TooLarge { len, max });
     }
+
     let version = u16::from_le_bytes([v0, v1]);
     if version != VERSION {
         return Err(WireError::Version(version));
     }
+
     let channel = match channel {
         CHANNEL_CORE => Some(Channel::Core),
         CHANNEL_HOST => Some(Channel::Host),
@@ -165,6 +167,7 @@ impl Hello {
             Greeting::Hello => CHANNEL_HELLO,
             Greeting::Ack => CHANNEL_HELLO_ACK,
         };
+
         let mut out = Vec::with_capacity(HEADER_LEN + HELLO_LEN);
         out.extend_from_slice(&raw_header(HELLO_LEN as u32, channel));
         out.extend_from_slice(&self.versions.newest.to_le_bytes());
@@ -173,6 +176,7 @@ impl Hello {
         out.extend_from_slice(&self.features.to_le_bytes());
         out.extend_from_slice(&self.cluster.bits().to_le_bytes());
         out.extend_from_slice(&self.incarnation.bits().to_le_bytes());
+
         let Versions { oldest, newest } = self.versions;
         let oldest = if oldest == newest { 0 } else { oldest };
         out.extend_from_slice(&oldest.to_le_bytes());
@@ -191,6 +195,7 @@ impl Hello {
             Greeting::Hello => CHANNEL_HELLO,
             Greeting::Ack => CHANNEL_HELLO_ACK,
         };
+
         let len = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
         if channel != expected || !(HELLO_LEN..=HELLO_BYTES_MAX).contains(&len) {
             return Err(WireError::Hello);
@@ -205,6 +210,7 @@ impl Hello {
             *rest = after;
             Ok(*first)
         }
+
         let rest = &mut body;
         let newest = u16::from_le_bytes(take(rest)?);
         let mut hello = Self {
@@ -215,6 +221,7 @@ impl Hello {
             cluster: ClusterId::new(u128::from_le_bytes(take(rest)?)),
             incarnation: Incarnation::from_bits(u64::from_le_bytes(take(rest)?)),
         };
+
         // Zero means that only `newest` is supported.
         let oldest = u16::from_le_bytes(take(rest)?);
         if oldest > 0 {
@@ -328,10 +335,12 @@ mod tests {
         };
         let mut bytes = hello.encode(Greeting::Hello).split_off(HEADER_LEN);
         assert_eq!(Hello::decode(&bytes), Ok(hello));
+
         // A later release may append fields.
         bytes.extend([1, 2, 3]);
         assert_eq!(Hello::decode(&bytes), Ok(hello));
         bytes[HELLO_LEN - 8..].fill(0);
+
         let single = Versions { oldest: 9, newest: 9 };
         assert_eq!(Hello::decode(&bytes).unwrap().versions, single);
     }

@@ -104,6 +104,7 @@ impl ChangeRequest {
             let member = of.members().find(|member| member.id == id).cloned();
             member.ok_or_else(|| format!("{id} is not a member"))
         };
+
         Ok(match self {
             Self::Add { id, addresses, keys } => Change::AddVoter(member(id, addresses, &keys)?),
             Self::Observe { id, addresses, keys } => {
@@ -115,7 +116,8 @@ impl ChangeRequest {
                 Change::Replace { old, new: member(id, addresses, &keys)? }
             }
             Self::Move { id, addresses, keys } => {
-                let (before, after) = (known(id)?, member(id, addresses, &keys)?);
+                let before = known(id)?;
+                let after = member(id, addresses, &keys)?;
                 let addresses =
                     if after.addresses.is_empty() { before.addresses } else { after.addresses };
                 let keys = if after.keys.is_empty() { before.keys } else { after.keys };
@@ -128,10 +130,12 @@ impl ChangeRequest {
             Self::Set { mut voters, observers, quorums } => {
                 // A rule refers to voters by their position in id order.
                 voters.sort_unstable();
+
                 let rule = match quorums {
                     Some(quorums) => quorums.rule(&voters)?,
                     None => carried_over_rule(of, &voters)?,
                 };
+
                 let members = |ids: Vec<ReplicaId>| {
                     let known =
                         |id| known(id).map_err(|why| format!("{why}: add it as an observer first"));
@@ -146,7 +150,8 @@ impl ChangeRequest {
 /// Returns the current rule if it has the same meaning for `voters`. A count needs the same number
 /// of voters; weights and sets need the same voters.
 fn carried_over_rule(of: &Membership, voters: &[ReplicaId]) -> Result<QuorumRule, String> {
-    let (rule, before) = (of.quorums().rule(), of.voters());
+    let rule = of.quorums().rule();
+    let before = of.voters();
     let fits = match rule {
         QuorumRule::Majority => true,
         QuorumRule::Counts { .. } => voters.len() == before.len(),
@@ -154,6 +159,7 @@ fn carried_over_rule(of: &Membership, voters: &[ReplicaId]) -> Result<QuorumRule
             before.iter().map(|member| &member.id).eq(voters)
         }
     };
+
     if fits {
         Ok(rule.clone())
     } else {
@@ -165,6 +171,7 @@ fn member(id: ReplicaId, addresses: Vec<String>, keys: &[String]) -> Result<Memb
     if id.number() == 0 {
         return Err("a replica id must be 1 or above".to_owned());
     }
+
     let is_invalid = |address: &&String| {
         let parts = address.rsplit_once(':');
         address.contains(char::is_control)
@@ -173,6 +180,7 @@ fn member(id: ReplicaId, addresses: Vec<String>, keys: &[String]) -> Result<Memb
     if let Some(address) = addresses.iter().find(is_invalid) {
         return Err(format!("an address must be HOST:PORT, not {}", address.escape_debug()));
     }
+
     let keys = keys.iter().map(|text| {
         parse_pin(text).map_err(|_| {
             format!("a key must be 64 hexadecimal digits, not {}", text.escape_debug())
@@ -206,10 +214,12 @@ mod tests {
         let moved = ChangeRequest::Move { id: id(2), addresses: elsewhere.clone(), keys: vec![] };
         let expected = Member { id: id(2), addresses: elsewhere, keys: vec![[2; 32]] };
         assert_eq!(moved.change(&of()), Ok(Change::Addresses(expected)));
+
         let keys = vec!["ab".repeat(32)];
         let rekeyed = ChangeRequest::Move { id: id(2), addresses: vec![], keys };
         let expected = Member { id: id(2), addresses: vec!["h2:1".into()], keys: vec![[0xab; 32]] };
         assert_eq!(rekeyed.change(&of()), Ok(Change::Addresses(expected)));
+
         let promoted = ChangeRequest::Promote { id: id(3) }.change(&of());
         let expected = of().observers()[0].clone();
         assert_eq!(promoted, Ok(Change::AddVoter(expected)));
@@ -222,7 +232,9 @@ mod tests {
             addresses: vec![address.to_owned()],
             keys: vec![key.to_owned()],
         };
-        let (good, odd) = ("0f".repeat(32), "+f".repeat(32));
+
+        let good = "0f".repeat(32);
+        let odd = "+f".repeat(32);
         for (request, expected) in [
             (add(0, "h:1", &good), "1 or above"),
             (add(4, "h", &good), "HOST:PORT, not h"),

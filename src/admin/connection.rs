@@ -93,11 +93,13 @@ impl AdminConn {
                 self.end();
                 return Some(too_long("the request line", LINE_BYTES_MAX));
             }
+
             let mut line: Vec<u8> = self.received.drain(..=end?).collect();
             let length = line.len();
             while matches!(line.last(), Some(b'\n' | b'\r')) {
                 line.pop();
             }
+
             match (self.protocol, page(&line)) {
                 (Protocol::Unknown, Some(page)) => {
                     self.protocol = Protocol::Http(page, length);
@@ -139,7 +141,9 @@ fn too_long(what: &str, bytes_max: usize) -> Input {
 /// Parses an HTTP request line. Returns `None` if `line` is not one.
 fn page(line: &[u8]) -> Option<Page> {
     let mut words = str::from_utf8(line).ok()?.split(' ');
-    let (method, target, protocol) = (words.next()?, words.next()?, words.next()?);
+    let method = words.next()?;
+    let target = words.next()?;
+    let protocol = words.next()?;
     if !protocol.starts_with("HTTP/1.") || words.next().is_some() {
         return None;
     }
@@ -171,6 +175,7 @@ mod tests {
                 conn.feed(piece);
                 input.extend(all(&mut conn));
             }
+
             assert_eq!(input.len(), 3, "pieces of {size}");
             assert_eq!(input[0], Input::Request(Request::Status));
             assert_eq!(code(&input[1..2]), Some(FaultCode::Malformed));
@@ -215,12 +220,14 @@ mod tests {
             assert_eq!(all(&mut conn), [Input::Http(page)]);
             assert!(conn.is_closed());
         }
+
         let mut conn = AdminConn::new();
         conn.feed(b"GET /metrics HTTP/1.1\r\n");
         for _ in 0..HEAD_BYTES_MAX / 64 {
             conn.feed(&[[b'x'; 62].as_slice(), b"\r\n"].concat());
         }
         assert_eq!(code(&all(&mut conn)), Some(FaultCode::TooLong));
+
         // HTTP is only detected on the first line.
         let mut conn = AdminConn::new();
         conn.feed(b"{\"v\":1,\"verb\":\"status\"}\nGET /metrics HTTP/1.1\n");

@@ -104,6 +104,7 @@ fn add_disk_problems(published: &Published, problems: &mut Vec<Problem>) {
         let cause = "a write to the log has not returned within `disk_stall`";
         problems.push(Problem::unready("disk_stalled", cause, "check the disk and its load"));
     }
+
     if let Some((first, last)) = published.status.repairing {
         problems.push(Problem::unready(
             "log_repair",
@@ -154,6 +155,7 @@ fn add_warnings(published: &Published, problems: &mut Vec<Problem>) {
     if let Some(alarm) = published.clock.alarm() {
         problems.push(Problem::warning("clock", alarm, "correct the clock that is wrong"));
     }
+
     if published.comparison.history.is_some() {
         problems.push(Problem::warning(
             "history_conflict",

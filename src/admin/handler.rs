@@ -65,7 +65,8 @@ pub(crate) trait GroupAdmin: Send + Sync {
     fn move_replica(
         self: Arc<Self>,
         group: GroupId,
-        hosts: (Option<ReplicaId>, Option<ReplicaId>),
+        from: Option<ReplicaId>,
+        to: Option<ReplicaId>,
     ) -> BoxFuture<'static, Result<MoveReport, Fault>>;
     fn retire(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<RetireReport, Fault>>;
 }
@@ -194,7 +195,8 @@ impl Handler {
                 Answer::Status(Box::new(StatusReport { forwards, ..self.status() }))
             }
             Request::Members => {
-                let (status, membership) = (self.shared.status(), self.shared.membership());
+                let status = self.shared.status();
+                let membership = self.shared.membership();
                 let memberships = self.shared.memberships();
                 let report = MembersReport::of(self.place, &status, &membership, &memberships);
                 Answer::Members(Box::new(report))
@@ -228,7 +230,8 @@ impl Handler {
     }
 
     fn status(&self) -> StatusReport {
-        let (status, membership) = (self.shared.status(), self.shared.membership());
+        let status = self.shared.status();
+        let membership = self.shared.membership();
         let at = self.shared.published_at();
         StatusReport::of(self.place, &status, &membership, at, self.now())
     }
@@ -250,6 +253,7 @@ impl Handler {
                 .await
                 .map_err(|error| error_answer(error == ReconfigureError::Stopped, &error)),
         };
+
         changed.map_or_else(identity, |Changed { epoch, from }| {
             Answer::Changed(ChangeReport { epoch, from, took: self.now().since(started) })
         })
@@ -277,6 +281,7 @@ impl Handler {
                 .await
                 .map_err(|error| error_answer(error == TransferError::Stopped, &error)),
         };
+
         transferred.map_or_else(identity, |ballot| {
             let took = self.now().since(started);
             Answer::Transferred(TransferReport { leader: ballot.leader(), ballot, took })
@@ -302,10 +307,12 @@ impl Handler {
     }
 
     async fn export(&self, file: &str) -> Answer {
-        let (started, path) = (self.now(), PathBuf::from(file));
+        let started = self.now();
+        let path = PathBuf::from(file);
         if !path.is_absolute() {
             return error_answer(false, &format!("{file} is not an absolute path"));
         }
+
         match live::export(&self.shared, self.place, path).await {
             Ok(info) => Answer::Exported(ExportReport::of(file, &info, self.now().since(started))),
             Err(error) => {
@@ -322,11 +329,11 @@ async fn change_group(
     group: GroupId,
     change: ChangeRequest,
 ) -> Answer {
-    let Some(hosts) = moved_hosts(change) else {
+    let Some((from, to)) = moved_hosts(change) else {
         let rule = "only add, remove and replace apply to it, without addresses or keys";
         return error_answer(false, &format!("the hosts manage the members of {group}: {rule}"));
     };
-    groups.move_replica(group, hosts).await.map_or_else(Answer::Error, Answer::Moving)
+    groups.move_replica(group, from, to).await.map_or_else(Answer::Error, Answer::Moving)
 }
 
 /// Returns the host that a change takes out of a group and the one that it adds, if that is all.

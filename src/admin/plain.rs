@@ -155,12 +155,15 @@ mod tests {
         assert_eq!(back(&ballot), Some(ballot));
         let life = Incarnation::new(7, 0x00ab_cdef);
         assert_eq!(back(&life), Some(life));
+
         let cluster = ClusterId::new(u128::MAX - 7);
         assert_eq!(back(&cluster), Some(cluster));
         assert_eq!(back(&vec![Some(Slot::MAX), None]), Some(vec![Some(Slot::MAX), None]));
+
         for role in [Role::Follower, Role::Candidate, Role::Leader, Role::Observer] {
             assert_eq!(back(&role), Some(role));
         }
+
         assert_eq!(back(&Connectivity::Partial), Some(Connectivity::Partial));
         assert_eq!(back(&DiskSpace::Full), Some(DiskSpace::Full));
         assert_eq!(back(&Duration::from_millis(17)), Some(Duration::from_millis(17)));

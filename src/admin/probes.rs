@@ -58,6 +58,7 @@ impl ProbeResponse {
                 None => Self::text(200, word),
             }
         };
+
         match page {
             Page::Ready => check("ready", |report| report.ready),
             Page::Live => check("live", |report| report.live),
@@ -79,6 +80,7 @@ impl ProbeResponse {
             404 => "Not Found",
             _ => "Service Unavailable",
         };
+
         format!(
             "HTTP/1.1 {status} {reason}\r\ncontent-type: {content_type}\r\ncontent-length: {}\r\n\
              x-content-type-options: nosniff\r\nconnection: close\r\n\r\n{}",

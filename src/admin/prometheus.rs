@@ -43,10 +43,13 @@ impl Host {
         let mut page = Page { text: String::new(), replica: self.id().number() };
         let (groups, mut counts) = self.groups_and_retired_counts();
         host_gauges(&mut page, self, &groups);
+
         let meters = &self.resources().meters;
         let metrics = meters.snapshot(Counters::default(), self.transport_counters());
-        let (counters, mut gauges) = (metrics.counters(), metrics.gauges());
+        let counters = metrics.counters();
+        let mut gauges = metrics.gauges();
         counts.add(meters.counts().chain(protocol_counters(&metrics.core).map(|(.., none)| none)));
+
         for group in &groups {
             counts.add_group(group);
             for ((name, total, _), value) in gauges.iter_mut().zip(group.meters.levels()) {
@@ -55,6 +58,7 @@ impl Host {
                     if name.ends_with("_seconds") { value.max(*total) } else { *total + value };
             }
         }
+
         let names = counters.into_iter().map(|(name, _, help)| (name, help.trim()));
         let names =
             names.chain(protocol_counters(&metrics.core).map(|(name, help, _)| (name, help)));
@@ -64,9 +68,11 @@ impl Host {
         for (name, value, help) in gauges {
             page.gauge(name, help.trim(), value);
         }
+
         for (name, help, value) in transport(&metrics.transport) {
             page.counter(&format!("transport_{name}"), help, value);
         }
+
         distributions(&mut page, &metrics, meters);
         page.text
     }
@@ -77,10 +83,12 @@ fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
     let labels =
         format!("cluster=\"{}\",release=\"{}\"", host.cluster(), env!("CARGO_PKG_VERSION"));
     page.value("host_info", &labels, 1);
+
     let uptime = host.resources().clock.now().since(Time::ZERO).as_nanos();
     let uptime = seconds(u64::try_from(uptime).unwrap_or(u64::MAX));
     page.gauge("uptime_seconds", "Time since the host started.", uptime);
     page.gauge("draining", "1 while the host avoids leading.", u8::from(host.is_draining()));
+
     let running: Vec<_> = groups.iter().filter(|group| group.stopped.borrow().is_none()).collect();
     page.gauge("groups_running", "Groups that run on this host.", running.len());
     page.gauge(
@@ -88,13 +96,16 @@ fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
         "Groups that have stopped on this host.",
         groups.len() - running.len(),
     );
+
     let count = |holds: fn(&Shared) -> bool| running.iter().filter(|group| holds(group)).count();
     let quiescent = count(|group| group.published(|published| published.is_quiescent));
     page.gauge("groups_quiescent", "Running groups that are idle.", quiescent);
+
     let led = count(|group| matches!(*group.leadership.borrow(), Leadership::Leads(_)));
     page.gauge("groups_led", "Groups that this host leads.", led);
     let leaderless = count(|group| *group.leadership.borrow() == Leadership::Unknown);
     page.gauge("groups_leaderless", "Running groups that know no leader.", leaderless);
+
     let is_full =
         count(|group| group.published(|published| published.disk_space == DiskSpace::Full)) > 0;
     page.gauge("storage_full", "1 while the log has no space for commands.", u8::from(is_full));
@@ -103,12 +114,14 @@ fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
 /// Renders all metrics of one node.
 pub(crate) fn text(place: Place, shared: &Shared) -> String {
     let at = shared.published_at();
-    let (status, membership) = (shared.status(), shared.membership());
+    let status = shared.status();
+    let membership = shared.membership();
     let status = &StatusReport::of(place, &status, &membership, at, shared.clock.now());
     let metrics = shared.metrics();
     let mut page = Page { text: String::new(), replica: status.replica.number() };
     status_gauges(&mut page, status);
     flows(&mut page, status);
+
     for (name, value, help) in metrics.counters() {
         page.counter(name, help.trim(), value);
     }
@@ -118,9 +131,11 @@ pub(crate) fn text(place: Place, shared: &Shared) -> String {
     for (name, help, value) in protocol_counters(&metrics.core) {
         page.counter(name, help, value);
     }
+
     for (name, help, value) in transport(&metrics.transport) {
         page.counter(&format!("transport_{name}"), help, value);
     }
+
     distributions(&mut page, &metrics, &shared.meters);
     page.text
 }
@@ -137,24 +152,28 @@ fn distributions(page: &mut Page, metrics: &Metrics, meters: &Meters) {
         (&metrics.sync, &meters.sync),
         Unit::Nanoseconds,
     );
+
     both(
         ["round_seconds", "round_duration_seconds"],
         "Time from proposing a batch until it commits on this leader.",
         (&metrics.round, &meters.round),
         Unit::Nanoseconds,
     );
+
     both(
         ["heartbeat_delay_seconds", "heartbeat_delay_duration_seconds"],
         "Time between a peer's heartbeats in excess of the heartbeat interval.",
         (&metrics.heartbeat_delay, &meters.heartbeat_delay),
         Unit::Nanoseconds,
     );
+
     both(
         ["batch_commands", "batch_size_commands"],
         "Commands per batch proposed by this node.",
         (&metrics.batch_commands, &meters.batch_commands),
         Unit::One,
     );
+
     both(
         ["batch_bytes", "batch_size_bytes"],
         "Encoded size of each batch proposed by this node.",
@@ -173,39 +192,49 @@ fn status_gauges(page: &mut Page, status: &StatusReport) {
         status.release
     );
     page.value("info", &labels, 1);
+
     let time = |time: Duration| seconds(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     page.gauge("uptime_seconds", "Time since the node started.", time(status.uptime));
+
     let age =
         "Time since the driver task last published its status, which it does every heartbeat.";
     page.gauge("status_age_seconds", age, time(status.age));
     page.gauge("stopped", "1 once the node has stopped.", u64::from(status.stopped.is_some()));
+
     let leads = u64::from(status.role == Role::Leader && status.stopped.is_none());
     page.gauge("leads", "1 while the node leads.", leads);
     let leader = status.leader.map_or(0, paxos_core::ids::ReplicaId::number);
     page.gauge("leader_replica", "The leader's replica id, or 0 if unknown.", leader);
+
     let round = status.ballot.map_or(0, paxos_core::ballot::Ballot::round);
     page.gauge("ballot_round", "The round of the leader's ballot.", round);
+
     let promised = status.promised.map_or(0, paxos_core::ballot::Ballot::round);
     page.gauge("promised_round", "The round of the highest ballot promised.", promised);
     page.gauge("epoch", "The epoch of the current membership.", status.epoch.number());
     page.gauge("voters", "Voters in the current membership.", status.voters.len());
     page.gauge("observers", "Observers in the current membership.", status.observers.len());
+
     let slot = paxos_core::ids::Slot::number;
     page.gauge("committed_slot", "The last slot of the committed prefix.", slot(status.committed));
     page.gauge("applied_slot", "The last slot applied.", slot(status.applied));
     page.gauge("trimmed_slot", "The last slot trimmed from the log.", slot(status.trimmed));
+
     let quorum = u64::from(status.connectivity == Connectivity::Quorum);
     page.gauge("quorum_connected", "1 while the node reaches a quorum, and could lead.", quorum);
     let connected = status.connected.len();
     page.gauge("connected_peers", "Peers that exchange heartbeats with the node.", connected);
+
     let disagreeing = status.disagreeing.len();
     page.gauge("disagreeing_peers", "Peers ignored for a membership mismatch.", disagreeing);
     let mismatches = "Settings of other members that conflict with this node's.";
     page.gauge("tunable_mismatches", mismatches, status.mismatches.len());
+
     let conflict = u64::from(status.history_conflict.is_some());
     page.gauge("history_conflict", "1 while a peer's committed history differs.", conflict);
     let full = u64::from(status.room == DiskSpace::Full);
     page.gauge("storage_full", "1 while the log has no space for commands.", full);
+
     let in_flight = "Slots proposed and not chosen, as leader.";
     page.gauge("slots_in_flight", in_flight, status.slots_in_flight);
     page.gauge(
@@ -228,6 +257,7 @@ fn flows(page: &mut Page, status: &StatusReport) {
             u64::from(flow.probed)
         }),
     ];
+
     for (name, help, of) in all {
         page.describe(name, "gauge", help);
         for flow in &status.flows {
@@ -300,7 +330,8 @@ impl Page {
     }
 
     fn value(&mut self, name: &str, labels: &str, value: impl Display) {
-        let (replica, comma) = (self.replica, if labels.is_empty() { "" } else { "," });
+        let replica = self.replica;
+        let comma = if labels.is_empty() { "" } else { "," };
         self.line(format_args!("paxos_{name}{{replica=\"{replica}\"{comma}{labels}}} {value}"));
     }
 
@@ -332,6 +363,7 @@ impl Page {
             self.value(&format!("{name}_bucket"), &format!("le=\"{bound}\""), count);
             total = count;
         }
+
         self.value(&format!("{name}_sum"), "", unit.show(sum));
         self.value(&format!("{name}_count"), "", total);
     }
@@ -355,6 +387,7 @@ mod tests {
             protocol_counters(&Counters::default()).map(|(name, ..)| name).into();
         let all = format!("{:?}", Counters::default());
         assert_eq!(shown, fields(&all).into_iter().collect());
+
         let shown: Vec<_> = transport(&TransportCounters::default()).map(|(name, ..)| name).into();
         let all = format!("{:?}", TransportCounters::default());
         let all = fields(&all).into_iter().map(|name| match name {
@@ -373,6 +406,7 @@ mod tests {
             .concat()
             .into_iter()
             .map(|(name, _, help)| (name, help.trim()));
+
         let core = protocol_counters(&metrics.core).map(|(name, help, _)| (name, help));
         let transport = transport(&metrics.transport).map(|(name, help, _)| (name, help));
         for (name, help) in cells.chain(core).chain(transport) {
@@ -385,13 +419,17 @@ mod tests {
     #[test]
     fn each_metric_reports_its_own_counter() {
         let mut counters = Counters::default();
-        (counters.campaigns, counters.dropped_beyond_window) = (3, 5);
+        counters.campaigns = 3;
+        counters.dropped_beyond_window = 5;
+
         let shown = protocol_counters(&counters);
         assert_eq!((shown[0].2, shown[32].2), (3, 5));
         assert_eq!(shown.iter().map(|(.., value)| value).sum::<u64>(), 8);
+
         let meters = Meters::new();
         meters.forwards_sent.add(7);
         meters.requests_waiting.set(9);
+
         let metrics = meters.snapshot(counters, TransportCounters::default());
         let of = |wanted: &str| {
             let cells = [metrics.counters(), metrics.gauges()].concat();

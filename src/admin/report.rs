@@ -520,11 +520,13 @@ impl MembersReport {
             replaces: joining.replaces,
             behind: committed.distance_from(joining.held),
         });
+
         let governs = memberships.iter().map(|(from, membership)| GovernsReport {
             epoch: membership.epoch(),
             from: *from,
             voters: membership.voters().iter().map(|member| member.id).collect(),
         });
+
         let reports = |members: &[Member]| members.iter().map(MemberReport::of).collect();
         Self {
             cluster: place.cluster,
@@ -577,10 +579,12 @@ impl QuorumReport {
                 ("weights", format!("weight {prepare} elects, {accept} commits ({all})"))
             }
             QuorumRule::Sets { prepare, accept } => {
-                let (prepare, accept) = (sets(prepare, voters), sets(accept, voters));
+                let prepare = sets(prepare, voters);
+                let accept = sets(accept, voters);
                 ("sets", format!("elect: {prepare}; commit: {accept}"))
             }
         };
+
         let survives = system.tolerates();
         Self {
             rule: rule.to_owned(),
@@ -594,7 +598,7 @@ impl QuorumReport {
 /// Formats sets of voters as lists of replica ids.
 fn sets(sets: &[VoterSet], voters: &[Member]) -> String {
     let ids = |set: &VoterSet| {
-        let ids = set.iter().filter_map(|place| voters.get(place));
+        let ids = set.iter().filter_map(|index| voters.get(index));
         let ids: Vec<_> = ids.map(|member| member.id.number().to_string()).collect();
         format!("{{{}}}", ids.join(" "))
     };

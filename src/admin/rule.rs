@@ -77,7 +77,9 @@ impl FromStr for RuleRequest {
                 Ok(Self::Grid { rows: number(rows)?, columns: number(columns)? })
             }
             "weights" => {
-                let (mut weights, mut elect, mut store) = (Vec::new(), None, None);
+                let mut weights = Vec::new();
+                let mut elect = None;
+                let mut store = None;
                 for part in rest.split(',') {
                     let (name, value) = part.split_once('=').ok_or(RuleTextError)?;
                     let threshold = || value.parse::<u32>().map(Some).map_err(|_| RuleTextError);
@@ -112,7 +114,8 @@ impl RuleRequest {
                 Ok(QuorumRule::accepting(all, *accept))
             }
             Self::Grid { rows, columns } => {
-                let (rows, columns) = (usize::from(*rows), usize::from(*columns));
+                let rows = usize::from(*rows);
+                let columns = usize::from(*columns);
                 if rows * columns != count {
                     return Err(format!(
                         "a grid of {rows} x {columns} does not fit {count} voters"
@@ -129,12 +132,15 @@ impl RuleRequest {
                         (Some(_), Some(_)) => Err(format!("{id} has two weights")),
                     }
                 };
+
                 let known = voters.iter().map(of).collect::<Result<Vec<_>, _>>()?;
                 if let Some(other) = weights.iter().find(|weight| !voters.contains(&weight.id)) {
                     return Err(format!("{} has a weight but is not a voter", other.id));
                 }
+
                 let half = known.iter().map(|weight| u32::from(*weight)).sum::<u32>() / 2 + 1;
-                let (prepare, accept) = (elect.unwrap_or(half), store.unwrap_or(half));
+                let prepare = elect.unwrap_or(half);
+                let accept = store.unwrap_or(half);
                 Ok(QuorumRule::Weights { weights: known, prepare, accept })
             }
         }
@@ -162,10 +168,12 @@ mod tests {
         assert_eq!(rule("majority", 1..=3), Ok(QuorumRule::Majority));
         assert_eq!(rule("accepting:2", 1..=4), Ok(QuorumRule::Counts { prepare: 3, accept: 2 }));
         assert_eq!(Ok(rule("grid:2x3", 1..=6)), QuorumRule::grid(2, 3).map(Ok));
+
         let weights =
             |weights, prepare, accept| Ok(QuorumRule::Weights { weights, prepare, accept });
         // Weights follow the order of the voters, not the order in the text.
         assert_eq!(rule("weights:9=1,2=3,4=1", [2, 4, 9]), weights(vec![3, 1, 1], 3, 3));
+
         let text = "weights:1=2,2=1,3=1,elect=3,store=2";
         assert_eq!(rule(text, 1..=3), weights(vec![2, 1, 1], 3, 2));
     }

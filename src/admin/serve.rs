@@ -108,6 +108,7 @@ async fn accept_connections(
             }
             accepted = listener.accept() => accepted,
         };
+
         match accepted {
             Ok((stream, _)) if connections.len() < options.connections_max => {
                 let connection = Connection { stream, write_timeout: options.write_timeout };
@@ -209,6 +210,7 @@ impl Connection {
             if let Some(input) = conn.next() {
                 return Ok(Some(input));
             }
+
             match timeout_at(limit, self.stream.read(&mut buffer)).await {
                 Ok(Ok(0)) => return Ok(None),
                 Ok(Ok(count)) => conn.feed(&buffer[..count]),

@@ -45,6 +45,7 @@ impl Socket {
         // Construct the guard first, so that the file is removed if a later step fails.
         let socket = Self { path: path.to_owned(), file };
         listener.set_nonblocking(true).map_err(failed)?;
+
         let listener = UnixListener::from_std(listener).map_err(failed)?;
         Ok((socket, listener))
     }
@@ -78,12 +79,14 @@ fn bind_within(temporary: &Path, path: &Path) -> io::Result<(StdUnixListener, (u
 fn create_private_dir(path: &Path) -> Result<PathBuf, AdminError> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     loop {
-        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let process = std::process::id();
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let dir = path.with_file_name(format!(".{process}-{number}"));
         let bytes = dir.join(TEMPORARY_NAME).as_os_str().len().max(path.as_os_str().len());
         if bytes > PATH_BYTES_MAX {
             return Err(AdminError::PathTooLong { path: path.to_owned() });
         }
+
         match fs::DirBuilder::new().mode(0o700).create(&dir) {
             Ok(()) => return Ok(dir),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -102,6 +105,7 @@ async fn check_replaceable(path: &Path) -> Result<(), AdminError> {
     if !file.file_type().is_socket() {
         return Err(AdminError::NotASocket { path: path.to_owned() });
     }
+
     match UnixStream::connect(path).await {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
         // Any other error may come from a listener that is not accepting right now.

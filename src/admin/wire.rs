@@ -240,6 +240,7 @@ impl Request {
         let Value::Object(mut fields) = value else {
             return Err(malformed(format!("not a JSON object; {example}")));
         };
+
         match fields.remove("v") {
             Some(version) if version == VERSION => {}
             Some(version) => {
@@ -252,6 +253,7 @@ impl Request {
             }
             None => return Err(malformed(format!("missing version `v`; {example}"))),
         }
+
         let Some(Value::String(verb)) = fields.remove("verb") else {
             return Err(malformed(format!("missing string `verb`; {example}")));
         };
@@ -263,6 +265,7 @@ impl Request {
             );
             return Err(Fault { code: FaultCode::UnknownVerb, reason });
         };
+
         let invalid = |error| malformed(format!("{verb}: {error}"));
         let group = fields.remove("group").map(arguments).transpose().map_err(invalid)?;
         let request = parse(Value::Object(fields)).map_err(invalid)?;
@@ -449,6 +452,7 @@ mod tests {
             assert_eq!(line.find('\n'), Some(line.len() - 1), "{line}");
             assert_eq!(Request::from_line(line.as_bytes()), Ok(request), "{line}");
         }
+
         for (verb, _) in VERBS {
             assert!(all().iter().any(|request| request.verb() == verb), "{verb}");
         }
@@ -500,6 +504,7 @@ mod tests {
             assert_eq!(fault.code, code, "{line}: {fault}");
             assert!(fault.reason.contains(expected), "{line}: {fault}");
         }
+
         // Deep nesting must fail in the parser instead of overflowing the stack.
         let deep = "[".repeat(4000);
         let fault = Request::from_line(deep.as_bytes()).expect_err("too deep");
@@ -519,9 +524,11 @@ mod tests {
             line,
             "{\"v\":1,\"leadership\":{\"replica\":1,\"leader\":null,\"ballot\":\"4.2\"}}\n"
         );
+
         assert_eq!(Answer::from_line(line.as_bytes()).expect("read back"), answer);
         let later = line.replace("\"leader\":null", "\"leader\":null,\"mood\":\"good\"");
         assert_eq!(Answer::from_line(later.as_bytes()).expect("a later release's"), answer);
+
         let fault = Fault { code: FaultCode::Other, reason: "a\nb".to_owned() };
         let unknown = "{\"v\":1,\"error\":{\"code\":\"of_tomorrow\",\"reason\":\"a\\nb\"}}";
         assert_eq!(
@@ -529,6 +536,7 @@ mod tests {
             Answer::Error(fault.clone())
         );
         assert_eq!(Answer::Error(fault).to_line().matches('\n').count(), 1);
+
         for line in ["", "7", "{}", "{\"v\":2,\"metrics\":\"\"}", "{\"v\":1,\"dance\":{}}"] {
             assert!(Answer::from_line(line.as_bytes()).is_err(), "{line}");
         }

@@ -111,6 +111,7 @@ mod tests {
             (Action::Repair { field: Some(2), source: ReplicaId::new(3) }, 0xffff_0007_0002_0003),
             (Action::KeepAsUnanimous, 0xffff_0008_ffff_0000),
         ];
+
         for (action, high) in layouts {
             let marker = Marker { to: ClientId::new(9), check: Slot::new(5), action };
             let command = marker.encode();

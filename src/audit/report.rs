@@ -57,6 +57,7 @@ impl Fingerprint {
         if self.fields == other.fields {
             return None;
         }
+
         let is_one_program = self.has_program_of(other);
         self.fields.iter().rposition(|own| {
             other.fields.iter().find(|theirs| theirs.path == own.path).is_some_and(|theirs| {
@@ -122,6 +123,7 @@ impl AuditFrame {
         if bytes.len() > FRAME_BYTES_MAX {
             return None;
         }
+
         let frame: Self = postcard::from_bytes(bytes).ok()?;
         let fields = match &frame {
             Self::Report(report) => report.fingerprint.as_ref().map(|print| print.fields.len()),

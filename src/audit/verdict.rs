@@ -100,6 +100,7 @@ impl Verdict {
             } else {
                 candidates.len() * 2 > members
             };
+
             if may_serve && !kept.iter().any(|other| other.state.differs_from(candidate.state)) {
                 kept.push(*candidate);
             } else {
@@ -164,6 +165,7 @@ mod tests {
             portable: Some(*value),
             exact: Some(*value),
         });
+
         let fields = fields.collect();
         let fingerprint = Fingerprint { program: release, schema: release, explicit: None, fields };
         Report { fingerprint: Some(fingerprint), ..Report::default() }

@@ -51,6 +51,7 @@ pub(crate) fn found<S: Storage>(
     if cluster == old {
         return Err(BackupError::SameCluster(cluster));
     }
+
     let mut bootstrapper = Bootstrapper {
         storage,
         recovered: Some(recovered),
@@ -60,6 +61,7 @@ pub(crate) fn found<S: Storage>(
         bootstrap: None,
     };
     copy(&mut bootstrapper)?;
+
     let snapshot = bootstrapper.snapshot;
     let last = bootstrapper.end()?;
     Ok(Founded { cluster, snapshot, last })
@@ -146,6 +148,7 @@ impl<S: Storage> Sink for Bootstrapper<'_, S> {
         let bootstrap = self.bootstrap()?;
         assert_eq!(slot, bootstrap.next(), "values arrive in slot order");
         bootstrap.fill(value);
+
         if bootstrap.gathered_bytes() >= BATCH_BYTES
             && let Some(batch) = bootstrap.take_batch()
         {

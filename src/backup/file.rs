@@ -51,12 +51,14 @@ fn encode_head(origin: BackupOrigin) -> [u8; HEAD_LEN] {
         BackupSource::Running => 1,
         BackupSource::Stopped => 2,
     });
+
     out.put_bytes(0, 1);
     out.put_u16_le(origin.replica.number());
     out.put_bytes(0, 2);
     out.put_u128_le(origin.cluster.bits());
     out.put_u64_le(origin.group.number());
     out.put_bytes(0, 8);
+
     let check = check_of(&[&out]);
     out.put_u128_le(check);
     out.try_into().expect("the header has a fixed length")
@@ -79,6 +81,7 @@ impl Writer {
         if fs::symlink_metadata(path).is_ok() {
             return Err(BackupError::Exists { path: path.to_owned() });
         }
+
         let unfinished = unfinished(path)?;
         let file = create_locked(&unfinished).map_err(failed("cannot create", &unfinished))?;
         let info =
@@ -91,10 +94,12 @@ impl Writer {
             image_bytes: 0,
             check: 0,
         };
+
         // Another writer may have finished since the first check.
         if fs::symlink_metadata(path).is_ok() {
             return Err(BackupError::Exists { path: path.to_owned() });
         }
+
         let head = encode_head(origin);
         writer.check =
             u128::from_le_bytes(*head.last_chunk().expect("the header ends with its checksum"));
@@ -119,10 +124,12 @@ impl Writer {
         if fs::symlink_metadata(&self.path).is_ok() {
             return Err(BackupError::Exists { path: self.path.clone() });
         }
+
         fs::rename(&self.unfinished, &self.path)
             .map_err(failed("cannot rename the backup to", &self.path))?;
         // Frees a descriptor for the directory.
         drop(file);
+
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));
         let synced = File::open(parent).and_then(|parent| parent.sync_all());
@@ -159,7 +166,8 @@ impl Drop for Writer {
 
 impl Sink for Writer {
     fn snapshot_meta(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
-        (self.info.snapshot, self.info.last) = (Some(SnapshotInfo::of(meta)), meta.slot);
+        self.info.snapshot = Some(SnapshotInfo::of(meta));
+        self.info.last = meta.slot;
         self.piece(SNAPSHOT_META, 0, &encode_snapshot_meta(meta))
     }
 
@@ -195,6 +203,7 @@ fn create_locked(path: &Path) -> io::Result<File> {
         let _lock = leftover.is_file().then(|| lock(File::open(path)?, path)).transpose()?;
         fs::remove_file(path)?;
     }
+
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
@@ -207,6 +216,7 @@ fn lock(file: File, path: &Path) -> io::Result<File> {
     // On a file system without locks, assume that there is no other writer.
     let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
     let named = fs::symlink_metadata(path);
+
     #[cfg(unix)]
     let named = {
         use std::os::unix::fs::MetadataExt as _;
@@ -226,6 +236,7 @@ fn unfinished(path: &Path) -> Result<PathBuf, BackupError> {
         let source = io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name");
         return Err(failed("cannot create", path)(source));
     };
+
     let mut unfinished = std::ffi::OsString::from(".");
     unfinished.push(name);
     unfinished.push(".unfinished");
@@ -249,7 +260,8 @@ struct Reader<'a, R> {
 
 impl<R: Read> Reader<'_, R> {
     fn damaged(&self, why: &str) -> BackupError {
-        let (path, offset) = (self.path.display(), self.offset);
+        let path = self.path.display();
+        let offset = self.offset;
         BackupError::Damaged { what: format!("{path}, before byte {offset}: {why}") }
     }
 
@@ -270,18 +282,22 @@ impl<R: Read> Reader<'_, R> {
         if head.split_to(MAGIC.len()) != MAGIC.as_slice() {
             return Err(self.damaged("the file is not a backup"));
         }
+
         let version = head.get_u16_le();
         if version != VERSION {
             return Err(BackupError::Version { path: self.path.to_owned(), version });
         }
+
         let source = head.get_u8();
         head.advance(1);
         let replica = ReplicaId::new(head.get_u16_le());
         head.advance(2);
+
         let cluster = ClusterId::new(head.get_u128_le());
         let group = GroupId::new(head.get_u64_le());
         head.advance(8);
         self.check = head.get_u128_le();
+
         let source = match source {
             1 => BackupSource::Running,
             2 => BackupSource::Stopped,
@@ -297,7 +313,8 @@ impl<R: Read> Reader<'_, R> {
     fn piece(&mut self) -> Result<Piece, BackupError> {
         let mut head = self.take(PIECE_HEAD_LEN)?;
         let fixed = head.split_to(PIECE_HEAD_LEN - 16);
-        let (kind, mut rest) = (fixed[0], fixed.slice(4..));
+        let kind = fixed[0];
+        let mut rest = fixed.slice(4..);
         let len = rest.get_u32_le() as usize;
         let at = rest.get_u64_le();
         let payload = self.take(len)?;
@@ -305,6 +322,7 @@ impl<R: Read> Reader<'_, R> {
         if check != head.get_u128_le() {
             return Err(self.damaged("a piece does not match its checksum"));
         }
+
         self.check = check;
         Ok(Piece { kind, at, payload })
     }
@@ -320,13 +338,18 @@ pub(crate) fn read(
     let mut reader = Reader { path, input, offset: 0, check: 0 };
     let origin = reader.head()?;
     let mut piece = reader.piece()?;
-    let (mut snapshot, mut last) = (None, Slot::ZERO);
+    let mut snapshot = None;
+    let mut last = Slot::ZERO;
+
     if piece.kind == SNAPSHOT_META {
         let meta = decode_snapshot_meta(&piece.payload)
             .map_err(|error| reader.damaged(&format!("invalid snapshot metadata: {error}")))?;
-        (snapshot, last) = (Some(SnapshotInfo::of(&meta)), meta.slot);
+        snapshot = Some(SnapshotInfo::of(&meta));
+        last = meta.slot;
         sink.snapshot_meta(&meta)?;
-        let (mut at, mut hasher) = (0, ImageHasher::new());
+
+        let mut at = 0;
+        let mut hasher = ImageHasher::new();
         loop {
             piece = reader.piece()?;
             if piece.kind != IMAGE {
@@ -339,27 +362,33 @@ pub(crate) fn read(
             hasher.update(&piece.payload);
             sink.image(&piece.payload)?;
         }
+
         if (at, hasher.finish()) != (meta.bytes, meta.digest) {
             return Err(reader.damaged("the snapshot image does not match its digest"));
         }
         sink.image_end()?;
     }
+
     let mut values = 0;
     while piece.kind == VALUE {
         let slot = last.next();
         if piece.at != slot.number() || piece.payload.len() < VALUE_HEAD_LEN {
             return Err(reader.damaged("a slot is missing"));
         }
+
         let kind = piece.payload.split_to(VALUE_HEAD_LEN)[0];
         let value = decode_value(kind, piece.payload)
             .map_err(|error| reader.damaged(&format!("invalid value in {slot}: {error}")))?;
         sink.value(slot, value)?;
-        (last, values) = (slot, values + 1);
+        last = slot;
+        values += 1;
         piece = reader.piece()?;
     }
+
     if piece.kind != END || piece.at != last.number() {
         return Err(reader.damaged("the end marker does not match the contents"));
     }
+
     let file_bytes = reader.offset;
     let mut more = [0];
     let read = reader.input.read(&mut more).map_err(failed("cannot read", path))?;

@@ -73,6 +73,7 @@ pub(super) fn finish(dir: &Path) -> Result<(), BackupError> {
         fs::rename(&partial, partial.with_extension(""))
             .map_err(failed("cannot rename", &partial))?;
     }
+
     sync_dir(dir)?;
     let staging = staging(dir);
     CONTENTS.iter().chain(&[META]).try_for_each(|name| move_entry(name, &staging, dir))?;

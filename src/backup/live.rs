@@ -37,7 +37,9 @@ impl<M: StateMachine> Node<M> {
     /// Dropping the future does not cancel the export. The file is still written, unless the node
     /// is shut down first.
     pub async fn export(&self, file: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
-        let (shared, place, file) = (self.shared(), self.place, file.as_ref().to_owned());
+        let shared = self.shared();
+        let place = self.place;
+        let file = file.as_ref().to_owned();
         let path = file.clone();
         // Spawned, so that the export continues if the caller drops the future.
         let exporting = tokio::spawn(async move { export(&shared, place, file).await });
@@ -57,12 +59,16 @@ pub(crate) async fn export(
     if exists.await? {
         return Err(BackupError::Exists { path: file });
     }
+
     control::make(shared).await.map_err(BackupError::Snapshot)?;
-    let mut snapshot = control::lend(shared).await.map_err(BackupError::Snapshot)?;
+    let mut snapshot = control::open_snapshot(shared).await.map_err(BackupError::Snapshot)?;
     let Place { cluster, group, replica } = place;
     let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };
-    let (path, mut stopped) = (file.clone(), shared.stopped.subscribe());
-    let (watched, guard) = (stopped.clone(), shared.delay_end());
+    let path = file.clone();
+    let mut stopped = shared.stopped.subscribe();
+    let watched = stopped.clone();
+    let guard = shared.delay_end();
+
     let written = on_thread(&file, move || {
         let mut writer = Writer::create(&path, origin)?;
         let mut reader = UntilShutdown { reader: snapshot.reader.as_mut(), stopped: &watched };
@@ -72,16 +78,19 @@ pub(crate) async fn export(
             Err(error) => Err(error),
         }
     });
+
     let mut written = core::pin::pin!(written);
     tokio::select! {
         biased;
         result = &mut written => return result,
         _ = stopped.wait_for(Option::is_some) => {}
     }
+
     // Give the thread time to remove its unfinished file before the process exits.
     if let Ok(result) = timeout(END_TIMEOUT, &mut written).await {
         return result;
     }
+
     drop(guard);
     written.await
 }

@@ -99,6 +99,7 @@ impl Backup {
                 Ok(())
             }
         }
+
         let path = path.as_ref();
         let info = Self::read_into(path, &mut Discard)?;
         Ok(Self { path: path.to_owned(), info })

@@ -78,6 +78,7 @@ impl Paths {
         let (Some(name), Some(parent)) = (dir.file_name(), dir.parent()) else {
             return Err(RecoveryError::NoName(dir));
         };
+
         let mut recovering = OsString::from(name);
         recovering.push(".recovering");
         let recovering = parent.join(recovering);
@@ -113,6 +114,7 @@ impl Paths {
                 fs::remove_dir_all(leftover).map_err(failed("cannot remove", leftover))?;
             }
         }
+
         private::create_dir(&inside).map_err(failed("cannot create", &inside))?;
         Ok(fs::rename(&inside, &self.recovering).is_ok())
     }
@@ -184,6 +186,7 @@ pub fn survey(dir: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
     if paths.is_unfinished() || in_place::is_unfinished(&paths.dir) {
         return Err(RecoveryError::Unfinished { dir: paths.dir });
     }
+
     let mut inspection = Inspection::open(&paths.dir)?;
     let recovered = inspection.recovered()?;
     let salvaged = salvage(&recovered);
@@ -192,8 +195,10 @@ pub fn survey(dir: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
         SalvageReason::Accepted(ballot) => Some(ballot),
         SalvageReason::Chosen | SalvageReason::Lost | SalvageReason::Unknown => None,
     });
-    let (accepted, accepted_at) = (ballots.clone().count() as u64, ballots.max());
+    let accepted = ballots.clone().count() as u64;
+    let accepted_at = ballots.max();
     let of = |grounds| salvaged.iter().filter(|kept| kept.grounds == grounds).count() as u64;
+
     let found = SurveyFacts {
         cluster: recovered.format.cluster,
         replica: recovered.format.replica,
@@ -254,6 +259,7 @@ impl Survey {
                 info.slot, info.bytes, info.digest
             ),
         };
+
         let mut lines = vec![
             format!("{replica} of cluster {cluster}, with voters {voters}"),
             format!("kept:      {kept}"),
@@ -269,22 +275,26 @@ impl Survey {
                  rejected or lost their slot to another write"
             ));
         }
+
         if *unknown > 0 {
             lines.push(format!(
                 "filled:    {unknown} slots for which it has no record become no-ops"
             ));
         }
+
         lines.extend(self.damage());
         lines.push(format!(
             "lost:      every write that only the other replicas accepted. Their number is \
              unknown; they are in slots above {committed}"
         ));
+
         if let Some((by, remembered)) = self.found.refused {
             lines.push(format!(
                 "warning:   {by} refused this directory because it remembers incarnation \
                  {remembered}. The directory was wiped or is an old copy, and may lack much more"
             ));
         }
+
         lines.push("ended:     all client sessions, and the old cluster id".to_owned());
         lines.push(format!(
             "the others: never start them again from their old directories. Those cannot join the \
@@ -304,6 +314,7 @@ impl Survey {
                  They become no-ops; another survivor may still have them"
             ));
         }
+
         if let Some(first) = missing.first() {
             lines.push(format!(
                 "missing:   its disk lost the values of {} committed slots, starting at {first}. This \
@@ -330,10 +341,12 @@ impl Survey {
         let paths = self.paths.clone();
         let old = self.found.cluster;
         let membership = self.single_member()?;
-        let (kept_beside, kept_inside) = (paths.kept(old), in_place::kept(&paths.dir, old));
+        let kept_beside = paths.kept(old);
+        let kept_inside = in_place::kept(&paths.dir, old);
         if let Some(taken) = [&kept_beside, &kept_inside].into_iter().find(|kept| kept.exists()) {
             return Err(BackupError::Exists { path: taken.clone() }.into());
         }
+
         let is_beside = paths.stage()?;
         let (staging, kept) = if is_beside {
             (paths.recovering.clone(), kept_beside)
@@ -341,14 +354,18 @@ impl Survey {
             in_place::check_movable(&paths.dir)?;
             (in_place::staging(&paths.dir), kept_inside)
         };
-        let (group, replica) = (self.recovered.format.group, self.found.replica);
+
+        let group = self.recovered.format.group;
+        let replica = self.found.replica;
         let format = Format { cluster: fresh_cluster(), group, replica, membership };
         let mut wal = Wal::format(&staging, &format, options)?;
-        let (inspection, recovered) = (&mut self.inspection, &self.recovered);
+        let inspection = &mut self.inspection;
+        let recovered = &self.recovered;
         let founded = found(&mut wal, old, |sink| {
             copy_directory(inspection, recovered, Extent::Survivor, sink)
         })?;
         drop(wal);
+
         if is_beside {
             paths.sync()?;
             paths.rename(&paths.dir, &kept)?;
@@ -356,6 +373,7 @@ impl Survey {
         } else {
             in_place::replace(&paths.dir, &kept)?;
         }
+
         Ok(Recovery {
             dir: paths.dir,
             kept: Some(kept),
@@ -366,12 +384,14 @@ impl Survey {
 
     /// Builds the membership in which this replica is the only member.
     fn single_member(&self) -> Result<Membership, RecoveryError> {
-        let (id, known) = (self.found.replica, known(&self.recovered));
+        let id = self.found.replica;
+        let known = known(&self.recovered);
         // If the replica was removed, an older membership still has its addresses and keys.
         let own = known.iter().flat_map(|known| known.members()).find(|member| member.id == id);
         let mut member = own.cloned().unwrap_or_else(|| Member::new(id));
         // A stored address may contain control characters. It cannot resolve, and `new` refuses it.
         member.addresses.retain(|address| !address.contains(char::is_control));
+
         let newest = newest(&self.recovered);
         let rule = QuorumRule::Majority;
         let single_member =
@@ -409,6 +429,7 @@ impl Recovery {
         if !paths.is_unfinished() {
             return Ok(None);
         }
+
         let inspection = Inspection::open(&paths.recovering)?;
         let cluster = inspection.format().cluster;
         paths.rename(&paths.recovering, &paths.dir)?;
@@ -422,10 +443,12 @@ impl Recovery {
             let holder = RealFs.lock_holder(&path);
             return Err(StorageError::AlreadyOpen { path: dir, holder }.into());
         };
+
         // The previous holder of the lock may have finished.
         if in_place::is_unfinished(&dir) {
             in_place::finish(&dir)?;
         }
+
         drop(lock);
         let cluster = Inspection::open(&dir)?.format().cluster;
         Ok(Self { dir, kept: None, cluster, founded: None })

@@ -45,8 +45,11 @@ pub fn export_stopped(
     if known_prefix(&recovered) == Slot::ZERO {
         return Err(BackupError::Snapshot(MakeSnapshotError::Nothing));
     }
+
     let format = inspection.format();
-    let (cluster, group, replica) = (format.cluster, format.group, format.replica);
+    let cluster = format.cluster;
+    let group = format.group;
+    let replica = format.replica;
     let origin = BackupOrigin { source: BackupSource::Stopped, cluster, group, replica };
     let mut writer = Writer::create(file.as_ref(), origin)?;
     let unfinished = writer.unfinished_path();
@@ -69,19 +72,23 @@ pub(crate) fn copy_directory(
         copy_snapshot(reader.as_mut(), meta, sink)?;
         copied = meta.slot;
     }
+
     let through = known_prefix(recovered);
     while copied < through {
-        let (group, from) = (recovered.format.group, copied.next());
+        let group = recovered.format.group;
+        let from = copied.next();
         let loaded = inspection.load(LoadRange { group, from, through, bytes_max: PIECE_BYTES })?;
         if loaded.values.is_empty() {
             let what = format!("{from} is committed, but its value is missing from the log");
             return Err(StorageError::Corrupt { what }.into());
         }
+
         for value in loaded.values {
             copied = copied.next();
             sink.value(copied, value)?;
         }
     }
+
     if extent == Extent::Survivor {
         salvage(recovered).into_iter().try_for_each(|kept| sink.value(kept.slot, kept.value))?;
     }

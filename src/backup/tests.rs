@@ -16,6 +16,7 @@ use super::*;
 fn meta_of(slot: u64, image: &[u8]) -> SnapshotMeta {
     let mut hasher = ImageHasher::new();
     hasher.update(image);
+
     let membership = Membership::voters_only([1, 2].map(ReplicaId::new)).unwrap();
     SnapshotMeta {
         group: GroupId::new(3),
@@ -28,7 +29,8 @@ fn meta_of(slot: u64, image: &[u8]) -> SnapshotMeta {
 }
 
 fn value(number: u64) -> Value {
-    let (client, request) = (ClientId::new(1), RequestNumber::new(number));
+    let client = ClientId::new(1);
+    let request = RequestNumber::new(number);
     let command = Command::apply(client, request, Bytes::from(vec![7; number as usize]));
     Value::Batch(Batch::new(LogClock::from_millis(number), vec![command]))
 }
@@ -77,9 +79,11 @@ fn written(image: Option<&[u8]>, values: u64) -> (tempfile::TempDir, PathBuf, Ba
         writer.image(image).unwrap();
         writer.image_end().unwrap();
     }
+
     for number in 1..=values {
         writer.value(Slot::new(last + number), value(number)).unwrap();
     }
+
     assert!(!path.exists(), "the file appears only when it is complete");
     let info = writer.finish().unwrap();
     (scratch, path, info)
@@ -98,9 +102,11 @@ fn written_values_round_trip() {
         let recorder = Recorder::default();
         assert_eq!(read(&path, bytes.as_slice(), &mut recorder.clone()).unwrap(), info);
         assert_eq!(info.file_bytes, bytes.len() as u64);
+
         let first = if image.is_some() { 41 } else { 1 };
         assert_eq!((info.origin, info.values), (origin(), values));
         assert_eq!(info.last, Slot::new(first + values - 1));
+
         let mut expected = Vec::new();
         if let Some(image) = image {
             expected.push(format!("{} {}", Slot::new(40), meta_of(40, image).digest));
@@ -108,6 +114,7 @@ fn written_values_round_trip() {
                 .extend(image.chunks(PIECE_BYTES).map(|piece| format!("{} bytes", piece.len())));
             expected.push("end of image".to_owned());
         }
+
         expected
             .extend((0..values).map(|n| format!("{} {:?}", Slot::new(first + n), value(n + 1))));
         assert_eq!(*recorder.0.borrow(), expected);
@@ -119,6 +126,7 @@ fn detects_bit_flips_truncation_and_trailing_data() {
     let (_scratch, path, _) = written(Some(&[9; 300]), 2);
     let good = std::fs::read(&path).unwrap();
     reading(&good).unwrap();
+
     for at in 0..good.len() {
         for bit in 0..8 {
             let mut bad = good.clone();
@@ -129,21 +137,25 @@ fn detects_bit_flips_truncation_and_trailing_data() {
         let zeroed: Vec<_> = good[..at].iter().copied().chain(vec![0; good.len() - at]).collect();
         assert!(zeroed == good || reading(&zeroed).is_err(), "zeros from {at} on");
     }
+
     let mut longer = good.clone();
     longer.push(0);
     let error = reading(&longer).unwrap_err().to_string();
     assert!(error.contains("data after the end marker"), "{error}");
+
     let error = reading(b"something else that is long enough to be the head of a file of ours!!!");
     assert!(error.unwrap_err().to_string().contains("is not a backup"));
     let mut later = good.clone();
     later[8] = 9;
+
     let error = reading(&later).unwrap_err();
     assert!(matches!(error, BackupError::Version { version: 9, .. }), "{error}");
 }
 
 /// Splits the part of a file after its header into pieces.
 fn pieces(file: &[u8]) -> Vec<&[u8]> {
-    let (mut rest, mut pieces) = (&file[64..], Vec::new());
+    let mut rest = &file[64..];
+    let mut pieces = Vec::new();
     while !rest.is_empty() {
         let len = u32::from_le_bytes(rest[4..8].try_into().unwrap());
         let (piece, after) = rest.split_at(32 + len as usize);
@@ -164,19 +176,23 @@ fn detects_missing_duplicated_and_swapped_pieces() {
     for slot in 1..=3 {
         writer.value(Slot::new(slot), value(slot + 1)).unwrap();
     }
+
     writer.finish().unwrap();
     let other = std::fs::read(&path).unwrap();
     let known = [pieces(&good), pieces(&other)].concat();
     assert_eq!(known.len(), 8, "three values and the end, twice");
+
     let in_order = |order: &[usize]| {
         let chosen = order.iter().flat_map(|at| known[*at]).copied();
         reading(&good[..64].iter().copied().chain(chosen).collect::<Vec<_>>())
     };
     in_order(&[0, 1, 2, 3]).unwrap();
+
     for order in [&[0, 1, 2][..], &[0, 2, 3], &[0, 1, 1, 2, 3], &[1, 0, 2, 3], &[3]] {
         assert!(in_order(order).is_err(), "{order:?}");
     }
     assert!(in_order(&[0, 5, 2, 3]).is_err(), "the second slot is that of the other file");
+
     // An image that does not match its metadata.
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("b");
@@ -185,6 +201,7 @@ fn detects_missing_duplicated_and_swapped_pieces() {
     writer.image(&[2; 10]).unwrap();
     writer.image_end().unwrap();
     writer.finish().unwrap();
+
     let error = Backup::open(&path).unwrap_err().to_string();
     assert!(error.contains("does not match its digest"), "{error}");
 }
@@ -198,6 +215,7 @@ fn second_writer_to_the_same_path_is_refused() {
     first.value(Slot::new(1), value(1)).unwrap();
     assert!(matches!(Writer::create(&path, origin()), Err(BackupError::Io { .. })));
     first.value(Slot::new(2), value(2)).unwrap();
+
     let info = first.finish().unwrap();
     assert_eq!(*Backup::open(&path).unwrap().info(), info);
 }
@@ -207,17 +225,21 @@ fn never_overwrites_a_file_or_publishes_an_unfinished_one() {
     let (scratch, path, _) = written(None, 1);
     let before = std::fs::read(&path).unwrap();
     assert!(matches!(Writer::create(&path, origin()), Err(BackupError::Exists { .. })));
+
     let other = scratch.path().join("other");
     let writer = Writer::create(&other, origin()).unwrap();
     std::fs::write(&other, "of somebody else").unwrap();
     assert!(matches!(writer.finish(), Err(BackupError::Exists { .. })));
     assert_eq!(std::fs::read(&other).unwrap(), b"of somebody else");
     drop(Writer::create(&scratch.path().join("third"), origin()).unwrap());
+
     let names = std::fs::read_dir(scratch.path()).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(names.count(), 2, "abandoned files are removed");
     assert_eq!(std::fs::read(&path).unwrap(), before);
+
     let missing = Writer::create(&scratch.path().join("no/such"), origin());
     assert!(matches!(missing, Err(BackupError::Io { .. })));
+
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt as _;

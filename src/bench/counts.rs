@@ -70,6 +70,7 @@ impl Counts {
             + metrics.dropped_too_large
             + metrics.transport.dropped_oldest
             + metrics.transport.dropped_down;
+
         self.held += metrics.frames_held;
         self.retransmissions += metrics.core.retransmissions;
         self.fetched += metrics.core.values_fetched;

@@ -63,6 +63,7 @@ impl Load {
                 "clients and in_flight_max must be from 1 to 1,048,576",
             ));
         }
+
         if self.rate.is_some_and(|rate| !(0.01..=1e8).contains(&rate)) {
             return Err(LoadError::Invalid("the rate must be from 0.01 to 100 million per second"));
         }

@@ -68,6 +68,7 @@ impl Report {
             columns: columns.into(),
             sources: Vec::new(),
         };
+
         for (index, measurement) in measurements.into_iter().enumerate() {
             for line in lines(measurement) {
                 report
@@ -168,12 +169,14 @@ fn notes(measurement: &Measurement) -> Vec<String> {
     let mut notes = Vec::new();
     notes.extend(processor.map(|shares| shares.to_string()));
     notes.extend(delays.as_ref().map(|delays| longest_answer(measurement, delays)));
+
     if let Some((median, p99)) = late_us {
         notes.push(format!(
             "requests were sent {median:.0} us late at the median and {p99:.0} us at p99, which \
              is included in their latencies"
         ));
     }
+
     if *unsent > 0 {
         notes.push(format!("{unsent} requests were not sent because too many were in flight"));
     }

@@ -49,6 +49,7 @@ impl Usage {
         let [user, nice, system, idle, waits, interrupts, soft, stolen, ..] = all[..] else {
             return None;
         };
+
         let busy = user + nice + system + interrupts + soft + stolen;
         Some(Self { at: Instant::now(), own, busy, idle: idle + waits })
     }
@@ -85,6 +86,7 @@ impl fmt::Display for Shares {
         } else {
             "CPU"
         };
+
         write!(
             f,
             "limited by {bound}: of {cores:.0} cores, {own:.2} this process, {others:.2} \
@@ -107,6 +109,7 @@ mod tests {
         let mut last =
             Usage::read(&own(200, 70), &all(1300, 600)).expect("the counters are complete");
         last.at = first.at + std::time::Duration::from_secs(2);
+
         let shares = first.until(last);
         assert_eq!((shares.own, shares.others, shares.idle), (0.75, 0.75, 0.5));
         assert!(shares.to_string().contains("waiting"), "{shares}");

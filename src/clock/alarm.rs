@@ -104,7 +104,8 @@ mod precise {
 
     impl Alarm for Precise {
         fn set(&mut self, at: Time) {
-            (self.at, self.armed) = (at, false);
+            self.at = at;
+            self.armed = false;
         }
 
         fn poll_ring(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -113,13 +114,16 @@ mod precise {
                 if self.at <= now {
                     return Poll::Ready(());
                 }
+
                 if !self.armed {
                     self.arm(now).expect("the remaining time is a valid timer value");
                 }
+
                 // This fails only when the runtime shuts down, and then no task is waiting.
                 let Ok(mut guard) = ready!(self.timer.poll_read_ready(cx)) else {
                     return Poll::Pending;
                 };
+
                 let mut rings = [0; 8];
                 let read = guard.try_io(|timer| Ok(rustix::io::read(timer, &mut rings)?));
                 // Arming clears earlier expirations, so a successful read means that this one
@@ -151,9 +155,11 @@ mod tests {
             let [first, then] =
                 <[u64; 2]>::from(moved).map(|millis| now.after(Duration::from_millis(millis)));
             alarm.set(first);
+
             let early = poll_fn(|cx| Poll::Ready(alarm.poll_ring(cx))).await;
             assert!(early.is_pending() || clock.now() >= first);
             alarm.set(then);
+
             let rings = tokio::time::timeout(Duration::from_secs(30), ring(&mut *alarm)).await;
             assert!(rings.is_ok(), "the alarm kept its first deadline");
             assert!(clock.now() >= then, "the alarm fired early");
@@ -175,6 +181,7 @@ mod tests {
         let clock = SystemClock::start();
         let mut alarm = of(clock);
         let mut quickest = Duration::MAX;
+
         // Take the best of many runs, since other processes may be using the CPU.
         for _ in 0..50 {
             let since = clock.now();

@@ -102,6 +102,7 @@ where
     if fields_read == written.fields && written.variants == 0 {
         return Ok(());
     }
+
     let reread = shape::of(&copy, limits);
     // `alias` and `rename` make the names differ harmlessly; then the bytes decide.
     let same_fields = fields_read == written.fields
@@ -114,6 +115,7 @@ where
              `skip_deserializing` with `skip`",
         ));
     }
+
     if reread?.variants != written.variants {
         return Err(Fault::new(
             "it would be decoded as a different enum variant; move variants marked `skip` or \

@@ -106,11 +106,13 @@ impl Guard {
 
     #[inline(never)]
     fn check_depth(&mut self) -> Result<(), Fault> {
-        let (depth, limit) = (self.depth, self.limits.nesting);
+        let depth = self.depth;
+        let limit = self.limits.nesting;
         let address = core::ptr::from_ref(core::hint::black_box(&depth)).addr();
         if depth == SHALLOW + 1 {
             self.stack_start = address;
         }
+
         let stack_max = limit.max(DEFAULT_NESTING_MAX).saturating_mul(STACK_BYTES_PER_LEVEL);
         if depth > limit {
             self.exceed(format_args!(

@@ -279,6 +279,7 @@ impl Fields<'_, '_> {
         if self.left() == 0 {
             return false;
         }
+
         let hash = match self.kind {
             Kind::Tuple(_) => 0,
             Kind::Numbered(_) => numbered_field(self.next),
@@ -329,10 +330,12 @@ impl<'a, 'de> Elements<'a, 'de> {
         if self.unread == self.reader.rest.len() {
             self.reader.guard.count_empty_element()?;
         }
+
         self.unread = self.reader.rest.len();
         if self.left == 0 {
             return Ok(false);
         }
+
         self.left -= 1;
         Ok(true)
     }

@@ -80,6 +80,7 @@ impl Walker {
                  collection, or a self-describing codec",
             ));
         }
+
         self.writes += 1;
         self.compound("")
     }

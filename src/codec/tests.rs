@@ -63,6 +63,7 @@ fn every_kind_of_value_round_trips_and_malformed_bytes_fail_as_in_postcard() {
             others: (IpAddr, Duration, Result<u8, u8>),
         }
     }
+
     let all = All {
         numbers: (-2, i32::MIN, 1 << 40, i128::MIN, 300, u64::MAX, u128::MAX),
         structs: (Unit, Newtype(9), Pair(-1, '\u{e9}'), ()),
@@ -77,6 +78,7 @@ fn every_kind_of_value_round_trips_and_malformed_bytes_fail_as_in_postcard() {
     };
     accepted(&all);
     accepted(&(1.5_f32, -2.5_f64, vec![7_u8; 1000]));
+
     let bytes = postcard::to_stdvec(&all).unwrap();
     for position in 0..bytes.len() {
         assert!(decode::<All>(&bytes[..position]).is_err());
@@ -86,6 +88,7 @@ fn every_kind_of_value_round_trips_and_malformed_bytes_fail_as_in_postcard() {
             assert_eq!(decode::<All>(&other).ok(), checked::decode(&other, None).ok());
         }
     }
+
     let longer = [&bytes[..], &[0]].concat();
     assert!(decode::<All>(&longer).unwrap_err().0.contains("1 bytes follow"));
     assert!(checked::decode::<All>(&longer, None).unwrap_err().0.contains("1 bytes follow"));
@@ -110,6 +113,7 @@ fn an_omitted_field_is_refused_and_a_present_one_is_accepted() {
             Tuple(#[serde(skip_serializing_if = "Option::is_none")] Option<u64>, u32, Vec<u8>),
         }
     }
+
     // Without `expect`, these bytes decode as `(Some(4), 9, "hi")`.
     let value = || vec![9, 2, b'h', b'i'];
     let put = |expect| Put { expect, flags: 1, value: value() };
@@ -134,6 +138,7 @@ fn a_field_or_variant_skipped_in_one_direction_is_refused() {
         enum Shifted { First, #[serde(skip)] Local, Get, Delete }
         enum Aliased { #[serde(skip)] Local, #[serde(alias = "Old")] New, Get, Delete }
     }
+
     refused(&NotWritten { first: 0, rest: vec![1, 7] }, "skip_serializing");
     refused(&NotRead { first: 2, rest: vec![7] }, "skip_deserializing");
     refused(&Swapped { one: 1, two: 2 }, "skip_deserializing");
@@ -163,6 +168,7 @@ fn aliases_renames_hash_maps_and_conversions_are_accepted() {
         }
         struct Normalised { #[serde(deserialize_with = "lowercase")] name: String }
     }
+
     let map = (0..50).map(|key| (key, (key % 2 == 0).then_some(Duration::ZERO))).collect();
     accepted(&Renamed::Only { map, number: 1 });
     assert!(Postcard.encode(&Normalised { name: "Ada".to_owned() }).is_ok());
@@ -184,6 +190,7 @@ fn types_that_need_a_self_describing_format_are_refused_with_the_cause() {
         struct Flat { #[serde(flatten)] inner: Inner }
         struct Filtered(#[serde(serialize_with = "evens")] Vec<u8>);
     }
+
     refused(&Internal::Add { item: 1 }, "internally tagged enum Internal");
     refused(&Adjacent::Add(1), "self-describing");
     refused(&Untagged::Number(1), "`untagged`");
@@ -207,13 +214,16 @@ where
             Postcard.encode(&deepest).unwrap(),
             [prefix.repeat(wraps), end.clone()].concat()
         );
+
         let deeper = wrap(deepest);
         refused(&deeper, "limit of 1024 levels");
+
         let bytes = Postcard::with_nesting_max(1100).encode(&deeper).unwrap();
         assert!(decode::<T>(&bytes).is_err_and(|error| error.0.contains("limit of 1024 levels")));
         assert!(CommandCodec::<T>::check(&Postcard, Encoded::new(&bytes)).is_err());
         assert!(CommandCodec::<T>::decode(&Postcard, Encoded::new(&bytes)).is_ok());
         assert!(decode::<T>(&[prefix.repeat(500_000), end].concat()).is_err());
+
         let huge = (0..200_000).fold(deeper, |inner, _| wrap(inner));
         refused(&huge, "with_nesting_max");
         // Dropping it would overflow the stack.
@@ -238,6 +248,7 @@ fn the_nesting_limit_covers_every_route_of_recursion() {
         struct List { next: Option<Box<List>> }
         struct Cons(u8, Option<Box<Cons>>);
     }
+
     nests((Expr::Leaf, 0), |inner| Expr::Not(inner.into()), 1, &[1]);
     nests((Tuple::Leaf, 0), |inner| Tuple::Node(0, inner.into()), 1, &[1, 0]);
     nests((Named::Leaf, 0), |inner| Named::Node { next: inner.into() }, 1, &[1]);
@@ -267,11 +278,13 @@ fn huge_numbers_of_empty_elements_are_refused() {
     assert!(decode::<Vec<()>>(&claim).unwrap_err().0.contains("take no bytes"));
     assert!(decode::<HashMap<(), ()>>(&claim).unwrap_err().0.contains("take no bytes"));
     assert!(decode::<Vec<u8>>(&claim).unwrap_err().0.contains("bytes end"));
+
     let nested = postcard::to_stdvec(&vec![1000_usize; 1000]).unwrap();
     assert!(decode::<Vec<Vec<()>>>(&nested).is_err());
     assert!(Postcard.encode(&vec![(); 65_537]).is_err());
     accepted(&vec![(); 65_536]);
     accepted(&(0..70_000).map(|key| (key, ())).collect::<BTreeMap<u32, ()>>());
+
     let replies = vec![(); 100_000];
     assert!(checked::encode_to_bytes(&replies, Limits::response(1)).is_ok());
 }

@@ -242,6 +242,7 @@ impl<'a> Items<'a> {
                 copied = range.end;
             }
         }
+
         edited.extend_from_slice(&self.bytes[copied..]);
         edited
     }

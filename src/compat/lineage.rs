@@ -87,6 +87,7 @@ impl Lineage {
             Some(field) => field.releases.extend(new.releases),
             None => self.fields.push(new),
         }
+
         if self.fields.len() > FIELDS_MAX {
             // A field without a default is rarely one that a release has added.
             let required = self.fields.iter().position(|field| field.default == 0);
@@ -139,9 +140,11 @@ impl Lineage {
         let mut out = vec![VERSION, self.releases.len() as u8];
         out.put_u16_le(self.fields.len() as u16);
         self.releases.iter().for_each(|id| out.put_u32_le(id.0));
+
         for later in &self.releases {
             out.put_u8(self.mask(|earlier| self.order.contains(&(*earlier, *later))));
         }
+
         for field in &self.fields {
             out.put_u32_le(field.path);
             out.put_u32_le(field.default);

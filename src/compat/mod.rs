@@ -92,6 +92,7 @@ impl Checker {
         if shapes.len() + new.len() > SHAPES_MAX {
             shapes.clear();
         }
+
         for shape in new.iter().take(SHAPES_MAX) {
             if let Err(index) = shapes.binary_search(shape) {
                 shapes.insert(index, *shape);

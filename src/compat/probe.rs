@@ -169,9 +169,11 @@ pub(super) fn defaults(
             let path = items.path(index, Some(variant), &command.outline);
             defaults.extend(is_new(&path).then_some((path, None)));
         }
+
         if !items.key(index).as_ref().is_some_and(is_name) {
             continue;
         }
+
         let path = items.path(index, None, &command.outline);
         if !defaults.contains_key(&path) && is_new(&path) && probes.next().is_some() {
             let without = (schema.reencode)(&items.remove(&[index])).ok();

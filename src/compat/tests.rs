@@ -248,6 +248,7 @@ fn fingerprint_sees_nested_changes_and_ends_on_recursive_types() {
         enum Longer { Pay { amount: u32, #[serde(default)] fee: () }, Refund { fee: u32 } }
         struct Renamed { amount: u32 }
     }
+
     let id = |checker: Checker| checker.release;
     assert_ne!(id(start::<Tree<Item>>(&[])), id(start::<Tree<old::Item>>(&[])));
     assert_ne!(id(start::<Longer>(&[])), id(start::<old::Tagged>(&[])));

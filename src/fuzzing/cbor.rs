@@ -64,6 +64,7 @@ pub fn seeds() -> Seeds {
         ("map", Command::Map([(('\u{e9}', 7), "text".to_owned())].into())),
         ("tagged", Command::Tagged(Tagged::Put { value: json!({ "a": [1.5, null, true] }) })),
     ];
+
     let valid =
         commands.map(|(name, command)| (name, cbor::encode(&command).expect("it is valid")));
     let unusual = [

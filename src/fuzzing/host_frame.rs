@@ -22,10 +22,12 @@ pub fn run(data: &[u8]) {
         let chunks = decoded.encode(group, origin).chunks;
         assert_eq!(chunks.concat(), data, "the encoding is canonical");
     }
+
     let bytes = Bytes::copy_from_slice(data);
     let Some(decoded) = frame::decode(GROUP, bytes.clone()) else {
         return;
     };
+
     assert_eq!(frame::encode(GROUP, &decoded).concat(), data, "the encoding is canonical");
     assert_eq!(
         frame::decode(GroupId::new(1), bytes.clone()),
@@ -33,6 +35,7 @@ pub fn run(data: &[u8]) {
         "another group must reject the frame"
     );
     assert_eq!(frame::decode(GROUP, bytes.slice(1..)), None, "a truncated frame must be rejected");
+
     let longer = Bytes::from([data, &[0]].concat());
     assert_eq!(frame::decode(GROUP, longer), None, "trailing bytes must be rejected");
 }
@@ -44,8 +47,10 @@ pub fn seeds() -> Seeds {
         |len| Command::apply(ClientId::new(9), RequestNumber::new(4), Bytes::from(vec![7; len]));
     let batch = Batch::new(LogClock::default(), vec![command(9), command(0)]);
     let target = Incarnation::new(1, 2);
-    let (slot, ballot) = (Slot::new(12), Ballot::new(5, ReplicaId::new(2)));
+    let slot = Slot::new(12);
+    let ballot = Ballot::new(5, ReplicaId::new(2));
     let known = Level { library: 3, machine: 1 << 20 };
+
     let frames = [
         ("forward", HostFrame::Forward { origin, target, sequence: 77, batch }),
         ("taken", HostFrame::Taken { origin, sequence: u64::MAX, slot, ballot }),

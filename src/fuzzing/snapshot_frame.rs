@@ -21,14 +21,17 @@ pub fn run(data: &[u8]) {
     let Some((form, rest)) = data.split_first() else {
         return;
     };
+
     let mut frame = rest.to_vec();
     if form % 2 == 1 {
         sign(&mut frame);
     }
+
     let bytes = Bytes::from(frame);
     let Some(decoded) = frame::decode(GROUP, bytes.clone()) else {
         return;
     };
+
     if let SnapshotFrame::Chunk { bytes: image, .. } = &decoded {
         assert_eq!(
             image.len(),
@@ -36,6 +39,7 @@ pub fn run(data: &[u8]) {
             "a chunk's data is everything after its header"
         );
     }
+
     assert_eq!(frame::encode(GROUP, &decoded).concat(), bytes, "the encoding is canonical");
     assert_eq!(
         frame::decode(GroupId::new(1), bytes.clone()),
@@ -43,6 +47,7 @@ pub fn run(data: &[u8]) {
         "another group must reject the frame"
     );
     assert_eq!(frame::decode(GROUP, bytes.slice(1..)), None, "a truncated frame must be rejected");
+
     let longer = Bytes::from([&bytes[..], &[0]].concat());
     assert_eq!(frame::decode(GROUP, longer), None, "trailing bytes must be rejected");
 }
@@ -69,6 +74,7 @@ pub fn seeds() -> Seeds {
         bytes: 11,
         digest: ImageDigest(4),
     };
+
     let above = Slot::new(3);
     let chunk = SnapshotFrame::Chunk { name, offset: 5, bytes: Bytes::from_static(b"image") };
     let frames = [
@@ -81,6 +87,7 @@ pub fn seeds() -> Seeds {
         ("chunk-signed", 1, chunk),
         ("gone", 0, SnapshotFrame::Gone { name }),
     ];
+
     let encode =
         |form: u8, frame| [&[form], &frame::encode(GroupId::new(0), frame).concat()[..]].concat();
     frames.iter().map(|(name, form, frame)| ((*name).to_owned(), encode(*form, frame))).collect()

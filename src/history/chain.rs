@@ -82,9 +82,12 @@ impl Chain {
         if slot <= self.latest.slot {
             return;
         }
+
         assert_eq!(slot, self.latest.slot.next(), "values are committed in slot order");
         let latest = &mut self.latest;
-        (latest.slot, latest.sum) = (slot, latest.sum.wrapping_add(hash(slot, value)));
+        latest.slot = slot;
+        latest.sum = latest.sum.wrapping_add(hash(slot, value));
+
         if let Value::Batch(batch) = value {
             latest.clock = latest.clock.max(batch.clock());
         }
@@ -112,6 +115,7 @@ fn hash(slot: Slot, value: &Value) -> u64 {
     digest.word(u64::from(codec::value_kind(value)));
     digest.word(bytes.len() as u64);
     digest.word(u64::from(crc32c::crc32c(&bytes)));
+
     if let Value::Batch(batch) = value {
         digest.word(batch.clock().millis());
     }

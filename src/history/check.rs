@@ -111,6 +111,7 @@ impl HistoryCheck {
             new_conflicts: Vec::new(),
             outbox: Vec::new(),
         };
+
         if let Some(meta) = snapshot {
             check.on_installed(meta);
         }
@@ -180,7 +181,8 @@ impl HistoryCheck {
 
     /// Discards all agreement: histories can only fork under a new leader.
     pub(crate) fn restart(&mut self, committed: Slot) {
-        (self.target, self.verified) = (committed, false);
+        self.target = committed;
+        self.verified = false;
         for peer in self.peers.values_mut() {
             *peer = Peer { conflict: peer.conflict, deferred: peer.deferred, ..Peer::default() };
         }
@@ -218,7 +220,9 @@ impl HistoryCheck {
         {
             self.compare(from, digest);
         }
-        let (oldest, latest) = (self.chain.oldest(), self.chain.latest());
+
+        let oldest = self.chain.oldest();
+        let latest = self.chain.latest();
         let peer = self.peers.entry(from).or_default();
         match frame {
             HistoryFrame::ProbeReply { asked, digest } if peer.conflict.is_some() => {
@@ -232,7 +236,8 @@ impl HistoryCheck {
                 self.reply_if_wanted(from, frame);
             }
             HistoryFrame::Report { digest, verified, .. } => {
-                (peer.verified, peer.examined) = (verified, true);
+                peer.verified = verified;
+                peer.examined = true;
                 if digest.since < latest.since && digest.slot >= oldest && peer.conflict.is_none() {
                     // Adopt the peer's digest at the lowest common slot, to compare all above it.
                     self.outbox.push((from, HistoryFrame::Probe(oldest)));
@@ -259,7 +264,8 @@ impl HistoryCheck {
     }
 
     fn report(&mut self, to: ReplicaId, wants_reply: bool) {
-        let (digest, verified) = (self.chain.latest(), self.verified);
+        let digest = self.chain.latest();
+        let verified = self.verified;
         let peer = self.peers.entry(to).or_default();
         let compatible = peer.is_compatible();
         peer.reported = Some((digest, [verified, compatible]));
@@ -278,6 +284,7 @@ impl HistoryCheck {
             peer.conflict = Some(search);
             self.new_conflicts.push(HistoryConflict { peer: from, slot: search.high });
             self.verified = false;
+
             // Tell the peer at a slot that it has reached: it may never reach this node's latest.
             let report = HistoryFrame::Report {
                 digest: own,
@@ -296,10 +303,12 @@ impl HistoryCheck {
         let Some(search) = search.filter(|search| search.next_probe() == Some(asked)) else {
             return;
         };
+
         let differs = self.chain.at(theirs.slot).is_some_and(|own| own.contradicts(theirs));
         if differs {
             search.high = search.high.min(theirs.slot);
         }
+
         // A reply above `asked` means that the peer remembers nothing lower.
         if !differs || theirs.slot > asked {
             search.low = theirs.slot.max(asked).next();
@@ -350,11 +359,13 @@ impl HistoryCheck {
         if !self.has_reached_target() {
             return;
         }
+
         let latest = self.chain.latest();
         let peer = self.peers.entry(to).or_default();
         if periodic && let Some(slot) = peer.conflict.and_then(Search::next_probe) {
             self.outbox.push((to, HistoryFrame::Probe(slot)));
         }
+
         let has_news = peer.reported.is_some_and(|(digest, _)| digest != latest);
         if !peer.knows_flags(self.verified) || periodic && (has_news || !self.verified) {
             self.report(to, !self.verified);

@@ -26,7 +26,9 @@ pub(super) fn put_digest(digest: HistoryDigest, out: &mut impl BufMut) {
 
 pub(super) fn take_digest(rest: &mut impl Buf) -> Option<HistoryDigest> {
     let mut number = || rest.try_get_u64_le().ok();
-    let (since, slot, sum) = (Slot::new(number()?), Slot::new(number()?), number()?);
+    let since = Slot::new(number()?);
+    let slot = Slot::new(number()?);
+    let sum = number()?;
     let clock = LogClock::from_millis(number()?);
     (since <= slot).then_some(HistoryDigest { since, slot, sum, clock })
 }
@@ -64,7 +66,8 @@ impl Checkpoints {
     pub(super) fn rebase(&mut self, from: Slot, since: Slot, offset: u64) {
         for digest in &mut self.digests {
             if digest.since == from {
-                (digest.since, digest.sum) = (since, digest.sum.wrapping_add(offset));
+                digest.since = since;
+                digest.sum = digest.sum.wrapping_add(offset);
             }
         }
     }
@@ -83,6 +86,7 @@ impl Checkpoints {
             out.put_u64_le(ATTACHMENT_SLOT);
             out.put_slice(&chunk[8..]);
         }
+
         self.digests.iter().for_each(|digest| put_digest(*digest, &mut out));
         out.put_u32_le(crc32c::crc32c(&out));
         out.into()
@@ -107,6 +111,7 @@ impl Checkpoints {
         if crc32c::crc32c(body) != u32::from_le_bytes(*check) {
             return None;
         }
+
         let mut checkpoints = Self::default();
         while !rest.is_empty() {
             let entry = rest;
@@ -137,10 +142,12 @@ mod tests {
             };
             checkpoints.insert(digest);
         }
+
         assert!(checkpoints.attach(&(1..30).collect::<Vec<_>>()));
         let note = checkpoints.encode();
         assert_eq!(note.len(), 1 + (CHECKPOINTS_MAX + 2) * 32 + 4);
         assert_eq!(Checkpoints::decode(&note), Some(checkpoints));
+
         for index in 0..note.len() {
             let mut damaged = note.to_vec();
             damaged[index] ^= 1;

@@ -57,8 +57,10 @@ where
                 return;
             }
             let Some(quick) = Box::pin(run_aside(task, &threads)).await else { return };
+
             // It goes back after a single slow poll, if that comes soon.
-            (task, slow_polls) = (quick, SLOW_POLLS_MAX - 1);
+            task = quick;
+            slow_polls = SLOW_POLLS_MAX - 1;
         }
     }
 }
@@ -74,8 +76,10 @@ where
         // Dropping this ends the turn, also when the runtime shuts down.
         let (turn_guard, dropped) = oneshot::channel::<()>();
         let runtime = Handle::current();
+
         let turn = tokio::task::spawn_blocking(move || {
-            let (_permit, mut was_slow) = (permit, false);
+            let _permit = permit;
+            let mut was_slow = false;
             let polling = poll_until(&mut task, |took| {
                 was_slow |= took > SLOW_POLL;
                 false
@@ -89,6 +93,7 @@ where
             (!has_ended).then_some((task, was_slow))
         });
         tokio::pin!(turn);
+
         let outcome = tokio::select! {
             outcome = &mut turn => outcome,
             () = tokio::time::sleep(TURN) => {
@@ -96,6 +101,7 @@ where
                 turn.await
             }
         };
+
         let (returned, was_slow) = outcome.ok()??;
         if !was_slow {
             return Some(returned);

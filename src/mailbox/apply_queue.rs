@@ -50,10 +50,12 @@ impl<W> ApplySender<W> {
         if state.closed {
             return;
         }
+
         let is_urgent = core::mem::take(&mut state.wakes_for_all) || !message.is_bookkeeping();
         let waker = state.waker.take_if(|_| is_urgent);
         state.messages.push(message);
         drop(state);
+
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -89,6 +91,7 @@ impl<W> ApplyReceiver<W> {
         if state.closed {
             return Poll::Ready(false);
         }
+
         state.waker = Some(cx.waker().clone());
         Poll::Pending
     }

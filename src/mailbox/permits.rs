@@ -48,7 +48,8 @@ impl Line {
 
 impl Permits {
     pub(crate) fn new(limit: usize) -> Self {
-        let (holders, waiting) = (VecDeque::new(), VecDeque::new());
+        let holders = VecDeque::new();
+        let waiting = VecDeque::new();
         Self(Arc::new(Mutex::new(Line { limit, holders, waiting, granted_at: Time::ZERO })))
     }
 
@@ -88,18 +89,22 @@ impl Permit {
         if self.is_held() {
             return true;
         }
+
         let mut line = self.permits.line();
         if self.state == State::Unused {
             line.waiting.push_back((self.group, self.wake.clone()));
         }
+
         let is_full = line.holders.len() >= line.limit;
         if !line.is_first(self.group) || is_full && now < line.granted_at.after(STALL) {
             self.state = State::Waiting { has_asked: true };
             return false;
         }
+
         if is_full {
             line.holders.pop_front();
         }
+
         line.waiting.pop_front();
         line.holders.push_back(self.group);
         line.granted_at = now;
@@ -124,6 +129,7 @@ impl Permit {
         if state == State::Unused {
             return;
         }
+
         let mut line = self.permits.line();
         if state == State::Held {
             line.holders.retain(|holder| *holder != self.group);
@@ -170,17 +176,21 @@ mod tests {
                 (permits.handle(GroupId::new(group), wake), woken)
             });
         assert!(stalled.0.acquire(Time::ZERO));
+
         for (permit, _) in [&mut stopped, &mut lapsed, &mut next, &mut last] {
             assert!(!permit.acquire(Time::ZERO));
             permit.settle(false);
         }
+
         drop(stopped);
         assert!(lapsed.1.try_recv().is_ok() && next.1.try_recv().is_err());
         lapsed.0.settle(false);
         assert!(next.1.try_recv().is_ok());
+
         let late = Time::ZERO.after(STALL);
         assert_eq!((next.0.wake_at(), last.0.wake_at()), (Some(late), None));
         assert!(!last.0.acquire(late) && next.0.acquire(late));
+
         stalled.0.release();
         assert!(!last.0.acquire(late), "a holder that was passed frees no permit");
         next.0.settle(false);

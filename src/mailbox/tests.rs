@@ -33,11 +33,14 @@ fn counting_waker() -> (Waker, impl Fn() -> usize) {
 fn bookkeeping_does_not_wake_the_apply_task_but_precedes_the_values_that_do() {
     let (sender, receiver) = apply_queue::<()>();
     let (waker, count) = counting_waker();
-    let (cx, mut taken) = (Context::from_waker(&waker), Vec::new());
+    let cx = Context::from_waker(&waker);
+    let mut taken = Vec::new();
     assert_eq!(receiver.poll_take(&cx, &mut taken), Poll::Pending);
+
     sender.send(ApplyMsg::Register(1, Vec::new()));
     sender.send(ApplyMsg::Proposed(Numbers { first: 1, count: 1 }, Slot::FIRST));
     assert_eq!(count(), 0);
+
     sender.send(ApplyMsg::Values { values: Vec::new(), wake: false });
     assert_eq!(count(), 1);
     assert_eq!(receiver.poll_take(&cx, &mut taken), Poll::Ready(true));
@@ -45,6 +48,7 @@ fn bookkeeping_does_not_wake_the_apply_task_but_precedes_the_values_that_do() {
         taken[..],
         [ApplyMsg::Register(..), ApplyMsg::Proposed(..), ApplyMsg::Values { .. }]
     ));
+
     assert_eq!(receiver.poll_take(&cx, &mut taken), Poll::Pending);
     drop(sender);
     assert_eq!((count(), receiver.poll_take(&cx, &mut taken)), (2, Poll::Ready(false)));
@@ -60,6 +64,7 @@ fn callers_are_released_when_the_apply_task_has_ended() {
         sender.send(ApplyMsg::Register(1, vec![Callers::One(waiting)]));
         outcome
     };
+
     let mut before = register();
     drop(receiver);
     assert_eq!(before.try_recv(), Err(TryRecvError::Closed));
@@ -69,9 +74,11 @@ fn callers_are_released_when_the_apply_task_has_ended() {
 #[test]
 fn only_the_source_that_woke_the_task_is_due() {
     let task = Arc::new(AtomicWaker::new());
-    let (one, other) = (Source::new(&task), Source::new(&task));
+    let one = Source::new(&task);
+    let other = Source::new(&task);
     let (waker, count) = counting_waker();
     task.register(&waker);
+
     let stored = one.take_due().expect("a new source is due").waker().clone();
     assert!(other.take_due().is_some() && one.take_due().is_none());
     stored.wake();

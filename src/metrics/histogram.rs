@@ -173,6 +173,7 @@ mod tests {
         for value in [0, 10, 11, 1000, 1001, 1 << 50] {
             histogram.record(value);
         }
+
         assert_eq!(histogram.cumulative(), [(Some(10), 2), (Some(1000), 4), (None, 6)]);
         for bounds in [NANOSECOND_BOUNDS, COUNT_BOUNDS, BYTE_BOUNDS] {
             assert!(bounds.is_sorted_by(|a, b| a < b), "{bounds:?}");
@@ -186,6 +187,7 @@ mod tests {
         for value in 1..=1000 {
             histogram.record(value);
         }
+
         let counted = histogram.snapshot();
         assert_eq!((counted.count, counted.max), (1000, 1000));
         assert_eq!(counted.mean(), 500);

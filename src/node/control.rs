@@ -59,7 +59,7 @@ pub(crate) async fn trim(shared: &Shared, through: Option<Slot>) -> Result<Slot,
 }
 
 /// Opens the newest snapshot for reading.
-pub(crate) async fn lend(shared: &Shared) -> Result<OpenSnapshot, MakeSnapshotError> {
+pub(crate) async fn open_snapshot(shared: &Shared) -> Result<OpenSnapshot, MakeSnapshotError> {
     let (reply_tx, reply_rx) = oneshot::channel();
     shared.request(Control::Lend(reply_tx));
     let opened = shared.unless_stopped(reply_rx).await.ok_or(MakeSnapshotError::Stopped)?;

@@ -54,11 +54,13 @@ pub async fn step<S: Shards>(shards: &S, boundaries: &[Vec<u8>]) -> Result<(), S
     if map.version() == 0 && shards.leads(MAP_GROUP) {
         map = shards.map(Some(MapCommand::Initialize(boundaries.to_vec()))).await?;
     }
+
     let led = map.shards().filter(|(group, _)| shards.leads(*group) && !map.is_busy(*group));
     let large = led.filter_map(|(group, _)| Some((group, shards.split_key(group)?)));
     for (source, at) in large.take(SPLITS_MAX).collect::<Vec<_>>() {
         map = shards.map(Some(MapCommand::Split { source, at })).await?;
     }
+
     let own = map.plans().filter(|plan| shards.leads(plan.source.unwrap_or(MAP_GROUP)));
     let outcomes = join_all(own.map(|plan| run(shards, plan)).collect::<Vec<_>>()).await;
     if shards.leads(MAP_GROUP) {

@@ -41,6 +41,7 @@ pub fn hash_slot(key: &[u8]) -> u16 {
         let rest = &key[open + 1..];
         Some(&rest[..rest.iter().position(|byte| *byte == b'}')?])
     });
+
     // CRC-16/XMODEM.
     let shift = |crc: u16, _| (crc << 1) ^ if crc & 0x8000 == 0 { 0 } else { 0x1021 };
     let add = |crc: u16, byte: &u8| (0..8).fold(crc ^ (u16::from(*byte) << 8), shift);

@@ -88,8 +88,11 @@ async fn attempt(
             if bound.as_ref() == Some(address) {
                 return Ok(Some(address.clone()));
             }
+
             match message::describe(&state.endpoint, address, None).await {
-                Ok(found) if found.process == state.process => return Ok(Some(address.clone())),
+                Ok(description) if description.process == state.process => {
+                    return Ok(Some(address.clone()));
+                }
                 // A name may lead to another node only because its DNS record is out of date.
                 Ok(_) => is_obsolete |= address.parse::<SocketAddr>().is_ok(),
                 Err(_) => {}
@@ -110,19 +113,21 @@ async fn attempt(
         };
     };
 
-    let moved = match ask_members(state, &view, &address).await {
+    let outcome = match ask_members(state, &view, &address).await {
         Ok(()) if view.is_leader() => record(node, &view, own, &address).await,
-        Err(error) if message::is_unknown_request(&error) && leads_here(state, &address).await => {
-            forward::reconfigure(state, change_of(own, &address)).await.map(drop)
+        Err(error)
+            if message::is_unknown_request(&error) && is_own_address(state, &address).await =>
+        {
+            forward::reconfigure(state, address_change(own, &address)).await.map(drop)
         }
         outcome => outcome,
     };
-    moved
+    outcome
         .map(|()| None)
         .map_err(|error| format!("cannot move from {recorded} to {address}: {error}"))
 }
 
-async fn leads_here(state: &State, address: &str) -> bool {
+async fn is_own_address(state: &State, address: &str) -> bool {
     let probe = message::describe(&state.endpoint, address, None).await;
     probe.is_ok_and(|node| node.process == state.process)
 }
@@ -131,7 +136,7 @@ async fn leads_here(state: &State, address: &str) -> bool {
 async fn listed_address(state: &State) -> Option<String> {
     let discovery = &state.discovery;
     let peers = peers::resolve(&state.endpoint, &discovery.peers, discovery.expected_peers).await;
-    let probes: Vec<_> = peers.iter().map(|peer| leads_here(state, peer)).collect();
+    let probes: Vec<_> = peers.iter().map(|peer| is_own_address(state, peer)).collect();
 
     let mut own = peers.iter().zip(join_all(probes).await).filter(|(_, is_own)| *is_own);
     let (address, _) = own.next()?;
@@ -141,15 +146,15 @@ async fn listed_address(state: &State) -> Option<String> {
 /// Asks the leader to dial `address` and record it. The leader itself asks its connected peers.
 async fn ask_members(state: &State, view: &View, address: &str) -> Result<(), OperationError> {
     let leader = view.leader.ok_or(OperationError::Unavailable("no leader is known".to_owned()))?;
-    let asked = if view.is_leader() { state.connected() } else { vec![leader] };
+    let recipients = if view.is_leader() { state.connected() } else { vec![leader] };
     let request = Request::Move { address: address.to_owned(), process: state.process };
 
     let mut outcome = Ok(());
-    for member in view.membership.members().filter(|member| asked.contains(&member.id)) {
+    for member in view.membership.members().filter(|member| recipients.contains(&member.id)) {
         let found_at = state.discovery.known().found_at.get(&member.id).cloned();
         for target in found_at.iter().chain(&member.addresses) {
-            let called = message::call(&state.endpoint, target, &request, state.operation_timeout);
-            outcome = called.await.map(drop);
+            let call = message::call(&state.endpoint, target, &request, state.operation_timeout);
+            outcome = call.await.map(drop);
             if outcome.is_ok() {
                 return outcome;
             }
@@ -167,13 +172,13 @@ pub(super) async fn answer_move(
     process: u64,
 ) -> Result<(), OperationError> {
     let unavailable = OperationError::Unavailable;
-    let found = message::describe(&state.endpoint, address, None).await;
-    let found =
-        found.map_err(|why| unavailable(format!("a member cannot reach it there: {why}")))?;
+    let description = message::describe(&state.endpoint, address, None).await;
+    let description = description
+        .map_err(|reason| unavailable(format!("a member cannot reach it there: {reason}")))?;
 
     let view = state.view().expect("the replica runs");
-    let member = view.membership.members().find(|member| member.keys.contains(&found.key));
-    let member = member.filter(|_| found.process == process);
+    let member = view.membership.members().find(|member| member.keys.contains(&description.key));
+    let member = member.filter(|_| description.process == process);
     let member = member.ok_or_else(|| unavailable("another node answers there".to_owned()))?;
     // A description only claims its key.
     if !caller.may_be(&Member { addresses: vec![address.to_owned()], ..member.clone() }) {
@@ -185,7 +190,7 @@ pub(super) async fn answer_move(
     record(node, &view, member, address).await
 }
 
-fn change_of(member: &Member, address: &str) -> Change {
+fn address_change(member: &Member, address: &str) -> Change {
     Change::Addresses(Member { addresses: vec![address.to_owned()], ..member.clone() })
 }
 
@@ -197,9 +202,9 @@ pub(super) async fn record(
     address: &str,
 ) -> Result<(), OperationError> {
     let based_on = Some(view.membership.epoch());
-    control::reconfigure_from(&node.shared(), change_of(member, address), based_on)
+    control::reconfigure_from(&node.shared(), address_change(member, address), based_on)
         .await
-        .map_err(forward::of_change)?;
+        .map_err(forward::change_error)?;
 
     tracing::info!(address, "recorded the new address of {}", member.id);
     Ok(())
@@ -214,19 +219,22 @@ mod tests {
 
     #[test]
     fn listen_is_a_new_address_only_if_the_recorded_one_is_obsolete() {
-        let moved = |recorded: &str, peer: &str, listen: &str, advertise: Option<&str>| {
+        let outcome = |recorded: &str, peer: &str, listen: &str, advertise: Option<&str>| {
             let mut settings = Settings::new("dir", [peer], Secret::generate()).listen(listen);
             settings.advertise = advertise.map(str::to_owned);
             let addresses = vec![recorded.to_owned()];
             moved_to(&settings, &Member { addresses, ..Member::new(ReplicaId::new(1)) })
         };
-        let (old, new, seed) = ("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3");
-        assert_eq!(moved(old, seed, new, None).as_deref(), Some(new));
-        assert_eq!(moved(old, old, new, Some("B:4")).as_deref(), Some("b:4"));
-        assert_eq!(moved(old, seed, new, Some(old)), None);
-        assert_eq!(moved(old, seed, old, None), None);
-        assert_eq!(moved(old, old, new, None), None);
-        assert_eq!(moved("a:1", seed, new, None), None);
-        assert_eq!(moved(old, seed, "0.0.0.0:2", None), None);
+
+        let old = "127.0.0.1:1";
+        let new = "127.0.0.1:2";
+        let seed = "127.0.0.1:3";
+        assert_eq!(outcome(old, seed, new, None).as_deref(), Some(new));
+        assert_eq!(outcome(old, old, new, Some("B:4")).as_deref(), Some("b:4"));
+        assert_eq!(outcome(old, seed, new, Some(old)), None);
+        assert_eq!(outcome(old, seed, old, None), None);
+        assert_eq!(outcome(old, old, new, None), None);
+        assert_eq!(outcome("a:1", seed, new, None), None);
+        assert_eq!(outcome(old, seed, "0.0.0.0:2", None), None);
     }
 }

@@ -21,7 +21,7 @@ pub(super) async fn admit(
     as_observer: bool,
 ) -> Result<(), OperationError> {
     let unavailable = |reason| Err(OperationError::Unavailable(reason));
-    let _alone = state.admitting.lock().await;
+    let _admission_guard = state.admitting.lock().await;
     // The joiner must get a membership in which the only member's address is current.
     if node.membership().members().count() == 1 && !matches!(*state.phase.borrow(), Phase::Serving)
     {
@@ -30,9 +30,9 @@ pub(super) async fn admit(
 
     // Without this, a node with a wrong address in its settings could displace a healthy member.
     match message::describe(&state.endpoint, address, None).await {
-        Ok(found) if found.key == key && found.view().is_none() => {}
+        Ok(description) if description.key == key && description.view().is_none() => {}
         Ok(_) => return unavailable(format!("{address} leads to another node")),
-        Err(why) => return unavailable(format!("the leader cannot reach {address}: {why}")),
+        Err(reason) => return unavailable(format!("the leader cannot reach {address}: {reason}")),
     }
     if let Some(screen) = state.screen.get()
         && holder_of(&node.membership(), address).is_none()

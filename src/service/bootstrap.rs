@@ -61,9 +61,9 @@ pub(super) async fn find_cluster(
             }
             Step::Join { leader, address } => {
                 let request = Request::Join { address, key: state.key, as_observer };
-                let asked =
+                let call =
                     message::call(&state.endpoint, &leader, &request, state.operation_timeout);
-                let error = match asked.await {
+                let error = match call.await {
                     Ok((Response::Accepted, _)) => continue,
                     other => message::failure(other),
                 };
@@ -98,12 +98,14 @@ async fn probe_all(state: &State, planner: &Planner) -> Round {
     let mut addresses = planner.addresses();
     addresses.extend(state.contacts().iter().cloned());
     addresses.extend(planner.advertised().map(str::to_owned));
+
     let probe = async |address: String| {
         let mut probe = message::describe(&state.endpoint, &address, None).await;
         // Behind NAT, a node may be unable to reach itself at the address that others use.
         if probe.is_err() && planner.advertised() == Some(&address) {
             probe = Ok(state.describe());
         }
+
         let probe = probe.and_then(|node| match (node.is_host, state.is_host) {
             (true, false) => Err("it runs another application, which has no main group".to_owned()),
             (false, true) => Err("it runs another application, which has a main group".to_owned()),
@@ -114,6 +116,7 @@ async fn probe_all(state: &State, planner: &Planner) -> Round {
         });
         (address, probe)
     };
+
     let round: Round = join_all(addresses.into_iter().map(probe)).await.into_iter().collect();
     let is_empty =
         |address: &String| matches!(round.get(address), Some(Ok(node)) if node.view().is_none());

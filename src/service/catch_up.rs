@@ -13,9 +13,9 @@ pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Marks the service as serving once its replica has its final role and has applied everything
 /// that was committed before, and a host's other replicas have too.
 pub(super) async fn catch_up(state: &State, node: &Running) {
-    let own = node.place.replica;
+    let own_id = node.place.replica;
     let is_settled = || match &node.memberships()[..] {
-        [(Some(_), only)] => only.joining().iter().all(|joining| joining.id != own),
+        [(Some(_), only)] => only.joining().iter().all(|joining| joining.id != own_id),
         _ => false,
     };
     while !(is_settled() && node.barrier().await.is_ok() && is_settled()) {
@@ -33,7 +33,7 @@ pub(super) async fn catch_up(state: &State, node: &Running) {
     // A leader of an earlier release compares nothing, and a majority may be unable to.
     drop(timeout(state.request_timeout / 2, wait_for_comparison(node)).await);
 
-    tracing::info!(replica = %own, "ready");
+    tracing::info!(replica = %own_id, "ready");
     state.phase.send_replace(Phase::Serving);
 }
 

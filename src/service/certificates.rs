@@ -79,7 +79,7 @@ impl Files {
 
         let renewed = credentials::load(&self.saved, self.current.identity())?;
         if self.role == Role::Node {
-            renewed.check_node().map_err(|why| ServiceError::Credentials(why.to_string()))?;
+            renewed.check_node().map_err(|reason| ServiceError::Credentials(reason.to_string()))?;
         }
         self.current.renew(&renewed);
         self.in_use = contents;

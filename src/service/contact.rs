@@ -135,7 +135,7 @@ fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals
         rivals.insert(canonical(contact), Instant::now() + RIVAL_MEMORY);
     }
 
-    let Some((view, theirs)) = own.view().zip(node.view()) else { return ANSWERED_INTERVAL };
+    let Some((view, their_view)) = own.view().zip(node.view()) else { return ANSWERED_INTERVAL };
     if state.node().is_none() {
         return SILENT_INTERVAL;
     }
@@ -143,9 +143,9 @@ fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals
         state.discovery.stop(conflict);
     }
 
-    if theirs.cluster == view.cluster {
+    if their_view.cluster == view.cluster {
         note_location(state, view, node, address);
-        let is_alias = state.up_members().contains(&theirs.replica) && !own.is_copy_of(node);
+        let is_alias = state.up_members().contains(&their_view.replica) && !own.is_copy_of(node);
         return if is_alias { ALIAS_INTERVAL } else { ANSWERED_INTERVAL };
     }
     if own.is_unrelated_to(node) {
@@ -155,7 +155,7 @@ fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals
     let cause = format!(
         "the node at {} belongs to cluster {}, but this node to {}",
         address.escape_debug(),
-        theirs.cluster,
+        their_view.cluster,
         view.cluster
     );
     let remedy = "start the nodes whose data is obsolete with empty directories, or give each \
@@ -163,7 +163,8 @@ fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals
     state.problems.report(Problem::warning(PROBLEM, cause, remedy));
 
     // The two leaders decide.
-    let leader = theirs.membership.members().filter(|member| Some(member.id) == theirs.leader);
+    let leader =
+        their_view.membership.members().filter(|member| Some(member.id) == their_view.leader);
     let leader = leader.filter_map(|leader| leader.addresses.first()).map(String::as_str);
     for address in leader.chain([address]) {
         rivals.insert(canonical(address), Instant::now() + RIVAL_MEMORY);
@@ -253,7 +254,9 @@ async fn compare_outages(state: &State) {
         if connected.contains(&voter.id)
             && let Some(address) = voter.addresses.first()
             && let Ok(node) = message::describe(&state.endpoint, address, None).await
-            && node.view().is_some_and(|at| at.cluster == view.cluster && at.leader.is_some())
+            && node.view().is_some_and(|their_view| {
+                their_view.cluster == view.cluster && their_view.leader.is_some()
+            })
             && let Some(profile) = &node.profile
         {
             state.discovery.share_outage(profile);

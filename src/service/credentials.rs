@@ -48,7 +48,7 @@ pub(super) fn resolve(
         (Some(Credentials::Certificates { authority, certificate, key }), _) => {
             let absolute = |file: &Path| path::absolute(file).unwrap_or_else(|_| file.to_owned());
             let [authority, certificate, key] =
-                [authority, certificate, key].map(|at| absolute(at));
+                [authority, certificate, key].map(|file| absolute(file));
             let member_names = settings.member_names.clone();
             let client_names = settings.client_names.clone();
             SavedCredentials::Files { authority, certificate, key, member_names, client_names }
@@ -58,8 +58,8 @@ pub(super) fn resolve(
     let mut credentials = load(&chosen, key)?;
     if let Some(previous) = &settings.previous_secret {
         // Not an error, because this is how a cluster moves away from such a secret.
-        if let Some(why) = previous.misreading() {
-            tracing::warn!("the previous secret {why}");
+        if let Some(reason) = previous.misreading() {
+            tracing::warn!("the previous secret {reason}");
         }
         credentials = credentials.with_previous_secret(previous.expose()).map_err(unusable)?;
         credentials.accept_previous_secret(accepts_previous);
@@ -103,11 +103,13 @@ pub(super) fn load(
         }
         SavedCredentials::Files { authority, certificate, key, member_names, client_names } => {
             let failed = |error| {
-                let (certificate, authority) = (certificate.display(), authority.display());
+                let certificate = certificate.display();
+                let authority = authority.display();
                 let text =
                     format!("cannot use {certificate} with the authority {authority}: {error}");
                 ServiceError::Credentials(text)
             };
+
             let identity = Identity::load(key).map_err(unusable)?;
             let identity = identity.with_certificates(&read(certificate)?).map_err(failed)?;
             let credentials = ClusterCredentials::from_certificates(&read(authority)?, identity);
@@ -119,8 +121,8 @@ pub(super) fn load(
 pub(super) fn read(path: &Path) -> Result<String, ServiceError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|why| {
-        ServiceError::Credentials(format!("cannot read {}: {why}", path.display()))
+    read.map_err(|reason| {
+        ServiceError::Credentials(format!("cannot read {}: {reason}", path.display()))
     })?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -130,11 +130,12 @@ pub(super) struct Directory {
 impl Directory {
     /// Creates the directory if it is missing, and locks it.
     pub(super) fn lock(path: &Path) -> Result<Self, ServiceError> {
-        let failed = |why: &dyn core::fmt::Display| ServiceError::directory(path, why);
+        let failed = |reason: &dyn core::fmt::Display| ServiceError::directory(path, reason);
         create_durably(path).map_err(|error| failed(&format!("cannot create it: {error}")))?;
         if !path.is_dir() {
             return Err(failed(&"it is not a directory"));
         }
+
         let lock = File::open(path).map_err(|error| failed(&error))?;
         for _ in 0..LOCK_ATTEMPTS {
             // On a file system without such locks, the log's own lock still applies.
@@ -161,6 +162,7 @@ impl Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             found => found.map_err(|error| self.failed(&error))?,
         };
+
         // The rename may not be durable yet if the previous process was killed just after it.
         sync_dir(&self.path).map_err(|error| self.failed(&error))?;
         self.read_json(RECORD).map(Some)
@@ -222,15 +224,17 @@ impl Directory {
                  choose an empty directory"
             )));
         }
+
         let pending = self.path.join(PENDING);
         create_durably(&pending).map_err(|error| self.failed(&error))?;
+
         let key = Identity::load_or_generate(made_private(pending.join(KEY)));
         let key = key.map_err(|error| self.failed(&error))?;
         // The previous process may have been killed before its own fsync.
         let synced = sync_dir(&pending).and_then(|()| sync_dir(&self.path));
         synced
             .and_then(|()| private::inherit_owner(&pending.join(KEY)))
-            .map_err(|e| self.failed(&e))?;
+            .map_err(|error| self.failed(&error))?;
         Ok(key)
     }
 
@@ -372,13 +376,13 @@ impl Directory {
         ))
     }
 
-    pub(super) fn failed(&self, why: &dyn core::fmt::Display) -> ServiceError {
-        ServiceError::directory(&self.path, why)
+    pub(super) fn failed(&self, reason: &dyn core::fmt::Display) -> ServiceError {
+        ServiceError::directory(&self.path, reason)
     }
 
-    fn damaged(&self, name: &str, why: &dyn core::fmt::Display) -> ServiceError {
+    fn damaged(&self, name: &str, reason: &dyn core::fmt::Display) -> ServiceError {
         self.failed(&format!(
-            "cannot read {REPLICA}/{name}: {why}. If that cannot be repaired and a majority of the \
+            "cannot read {REPLICA}/{name}: {reason}. If that cannot be repaired and a majority of the \
              nodes is running, move the directory away, and this node joins again"
         ))
     }
@@ -409,6 +413,7 @@ fn create_durably(dir: &Path) -> io::Result<()> {
     if dir.exists() {
         return Ok(());
     }
+
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.map_or(Ok(()), create_durably)?;
     match private::create_dir(dir) {

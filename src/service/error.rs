@@ -76,6 +76,7 @@ fn remedy(reason: &StopReason) -> &'static str {
         return "; keep the directory: `paxosctl log show` prints the slot's commands, and a release \
                 that handles them starts from it";
     }
+
     let is_final = matches!(
         reason,
         StopReason::Halt(Halt::Removed { .. } | Halt::Refused { .. })

@@ -36,18 +36,21 @@ pub(super) async fn reconfigure(state: &State, change: Change) -> Result<Changed
         let observed = timeout(state.request_timeout, observe(node, &expected)).await;
         return observed.map_err(|_| error);
     }
+
     Err(error)
 }
 
 /// Waits until this node knows that `expected` is in effect.
 async fn observe(node: &Running, expected: &Membership) -> Changed {
     loop {
-        let (status, epoch) = (node.status(), expected.epoch());
+        let status = node.status();
+        let epoch = expected.epoch();
         if let [(Some(from), known)] = &node.memberships()[..]
             && **known == *expected
         {
             return Changed { epoch, from: *from };
         }
+
         if let Some(StopReason::Halt(Halt::Removed { epoch: removed_in, from })) = status.stopped
             && removed_in == epoch
             && !expected.contains(status.replica.replica)
@@ -87,17 +90,19 @@ async fn attempt(state: &State, request: &Request) -> Result<Response, Operation
     if let Some(reason) = node.status().stopped {
         return Err(OperationError::Refused(format!("this node has stopped: {reason}")));
     }
+
     let leader = view.leader.ok_or_else(no_leader)?;
     if leader == view.replica {
         return execute(state, node, request.clone()).await;
     }
+
     let memberships = node.memberships();
     let mut members = memberships.iter().rev().flat_map(|(_, membership)| membership.members());
     let member = members.find(|member| member.id == leader).ok_or_else(no_leader)?;
     let mut outcome = Err(no_leader());
     for address in &member.addresses {
-        let called = message::call(&state.endpoint, address, request, state.operation_timeout);
-        outcome = called.await.map(|(response, _)| response);
+        let call = message::call(&state.endpoint, address, request, state.operation_timeout);
+        outcome = call.await.map(|(response, _)| response);
         if !outcome.as_ref().is_err_and(OperationError::is_retryable) {
             break;
         }
@@ -116,15 +121,16 @@ pub(super) async fn execute(
             Request::Change(change) => {
                 let based_on = check_groups(state, node, &change).await?;
                 let changed = control::reconfigure_from(&node.shared(), change, based_on).await;
-                changed.map(Response::Changed).map_err(of_change)
+                changed.map(Response::Changed).map_err(change_error)
             }
             Request::Transfer(to) => {
-                let own = node.watch().borrow().leader.filter(|_| to == Some(node.place.replica));
-                let transferred = match own.filter(|ballot| Some(ballot.leader()) == to) {
+                let own_ballot =
+                    node.watch().borrow().leader.filter(|_| to == Some(node.place.replica));
+                let transferred = match own_ballot.filter(|ballot| Some(ballot.leader()) == to) {
                     Some(ballot) => Ok(ballot),
                     None => control::transfer(&node.shared(), to).await,
                 };
-                transferred.map(Response::Transferred).map_err(of_transfer)
+                transferred.map(Response::Transferred).map_err(transfer_error)
             }
             Request::Describe { .. }
             | Request::Watch(_)
@@ -137,8 +143,8 @@ pub(super) async fn execute(
             }
         }
     };
-    let late = |_| OperationError::Unknown("timed out; it may still take effect".to_owned());
-    timeout(state.operation_timeout, operation).await.map_err(late)?
+    let timed_out = |_| OperationError::Unknown("timed out; it may still take effect".to_owned());
+    timeout(state.operation_timeout, operation).await.map_err(timed_out)?
 }
 
 /// Refuses a change that would cost a group its quorum or a replica. Returns the epoch
@@ -165,7 +171,7 @@ pub(super) async fn check_groups(
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-pub(super) fn of_change(error: ReconfigureError) -> OperationError {
+pub(super) fn change_error(error: ReconfigureError) -> OperationError {
     let kind = match error {
         ReconfigureError::Unknown | ReconfigureError::Stopped => OperationError::Unknown,
         _ if error.is_retryable() => OperationError::Unavailable,
@@ -176,7 +182,7 @@ pub(super) fn of_change(error: ReconfigureError) -> OperationError {
     kind(error.to_string())
 }
 
-fn of_transfer(error: TransferError) -> OperationError {
+fn transfer_error(error: TransferError) -> OperationError {
     let kind = match error {
         TransferError::OtherLeads(_) | TransferError::NoLeader | TransferError::Stopped => {
             OperationError::Unknown
@@ -194,11 +200,11 @@ pub(super) struct AdminForward(pub(super) Arc<State>);
 
 impl Forward for AdminForward {
     fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>> {
-        reconfigure(&self.0, change).map(|done| done.map_err(|error| error.to_string())).boxed()
+        reconfigure(&self.0, change).map(|result| result.map_err(|error| error.to_string())).boxed()
     }
 
     fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>> {
-        transfer(&self.0, to).map(|done| done.map_err(|error| error.to_string())).boxed()
+        transfer(&self.0, to).map(|result| result.map_err(|error| error.to_string())).boxed()
     }
 
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {

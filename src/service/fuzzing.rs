@@ -17,6 +17,7 @@ pub fn run(data: &[u8]) {
         Some(Request::Join { address, .. }) => drop(canonical(&address)),
         Some(_) | None => {}
     }
+
     if let Some(Response::Description(node)) = decoded(data)
         && let Some(view) = node.view()
     {

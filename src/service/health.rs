@@ -127,14 +127,14 @@ impl State {
             Phase::CatchingUp | Phase::Serving => {
                 let node = self.node().expect("the replica runs in these phases");
                 let mut diagnosis = Diagnosis::of(&node.shared());
-                let of_groups =
+                let group_problems =
                     self.groups.get().map(|groups| groups.problems()).unwrap_or_default();
-                let is_explained = of_groups.iter().any(Problem::is_unready);
+                let is_explained = group_problems.iter().any(Problem::is_unready);
                 diagnosis.is_caught_up &= matches!(phase, Phase::Serving) || is_explained;
                 diagnosis.problems.splice(..0, problems);
 
                 report = HealthReport::of(node.place.replica, diagnosis);
-                report.add(of_groups);
+                report.add(group_problems);
             }
         }
         report

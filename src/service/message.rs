@@ -203,6 +203,7 @@ pub(super) async fn call(
         write(&mut *link, request).await?;
         read(&mut *link).await
     };
+
     match timeout(limit, exchange).await {
         Ok(Ok(Response::Failed(error))) => Err(error),
         Ok(Ok(response)) => Ok((response, link)),
@@ -227,6 +228,7 @@ pub(super) async fn write(link: &mut dyn ClientLink, message: &impl Serialize) -
     ciborium::into_writer(message, &mut bytes).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len() - 4).map_err(io::Error::other)?;
     bytes[..4].copy_from_slice(&length.to_le_bytes());
+
     let mut rest = &bytes[..];
     while !rest.is_empty() {
         rest = &rest[poll_fn(|cx| link.poll_write(cx, rest)).await?..];
@@ -236,7 +238,7 @@ pub(super) async fn write(link: &mut dyn ClientLink, message: &impl Serialize) -
 
 /// Reads exactly one message, so that the link can go on with another protocol.
 pub(super) async fn read<T: DeserializeOwned>(link: &mut dyn ClientLink) -> io::Result<T> {
-    let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+    let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
     let prefix = read_exact(link, 4).await?.try_into().expect("four bytes were read");
     let length = u32::from_le_bytes(prefix) as usize;
     if length > MESSAGE_BYTES_MAX {
@@ -251,7 +253,8 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 }
 
 async fn read_exact(link: &mut dyn ClientLink, length: usize) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut buffer) = (Vec::new(), [0; 1024]);
+    let mut bytes = Vec::new();
+    let mut buffer = [0; 1024];
     while bytes.len() < length {
         let wanted = buffer.len().min(length - bytes.len());
         match poll_fn(|cx| link.poll_read(cx, &mut buffer[..wanted])).await? {

@@ -72,8 +72,8 @@ async fn leads_to_several(
 
 /// Returns whether the record is an address of this machine, other than loopback.
 fn is_own_interface(record: &str) -> bool {
-    record.parse().is_ok_and(|at: SocketAddr| {
-        !at.ip().is_loopback() && TcpListener::bind((at.ip(), 0)).is_ok()
+    record.parse().is_ok_and(|address: SocketAddr| {
+        !address.ip().is_loopback() && TcpListener::bind((address.ip(), 0)).is_ok()
     })
 }
 
@@ -84,7 +84,9 @@ mod tests {
     #[test]
     fn second_address_family_and_loopback_alias_are_not_further_nodes() {
         let nodes = |records: &str| {
-            one_per_node(records.split(' ').map(|at| at.parse().expect("an address")).collect())
+            one_per_node(
+                records.split(' ').map(|address| address.parse().expect("an address")).collect(),
+            )
         };
 
         assert_eq!(nodes("[::1]:1 127.0.0.1:1 127.0.0.1:1"), ["127.0.0.1:1"]);

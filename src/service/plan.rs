@@ -56,7 +56,9 @@ pub(super) struct Planner {
 
 /// Returns the form in which addresses are compared and stored.
 pub(super) fn canonical(address: &str) -> String {
-    address.parse().map_or_else(|_| address.to_ascii_lowercase(), |at: SocketAddr| at.to_string())
+    address
+        .parse()
+        .map_or_else(|_| address.to_ascii_lowercase(), |socket: SocketAddr| socket.to_string())
 }
 
 pub(super) fn has_address(member: &Member, address: &str) -> bool {
@@ -68,6 +70,7 @@ impl Planner {
         let Standing::Empty { founders, .. } = &own.standing else {
             unreachable!("only an empty node plans");
         };
+
         Self {
             process: own.process,
             key: own.key,
@@ -105,6 +108,7 @@ impl Planner {
         if !members.is_empty() {
             return self.toward_cluster(round, &members);
         }
+
         let is_new =
             |node: &Description| matches!(node.standing, Standing::Empty { has_waited: false, .. });
         match self.propose(round) {
@@ -140,7 +144,7 @@ impl Planner {
         for address in &self.founders {
             match self.founder(address, round, &founders) {
                 Ok(key) => founders.push((address, key)),
-                Err(why) => obstacles.push(format!("{address}: {why}")),
+                Err(reason) => obstacles.push(format!("{address}: {reason}")),
             }
         }
         if !obstacles.is_empty() {
@@ -150,19 +154,20 @@ impl Planner {
             ));
         }
         let is_own = |(address, _): &(&String, _)| self.is_own(round, address);
-        let place = founders.iter().position(is_own).ok_or(
+        let index = founders.iter().position(is_own).ok_or(
             "this node is not among the listed peers, so it joins once they have founded a cluster",
         )?;
-        let id = |place: usize| ReplicaId::new(place as u16 + 1);
-        let member = |(place, (address, key)): (usize, &(&String, KeyPin))| Member {
-            id: id(place),
+        let id = |index: usize| ReplicaId::new(index as u16 + 1);
+        let member = |(index, (address, key)): (usize, &(&String, KeyPin))| Member {
+            id: id(index),
             addresses: vec![(*address).clone()],
             keys: vec![*key],
         };
         let membership = Membership::majority(founders.iter().enumerate().map(member).collect());
         let membership = membership.map_err(|error| error.to_string())?;
-        let (cluster, group) = (cluster_of(&founders), GroupId::default());
-        Ok(Format { cluster, group, replica: id(place), membership })
+        let cluster = cluster_of(&founders);
+        let group = GroupId::default();
+        Ok(Format { cluster, group, replica: id(index), membership })
     }
 
     /// Returns a founder's key if it agrees to found, or else the obstacle.
@@ -176,6 +181,7 @@ impl Planner {
         let Standing::Empty { founders, contact, .. } = &node.standing else {
             unreachable!("a round with a member founds nothing");
         };
+
         if let Some((other, _)) = others.iter().find(|(_, key)| *key == node.key) {
             Err(format!("it is the same node as {other}, or a copy of its directory"))
         } else if *founders != self.founders {
@@ -199,12 +205,18 @@ impl Planner {
 
     /// Decides how to become a member of the cluster that `members` belong to.
     fn toward_cluster(&mut self, round: &Round, members: &[(&String, &Description)]) -> Step {
-        let views = || members.iter().filter_map(|(at, node)| Some((*at, node.view()?)));
-        let (at, newest) =
+        let views = || {
+            members
+                .iter()
+                .filter_map(|(member_address, node)| Some((*member_address, node.view()?)))
+        };
+        let (member_address, newest) =
             views().max_by_key(|(_, view)| view.membership.epoch()).expect("there is a member");
-        if let Some((other_at, other)) = views().find(|(_, view)| view.cluster != newest.cluster) {
+        if let Some((other_address, other)) =
+            views().find(|(_, view)| view.cluster != newest.cluster)
+        {
             return Step::Wait(format!(
-                "the peers belong to different clusters: {at} to {}, and {other_at} to {}; correct \
+                "the peers belong to different clusters: {member_address} to {}, and {other_address} to {}; correct \
                  the list of peers, or stop the nodes of the cluster that is obsolete",
                 newest.cluster, other.cluster
             ));
@@ -213,15 +225,16 @@ impl Planner {
             return Step::WrongCodec(node.codec.clone());
         }
         let is_copy = |node: &Description| node.key == self.key && node.process != self.process;
-        if let Some((at, _)) = answers(round).find(|(_, node)| is_copy(node)) {
+        if let Some((member_address, _)) = answers(round).find(|(_, node)| is_copy(node)) {
             return Step::Wait(format!(
-                "this directory is a copy of the one at {at}; delete it, and start again"
+                "this directory is a copy of the one at {member_address}; delete it, and start again"
             ));
         }
         let membership = &newest.membership;
         // Rule J3.
         if let Some(own) = membership.members().find(|member| member.keys.contains(&self.key)) {
-            let (cluster, group) = (newest.cluster, GroupId::default());
+            let cluster = newest.cluster;
+            let group = GroupId::default();
             let membership = membership.clone();
             return Step::Format(Format { cluster, group, replica: own.id, membership });
         }
@@ -235,7 +248,7 @@ impl Planner {
             return Step::Probe;
         }
         if let Err(reason) = self.check_intended(round, members, newest) {
-            return Step::Wait(format!("not joining the cluster at {at}: {reason}"));
+            return Step::Wait(format!("not joining the cluster at {member_address}: {reason}"));
         }
 
         let leader = views().find(|(_, view)| view.is_leader());
@@ -274,7 +287,8 @@ impl Planner {
         let live = others.iter().filter(|peer| view_at(peer).is_some()).count();
         let is_listed = |voter: &Member| {
             self.founders.iter().any(|peer| {
-                has_address(voter, peer) || view_at(peer).is_some_and(|at| at.replica == voter.id)
+                has_address(voter, peer)
+                    || view_at(peer).is_some_and(|view| view.replica == voter.id)
             })
         };
 
@@ -319,12 +333,14 @@ impl Planner {
                  peers know this node under another name than its settings"
             ));
         }
+
         if let Some(address) = own.first() {
             return Ok((*address).clone());
         }
         if let Some(address) = &self.advertise {
             return Err(format!("another node answers at {address}: correct `advertise`"));
         }
+
         let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
         // A name that does not answer may be this node's, with a DNS record that is not there yet.
         let may_be_own = |address: &&String| {
@@ -332,12 +348,15 @@ impl Planner {
                 && address.parse::<SocketAddr>().is_err()
                 && port(address) == port(&self.listen)
         };
+
         let silent = round.iter().filter(|(_, probe)| probe.is_err()).map(|(address, _)| address);
         let doubtful: Vec<_> = silent.filter(may_be_own).map(String::as_str).collect();
-        let is_wildcard = self.listen.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified());
+        let is_wildcard =
+            self.listen.parse().is_ok_and(|socket: SocketAddr| socket.ip().is_unspecified());
         if !is_wildcard && doubtful.is_empty() {
             return Ok(self.listen.clone());
         }
+
         let unless = match doubtful[..] {
             [] => String::new(),
             _ => format!(", unless it is {}, which does not answer", doubtful.join(" or ")),
@@ -361,6 +380,7 @@ fn cluster_of(founders: &[(&String, KeyPin)]) -> ClusterId {
         hash.update(&(address.len() as u64).to_le_bytes());
         hash.update(address.as_bytes());
     }
+
     let digest = hash.finish();
     let (first, _) = digest.as_ref().split_first_chunk().expect("SHA-256 yields 32 bytes");
     ClusterId::new(u128::from_le_bytes(*first))
@@ -369,7 +389,7 @@ fn cluster_of(founders: &[(&String, KeyPin)]) -> ClusterId {
 /// Returns the voters whose address now leads to an empty node with another key.
 fn wiped<'a>(view: &'a View, round: &Round) -> Vec<&'a Member> {
     let is_wiped = |voter: &&Member| {
-        let mut nodes = voter.addresses.iter().filter_map(|at| round.get(&canonical(at)));
+        let mut nodes = voter.addresses.iter().filter_map(|address| round.get(&canonical(address)));
         nodes.any(|node| {
             node.as_ref().is_ok_and(|node| node.view().is_none() && !voter.keys.contains(&node.key))
         })
@@ -391,15 +411,16 @@ pub(super) fn needs_operator(own: &View, round: &Round, dir: &Path) -> Option<St
     if own.leader.is_none() && has_lost_quorum(own, round) {
         return Some(leaderless(own, round, Some(dir)));
     }
-    let mut views = answers(round).filter_map(|(at, node)| Some((at, node.view()?)));
-    views.find_map(|(at, theirs)| {
+
+    let mut views = answers(round).filter_map(|(address, node)| Some((address, node.view()?)));
+    views.find_map(|(address, theirs)| {
         let is_shared = |member: &Member| member.id != own.replica && own.membership.contains(member.id);
         if theirs.cluster == own.cluster
             && own.leader.is_none() && theirs.membership.epoch() > own.membership.epoch()
             && !theirs.membership.members().any(is_shared)
         {
             Some(format!(
-                "every member that this node knows was replaced while it was down, as {at} reports; \
+                "every member that this node knows was replaced while it was down, as {address} reports; \
                  delete this node's directory and start it again, and it rejoins"
             ))
         } else {
@@ -411,7 +432,8 @@ pub(super) fn needs_operator(own: &View, round: &Round, dir: &Path) -> Option<St
 /// Explains why a cluster has no leader, and what to do. `dir` is the directory of the member that
 /// logs this, if one does.
 fn leaderless(view: &View, round: &Round, dir: Option<&Path>) -> String {
-    let (cluster, voters) = (view.cluster, view.membership.voters());
+    let cluster = view.cluster;
+    let voters = view.membership.voters();
     if has_lost_quorum(view, round) {
         let wiped = wiped(view, round);
         let addresses = wiped.iter().flat_map(|voter| &voter.addresses).map(String::as_str);
@@ -427,13 +449,16 @@ fn leaderless(view: &View, round: &Round, dir: Option<&Path>) -> String {
             addresses.collect::<Vec<_>>().join(", ")
         );
     }
+
     format!("cluster {cluster} has no leader that could add this node{}", failures(round))
 }
 
 /// Lists the failed probes, each after a semicolon.
 fn failures(round: &Round) -> String {
-    let failures = round.iter().filter_map(|(at, probe)| Some((at, probe.as_ref().err()?)));
-    let failures: Vec<_> = failures.map(|(address, why)| format!("; {address}: {why}")).collect();
+    let failures =
+        round.iter().filter_map(|(address, probe)| Some((address, probe.as_ref().err()?)));
+    let failures: Vec<_> =
+        failures.map(|(address, reason)| format!("; {address}: {reason}")).collect();
     failures.concat()
 }
 

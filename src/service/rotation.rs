@@ -74,8 +74,10 @@ impl Rotation {
         let answers = join_all(probes).await;
         has_previous.extend(answers.into_iter().flatten());
 
-        let behind: Vec<_> =
-            has_previous.iter().filter_map(|(id, has)| has.then_some(*id)).collect();
+        let behind: Vec<_> = has_previous
+            .iter()
+            .filter_map(|(id, has_previous)| has_previous.then_some(*id))
+            .collect();
         endpoint.credentials().accept_previous_secret(!behind.is_empty());
         behind
     }

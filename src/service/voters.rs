@@ -226,6 +226,7 @@ pub(super) async fn maintain(state: Arc<State>) {
                 state.discovery.known().presence.0.remove(&id);
                 continue;
             }
+
             match make_change(&state, node, &membership, change).await {
                 Ok(()) => {
                     tracing::info!("changed the membership to {line}");
@@ -256,7 +257,7 @@ pub(super) async fn make_change(
     forward::check_groups(state, node, &change).await?;
 
     let changed = control::reconfigure_from(&node.shared(), change, Some(membership.epoch())).await;
-    changed.map(drop).map_err(forward::of_change)
+    changed.map(drop).map_err(forward::change_error)
 }
 
 /// Waits while a member is down whose place this node has yet to take, so that a rollout does not

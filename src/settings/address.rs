@@ -15,6 +15,7 @@ pub(super) fn check_peers(peers: &[String]) -> Result<(), String> {
         let count = peers.len();
         return Err(format!("{count} addresses are listed, but the limit is {VOTERS_MAX}"));
     }
+
     let mut seen = Vec::new();
     for (index, peer) in peers.iter().enumerate() {
         let address = reachable(peer).map_err(|why| format!("address {}: {why}", index + 1))?;
@@ -44,6 +45,7 @@ pub(super) fn reachable(address: &str) -> Result<(String, u16), String> {
     if port == 0 {
         return Err(format!("{address} has port 0, which other nodes cannot dial"));
     }
+
     if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
         return Err(format!("{address} names no host; it is valid only for `listen`"));
     }
@@ -55,20 +57,24 @@ pub(super) fn parse(address: &str) -> Result<(String, u16), String> {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return Ok((address.ip().to_canonical().to_string(), address.port()));
     }
+
     let invalid = |why: &str| format!("{} is not HOST:PORT: {why}", quoted(address));
     if address.contains("://") {
         return Err(invalid("remove the scheme, such as http://"));
     }
+
     if address.contains(|c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'')) {
         return Err(invalid("it contains a space, a quote or a separator; lists use commas"));
     }
     if address.trim_start_matches(':').parse::<u16>().is_ok() && !address.starts_with("::") {
         return Err(invalid("the host is missing; `listen` takes [::] for all interfaces"));
     }
+
     let unbracketed = address.matches(':').count() > 1 && !address.starts_with('[');
     if unbracketed || address.trim_matches(['[', ']']).parse::<Ipv6Addr>().is_ok() {
         return Err(invalid("write an IPv6 address as [::1]:7101"));
     }
+
     let (host, port) = address.rsplit_once(':').ok_or_else(|| invalid("the port is missing"))?;
     let port = port.parse().ok().filter(|_| !port.starts_with('+'));
     let port = port.ok_or_else(|| invalid("the port must be a number up to 65535"))?;

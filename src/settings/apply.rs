@@ -31,6 +31,7 @@ impl Entry {
         if keys::is_table(name) {
             return Err(origin.error(format!("{name} must be a table, as in [{name}]")));
         }
+
         let hint = match keys::closest(name) {
             Some(key) if name.contains('.') && !key.contains('.') => {
                 format!("did you mean `{key}`, above the first table?")
@@ -137,6 +138,7 @@ impl Settings {
             Some(Credentials::Secret(_)) | None => Default::default(),
         };
         paths[index] = path;
+
         let [authority, certificate, key] = paths;
         self.credentials = Some(Credentials::Certificates { authority, certificate, key });
     }
@@ -146,6 +148,7 @@ impl Settings {
         let lan = Self::default();
         let mut wan = Self { config: Config::wan(), network: Limits::wan(), ..Self::default() };
         wan.node.request_timeout = WAN_REQUEST_TIMEOUT;
+
         let (old, mut new) = if is_wan { (lan, wan) } else { (wan, lan) };
         for key in keys::all() {
             if let Kind::Tunable(field) = key.kind

@@ -29,6 +29,7 @@ impl Settings {
         if self.dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
             return Err(SettingsError::missing("dir"));
         }
+
         address::check_peers(&self.peers).map_err(|why| invalid("peers", why))?;
         if let Some(listen) = &self.listen {
             address::parse(listen).map_err(|why| invalid("listen", why))?;
@@ -36,9 +37,11 @@ impl Settings {
         if let Some(advertise) = &self.advertise {
             address::reachable(advertise).map_err(|why| invalid("advertise", why))?;
         }
+
         if self.transport.contains(&Carrier::TcpPlain) {
             return Err(invalid("transport", QuicError::PlainControl.to_string()));
         }
+
         if let Some(Credentials::Certificates { authority, certificate, key }) = &self.credentials {
             let paths =
                 [("tls.authority", authority), ("tls.certificate", certificate), ("tls.key", key)];
@@ -46,6 +49,7 @@ impl Settings {
                 return Err(SettingsError::missing(name));
             }
         }
+
         for (key, names) in
             [("tls.member_names", &self.member_names), ("tls.client_names", &self.client_names)]
         {
@@ -58,6 +62,7 @@ impl Settings {
                 return Err(invalid(key, why.to_owned()));
             }
         }
+
         self.check_membership()?;
         self.check_tunables()
     }
@@ -109,12 +114,15 @@ impl Settings {
             ("remote.", self.remote.check().map_err(start_rule)),
             ("host.", self.host.check_budgets().map_err(start_rule)),
         ];
+
         if !(1..=VOTERS_MAX).contains(&self.group_replicas) {
             return Err(self.violation("host.", &format!("replicas must be 1 to {VOTERS_MAX}")));
         }
+
         for (table, result) in results {
             result.map_err(|rule| self.violation(table, &rule))?;
         }
+
         let needed = self.config.message_bytes_max();
         if needed > self.network.frame_bytes_max as usize {
             let rule = format!(
@@ -138,6 +146,7 @@ impl Settings {
             origin = origin.or_else(|| self.origin(key?));
             words.push(if key.is_some() { format!("{table}{word}") } else { word.to_owned() });
         }
+
         let message = words.join(" ");
         origin.map_or_else(|| SettingsError::new(&message), |origin| origin.error(&message))
     }

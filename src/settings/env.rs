@@ -18,16 +18,20 @@ const RESERVED: [&str; 4] = ["PAXOS_GOLDEN", "PAXOS_SIM_", "PAXOS_TEST_", "PAXOS
 pub(super) fn entries(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<(Vec<Entry>, Vec<Entry>), SettingsError> {
-    let (mut from_file, mut from_variables) = (Vec::new(), Vec::new());
+    let mut from_file = Vec::new();
+    let mut from_variables = Vec::new();
     for (name, value) in variables {
-        let (name, text) = (name.to_string_lossy(), value.to_string_lossy());
+        let name = name.to_string_lossy();
+        let text = value.to_string_lossy();
         if !name.starts_with(PREFIX) || text.trim().is_empty() || is_foreign(&name, &text) {
             continue;
         }
+
         let key = keys::all().find(|key| keys::variable_of(key.name) == name);
         if key.is_none() && name != CONFIG {
             return Err(unknown(&name));
         }
+
         let origin = Origin::Variable(name.into_owned());
         let text = value.to_str().ok_or_else(|| origin.error("the value is not UTF-8"))?;
         match key {

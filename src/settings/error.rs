@@ -30,6 +30,7 @@ impl SettingsError {
                  set `tls.authority`, `tls.certificate` and `tls.key`"
             ));
         }
+
         let expected = match key {
             "dir" => ", to the directory for this node's data",
             "peers" => ", to the nodes' addresses, such as db1:7101,db2:7101,db3:7101",

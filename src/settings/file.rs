@@ -19,9 +19,11 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| error.to_string())?;
+
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err("it is larger than 1 MiB; check the path".to_owned());
     }
+
     let text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, |pair| [pair[0], pair[1]]),
         [0xfe, 0xff, rest @ ..] => utf16(rest, |pair| [pair[1], pair[0]]),
@@ -30,6 +32,7 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
             format!("line {line} is not UTF-8 text; save the file as UTF-8")
         })?),
     };
+
     // NUL is valid UTF-8, but here it means UTF-32, UTF-16 without its mark, or binary data.
     text.filter(|text| !text.contains('\0'))
         .ok_or_else(|| "it is not UTF-8 text; save the file as UTF-8".to_owned())
@@ -58,6 +61,7 @@ pub(super) fn entries(text: &str, path: Option<&Path>) -> Result<Vec<Entry>, Set
             paste_hint(text, offset)
         ))
     })?;
+
     let mut found = Vec::new();
     flatten("", document.get_ref(), &mut found);
     found.sort_by_key(|(offset, ..)| *offset);

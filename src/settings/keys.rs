@@ -285,6 +285,7 @@ pub(super) fn closest(unknown: &str) -> Option<&'static str> {
     if unknown.len() > 100 {
         return None;
     }
+
     let normal = |name: &str| name.to_ascii_lowercase().replace(['.', '-'], "_");
     let leaf = |name: &str| normal(name.rsplit('.').next().unwrap_or(name));
     let score = |name: &'static str| {
@@ -293,7 +294,8 @@ pub(super) fn closest(unknown: &str) -> Option<&'static str> {
         let limit = (leaf(name).len() / 3).clamp(1, 4);
         // Prefer a near miss of the whole name to an exact match in another table.
         let near = [(whole, 0), (last, 5)].into_iter().find(|(edits, _)| *edits <= limit);
-        let (own, given) = (normal(name), normal(unknown));
+        let own = normal(name);
+        let given = normal(unknown);
         let is_part = given.ends_with(&format!("_{own}"))
             || (given.len() >= 4 && own.starts_with(&given))
             || (own.len() >= 3 && given.starts_with(&own));

@@ -102,15 +102,18 @@ fn weakness(text: &str) -> Option<&'static str> {
     if characters.iter().collect::<BTreeSet<_>>().len() < 6 {
         return Some("it has too few distinct characters");
     }
+
     let has_period = |period: usize| characters[period..] == characters[..count - period];
     let mut triples: BTreeSet<&[char]> = characters.windows(3).collect();
     if (1..CHARACTERS_MIN.min(count / 2 + 1)).any(has_period) || triples.len() < 14 {
         return Some("it repeats a short pattern");
     }
+
     let keyboard: Vec<char> = KEYBOARD.chars().collect();
     for triple in keyboard.windows(3) {
         triples.remove(triple);
     }
+
     let is_jump = |pair: &&[char]| u32::from(pair[0]).abs_diff(u32::from(pair[1])) > 1;
     if characters.windows(2).filter(is_jump).count() < 7 || triples.len() < 12 {
         return Some("it consists of runs such as 1234, abcd or qwerty");

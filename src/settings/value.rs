@@ -70,6 +70,7 @@ impl Value {
                 .map(|size| size.as_u64())
                 .filter(|bytes| *bytes < u64::MAX),
         };
+
         match bytes {
             Some(bytes) if bytes <= max => Ok(bytes),
             Some(_) => Err(self.expected(&format!("at most {max} bytes"))),
@@ -81,6 +82,7 @@ impl Value {
         if let Some(number) = self.integer().and_then(|number| u32::try_from(number).ok()) {
             return Err(format!("{number} has no unit: write \"{number}ms\" or \"{number}s\""));
         }
+
         // `humantime` reads 5M as five months, where five minutes are more likely meant.
         let text = self.text().filter(|text| !text.contains('M'));
         match text.and_then(|text| humantime::parse_duration(text).ok()) {

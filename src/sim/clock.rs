@@ -51,13 +51,15 @@ impl SimClock {
     /// Advances the time shown to that of the current turn.
     pub(super) fn show(&self) {
         let mut state = self.state();
-        (state.local, state.wall) = (state.turn.local, state.turn.wall);
+        state.local = state.turn.local;
+        state.wall = state.turn.wall;
     }
 
     /// Starts a turn at `moment` and wakes the tasks whose alarms have expired.
     pub(super) fn set(&self, moment: ClockReadings) {
         let mut state = self.state();
         state.turn = moment;
+
         let now = moment.local;
         let mut woken = Vec::new();
         for ring in &mut state.alarms {
@@ -65,6 +67,7 @@ impl SimClock {
                 woken.extend(ring.waker.take());
             }
         }
+
         drop(state);
         woken.into_iter().for_each(Waker::wake);
     }
@@ -117,6 +120,7 @@ impl Alarm for SimAlarm {
         if ring.at <= now {
             return Poll::Ready(());
         }
+
         ring.waker = Some(cx.waker().clone());
         Poll::Pending
     }

@@ -165,7 +165,8 @@ impl<M: StateMachine> SimHost<M> {
         machine: M,
         common: &Common<M>,
     ) -> (Self, Client<Watched<M>>, Arc<Shared>) {
-        let (id, mut rng) = (birth.recovered.format.replica, Rng::new(birth.seed));
+        let id = birth.recovered.format.replica;
+        let mut rng = Rng::new(birth.seed);
         let clock = SimClock::new(birth.moment, rng.bits());
         let (wire, transport) = Wire::new(id, clock.clone(), rng.fork(), Arc::clone(&common.full));
         let endpoint = Endpoint { clock, wire, transport: Box::new(transport), link: None };
@@ -183,12 +184,12 @@ impl<M: StateMachine> SimHost<M> {
         let (jobs_sender, jobs) = std_mpsc::channel();
         let (events_tx, events_rx) = mpsc::unbounded_channel();
         let ledger = Arc::clone(&common.ledger);
-        let codec: Arc<dyn CommandCodec<M::Command>> =
-            Arc::new(Numbered { codec: Arc::clone(&common.codec), ledger: Arc::clone(&ledger) });
+        let codec = Numbered { codec: Arc::clone(&common.codec), ledger: Arc::clone(&ledger) };
         let mut machine = Watched { id, machine, ledger: Arc::clone(&ledger) };
         let Restored { session_state, snapshot_init, store } =
             Self::restore_at_startup(snapshots, &mut recovered, &mut machine, common.sessions);
         let (jobs_tx_sender, jobs_tx) = std_mpsc::channel();
+
         let group = recovered.format.group;
         let worker = store.map(|store| SnapshotWorker::new(store, group, image::ReadMode::Inline));
         let jobs_tx_sender = worker.is_some().then(|| Box::new(jobs_tx_sender) as _);
@@ -205,19 +206,23 @@ impl<M: StateMachine> SimHost<M> {
             events_rx,
             recovered,
         };
-        let parts = assemble(environment, machine, codec, config, common.options.clone());
+
         let Parts { node, mut driver, mut applier, shared } =
-            parts.expect("the recovered state is valid");
+            assemble(environment, machine, Arc::new(codec), config, common.options.clone())
+                .expect("the recovered state is valid");
         driver.set_commit_delay(if seed.is_multiple_of(2) { COMMIT_DELAY } else { Duration::ZERO });
+
         if let Some((link, balances_leaders)) = link {
             driver.attach(link, balances_leaders);
             applier.sweep_only_while_needed();
         }
-        let looks = Arc::clone(&ledger);
-        applier.observer = Some(Box::new(move |slot, table| looks.passed(id, slot, table)));
+
+        let observed = Arc::clone(&ledger);
+        applier.observer = Some(Box::new(move |slot, table| observed.passed(id, slot, table)));
+
         let (tap, items) = apply_queue();
         let to_applier = driver.tap_applier(tap);
-        let (client, applied) = (node.client(), shared.applied());
+        let client = node.client();
         let host = Self {
             _node: node,
             shared: Arc::clone(&shared),
@@ -238,7 +243,7 @@ impl<M: StateMachine> SimHost<M> {
             clock,
             wire,
             ledger,
-            applied,
+            applied: shared.applied(),
             armed: None,
             stopped: false,
         };
@@ -252,8 +257,10 @@ impl<M: StateMachine> SimHost<M> {
         machine: &mut Watched<M>,
         sessions: Bounds,
     ) -> Restored {
-        let (id, ledger) = (machine.id, Arc::clone(&machine.ledger));
+        let id = machine.id;
+        let ledger = Arc::clone(&machine.ledger);
         ledger.begins(id);
+
         let restored =
             restore_at_startup(snapshots, recovered, machine, sessions, image::ReadMode::Inline);
         let restored = poll_to_end(restored).expect("`restore` must not wait for external events");
@@ -310,6 +317,7 @@ impl<M: StateMachine> SimHost<M> {
             let addresses = vec![format!("10.0.0.{}:{port}", id.number())];
             Some(Member { addresses, ..member.clone() })
         });
+
         if let Some(member) = moved {
             // The result is not needed.
             drop(self.shared.request_reconfigure(Change::Addresses(member), None));
@@ -355,7 +363,8 @@ impl<M: StateMachine> SimHost<M> {
     /// Asserts that no slot that was delivered, or covered by an installed snapshot, still counts
     /// against its sender's in-flight limit.
     fn require_landed(&self) {
-        let (lowest, delivered) = (self.driver.oldest_in_flight(), self.driver.delivered());
+        let lowest = self.driver.oldest_in_flight();
+        let delivered = self.driver.delivered();
         assert!(
             lowest.is_none_or(|slot| slot > delivered),
             "{lowest:?} still counts as in flight, but {delivered} was delivered"
@@ -370,10 +379,12 @@ impl<M: StateMachine> SimHost<M> {
             if !self.driver_flag.lower() {
                 return None;
             }
+
             let driver = &mut self.driver;
             let polled = catch_unwind(AssertUnwindSafe(|| driver.poll_run(&mut cx)));
             self.require_landed();
             self.collect(effects);
+
             match polled {
                 Ok(Poll::Pending) => {}
                 Ok(Poll::Ready(reason)) => return Some(reason),
@@ -394,6 +405,7 @@ impl<M: StateMachine> SimHost<M> {
             self.applied = meta.slot;
             effects.push(Effect::Installed(meta));
         }
+
         let left = self.wire.take();
         effects.extend(left.into_iter().map(|(to, frame)| Effect::Send { to, frame }));
         for job in self.jobs.try_iter() {
@@ -403,6 +415,7 @@ impl<M: StateMachine> SimHost<M> {
                 Job::Load(ticket, range) => effects.push(Effect::Load(ticket, range)),
             }
         }
+
         let mut items = Vec::new();
         let _ = self.items.poll_take(&Context::from_waker(Waker::noop()), &mut items);
         for item in items {
@@ -422,6 +435,7 @@ impl<M: StateMachine> SimHost<M> {
         for _ in 0..POLLS_MAX {
             self.poll_applier();
         }
+
         let ending = match reason {
             StopReason::Shutdown => Ending::Shutdown,
             StopReason::Halt(halt) => Ending::Halt(halt),
@@ -464,12 +478,15 @@ impl<M: StateMachine> Host for SimHost<M> {
         if self.stopped {
             return;
         }
+
         self.clock.set(moment);
         self.take_in(stimulus, effects);
         self.relay();
+
         if let Some(reason) = self.poll_driver(effects) {
             return self.stop(reason, effects);
         }
+
         let applied = self.shared.applied().min(self.driver.delivered());
         if applied > self.applied {
             self.applied = applied;
@@ -479,9 +496,11 @@ impl<M: StateMachine> Host for SimHost<M> {
             self.applier_waits = true;
             effects.push(Effect::Later(APPLIER));
         }
+
         if self.snapshots.wants_turn() {
             effects.push(Effect::Later(SHELF));
         }
+
         let next = self.clock.next();
         if next != self.armed {
             self.armed = next;
@@ -492,7 +511,8 @@ impl<M: StateMachine> Host for SimHost<M> {
     fn status(&self) -> Status {
         let StatusSummary { applied, slots_being_applied, .. } = self.glance();
         let mut status = self.driver.replica().status();
-        (status.applied, status.slots_being_applied) = (applied, slots_being_applied);
+        status.applied = applied;
+        status.slots_being_applied = slots_being_applied;
         status
     }
 

@@ -147,6 +147,7 @@ impl<M: StateMachine> State<M> {
         if entry.rejected {
             return Err(format!("command {number} was rejected"));
         }
+
         let command = self.codec.decode(Encoded::new(payload).slice(NUMBER_LEN..));
         Ok((number, command.map_err(|error| format!("cannot decode a command: {error}"))?))
     }
@@ -159,6 +160,7 @@ impl<M: StateMachine> State<M> {
                 self.level = self.level.join(level);
             }
         }
+
         if self.level != before {
             self.first_raise.get_or_insert(slot);
             self.reference.raised(self.level.machine);
@@ -172,6 +174,7 @@ impl<M: StateMachine> State<M> {
         let Some(number) = number.filter(|n| command.is_group && self.singles.contains(n)) else {
             return;
         };
+
         let was_applied = self.entries.get(&number).is_some_and(|entry| entry.slot.is_some());
         self.runs[0] += u64::from(applies);
         self.runs[1] += u64::from(was_applied);
@@ -179,20 +182,24 @@ impl<M: StateMachine> State<M> {
 
     /// Applies the next batch to the reference.
     fn follow(&mut self, slot: Slot, batch: &paxos_core::value::Batch) {
-        let (mut numbers, mut commands) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut commands = Vec::new();
         self.raise(slot, batch);
         self.session_model.begin(batch.clock());
+
         for command in batch.commands() {
             if let CommandKind::OpenSession { session, .. } = command.kind
                 && !self.opened.insert(session)
             {
                 return self.fail(|| format!("{slot} opens {session:?} a second time (S6)"));
             }
+
             let applies = self.session_model.applies(command);
             self.count_run(command, applies);
             if !applies {
                 continue;
             }
+
             for part in payload::parts(&command.payload, command.is_group) {
                 match part
                     .map_err(|error| error.to_string())
@@ -206,6 +213,7 @@ impl<M: StateMachine> State<M> {
                 }
             }
         }
+
         let clock = self.moments.last().map_or(batch.clock(), |last| last.clock.max(batch.clock()));
         for number in &numbers {
             self.moments.push(Moment { slot, clock, level: self.level.machine });
@@ -214,6 +222,7 @@ impl<M: StateMachine> State<M> {
                 entry.place = self.count;
             }
         }
+
         let mut replies = Vec::new();
         if !commands.is_empty() {
             let batch = Batch { slot, clock: batch.clock(), commands };
@@ -222,11 +231,13 @@ impl<M: StateMachine> State<M> {
             };
             replies = given.iter().map(|reply| self.encoded(reply)).collect();
         }
+
         for (number, reply) in numbers.iter().zip(&replies) {
             if let Some(entry) = self.entries.get_mut(number) {
                 entry.reply = Some(reply.clone());
             }
         }
+
         let digest = self.digest.as_ref().map(|digest| digest(&self.reference));
         let truth = Truth { replies, digest, table: None, replies_kept: None };
         self.truths.insert(slot, truth);
@@ -373,6 +384,7 @@ impl<M: StateMachine> Ledger<M> {
         if slot <= state.reached {
             return;
         }
+
         state.reached = slot;
         if let Value::Batch(batch) = value {
             state.follow(slot, batch);
@@ -384,16 +396,19 @@ impl<M: StateMachine> Ledger<M> {
         let mut state = self.state();
         state.applied.insert(by, slot);
         state.included.insert(by, slot);
+
         let digest = state.digest.as_ref().map(|digest| digest(machine));
         let Some(truth) = state.truths.get(&slot) else {
             return state.fail(|| format!("{by} applied {slot}, which was never delivered"));
         };
+
         let same = truth.replies.len() == replies.len()
             && truth
                 .replies
                 .iter()
                 .zip(replies)
                 .all(|(truth, reply)| *truth == state.encoded(reply));
+
         let expected = truth.digest;
         if !same {
             state.fail(|| format!("the replies of {by} in {slot} differ from the reference"));
@@ -436,6 +451,7 @@ impl<M: StateMachine> Ledger<M> {
         let mut state = self.state();
         state.restored.insert(by);
         state.included.insert(by, slot);
+
         let digest = state.digest.as_ref().map(|digest| digest(machine));
         // Slots without a batch change nothing.
         let truth = state.truths.range(..=slot).next_back();
@@ -462,6 +478,7 @@ impl<M: StateMachine> Ledger<M> {
         let applied = state.applied.get(&by) == Some(&slot);
         // A slot without a batch changes no table.
         let Some(truth) = state.truths.get_mut(&slot) else { return };
+
         let known = *truth.table.get_or_insert(table);
         let kept = whole.is_none_or(|whole| *truth.replies_kept.get_or_insert(whole) == whole);
         let to_apply = truth.replies.len();
@@ -536,9 +553,11 @@ impl<M: StateMachine> CommandCodec<M::Command> for Numbered<M> {
         let number = state.current;
         // The commands of a group are numbered consecutively.
         state.current += 1;
+
         let mut payload = BytesMut::with_capacity(NUMBER_LEN + inner.len());
         payload.put_u64_le(number);
         payload.put_slice(&inner);
+
         let payload = payload.freeze();
         // A retry keeps the existing entry, since the command may already be applied.
         let entry = state.entries.entry(number).or_default();

@@ -58,13 +58,16 @@ impl Raiser {
             (level, 0) => self.wanted = self.wanted.max(*level),
             (_, delay) => *delay -= 1,
         }
+
         if client.level().machine >= self.wanted || self.requests.contains_key(&at) {
             return;
         }
         if !ledger.require_level(self.wanted) {
             return;
         }
-        let (client, level) = (client.clone(), Level::known(self.wanted));
+
+        let client = client.clone();
+        let level = Level::known(self.wanted);
         let request = Box::pin(async move {
             // After a failure, the next client request to this node tries again.
             let _ = client.arrange(CommandKind::Raise { level }).await;

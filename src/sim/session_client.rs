@@ -90,11 +90,13 @@ impl<C> SessionClient<C> {
         if !opening.flag.lower() {
             return;
         }
+
         let waker = Arc::clone(&opening.flag).into();
         if let Poll::Ready(opened) = opening.future.as_mut().poll(&mut Context::from_waker(&waker))
         {
             self.session = opened.is_ok().then_some(opening.id);
-            (self.opening, self.next) = (None, 1);
+            self.opening = None;
+            self.next = 1;
         }
     }
 
@@ -146,6 +148,7 @@ impl<C> SessionClient<C> {
             }
             Err(ClientError::Rejected(_)) => Verdict::Again,
         };
+
         if verdict != Verdict::Again {
             self.held = None;
             self.next += 1;

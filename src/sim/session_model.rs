@@ -41,12 +41,14 @@ impl SessionModel {
     /// Processes the batch's next command and returns whether the state machine must apply it.
     pub(super) fn applies(&mut self, command: &Command) -> bool {
         self.uses += 1;
-        let (now, uses) = (self.clock, self.uses);
+        let now = self.clock;
+        let uses = self.uses;
         match command.kind {
             CommandKind::Apply => true,
             CommandKind::InSession { session, request } => {
                 let Some(known) = self.sessions.get_mut(&session) else { return false };
-                (known.used_at, known.used) = (now, uses);
+                known.used_at = now;
+                known.used = uses;
                 let below = command.acknowledged_below.number();
                 known.acknowledged_below = known.acknowledged_below.max(below);
                 let number = request.number();
@@ -59,6 +61,7 @@ impl SessionModel {
                     let oldest = oldest.map(|(id, _)| *id);
                     oldest.and_then(|id| self.sessions.remove(&id));
                 }
+
                 let known = self.sessions.entry(session).or_insert_with(|| Known {
                     ttl: ttl.millis(),
                     used_at: now,
@@ -66,7 +69,9 @@ impl SessionModel {
                     acknowledged_below: 0,
                     applied: BTreeSet::new(),
                 });
-                (known.used_at, known.used) = (now, uses);
+
+                known.used_at = now;
+                known.used = uses;
                 false
             }
             CommandKind::CloseSession { session } => {

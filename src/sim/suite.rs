@@ -47,11 +47,13 @@ pub async fn transport<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) 
             pair.something_arrives(from, lane).await;
         }
     }
+
     let max = pair.end(ONE).frame_bytes_max();
     if max <= LARGE {
         let sent = pair.send(ONE, Lane::Log, &vec![7; max + 1]);
         assert_eq!(sent, Sent::TooLarge, "an oversized frame must be rejected");
     }
+
     let stranger = pair.end(ONE).send(ReplicaId::new(999), frame(Lane::Log, None, vec![]));
     assert_eq!(stranger, Sent::Down, "sending to an unknown replica must return Down");
     pair.begin_again(&mut make).await;
@@ -74,6 +76,7 @@ pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
     pair.sizes_are_kept().await;
     pair.a_key_keeps_its_newest().await;
     pair.a_full_lane_says_so().await;
+
     for lane in LANES {
         assert_eq!(
             pair.send(ONE, lane, b"for the old life"),
@@ -81,6 +84,7 @@ pub async fn lanes<T: Transport>(mut make: impl AsyncFnMut(ReplicaId) -> T) {
             "the lane must accept the frame"
         );
     }
+
     pair.begin_again(&mut make).await;
     pair.order_is_kept(ONE).await;
 }
@@ -99,11 +103,13 @@ pub async fn half_open<T: Transport>(
 ) {
     let mut pair = Pair::linked(&mut make).await;
     silence(true);
+
     let silent = pair.ends[TWO].take();
     let event = pair.next(ONE, "the end of a silent link").await;
     assert!(matches!(event, TransportEvent::Down { .. }), "a silent link must go down: {event:?}");
     pair.ends[TWO] = silent;
     silence(false);
+
     let begin = Instant::now();
     // The link may flap until both sides have recovered.
     while !matches!(pair.soon(TWO, AGAIN).await, Some(TransportEvent::Frame { .. })) {
@@ -217,6 +223,7 @@ impl<T: Transport> Pair<T> {
                 event => panic!("expected Down: {event:?}"),
             }
         }
+
         let late = self.send(ONE, Lane::Log, b"late");
         assert_eq!(late, Sent::Down, "sending after Down must return Down");
         self.ends[TWO] = Some(make(id(TWO)).await);
@@ -274,6 +281,7 @@ impl<T: Transport> Pair<T> {
                 Sent::Queued,
                 "the lane must accept the frame"
             );
+
             match self.soon(1 - from, AGAIN).await {
                 Some(TransportEvent::Frame { from: sender, channel, bytes }) => {
                     assert_eq!(sender, id(from), "a frame must name its sender");
@@ -296,6 +304,7 @@ impl<T: Transport> Pair<T> {
                 assert_eq!(sent, Sent::Queued, "an empty lane must accept a frame");
             }
         }
+
         let mut counts: BTreeMap<Channel, u32> = BTreeMap::new();
         while counts.values().sum::<u32>() < 3 * each {
             let (channel, bytes) = self.frame(1 - from).await;
@@ -334,6 +343,7 @@ impl<T: Transport> Pair<T> {
                 "a keyed frame must be accepted"
             );
         }
+
         let mut before = 0;
         while before < last {
             let (_, bytes) = self.frame(TWO).await;
@@ -355,16 +365,21 @@ impl<T: Transport> Pair<T> {
                 Sent::Full => break,
                 other => panic!("expected Queued or Full: {other:?}"),
             }
+
             assert!(
                 (sent as usize) * FILLING < UNBOUNDED,
                 "a lane to a slow reader must be bounded"
             );
+
             // Let the transport's tasks run.
             tokio::task::yield_now().await;
         }
+
         let urgent = self.send(ONE, Lane::Control, b"now");
         assert_eq!(urgent, Sent::Queued, "a full lane must not block other lanes");
-        let (mut read, mut overtook) = (0_u32, false);
+
+        let mut read = 0_u32;
+        let mut overtook = false;
         while read < sent {
             let (channel, bytes) = self.frame(TWO).await;
             if channel == channel_of(Lane::Control) {
@@ -374,6 +389,7 @@ impl<T: Transport> Pair<T> {
                 read += 1;
             }
         }
+
         assert!(overtook, "a control frame must overtake the log backlog");
         match self.next(ONE, "Drained from a full lane").await {
             TransportEvent::Drained { peer, lane } => {
@@ -385,6 +401,7 @@ impl<T: Transport> Pair<T> {
             }
             event => panic!("expected Drained: {event:?}"),
         }
+
         assert_eq!(
             self.send(ONE, Lane::Log, b"again"),
             Sent::Queued,

@@ -88,6 +88,7 @@ impl Wire {
             }
             TransportEvent::Refused { .. } | TransportEvent::Drained { .. } => {}
         }
+
         state.arrived.push_back(event);
         let waker = state.waker.take();
         drop(state);
@@ -113,6 +114,7 @@ impl Transport for SimTransport {
             state.counters.refused_down += 1;
             return Sent::Down;
         }
+
         let full = state.full.load(Ordering::Relaxed);
         if frame.lane != Lane::Control && state.rng.chance(full) {
             state.counters.refused_full += 1;
@@ -120,6 +122,7 @@ impl Transport for SimTransport {
             state.arrived.push_back(drained);
             return Sent::Full;
         }
+
         state.counters.frames_sent += 1;
         state.counters.bytes_sent += frame.len() as u64;
         state.left.push((to, frame));

@@ -35,12 +35,14 @@ pub(super) fn explains<S: Specification>(
         let object = objects.entry(key).or_insert_with(Object::new);
         object.logged.push(*index);
     }
+
     for (index, operation) in operations.iter().enumerate() {
         if !logged[index] && end(operation).is_some() {
             let object = objects.entry(specification.key(&operation.call));
             object.or_insert_with(Object::new).asked.push(index);
         }
     }
+
     objects.iter().try_for_each(|(key, object)| {
         let states = object.replay(specification, key, operations)?;
         object.place(specification, operations, &states)
@@ -84,11 +86,13 @@ impl Object {
                     operation.call
                 ));
             }
+
             asked_last = asked_last.max(operation.invoked);
             let state = states.last().expect("`states` starts with the initial state");
             let next = specification.step(state, &operation.call, reply(operation));
             let next = next.ok_or_else(|| {
-                let (call, reply) = (&operation.call, reply(operation));
+                let call = &operation.call;
+                let reply = reply(operation);
                 format!("in log order, {call:?} would not return {reply:?}")
             })?;
             states.push(next);
@@ -111,13 +115,15 @@ impl Object {
             let before = placed.iter().filter(|(end, _)| *end < operation.invoked);
             let earliest = before.map(|(_, at)| *at).max().unwrap_or_default();
             let mut range = self.between(operations, *index).filter(|at| *at >= earliest);
+
             let fits = |at: &usize| {
                 let state = &states[*at];
                 let next = specification.step(state, &operation.call, reply(operation));
                 next.as_ref() == Some(state)
             };
             let (Some(at), Some(end)) = (range.find(fits), end(operation)) else {
-                let (call, reply) = (&operation.call, reply(operation));
+                let call = &operation.call;
+                let reply = reply(operation);
                 return Err(format!("no state during {call:?} would return {reply:?}"));
             };
             placed.push((end, at));
@@ -179,6 +185,7 @@ mod tests {
         let turned = vec![1, 0];
         // In the reverse order the answered write comes last, and the read sees it.
         assert!(explains(&Register::new(0), &history, &turned).is_ok());
+
         let mut late = History::new();
         let one = late.invoke(1, RegisterCall::Write(1), 10);
         late.complete(one, RegisterReply::Written, 20);

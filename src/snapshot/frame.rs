@@ -61,15 +61,18 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
         SnapshotFrame::Chunk { .. } => 5,
         SnapshotFrame::Gone { .. } => 6,
     };
+
     let mut head = BytesMut::with_capacity(CHUNK_HEAD_LEN);
     head.put_u8(VERSION);
     head.put_u8(kind);
     head.put_bytes(0, 6);
     head.put_u64_le(group.number());
+
     let put_name = |head: &mut BytesMut, name: &Name| {
         head.put_u64_le(name.slot.number());
         head.put_u128_le(name.digest.0);
     };
+
     match frame {
         SnapshotFrame::Ask { above, wanted } => {
             head.put_u64_le(above.number());
@@ -107,9 +110,11 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
     if version != VERSION || zeros != [0; 6] || number(rest)? != group.number() {
         return None;
     }
+
     let frame = match kind {
         1 => {
-            let (above, name) = (Slot::new(number(rest)?), name(rest)?);
+            let above = Slot::new(number(rest)?);
+            let name = name(rest)?;
             let none = name == Name { slot: Slot::ZERO, digest: ImageDigest(0) };
             SnapshotFrame::Ask { above, wanted: (!none).then_some(name) }
         }
@@ -122,12 +127,15 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
         }
         3 => SnapshotFrame::Nothing { above: Slot::new(number(rest)?) },
         4 => {
-            let (name, offset) = (name(rest)?, number(rest)?);
+            let name = name(rest)?;
+            let offset = number(rest)?;
             SnapshotFrame::Read { name, offset, len: u32::from_le_bytes(take(rest)?) }
         }
         5 => {
-            let (name, offset) = (name(rest)?, number(rest)?);
-            let (len, check) = (u32::from_le_bytes(take(rest)?), u32::from_le_bytes(take(rest)?));
+            let name = name(rest)?;
+            let offset = number(rest)?;
+            let len = u32::from_le_bytes(take(rest)?);
+            let check = u32::from_le_bytes(take(rest)?);
             let bytes = core::mem::take(rest);
             // Check the length too: trailing zeros can leave the checksum unchanged.
             if bytes.len() != len as usize || crc32c::crc32c(&bytes) != check {
@@ -176,6 +184,7 @@ mod tests {
             bytes: 11,
             digest: ImageDigest(4),
         };
+
         vec![
             SnapshotFrame::Ask { above: Slot::new(3), wanted: None },
             SnapshotFrame::Ask { above: Slot::new(3), wanted: Some(name) },
@@ -206,8 +215,10 @@ mod tests {
     /// After four `0xff` bytes, trailing zeros do not change a CRC-32C.
     #[test]
     fn rejects_chunk_with_wrong_length_but_matching_checksum() {
-        let (group, image) = (GroupId::new(6), Bytes::from_static(b"\xff\xff\xff\xff\0\0"));
+        let group = GroupId::new(6);
+        let image = Bytes::from_static(b"\xff\xff\xff\xff\0\0");
         assert_eq!(crc32c::crc32c(&image), crc32c::crc32c(&image[..4]));
+
         let name = Name { slot: Slot::new(7), digest: ImageDigest(1) };
         let chunk = SnapshotFrame::Chunk { name, offset: 5, bytes: image };
         let bytes = Bytes::from(encode(group, &chunk).concat());
@@ -222,6 +233,7 @@ mod tests {
         let chunk = frames(group).remove(5);
         let chunks = encode(group, &chunk);
         assert_eq!(chunks[0].len(), CHUNK_HEAD_LEN);
+
         let bytes = chunks.concat();
         for place in CHUNK_HEAD_LEN - 8..bytes.len() {
             let mut other = bytes.clone();

@@ -103,9 +103,11 @@ pub(crate) async fn open(
     fill(&mut held, &mut image, HEAD_LEN).await?;
     let (level, len) = fixed_part(held.split_to(HEAD_LEN), meta)?;
     fill(&mut held, &mut image, len).await?;
+
     let table = held.split_to(len).freeze();
     let first = stream::iter((!held.is_empty()).then(|| Ok(held.freeze())));
-    let (slot, clock) = (meta.slot, meta.clock);
+    let slot = meta.slot;
+    let clock = meta.clock;
     Ok((Head { slot, clock, level, table }, first.chain(image).boxed()))
 }
 
@@ -113,15 +115,18 @@ pub(crate) async fn open(
 fn fixed_part(mut fixed: BytesMut, meta: &SnapshotMeta) -> Result<(Level, usize), SnapshotError> {
     let mut magic = [0; 8];
     fixed.copy_to_slice(&mut magic);
+
     let version = fixed.get_u16_le();
     if magic != MAGIC {
         return Err(wrong("not a snapshot image: wrong magic number"));
     }
+
     if version != VERSION {
         return Err(wrong(format!(
             "snapshot image has version {version}, but this release reads {VERSION}"
         )));
     }
+
     let level = Level { library: fixed.get_u16_le(), machine: fixed.get_u32_le() };
     let slot = Slot::new(fixed.get_u64_le());
     let clock = LogClock::from_millis(fixed.get_u64_le());
@@ -156,6 +161,7 @@ impl HeadReader {
             }
             self.fixed = Some(fixed_part(self.held.split(), &self.meta));
         }
+
         if let Some(Ok((_, len))) = self.fixed {
             self.held.extend_from_slice(&bytes[..bytes.len().min(len - self.held.len())]);
         }
@@ -167,7 +173,8 @@ impl HeadReader {
         if self.held.len() != len {
             return Err(ends());
         }
-        let (slot, clock) = (self.meta.slot, self.meta.clock);
+        let slot = self.meta.slot;
+        let clock = self.meta.clock;
         Ok(Head { slot, clock, level, table: self.held.freeze() })
     }
 }
@@ -210,6 +217,7 @@ impl Reading {
         if self.over {
             return None;
         }
+
         let left = self.meta.bytes - self.offset;
         if left == 0 {
             self.over = true;
@@ -217,6 +225,7 @@ impl Reading {
             return (!whole)
                 .then(|| Err(io::Error::other("snapshot image does not match its digest")));
         }
+
         let most = left.min(PIECE_BYTES as u64) as usize;
         let read = self.reader.read_at(self.offset, most);
         let piece = match read {
@@ -230,6 +239,7 @@ impl Reading {
                 return Some(Err(io::Error::other(error)));
             }
         };
+
         self.offset += piece.len() as u64;
         self.hasher.update(&piece);
         Some(Ok(piece))
@@ -242,7 +252,8 @@ pub(crate) fn stream(
     meta: &SnapshotMeta,
     read_mode: ReadMode,
 ) -> SnapshotStream {
-    let (meta, hasher) = (meta.clone(), ImageHasher::new());
+    let meta = meta.clone();
+    let hasher = ImageHasher::new();
     let reading = Reading { reader, meta, offset: 0, hasher, over: false };
     stream::unfold(Some(reading), move |state| async move {
         let mut reading = state?;
@@ -250,9 +261,11 @@ pub(crate) fn stream(
             let piece = reading.next()?;
             return Some((piece, Some(reading)));
         }
+
         let read = tokio::task::spawn_blocking(move || (reading.next(), reading)).await;
         // The state machine has just consumed a piece; let other threads have the CPU.
         std::thread::yield_now();
+
         match read {
             Ok((piece, reading)) => Some((piece?, Some(reading))),
             // The task panicked or the runtime is shutting down. Nothing else cancels it.
@@ -291,6 +304,7 @@ mod tests {
     fn meta_of(image: &[u8]) -> SnapshotMeta {
         let mut hasher = ImageHasher::new();
         hasher.update(image);
+
         let membership = Membership::voters_only([ReplicaId::new(1)]).unwrap();
         SnapshotMeta {
             group: GroupId::default(),
@@ -319,10 +333,12 @@ mod tests {
     /// S5: images are equal whether a replica has cached a reply, evicted it, or was restored.
     #[test]
     fn s5_image_excludes_cached_replies() {
-        let (session, request) = (SessionId::new(3), RequestNumber::new(1));
+        let session = SessionId::new(3);
+        let request = RequestNumber::new(1);
         let mut table = SessionTable::new(Bounds::default());
         table.open(session, SessionTtl::from_millis(1000));
         table.decide(session, request, request);
+
         let before = Head::of(Slot::new(9), &table, Level { library: 1, machine: 7 }).encode();
         table.keep(session, request, b"a reply");
         assert_eq!(
@@ -354,6 +370,7 @@ mod tests {
             other[read_mode] ^= 1 << (read_mode % 8);
             assert!(read(&other.into(), &meta, 7).is_err(), "byte {read_mode}");
         }
+
         for len in 0..image.len() {
             let words = read(&image.slice(..len), &meta, 7).unwrap_err();
             assert!(words.contains("too early"), "{words}");

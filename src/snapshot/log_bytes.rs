@@ -29,6 +29,7 @@ impl LogBytes {
             let bytes = total.saturating_sub(log.total);
             log.add(*slot, usize::try_from(bytes).unwrap_or(usize::MAX));
         }
+
         // Mark the end of the recovered log, so that new values are counted exactly from there.
         let last = log.marks.back().map(|(slot, _)| *slot);
         log.marks.extend(
@@ -43,6 +44,7 @@ impl LogBytes {
         if self.total - last < STEP_BYTES.max(self.step) {
             return;
         }
+
         self.marks.push_back((slot, self.total));
         if self.marks.len() > MARKS_MAX {
             // Drop every other mark and double the spacing.
@@ -89,9 +91,11 @@ mod tests {
         let mut log = LogBytes::recalled(&held);
         assert_eq!(log.above(Slot::new(100)), 0);
         assert_eq!(log.within(25 * STEP_BYTES), Slot::new(50));
+
         for slot in 101..=120 {
             log.add(Slot::new(slot), STEP_BYTES as usize);
         }
+
         assert_eq!(log.above(Slot::new(100)), 20 * STEP_BYTES);
         assert_eq!(log.within(25 * STEP_BYTES), Slot::new(90));
         assert_eq!(LogBytes::recalled(&[(Slot::new(7), 3)]).above(Slot::new(7)), 0);
@@ -105,6 +109,7 @@ mod tests {
         for slot in 1..=100_000_u64 {
             log.add(Slot::new(slot), bytes);
         }
+
         assert!(log.marks.len() <= MARKS_MAX);
         let step = log.step.max(STEP_BYTES) + bytes as u64;
         for slot in [0, 1, 500, 50_000, 99_999, 100_000] {
@@ -114,6 +119,7 @@ mod tests {
             let slot = log.within(exact).number();
             assert!((100_000 - slot) * bytes as u64 <= exact + step, "{slot}");
         }
+
         assert_eq!(log.within(u64::MAX), Slot::ZERO);
         log.forget(Slot::new(90_000));
         assert!(log.marks.len() < 500, "{}", log.marks.len());

@@ -97,6 +97,7 @@ mod tests {
         for (limiter, _) in &mut limiters {
             limiter.share(Some(shared.clone()));
         }
+
         for millis in 0..10_000 {
             let now = Time::ZERO.after(Duration::from_millis(millis));
             for (limiter, passed) in &mut limiters {
@@ -112,7 +113,8 @@ mod tests {
     #[test]
     fn throughput_stays_within_rate() {
         let mut pace = RateLimiter::new(1000);
-        let (mut passed, mut now) = (0, Time::from_nanos(0));
+        let mut passed = 0;
+        let mut now = Time::from_nanos(0);
         while now < Time::from_nanos(10_000_000_000) {
             if pace.is_free(now) {
                 pace.pass(70, now);
@@ -120,6 +122,7 @@ mod tests {
             }
             now = now.after(Duration::from_millis(1));
         }
+
         assert!((9_900..=10_070).contains(&passed), "{passed}");
         let now = now.after(Duration::from_secs(60));
         pace.pass(1, now);

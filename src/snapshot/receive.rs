@@ -165,6 +165,7 @@ impl Receiver {
             | State::Finishing { .. }
             | State::Restoring { .. } => return,
         }
+
         self.state = State::Asking { from, above, until: now.after(self.patience) };
         self.acts.push(Act::Send(from, SnapshotFrame::Ask { above, wanted: self.part }));
     }
@@ -188,6 +189,7 @@ impl Receiver {
                     pulling.begin_again(from, now);
                     return self.pull(now);
                 }
+
                 // The original sender is unresponsive and this peer offers a different snapshot.
                 // Accept even an older one: replicas take snapshots independently, and the original
                 // sender may never return.
@@ -202,6 +204,7 @@ impl Receiver {
             | State::Finishing { .. }
             | State::Restoring { .. } => return,
         }
+
         self.part = Some(Name::of(&meta));
         self.acts.push(Act::Hold(meta.clone()));
         self.state = State::Holding { from, meta, said: now };
@@ -252,6 +255,7 @@ impl Receiver {
         if Name::of(meta) != name {
             return;
         }
+
         self.state = State::Pulling(Pulling {
             from: *from,
             meta: meta.clone(),
@@ -285,12 +289,14 @@ impl Receiver {
         if Name::of(&pulling.meta) != name || !(1..=expected).contains(&bytes.len()) {
             return;
         }
+
         pulling.on_way.remove(&offset);
         if bytes.len() < expected {
             // The sender uses a smaller chunk size. Request the remainder at once.
             let rest = (expected - bytes.len(), Time::from_nanos(0));
             pulling.on_way.insert(offset + bytes.len() as u64, rest);
         }
+
         pulling.early.insert(offset, bytes);
         pulling.heard = now;
         self.write();
@@ -303,12 +309,15 @@ impl Receiver {
         if pulling.held < pulling.given {
             return;
         }
+
         if pulling.held >= pulling.meta.bytes {
-            let (from, meta) = (pulling.from, pulling.meta.clone());
+            let from = pulling.from;
+            let meta = pulling.meta.clone();
             self.acts.push(Act::Finish(meta.clone()));
             self.state = State::Finishing { from, meta };
             return;
         }
+
         if let Some(bytes) = pulling.early.remove(&pulling.given) {
             pulling.given += bytes.len() as u64;
             self.acts.push(Act::Write(bytes));
@@ -317,9 +326,11 @@ impl Receiver {
 
     /// Retries timed-out requests and requests further chunks.
     fn pull(&mut self, now: Time) {
-        let (patience, chunk_bytes) = (self.patience, self.chunk_bytes);
+        let patience = self.patience;
+        let chunk_bytes = self.chunk_bytes;
         let weight = if self.is_applying { WEIGHT_BESIDE_LOG } else { 1 };
         let State::Pulling(pulling) = &mut self.state else { return };
+
         let name = Name::of(&pulling.meta);
         let mut ask = |offset, len: usize| {
             let len = u32::try_from(len).expect("a chunk is far below 4 GiB");
@@ -332,10 +343,12 @@ impl Receiver {
                 ask(*offset, *len);
             }
         }
+
         if self.pace.is_booked() && pulling.on_way.is_empty() {
             // The sender is silent only because other groups are using the rate.
             pulling.heard = now;
         }
+
         while pulling.asked < pulling.meta.bytes
             && pulling.on_way.len() + pulling.early.len() < CHUNKS_MAX
             && self.pace.is_free(now)
@@ -357,9 +370,11 @@ impl Receiver {
         if let State::Finishing { from, meta } = &self.state
             && Name::of(meta) == name
         {
-            let (from, meta) = (*from, meta.clone());
+            let from = *from;
+            let meta = meta.clone();
             self.part = None;
             self.state = State::Idle;
+
             if is_durable {
                 self.retry.succeeded();
                 self.acts.push(Act::Restore(meta.clone()));
@@ -377,6 +392,7 @@ impl Receiver {
         else {
             return;
         };
+
         if Name::of(meta) == name {
             self.acts.push(Act::Abandon);
             self.state = State::Idle;
@@ -414,6 +430,7 @@ impl Receiver {
             self.acts.push(Act::Abandon);
             self.state = State::Idle;
         }
+
         if let State::Holding { from, meta, said } = &mut self.state
             && now.since(*said) >= self.patience
         {
@@ -430,6 +447,7 @@ impl Receiver {
         if let State::Holding { said, .. } = &self.state {
             return Some(said.after(self.patience));
         }
+
         let State::Pulling(pulling) = &self.state else { return None };
         let again = pulling.on_way.values().map(|(_, asked)| asked.after(self.patience)).min();
         let more = pulling.asked < pulling.meta.bytes
@@ -453,7 +471,10 @@ impl Receiver {
                 (from, meta, meta.bytes)
             }
         };
-        let (from, slot, bytes) = (*from, meta.slot, meta.bytes);
+
+        let from = *from;
+        let slot = meta.slot;
+        let bytes = meta.bytes;
         Some(Receiving { from, slot, held_bytes: held, bytes })
     }
 }
@@ -461,7 +482,9 @@ impl Receiver {
 impl Pulling {
     /// Switches to `from` and marks all requests in flight for retry.
     fn begin_again(&mut self, from: ReplicaId, now: Time) {
-        (self.from, self.other, self.heard) = (from, None, now);
+        self.from = from;
+        self.other = None;
+        self.heard = now;
         for (_, asked) in self.on_way.values_mut() {
             *asked = Time::from_nanos(0);
         }
@@ -493,6 +516,7 @@ mod tests {
         receiver.wanted(ONE, Slot::new(2), at(0));
         let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted: None };
         assert_eq!(receiver.take_acts(), [Act::Send(ONE, ask)]);
+
         receiver.offered(ONE, meta.clone(), |_| true, at(0));
         assert_eq!(receiver.take_acts(), [Act::Hold(meta.clone())]);
         receiver.began(Name::of(meta), held, at(0));
@@ -514,6 +538,7 @@ mod tests {
         let mut receiver = pulling(&meta, 0);
         let four = [0, 10, 20, 30].map(|offset| read(ONE, &meta, offset, 10));
         assert_eq!(receiver.take_acts(), four, "four chunks are in flight");
+
         receiver.chunk(name, 10, bytes(10), at(1));
         receiver.chunk(name, 40, bytes(5), at(1));
         receiver.chunk(name, 0, bytes(11), at(1));
@@ -524,14 +549,18 @@ mod tests {
             [],
             "out of order, unrequested, too long, empty, wrong snapshot"
         );
+
         receiver.chunk(name, 0, bytes(10), at(1));
         assert_eq!(receiver.take_acts(), [Act::Write(bytes(10)), read(ONE, &meta, 40, 5)]);
         receiver.chunk(name, 0, bytes(10), at(1));
         receiver.chunk(name, 20, bytes(10), at(1));
         assert_eq!(receiver.take_acts(), [], "the store writes one at a time");
-        let (mut held, mut written) = (0, vec![10]);
+
+        let mut held = 0;
+        let mut written = vec![10];
         receiver.chunk(name, 30, bytes(10), at(2));
         receiver.chunk(name, 40, bytes(5), at(2));
+
         loop {
             held += written.last().unwrap();
             receiver.written(name, held, at(3));
@@ -541,9 +570,11 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         }
+
         assert_eq!(written, [10, 10, 10, 10, 5]);
         receiver.finished(name, true, at(3));
         assert_eq!(receiver.take_acts(), [Act::Restore(meta.clone())]);
+
         receiver.wanted(TWO, Slot::new(2), at(4));
         assert_eq!(receiver.take_acts(), [], "one at a time");
         receiver.restored();
@@ -559,11 +590,13 @@ mod tests {
         assert_eq!(receiver.wake_at(), Some(at(100)));
         receiver.tend(Slot::new(8), Slot::new(8), at(99));
         assert_eq!(receiver.take_acts(), []);
+
         receiver.tend(Slot::new(8), Slot::new(8), at(100));
         assert_eq!(receiver.take_acts(), two(ONE));
         receiver.wanted(TWO, Slot::new(2), at(299));
         assert_eq!(receiver.take_acts(), [], "the first peer has not timed out yet");
         receiver.wanted(TWO, Slot::new(2), at(300));
+
         let wanted = Some(Name::of(&meta));
         let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted };
         assert_eq!(receiver.take_acts(), [Act::Send(TWO, ask)]);
@@ -592,7 +625,8 @@ mod tests {
     /// in tests/docs/coverage.toml).
     #[test]
     fn switches_snapshot_only_when_current_is_unavailable() {
-        let (old, new) = (meta(9, 30), meta(12, 30));
+        let old = meta(9, 30);
+        let new = meta(12, 30);
         let mut receiver = pulling(&old, 0);
         receiver.take_acts();
         receiver.offered(TWO, new.clone(), |_| true, at(1));
@@ -638,9 +672,11 @@ mod tests {
         assert_eq!(receiver.take_acts(), [read(ONE, &meta, 0, 10)]);
         receiver.chunk(name, 0, bytes(4), at(1));
         assert_eq!(receiver.take_acts(), [Act::Write(bytes(4)), read(ONE, &meta, 4, 6)]);
+
         receiver.written(name, 4, at(2));
         receiver.chunk(name, 4, bytes(4), at(3));
         assert_eq!(receiver.take_acts(), [Act::Write(bytes(4)), read(ONE, &meta, 8, 2)]);
+
         receiver.written(name, 8, at(4));
         receiver.chunk(name, 8, bytes(2), at(5));
         assert_eq!(receiver.take_acts(), [Act::Write(bytes(2))]);
@@ -660,6 +696,7 @@ mod tests {
         receiver.tend(Slot::new(3), Slot::new(3), at(100));
         assert_eq!((receiver.take_acts(), receiver.wake_at()), (Vec::new(), Some(at(101))));
         receiver.tend(Slot::new(3), Slot::new(3), at(101));
+
         let wanted = Some(Name::of(&meta));
         let ask = SnapshotFrame::Ask { above: Slot::new(3), wanted };
         assert_eq!(receiver.take_acts(), [Act::Send(ONE, ask)]);
@@ -675,6 +712,7 @@ mod tests {
         receiver.take_acts();
         receiver.tend(Slot::new(8), Slot::new(8), at(1));
         assert_eq!(receiver.take_acts(), []);
+
         receiver.tend(Slot::new(9), Slot::new(9), at(200));
         assert_eq!(receiver.take_acts(), [Act::Abandon]);
         assert_eq!((receiver.status(), receiver.wake_at()), (None, None));
@@ -689,6 +727,7 @@ mod tests {
         receiver.offered(ONE, meta.clone(), |_| true, at(0));
         receiver.began(Name::of(&meta), 0, at(0));
         assert_eq!(receiver.wake_at(), Some(at(10)));
+
         receiver.tend(Slot::new(8), Slot::new(7), at(10));
         assert_eq!(receiver.wake_at(), Some(at(50)), "a quarter of its rate");
         receiver.tend(Slot::new(8), Slot::new(8), at(50));
@@ -699,20 +738,24 @@ mod tests {
     fn asks_next_peer_after_refusal_or_timeout() {
         let mut receiver = receiver();
         receiver.holds(&meta(5, 10));
+
         let ask = |to| {
             let wanted = Some(Name::of(&meta(5, 10)));
             Act::Send(to, SnapshotFrame::Ask { above: Slot::new(2), wanted })
         };
         receiver.wanted(ONE, Slot::new(2), at(0));
         assert_eq!(receiver.take_acts(), [ask(ONE)], "asks for the partly stored snapshot");
+
         receiver.wanted(TWO, Slot::new(2), at(50));
         assert_eq!(receiver.take_acts(), []);
         receiver.refused(TWO);
         receiver.wanted(TWO, Slot::new(2), at(50));
         assert_eq!(receiver.take_acts(), []);
+
         receiver.refused(ONE);
         receiver.wanted(TWO, Slot::new(2), at(50));
         assert_eq!(receiver.take_acts(), [ask(TWO)]);
+
         receiver.offered(TWO, meta(2, 10), |_| true, at(51));
         assert_eq!(receiver.take_acts(), [], "the offered snapshot is too old");
         receiver.wanted(ONE, Slot::new(2), at(150));
@@ -730,9 +773,11 @@ mod tests {
         );
         receiver.finished(Name::of(&meta), false, at(0));
         assert_eq!(receiver.take_acts(), []);
+
         receiver.wanted(ONE, Slot::new(2), at(99));
         assert_eq!(receiver.take_acts(), [], "the receiver is backing off");
         receiver.wanted(ONE, Slot::new(2), at(100));
+
         let ask = SnapshotFrame::Ask { above: Slot::new(2), wanted: None };
         assert_eq!(receiver.take_acts(), [Act::Send(ONE, ask)]);
     }
@@ -743,7 +788,8 @@ mod tests {
         let meta = meta(9, 30);
         let name = Name::of(&meta);
         let mut receiver = receiver();
-        let (mut fetched, mut now) = (Vec::new(), 0);
+        let mut fetched = Vec::new();
+        let mut now = 0;
         while now < 3200 {
             receiver.wanted(ONE, Slot::new(2), at(now));
             if !receiver.take_acts().is_empty() {

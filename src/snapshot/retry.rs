@@ -33,7 +33,8 @@ impl Retry {
 
     /// Resets the backoff.
     pub(crate) fn succeeded(&mut self) {
-        (self.failures, self.at) = (0, Time::ZERO);
+        self.failures = 0;
+        self.at = Time::ZERO;
     }
 
     /// Returns whether the delay has elapsed.
@@ -57,12 +58,14 @@ mod tests {
         let mut retry = Retry::new(second);
         let mut now = Time::ZERO.after(second);
         assert!(retry.is_due(now));
+
         for seconds in [1, 2, 4, 8, 16, 32, 64, 64, 64] {
             assert_eq!(retry.failed(now), second * seconds);
             now = now.after(second * seconds);
             assert!(!retry.is_due(now.before(Duration::from_nanos(1))));
             assert!(retry.is_due(now) && retry.at() == now);
         }
+
         retry.succeeded();
         assert!(retry.is_due(Time::ZERO));
         assert_eq!(retry.failed(now), second);

@@ -115,10 +115,12 @@ impl Senders {
             session.heard = now;
             return true;
         }
+
         self.sessions.remove(&from);
         if self.sessions.len() >= self.sessions_max {
             return false;
         }
+
         let session = Session {
             meta: meta.clone(),
             reads: VecDeque::new(),
@@ -146,6 +148,7 @@ impl Senders {
         if offset >= meta.bytes || !self.admit(from, meta, now) {
             return None;
         }
+
         let chunk_bytes = self.chunk_bytes;
         let session = self.sessions.get_mut(&from).expect("the session was just admitted");
         let left = meta.bytes - offset;
@@ -162,6 +165,7 @@ impl Senders {
         if !self.pace.is_free(now) {
             return None;
         }
+
         let waits = |session: &Session| {
             !session.reads.is_empty() && !session.under_way && session.ready.is_empty()
         };
@@ -174,6 +178,7 @@ impl Senders {
             session.reads.push_front((offset, len));
             return None;
         }
+
         session.under_way = true;
         self.pace.pass(len, now);
         self.last = to;
@@ -187,6 +192,7 @@ impl Senders {
         if session.meta != wanted.meta {
             return;
         }
+
         session.under_way = false;
         let name = Name::of(&wanted.meta);
         let frame = if let Some(bytes) = bytes {
@@ -269,10 +275,12 @@ mod tests {
             senders.ask(ONE, Slot::new(above), wanted, &known, at(0))
         };
         assert_eq!(ask(&mut senders, 3, None), SnapshotFrame::Offer(known[1].clone()));
+
         let part = Some(Name::of(&known[0]));
         assert_eq!(ask(&mut senders, 3, part), SnapshotFrame::Offer(known[0].clone()));
         assert_eq!(senders.lowest(), Some(Slot::new(5)));
         assert_eq!(ask(&mut senders, 9, None), SnapshotFrame::Nothing { above: Slot::new(9) });
+
         let gone = Some(Name::of(&meta(7, 100)));
         assert_eq!(ask(&mut senders, 3, gone), SnapshotFrame::Offer(known[1].clone()));
         // The partly downloaded snapshot is now too old, so the newest is offered.
@@ -303,6 +311,7 @@ mod tests {
         for (offset, len) in [(0, 10), (0, 10), (10, 1000), (20, 10), (25, 1), (u64::MAX, 1)] {
             assert_eq!(read(offset, len), None);
         }
+
         let mut now = at(0);
         let mut given = Vec::new();
         for _ in 0..40 {
@@ -315,6 +324,7 @@ mod tests {
             }
             now = now.after(Duration::from_millis(1));
         }
+
         assert_eq!(given, [(at(0), 0, 10), (at(10), 10, 10), (at(20), 20, 5)]);
         let other = Name { slot: Slot::new(4), ..name };
         let gone = senders.read(ONE, other, (0, 1), &known, now);
@@ -331,6 +341,7 @@ mod tests {
                 senders.read(peer, name, (offset, 10), &known, at(0));
             }
         }
+
         let mut given = Vec::new();
         for tick in 1..9 {
             let now = at(tick);
@@ -340,6 +351,7 @@ mod tests {
             }
             senders.flush(|to, _| to == TWO);
         }
+
         assert_eq!(given, [ONE, TWO, TWO, TWO]);
         senders.on_down(ONE);
         assert_eq!(senders.next(at(20)), None, "queued reads are dropped with the link");

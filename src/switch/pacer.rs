@@ -130,6 +130,7 @@ impl Pacer {
         if self.turns.len() >= if is_draining { TRICKLE.min(self.window) } else { self.window } {
             return None;
         }
+
         let preferred = match CYCLE - self.phase {
             1 => self.pop_start(),
             2 => self.others.pop(),
@@ -161,7 +162,8 @@ mod tests {
 
     #[test]
     fn gives_limited_turns_by_urgency_and_takes_back_overdue_ones() {
-        let (length, id) = (Duration::from_secs(2), GroupId::new);
+        let length = Duration::from_secs(2);
+        let id = GroupId::new;
         let mut pacer = Pacer::new(2, length);
         let (turn, mut started) = oneshot::channel();
         pacer.queue_start(id(0), oneshot::channel().0);
@@ -169,11 +171,13 @@ mod tests {
         pacer.queue_wake(id(2), false);
         pacer.queue_wake(id(3), false);
         pacer.queue_wake(id(4), true);
+
         let turns = [(); 3].map(|()| pacer.next(Time::ZERO, 0));
         assert_eq!(turns, [Some(id(4)), Some(id(2)), None]);
         pacer.end_turn(id(4));
         assert_eq!([(); 2].map(|()| pacer.next(Time::ZERO, 0)), [Some(id(3)), None]);
         assert!(started.try_recv().is_err());
+
         pacer.expire(Time::ZERO.after(length));
         assert_eq!([(); 2].map(|()| pacer.next(Time::ZERO, 0)), [Some(id(1)), None]);
         assert!(started.try_recv().is_ok());
@@ -184,6 +188,7 @@ mod tests {
         let length = Duration::from_secs(2);
         let mut pacer = Pacer::new(6 * STEP, length);
         (0..10_000).for_each(|group| pacer.queue_wake(GroupId::new(group), true));
+
         let limits = [false, false, false, true, true, true, false].map(|is_congested| {
             pacer.expire(Time::ZERO.after(length));
             let turns = core::iter::from_fn(|| pacer.next(Time::ZERO, 0)).count();
@@ -192,15 +197,18 @@ mod tests {
         });
         assert_eq!(limits, [128, 160, 192, 192, 96, 48, 32]);
         pacer.expire(Time::ZERO.after(length));
+
         let turns = core::iter::from_fn(|| pacer.next(Time::ZERO, 2 * STEP)).count();
         assert_eq!(turns, TRICKLE, "the groups that are still awake go first");
     }
 
     #[test]
     fn flapping_link_starves_no_group() {
-        let (mut pacer, id) = (Pacer::new(1, Duration::from_secs(2)), GroupId::new);
+        let mut pacer = Pacer::new(1, Duration::from_secs(2));
+        let id = GroupId::new;
         let (turn, _started) = oneshot::channel();
         pacer.queue_start(id(0), turn);
+
         let mut served = BTreeSet::new();
         for _ in 0..CYCLE * 2 {
             (1..=6).for_each(|group| pacer.queue_wake(id(group), group > 2));

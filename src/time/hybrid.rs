@@ -59,7 +59,8 @@ impl Timestamp {
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, micros) = (self.micros() / 1_000_000, self.micros() % 1_000_000);
+        let seconds = self.micros() / 1_000_000;
+        let micros = self.micros() % 1_000_000;
         write!(f, "{seconds}.{micros:06}+{}", self.logical())
     }
 }

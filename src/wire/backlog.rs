@@ -81,6 +81,7 @@ impl Backlog {
         if frame.lane == Lane::Control {
             return count(transport.send(to, frame.into_owned()), meters);
         }
+
         if let Some(held) = self.lanes.get_mut(&key) {
             if frame.lane == Lane::Bulk {
                 meters.dropped_full.add(held.frames.len() as u64);
@@ -95,12 +96,14 @@ impl Backlog {
                 return count(sent, meters);
             }
         }
+
         let held = self.lanes.entry(key).or_insert_with(|| Held {
             frames: VecDeque::new(),
             bytes: 0,
             wait: RETRY_MIN,
             retry_at: self.now.after(RETRY_MIN),
         });
+
         held.bytes += frame.len();
         held.frames.push_back((frame.into_owned(), last_slot));
         meters.frames_held.add(1);
@@ -144,10 +147,12 @@ impl Backlog {
         if self.is_empty() {
             return;
         }
+
         self.lanes.retain(|(to, _), held| {
             if held.retry_at > now {
                 return true;
             }
+
             held.wait = (held.wait * 2).min(RETRY_MAX);
             while let Some((frame, _)) = held.frames.front() {
                 let sent = transport.send(*to, frame.clone());
@@ -253,11 +258,13 @@ mod tests {
         link.transport.room = 9;
         assert_eq!([2, 3].map(|byte| link.send(Lane::Log, byte)), [Sent::Queued; 2]);
         assert!(link.flush(9, Time::ZERO).is_empty(), "nothing overtakes, and no retry is due");
+
         for (room, taken) in [(1, vec![1]), (9, vec![2, 3])] {
             assert!(link.backlog.is_blocked(PEER));
             link.backlog.on_drained(PEER, Lane::Log);
             assert_eq!(link.flush(room, Time::ZERO), taken);
         }
+
         assert!(link.backlog.is_empty());
         assert_eq!((link.meters.frames_held.get(), link.meters.dropped_full.get()), (3, 0));
     }
@@ -267,12 +274,14 @@ mod tests {
         let mut link = Link::new();
         link.send(Lane::Bulk, 0);
         assert!(!link.backlog.is_blocked(PEER), "a bulk lane does not hold up commands");
+
         let mut now = Time::ZERO;
         for millis in [2, 4, 8, 16, 32, 64, 64] {
             now = now.after(Duration::from_millis(millis));
             assert_eq!(link.backlog.retry_at(), Some(now));
             link.flush(0, now);
         }
+
         assert_eq!(link.flush(1, now.after(RETRY_MAX)), [0]);
         assert_eq!(link.backlog.retry_at(), None);
     }

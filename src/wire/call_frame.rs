@@ -44,6 +44,7 @@ impl CallFrame {
         for word in [self.service, self.sender.bits(), self.number, self.receiver.bits()] {
             head.put_u64_le(word);
         }
+
         let chunks =
             [head.freeze(), self.body.clone()].into_iter().filter(|it| !it.is_empty()).collect();
         Frame { lane: Lane::Log, key: None, channel: Channel::Host, chunks }
@@ -54,6 +55,7 @@ impl CallFrame {
         use CallKind::{Failed, NotServed, Overloaded, Reply, Request};
         let head = bytes.get(..HEADER_BYTES)?;
         let [VERSION, kind, 0, 0, 0, 0, 0, 0, ..] = *head else { return None };
+
         let kinds = [Request, Reply, NotServed, Overloaded, Failed];
         let mut words = &head[8..];
         Some(Self {

@@ -26,6 +26,7 @@ impl CompatFrame {
             Self::Answer { number, objection } => (2, *number, objection.as_bytes()),
             Self::Lineage(lineage) => (3, 0, &lineage[..]),
         };
+
         out.put_u8(step);
         out.put_u64_le(number);
         out.put_u32_le(body.len() as u32);

@@ -153,10 +153,12 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::Point { origin, sequence, .. } => (5, *origin, *sequence),
         HostFrame::NoPoint { origin, sequence } => (6, *origin, *sequence),
     };
+
     head.put_slice(&[VERSION, kind, 0, 0, 0, 0, 0, 0]);
     head.put_u64_le(group.number());
     head.put_u64_le(origin.bits());
     head.put_u64_le(sequence);
+
     match frame {
         HostFrame::Forward { target, batch, .. } => {
             head.put_u64_le(target.bits());
@@ -217,6 +219,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
     if version != VERSION || zeros != [0; 6] || u64_le(rest)? != group.number() {
         return None;
     }
+
     let origin = Incarnation::from_bits(u64_le(rest)?);
     let sequence = u64_le(rest)?;
     let frame = match kind {
@@ -335,6 +338,7 @@ mod tests {
             sequence: 77,
             batch: Batch::new(LogClock::default(), vec![command(len), command(0)]),
         };
+
         let mut frames = vec![
             forward(3),
             forward(5000),
@@ -345,9 +349,11 @@ mod tests {
                 ballot: Ballot::new(5, ReplicaId::new(2)),
             },
         ];
+
         frames.push(HostFrame::AskPoint { origin, sequence: 3 });
         frames.push(HostFrame::Point { origin, sequence: 3, slot: Slot::new(8) });
         frames.push(HostFrame::NoPoint { origin, sequence: 3 });
+
         for asks in [false, true] {
             let slot = Slot::new(1024);
             let digest = StateDigest(1 << 99);
@@ -358,6 +364,7 @@ mod tests {
             let known = Level { library: 3, machine: 1 << 20 };
             frames.push(HostFrame::Announce { origin, features: 1 << 40 | 1, known, asks });
         }
+
         let tunables = PeerConfig {
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_secs(7),
@@ -369,6 +376,7 @@ mod tests {
         };
         frames.push(HostFrame::Tunables { origin, tunables });
         frames.extend(HistoryFrame::samples().map(|frame| HostFrame::History { origin, frame }));
+
         let payload = crate::wire::payload::Payload::join(&["a".into()]);
         let steps = [
             CompatFrame::Question { number: 1, payload },
@@ -376,6 +384,7 @@ mod tests {
             CompatFrame::Lineage("releases".into()),
         ];
         frames.extend(steps.map(|frame| HostFrame::Compat { origin, release: 7, frame }));
+
         for reason in [Refusal::NotLeader, Refusal::Busy, Refusal::TooLarge, Refusal::StorageFull] {
             frames.push(HostFrame::Refused { origin, sequence: 1, reason });
         }

@@ -95,9 +95,11 @@ pub(crate) fn parts(
         if !is_group {
             return Some(Ok(left));
         }
+
         let Some((part, rest)) = left.split_part() else {
             return Some(Err(CodecError("a group of commands is cut short".to_owned())));
         };
+
         left = rest;
         is_left = !left.is_empty();
         Some(Ok(part))
@@ -130,11 +132,13 @@ mod tests {
         let commands = ["set a", "", "set b"].map(str::to_owned);
         let group = Payload::group(&Postcard, &commands).expect("text can be written");
         assert_eq!(read(&group), Ok(commands.to_vec()));
+
         let ends = [0, LENGTH + 6, 2 * LENGTH + 7, group.bytes.len()];
         for length in 0..group.bytes.len() {
             let cut = Payload::new(group.bytes.slice(..length), true);
             assert_eq!(read(&cut).is_ok(), ends.contains(&length), "{length}");
         }
+
         assert_eq!(weight(&group), group.bytes.len() + 3 * COMMAND_HEADER_LEN);
         let alone = Payload::one(Bytes::from_static(b"\x01a"));
         assert_eq!(read(&alone), Ok(vec!["a".to_owned()]));

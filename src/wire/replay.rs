@@ -53,6 +53,7 @@ impl Stack {
         if self == Self::Normal {
             return work;
         }
+
         poll_fn(move |cx| {
             let waker = cx.waker();
             on_large_stack(|| work.poll_unpin(&mut Context::from_waker(waker)))
@@ -73,6 +74,7 @@ fn on_large_stack<T: Send>(mut work: impl FnMut() -> T + Send) -> T {
         });
         thread.map(thread::ScopedJoinHandle::join)
     });
+
     match joined {
         Ok(result) => result.unwrap_or_else(|payload| panic::resume_unwind(payload)),
         Err(error) => {

@@ -72,6 +72,7 @@ mod tests {
             },
             body: body.into(),
         };
+
         let frame = frame(&message);
         assert_eq!(codec::decode(&frame.chunks.concat().into()), Ok(message));
         (frame.lane, frame.key)
@@ -89,9 +90,11 @@ mod tests {
         let slot = Slot::FIRST;
         let prepare = Prepare { ballot, from: slot };
         assert_eq!(lane(prepare), (Lane::Control, None));
+
         let committed = slot;
         let commit = Commit { ballot, committed };
         assert_eq!(lane(commit), (Lane::Control, Some(CoalesceKey(6))));
+
         let promise = |len| Promise {
             ballot,
             committed: Slot::ZERO,
@@ -101,10 +104,12 @@ mod tests {
         };
         assert_eq!(lane(promise(10)).0, Lane::Control);
         assert_eq!(lane(promise(SMALL_MAX)).0, Lane::Log);
+
         let fetched =
             |len| Fetched { first: slot, values: vec![value(len)], committed, trimmed: Slot::ZERO };
         assert_eq!(lane(fetched(10)).0, Lane::Log);
         assert_eq!(lane(fetched(SMALL_MAX)).0, Lane::Bulk);
+
         let accept = Accept { ballot, committed, first: slot, values: vec![value(SMALL_MAX)] };
         assert_eq!(lane(accept), (Lane::Log, None));
     }

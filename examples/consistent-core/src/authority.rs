@@ -67,6 +67,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
             filter.push(input);
             buffer.set_filled(start);
         }
+
         let count = filter.output.len().min(buffer.remaining());
         buffer.put_slice(&filter.output[..count]);
         filter.output.advance(count);
@@ -150,11 +151,13 @@ impl Filter {
             };
             let part;
             (part, input) = input.split_at(wanted.min(input.len()));
+
             if let State::Hold(_) = self.state {
                 self.held.extend_from_slice(part);
             } else {
                 self.output.extend_from_slice(part);
             }
+
             let is_complete = part.len() == wanted;
             self.state = match self.state {
                 State::Preface(at) if !PREFACE[at..].starts_with(part) => State::NotHttp2,
@@ -179,6 +182,7 @@ impl Filter {
             }
             overwrite(&mut self.held);
         }
+
         self.output.extend_from_slice(&self.held);
         self.held.clear();
         State::Pass(missing)
@@ -195,11 +199,14 @@ fn overwrite(frame: &mut Vec<u8>) -> Option<()> {
     if flags & PRIORITY != 0 {
         payload = payload.get(5..)?;
     }
+
     let mut block = payload.get(..payload.len().checked_sub(padding)?)?;
     let old = find_authority(&mut block)?;
     let end = frame.len() - padding - block.len();
-    let (start, new) = (end - old.len(), zeros_like(old)?);
+    let start = end - old.len();
+    let new = zeros_like(old)?;
     frame.splice(start..end, new);
+
     let length = (frame.len() - FRAME_HEADER_BYTES) as u32;
     frame[..3].copy_from_slice(&length.to_be_bytes()[1..]);
     Some(())
@@ -215,6 +222,7 @@ fn find_authority<'a>(block: &mut &'a [u8]) -> Option<&'a [u8]> {
             0x20.. => (5, false),
             _ => (4, true),
         };
+
         let index = integer(block, prefix_bits)?;
         if has_value {
             let is_authority = match index {
@@ -236,6 +244,7 @@ fn integer(block: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     if value < mask {
         return Some(value);
     }
+
     for shift in [0, 7, 14, 21] {
         let byte = block.try_get_u8().ok()?;
         value += usize::from(byte & 0x7f) << shift;
@@ -266,11 +275,13 @@ fn zeros_like(mut literal: &[u8]) -> Option<Vec<u8>> {
         text = vec![0; length];
         *text.last_mut()? = (1 << (8 * length - bits)) - 1;
     }
+
     let mut new = vec![coding | length.min(0x7f) as u8];
     if let Some(rest) = length.checked_sub(0x7f) {
         // HPACK continues an integer in the same way as protobuf.
         prost::encoding::encode_varint(rest as u64, &mut new);
     }
+
     new.append(&mut text);
     Some(new)
 }
@@ -278,12 +289,20 @@ fn zeros_like(mut literal: &[u8]) -> Option<Vec<u8>> {
 /// Counts the symbols in a Huffman-coded string. Returns `None` if its padding is invalid.
 fn huffman_symbols(coded: &[u8]) -> Option<usize> {
     // `code` has `bits` bits so far, and `first` is the lowest code of that length.
-    let (mut symbols, mut bits, mut code, mut first) = (0, 0, 0, 0);
+    let mut symbols = 0;
+    let mut bits = 0;
+    let mut code = 0;
+    let mut first = 0;
     for bit in coded.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1)) {
         let count = CODES_BY_LENGTH.get(bits)?;
-        (bits, code) = (bits + 1, code << 1 | u32::from(bit));
+        bits += 1;
+        code = code << 1 | u32::from(bit);
+
         if code - first < *count {
-            (symbols, bits, code, first) = (symbols + 1, 0, 0, 0);
+            symbols += 1;
+            bits = 0;
+            code = 0;
+            first = 0;
         } else {
             first = (first + count) << 1;
         }

@@ -40,6 +40,7 @@ pub(crate) fn write(
     let mut head = MAGIC.to_vec();
     head.put_u64_le(VERSION);
     head.put_u64_le(image_len);
+
     let zeros = vec![0; padding(image_len)];
     let mut remaining = image_len + (HEAD_LEN + zeros.len() + SHA256_OUTPUT_LEN) as u64;
     let mut hash = Context::new(&SHA256);
@@ -67,12 +68,15 @@ pub(crate) fn read(mut file: impl Read) -> io::Result<Store> {
         })?;
         io::Result::Ok(Bytes::from(bytes))
     };
+
     let mut head = next(HEAD_LEN)?;
     hash.update(&head);
     if head.split_to(MAGIC.len()) != MAGIC[..] || head.get_u64_le() != VERSION {
         return Err(invalid("the file is damaged, or was written by a newer release"));
     }
-    let (image_len, mut image) = (head.get_u64_le(), Reader::default());
+
+    let image_len = head.get_u64_le();
+    let mut image = Reader::default();
     let mut remaining = image_len;
     while remaining > 0 {
         let piece = next(remaining.min(PIECE_BYTES as u64) as usize)?;
@@ -80,6 +84,7 @@ pub(crate) fn read(mut file: impl Read) -> io::Result<Store> {
         image.take(&piece)?;
         remaining -= piece.len() as u64;
     }
+
     hash.update(&next(padding(image_len))?);
     if next(SHA256_OUTPUT_LEN)? != hash.finish().as_ref() || file.read(&mut [0])? != 0 {
         return Err(invalid("the file is damaged: its checksum does not match"));
@@ -95,11 +100,15 @@ mod tests {
     use crate::store::entry::{KeyValue, LeaseId, Revision};
 
     fn encoded(value_len: usize) -> (Store, Vec<u8>) {
-        let (key, value, at) = ("k".into(), vec![7; value_len].into(), Revision(5));
+        let key = "k".into();
+        let value = vec![7; value_len].into();
+        let at = Revision(5);
         let entry =
             KeyValue { key, value, created: at, modified: at, version: 1, lease: LeaseId(3) };
         let store = Store::imported(Revision(9), [(LeaseId(3), 60)], [entry]).unwrap();
-        let (mut file, mut total) = (Vec::new(), None);
+        let mut file = Vec::new();
+        let mut total = None;
+
         let collect = |piece: Bytes, remaining| {
             file.extend_from_slice(&piece);
             let announced = file.len() as u64 + remaining;

@@ -114,6 +114,7 @@ pub(crate) fn parse(
             command.unwrap_or(Invocation::Demo { data, port, options })
         }
     };
+
     match &invocation {
         Invocation::Demo { options, .. } | Invocation::Serve { options, .. } => options.check()?,
         Invocation::Run(flags) => flags.options.check()?,
@@ -142,6 +143,7 @@ fn run_arguments(
             || Path::new(program).ends_with("etcd")
             || given.iter().any(|flag| flags::implies_run(flag))
     };
+
     let line = [Ok("run".to_owned())].into_iter().chain(inherited).chain(given.into_iter().map(Ok));
     is_run.then(|| line.collect()).transpose()
 }
@@ -163,12 +165,15 @@ mod tests {
         let options = Options::default();
         let demo = Invocation::Demo { data: "x".into(), port: 5000, options: options.clone() };
         assert_eq!(parsed("--data x --port 5000"), Ok(demo));
+
         let init = Invocation::Init { dir: "x".into(), replicas: 3, port: PORT_DEFAULT };
         assert_eq!(parsed("init x"), Ok(init));
+
         let carriers = vec![Carrier::Tcp, Carrier::Quic];
         let serve = Invocation::Serve { dir: "x/1".into(), carriers, options };
         assert_eq!(parsed("serve x/1 --transport tcp,quic"), Ok(serve));
         assert_eq!(parsed("--port 1 --port 5 init x"), parsed("init x --port 5"));
+
         let help = parsed("serve x --help");
         assert!(matches!(help, Ok(Invocation::Print(text)) if text.contains("--transport")));
     }

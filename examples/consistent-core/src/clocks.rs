@@ -89,7 +89,8 @@ impl Clocks {
 
     /// Replaces all timers, after a snapshot is restored.
     pub(crate) fn replace<'a>(&self, leases: impl Iterator<Item = (LeaseId, &'a Lease)>) {
-        let (mut running, now) = (Running::default(), Instant::now());
+        let mut running = Running::default();
+        let now = Instant::now();
         leases.for_each(|(id, lease)| running.set(id, Clock::begin(lease, now)));
         *self.running() = running;
     }
@@ -129,6 +130,7 @@ pub(crate) async fn expire_leases(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
+
         // `has_changed` also catches leadership that was lost and regained between two ticks.
         let leads = {
             let seen = leadership.borrow_and_update();
@@ -140,6 +142,7 @@ pub(crate) async fn expire_leases(
         if !leads {
             continue;
         }
+
         let expired = clocks.expired(Instant::now()).into_iter();
         let ends = expired.map(|(id, generation)| client.execute(Command::Expire(id, generation)));
         // A failed expiry is retried on the next tick.
@@ -161,12 +164,16 @@ mod tests {
 
     #[test]
     fn lease_expires_after_its_ttl_and_not_before() {
-        let (clocks, id, begin) = (Clocks::default(), LeaseId(1), Instant::now());
+        let clocks = Clocks::default();
+        let id = LeaseId(1);
+        let begin = Instant::now();
         clocks.update(id, Some(&lease(10, 3)));
+
         let noted = Instant::now();
         let ttl = Duration::from_secs(10);
         assert_eq!(clocks.expired(begin + Duration::from_millis(9_999)), []);
         assert_eq!(clocks.expired(noted + ttl), [(id, Generation(3))]);
+
         clocks.update(id, None);
         assert_eq!(clocks.expired(noted + ttl), []);
         assert_eq!(clocks.remaining(id), None);
@@ -174,15 +181,19 @@ mod tests {
 
     #[test]
     fn renewal_or_leader_change_restarts_the_ttl() {
-        let (clocks, id) = (Clocks::default(), LeaseId(1));
+        let clocks = Clocks::default();
+        let id = LeaseId(1);
         clocks.update(id, Some(&lease(10, 0)));
+
         let later = Instant::now() + Duration::from_secs(9);
         clocks.restart(later);
         assert_eq!(clocks.expired(later + Duration::from_secs(9)), []);
         assert_eq!(clocks.expired(later + Duration::from_secs(10)), [(id, Generation(0))]);
+
         // A command that does not renew the lease leaves its timer unchanged.
         clocks.update(id, Some(&lease(10, 0)));
         assert_eq!(clocks.expired(later + Duration::from_secs(10)).len(), 1);
+
         clocks.update(id, Some(&lease(10, 1)));
         assert_eq!(clocks.expired(Instant::now() + Duration::from_secs(9)), []);
         assert_eq!(clocks.expired(Instant::now() + Duration::from_secs(10)), [(id, Generation(1))]);

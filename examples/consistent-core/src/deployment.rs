@@ -44,6 +44,7 @@ fn check_vacant(dir: &Path) -> Result<(), String> {
              away"
         ));
     }
+
     if ["core.toml", "1/core.toml"].iter().any(|name| dir.join(name).exists()) {
         return Err(format!(
             "{shown} was made by `consistent-core init`: start it with `consistent-core serve`, or \
@@ -79,13 +80,13 @@ impl Deployment {
         }
         if let Some(millis) = flags.election_timeout {
             let timeout = Duration::from_millis(millis.into());
-            (settings.config.election_timeout, settings.config.election_jitter) =
-                (timeout, timeout / 2);
+            settings.config.election_timeout = timeout;
+            settings.config.election_jitter = timeout / 2;
             settings.config.disk_stall = settings.config.disk_stall.max(timeout * 2);
             settings.node.request_timeout = settings.node.request_timeout.max(timeout * 2);
         }
-        let (interval, timeout) =
-            (settings.config.heartbeat_interval, settings.config.election_timeout);
+        let interval = settings.config.heartbeat_interval;
+        let timeout = settings.config.election_timeout;
         if timeout < interval * 3 {
             return Err(format!(
                 "--election-timeout ({timeout:?}) must be at least three times --heartbeat-interval ({interval:?})"
@@ -123,11 +124,13 @@ impl Deployment {
         if given.client_cert_auth == Some(true) && authority.is_none() {
             return Err("--client-cert-auth needs --trusted-ca-file".to_owned());
         }
+
         if authority.is_some() {
             let open = self.client_urls.iter().filter(|url| !url.is_https);
             let warning = |url| format!("{url} is not https, so its clients need no certificate");
             self.warnings.extend(open.map(warning));
         }
+
         if let Some(url) = self.client_urls.iter().chain(&self.metrics_urls).find(|at| at.is_https)
         {
             let files = given.cert_file.clone().zip(given.key_file.clone());
@@ -135,9 +138,11 @@ impl Deployment {
                 files.ok_or(format!("{url} needs --cert-file and --key-file"))?;
             self.tls = Some(TlsFiles { certificate, key, authority });
         }
+
         if flags.advertise_client_urls.is_none() {
             self.advertised_urls.retain(|url| url.check_dialable().is_ok());
         }
+
         if self.advertised_urls.is_empty() {
             return Err(
                 "--listen-client-urls names no host: add --advertise-client-urls".to_owned()
@@ -155,6 +160,7 @@ impl Deployment {
         let named = cluster.iter().filter(|peer| peer.name == flags.name);
         let named: Vec<_> = named.map(|peer| peer.url.clone()).collect();
         let advertised = flags.initial_advertise_peer_urls.as_ref().map_or(&named, |urls| &urls.0);
+
         let own = match (&advertised[..], &named[..]) {
             ([], _) if !cluster.is_empty() => {
                 return Err(format!("--initial-cluster does not list --name {}", flags.name));
@@ -169,6 +175,7 @@ impl Deployment {
             ([own], [] | [_]) => Some(own.clone()),
             _ => return Err("a member can advertise only one peer URL".to_owned()),
         };
+
         let listen = listening.iter().find(|url| Some(*url) == own.as_ref()).or(listening.first());
         if let Some(listen) = listen {
             if listening.len() > 1 {
@@ -176,21 +183,26 @@ impl Deployment {
             }
             settings.listen = Some(listen.address.clone());
         }
+
         let Some(own) = own else { return Ok(None) };
         own.check_dialable().map_err(|why| format!("--initial-advertise-peer-urls: {why}"))?;
+
         let mut urls = cluster.iter().map(|peer| &peer.url).chain(listen);
         if let Some(other) = urls.find(|url| url.is_https != own.is_https) {
             return Err(format!("the peer URLs {own} and {other} must have the same scheme"));
         }
+
         if !cluster.is_empty() {
             settings.peers = cluster.iter().map(|peer| peer.url.address.clone()).collect();
         } else if settings.peers.is_empty() {
             settings.peers = vec![own.address.clone()];
         }
+
         if flags.initial_cluster_state == "existing" {
             settings.peers.retain(|peer| *peer != own.address);
         }
         settings.listen.get_or_insert_with(|| listen_address(&own.address));
+
         // As in etcd, a member may restart without the `--initial` flags, and keeps its address.
         if !advertised.is_empty() || !settings.dir.as_deref().is_some_and(holds_member) {
             settings.advertise = Some(own.address.clone());
@@ -203,12 +215,14 @@ impl Deployment {
         if given.peer_client_cert_auth == Some(true) && given.peer_trusted_ca_file.is_none() {
             return Err("--peer-client-cert-auth needs --peer-trusted-ca-file".to_owned());
         }
+
         if let (Some(authority), Some(certificate), Some(key)) =
             (given.peer_trusted_ca_file, given.peer_cert_file, given.peer_key_file)
         {
             self.settings.credentials =
                 Some(Credentials::Certificates { authority, certificate, key });
         }
+
         match own {
             Some(own) if own.is_https && !self.has_https_peers() => {
                 return Err(format!(
@@ -220,6 +234,7 @@ impl Deployment {
             }
             Some(_) | None => {}
         }
+
         let settings = &mut self.settings;
         let public = PUBLIC_SECRET.parse::<Secret>().expect("the text is long and varied enough");
         if settings.credentials.is_some() {
@@ -230,6 +245,7 @@ impl Deployment {
             }
             return Ok(());
         }
+
         settings.credentials = Some(public.into());
         if !settings.listen.as_deref().is_some_and(|listen| Url::http(listen).is_loopback()) {
             self.warnings.push(

@@ -165,13 +165,15 @@ fn names<A: Args>() -> Vec<(String, bool)> {
 /// Rewrites the forms that Go's flag parser allows, `-name x` and a boolean without a value, as
 /// `--name=x`. Other arguments stay as they are.
 pub(crate) fn normalize(arguments: &[String]) -> Vec<String> {
-    let (known, mut arguments) = (names::<Flags>(), arguments.iter());
+    let known = names::<Flags>();
+    let mut arguments = arguments.iter();
     let mut normal = Vec::new();
     while let Some(argument) = arguments.next() {
         let Some(flag) = argument.strip_prefix('-').filter(|flag| flag.len() > 1) else {
             normal.push(argument.clone());
             continue;
         };
+
         let flag = flag.strip_prefix('-').unwrap_or(flag);
         let value = match known.iter().find(|(name, _)| name == flag) {
             Some((_, true)) => arguments.next().map(String::as_str),
@@ -201,11 +203,13 @@ pub(crate) fn of_variable(name: &str, value: &str) -> Option<Result<String, Stri
     if names::<Flags>().iter().any(|(known, _)| *known == flag) {
         return Some(Ok(format!("--{flag}={value}")));
     }
+
     let words: Vec<_> = name.split('_').collect();
     let is_of_service = name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
         || (name.ends_with("_PORT") && value.contains("://"))
         || words.windows(3).any(|words| matches!(words, ["PORT", _, "TCP" | "UDP" | "SCTP"]));
+
     let refusal = format!(
         "the variable {} is not supported: unset it; see consistent-core run --help",
         name.escape_debug()

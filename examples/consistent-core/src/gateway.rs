@@ -63,6 +63,7 @@ pub(crate) async fn answer(member: Member, request: Request<Body>) -> Response<B
     if let Err(status) = refuse_web_page(&request) {
         return refuse(request, error_response(&status)).await;
     }
+
     let path = strip_prefix(request.uri().path()).unwrap_or_default();
     let Some(method) = METHODS.iter().find(|method| method.paths.contains(&path)) else {
         return refuse(request, error_response(&Status::not_found("Not Found"))).await;
@@ -73,10 +74,12 @@ pub(crate) async fn answer(member: Member, request: Request<Body>) -> Response<B
         response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
         return refuse(request, response).await;
     }
+
     let mut messages = match call(member, method, request).await {
         Ok(messages) => messages,
         Err(status) => return error_response(&status),
     };
+
     match (messages.next().await, method.kind) {
         (None, _) => response(StatusCode::OK, Body::empty()),
         (Some(Ok(json)), Kind::Unary) => response(StatusCode::OK, whole(json)),
@@ -119,10 +122,12 @@ async fn call(
             requests::single(method.request, body, bytes_max).await?
         }
     });
+
     *call.uri_mut() = http::Uri::from_static(method.grpc);
     if let Some(value) = parts.headers.get("grpc-metadata-hasleader") {
         call.headers_mut().insert("hasleader", value.clone());
     }
+
     let (parts, body) = api::answer(member, call).await.into_parts();
     if let Some(status) = Status::from_header_map(&parts.headers) {
         return Err(status);
@@ -159,14 +164,16 @@ fn response(code: StatusCode, body: Body) -> Response<Body> {
 
 /// Renders an error with etcd 3.6's fields, and with `error`, which older clients read.
 pub(crate) fn error_response(status: &Status) -> Response<Body> {
-    let (code, message) = (status.code(), status.message());
+    let code = status.code();
+    let message = status.message();
     let body = json!({ "code": code as i32, "message": message, "error": message });
     response(http_code(code), whole(body.to_string()))
 }
 
 /// Renders the last line of a failed stream, with the fields of both etcd 3.6 and 3.4.
 fn error_line(status: &Status) -> String {
-    let (code, http) = (status.code() as i32, http_code(status.code()));
+    let code = status.code() as i32;
+    let http = http_code(status.code());
     let error = json!({
         "code": code,
         "message": status.message(),

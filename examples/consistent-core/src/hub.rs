@@ -82,7 +82,8 @@ impl Hub {
 
     /// Opens a stream without watches.
     pub(crate) fn subscribe(self: &Arc<Self>) -> Subscription {
-        let (mut state, wake) = (self.state(), Arc::new(Notify::new()));
+        let mut state = self.state();
+        let wake = Arc::new(Notify::new());
         state.last_stream.0 += 1;
         let id = state.last_stream;
         state.streams.insert(id, Stream::new(Arc::clone(&wake)));
@@ -96,12 +97,14 @@ impl Hub {
         if before == state.revision || state.spans.is_empty() {
             return;
         }
+
         let changes = store.latest_changes();
         let Some(matched) = state.matches(changes) else {
             let keys: BTreeSet<_> = changes.iter().map(|change| &change.key()[..]).collect();
             state.streams.values_mut().for_each(|stream| stream.defer(&keys, store.revision()));
             return;
         };
+
         for ((stream, id), (first, last)) in matched {
             if let Some(stream) = state.streams.get_mut(&stream) {
                 stream.offer(id, &changes[first..=last], store);

@@ -65,6 +65,7 @@ impl Layout {
             let action = if missing { ": create it with `consistent-core init`" } else { "" };
             format!("cannot read {}: {error}{action}", path.display())
         })?;
+
         let wrong = |what: &str| format!("{}: {what}", path.display());
         let file: File = toml::from_str(&text).map_err(|error| wrong(error.message()))?;
         let cluster = file.cluster.parse::<ClusterId>().ok().filter(|_| file.cluster.len() == 32);
@@ -76,15 +77,18 @@ impl Layout {
             }
             let pin = parse_pin(&member.pin);
             let pin = pin.map_err(|_| wrong("pin must be 64 hexadecimal digits"))?;
-            let (id, addresses) = (ReplicaId::new(member.id), vec![member.peers.clone()]);
+            let id = ReplicaId::new(member.id);
+            let addresses = vec![member.peers.clone()];
             members.push(Member { id, addresses, keys: vec![pin] });
         }
+
         let replica = ReplicaId::new(file.replica);
         let membership =
             Membership::majority(members).map_err(|error| wrong(&error.to_string()))?;
         if !membership.contains(replica) {
             return Err(wrong("replica is not among the members"));
         }
+
         let clients = file.member.into_iter().map(|one| (ReplicaId::new(one.id), one.clients));
         Ok(Self {
             format: Format { cluster, group: GroupId::default(), replica, membership },
@@ -131,16 +135,20 @@ pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
         |path: &Path, error: io::Error| format!("cannot create {}: {error}", path.display());
     let staged = StagedDir::begin(dir).map_err(|error| cannot(dir, error))?;
     let home = |id: u16| staged.path().join(id.to_string());
-    let (mut member, mut cluster) = (Vec::new(), 0);
+    let mut member = Vec::new();
+    let mut cluster = 0;
+
     for id in 1..=replicas {
         private::create_dir(&home(id)).map_err(|error| cannot(&home(id), error))?;
         let key = home(id).join(KEY);
         let identity = Identity::load_or_generate(&key);
         let pin = identity.map_err(|error| error.to_string())?.pin();
         private::inherit_owner(&key).map_err(|error| cannot(&key, error))?;
+
         // The keys are random, so a cluster id derived from their hashes is unique.
         let half = pin.first_chunk().expect("a pin has 32 bytes");
         cluster ^= u128::from_le_bytes(*half).rotate_left(u32::from(id));
+
         let address = |port: u16| format!("127.0.0.1:{port}");
         member.push(FileMember {
             id,
@@ -149,6 +157,7 @@ pub(crate) fn init(dir: &Path, replicas: u16, port: u16) -> Result<(), String> {
             pin: format_pin(&pin),
         });
     }
+
     for replica in 1..=replicas {
         let file = File { cluster: format!("{cluster:032x}"), replica, member: member.clone() };
         let text = toml::to_string(&file).map_err(|error| error.to_string())?;
@@ -175,6 +184,7 @@ mod tests {
         fs::create_dir(volume.path().join("lost+found")).unwrap();
         assert!(is_vacant(volume.path()).unwrap());
         init(volume.path(), 2, 2379).unwrap();
+
         let member = Layout::load(&volume.path().join("2")).unwrap();
         member.identity().unwrap();
         member.log().unwrap();

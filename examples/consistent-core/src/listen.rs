@@ -72,6 +72,7 @@ impl Port {
             socket.set_reuseaddr(true)?;
             socket.bind(address).map(|()| socket)
         };
+
         let found = lookup_host(&url.address).await.map_err(|error| cannot_listen(url, &error))?;
         // As in etcd, `localhost` means 127.0.0.1 if it has both kinds of address.
         let address = found.min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound.into());
@@ -112,6 +113,7 @@ impl Listener {
                 Accepted::Surplus(stream, Some(permit)) => (stream, None, permit),
                 Accepted::Surplus(_, None) => continue,
             };
+
             // Responses are small and latency-sensitive.
             let _set = stream.set_nodelay(true);
             let _set = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
@@ -195,6 +197,7 @@ async fn answer_probe(
         response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
         async move { Ok::<_, Infallible>(response) }
     });
+
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().keep_alive(false);
     let _ended =

@@ -66,6 +66,7 @@ impl Metrics {
             }
         }
         self.proposals_pending.fetch_add(1, Relaxed);
+
         let _pending = Pending(&self.proposals_pending);
         write.await.inspect_err(|_| {
             self.proposals_failed.fetch_add(1, Relaxed);

@@ -185,6 +185,7 @@ mod tests {
             retention("--auto-compaction-mode=revision --auto-compaction-retention=2"),
             Ok(Some(Retention::Revisions(2)))
         );
+
         assert_eq!(parsed("--quota-backend-bytes -1").map(|options| options.quota()), Ok(None));
         let short = parsed("--experimental-watch-progress-notify-interval=1ms");
         assert_eq!(short.map(|options| options.progress_interval()), Ok(PROGRESS_INTERVAL_MIN));

@@ -42,6 +42,7 @@ pub(crate) async fn answer(member: &Member, uri: Uri, with_status: bool) -> Resp
             None => (StatusCode::NOT_FOUND, TEXT, "not found\n".to_owned()),
         },
     };
+
     let response = Response::builder()
         .status(status)
         .header(header::CONTENT_TYPE, kind)
@@ -75,13 +76,15 @@ struct Status {
 
 impl Status {
     async fn of(member: &Member) -> Self {
-        let (summary, status) = (*member.summary.borrow(), member.node.status());
+        let summary = *member.summary.borrow();
+        let status = member.node.status();
         let leader = member.leader();
         let members = roster::list(member, Freshness::Serializable).await.unwrap_or_default();
         let members = members.into_iter().filter_map(|one| {
             let (_, address) = one.client_urls.first()?.split_once("://")?;
             Some((one.replica.id.number(), address.to_owned()))
         });
+
         Self {
             cluster: member.roster.cluster.to_string(),
             member: member.roster.replica.number(),

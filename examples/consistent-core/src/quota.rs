@@ -41,9 +41,11 @@ pub(crate) async fn enforce(member: &Member, command: &Command) -> Result<(), St
     // The client may just have compacted, through any member.
     let active = alarms(member, Freshness::Linearizable).await?;
     upkeep::free_compacted(member).await?;
+
     if fits(member, command) {
         return Ok(());
     }
+
     if active.is_empty() {
         raise(member).await;
     }
@@ -52,7 +54,8 @@ pub(crate) async fn enforce(member: &Member, command: &Command) -> Result<(), St
 
 async fn raise(member: &Member) {
     static FAILED: Once = Once::new();
-    let (size, quota) = (member.summary.borrow().db_bytes, member.options.quota());
+    let size = member.summary.borrow().db_bytes;
+    let quota = member.options.quota();
     match member.propose(alarm(member.header_now().member_id, true)).await {
         Ok(_) => tracing::warn!(
             size,

@@ -45,7 +45,8 @@ pub(crate) fn node_options() -> NodeOptions {
 
 /// Starts a member's background work: lease expiry and compaction.
 pub(crate) fn spawn_duties(member: &Member, tasks: &mut JoinSet<()>) {
-    let (node, clocks) = (&member.node, Arc::clone(&member.clocks));
+    let node = &member.node;
+    let clocks = Arc::clone(&member.clocks);
     tasks.spawn(clocks::expire_leases(clocks, node.client(), node.leadership()));
     tasks.spawn(upkeep::run(member.clone()));
 }
@@ -73,7 +74,8 @@ impl Replica {
     ) -> Result<Self, String> {
         tuning.check()?;
         let layout = Arc::new(layout);
-        let (identity, log) = (layout.identity()?, layout.log()?);
+        let identity = layout.identity()?;
+        let log = layout.log()?;
         let listener = TcpListener::bind(layout.clients()).await.map_err(|error| {
             format!("cannot listen for clients on {}: {error}", layout.clients())
         })?;
@@ -82,6 +84,7 @@ impl Replica {
             options = options.carrier(*dialled);
             options = others.iter().fold(options, |options, other| options.also_listen(*other));
         }
+
         let transport = QuicTransport::new(options.limits(allowance.transport_limits()));
         let transport =
             transport.map_err(|error| format!("cannot start the peer transport: {error}"))?;
@@ -94,6 +97,7 @@ impl Replica {
             .start(machine)
             .await
             .map_err(|error| error.to_string())?;
+
         let admin = node.serve_admin(AdminOptions::socket(layout.admin_socket())).await;
         let admin = admin.map_err(|error| tracing::warn!(%error, "no admin socket")).ok();
         let node = Arc::new(node);
@@ -101,6 +105,7 @@ impl Replica {
         let member = Member::new(NodeHandle::Node(Arc::clone(&node)), views, roster, tuning);
         let mut tasks = JoinSet::new();
         spawn_duties(&member, &mut tasks);
+
         tasks.spawn(async move {
             catch_up(&member.node).await;
             let backend = move || Backend::Member(member.connect(), Scope::Clients);

@@ -88,6 +88,7 @@ async fn load_export(path: &Path) -> Result<Store, String> {
     let backup = Backup::open(path).map_err(|error| error.to_string())?;
     let storage = memory_storage(ClusterId::new(!backup.info().origin.cluster.bits()));
     backup.found(&mut storage.clone()).map_err(|error| error.to_string())?;
+
     let foreign = |why: String| format!("it is not a backup of consistent-core: {why}");
     let node = memory_node(storage, Machine::new(Arc::default())).await.map_err(foreign)?;
     let answer = node.client().with_timeout(REPLAY_TIMEOUT).query(Query::Store).await;
@@ -133,10 +134,12 @@ async fn export(store: &Store, file: &Path) -> Result<(), String> {
     let mut machine = Machine::new(Arc::default());
     let image = stream::iter(Writer::new(store)).boxed();
     machine.restore(Slot::ZERO, image).await.map_err(|error| error.to_string())?;
+
     let node = memory_node(memory_storage(source_of(store)?), machine).await?;
     // A snapshot needs an applied slot. This command changes nothing.
     let client = node.client().with_timeout(REPLAY_TIMEOUT);
     client.execute(Command::Revoke(LeaseId::NONE)).await.map_err(|error| error.to_string())?;
+
     let exported = node.export(file).await;
     node.shutdown().await;
     exported.map(drop).map_err(|error| error.to_string())
@@ -161,28 +164,37 @@ impl Target {
 
     /// Creates the member, with `store` as its state.
     pub(crate) async fn create(&self, mut store: Store) -> Result<(), String> {
-        let (dir, url) = (&self.data_dir, &self.initial_advertise_peer_urls);
+        let dir = &self.data_dir;
+        let url = &self.initial_advertise_peer_urls;
         // The old cluster's members and alarms do not apply to the new one.
         store.clear_attributes();
+
         if self.bump_revision > 0 {
             store = bumped(&store, self.bump_revision)?;
         }
+
         if !dir.exists() {
             let created = dir.parent().map_or(Ok(()), fs::create_dir_all);
             let created = created.and_then(|()| private::create_dir(dir));
             created.map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         }
+
         let staged = dir.join(STAGED);
         // Left by an interrupted attempt. If it cannot be removed, the export reports it.
         let _removed = fs::remove_file(&staged);
         export(&store, &staged).await?;
+
         let backup = Backup::open(&staged).map_err(|error| error.to_string());
         let restored = backup.and_then(|backup| {
             paxos::service::restore(&backup, dir, &url.address).map_err(|error| error.to_string())
         });
         let _removed = fs::remove_file(&staged);
-        let (cluster, dir) = (restored?, dir.display());
-        let (keys, leases, revision) = (store.size().0, store.leases_len(), store.revision().0);
+        let cluster = restored?;
+        let dir = dir.display();
+        let keys = store.size().0;
+
+        let leases = store.leases_len();
+        let revision = store.revision().0;
         say(format_args!(
             "{dir} holds {keys} keys and {leases} leases at revision {revision}, as the only member \
              of cluster {cluster}.\nStart it with `consistent-core run`. The other members join it, \

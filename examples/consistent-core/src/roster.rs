@@ -88,7 +88,8 @@ fn is_learner(membership: &Membership, replica: ReplicaId) -> bool {
 
 impl Roster {
     pub(crate) fn of_layout(layout: Arc<Layout>) -> Self {
-        let (cluster, replica) = (layout.format.cluster, layout.replica);
+        let cluster = layout.format.cluster;
+        let replica = layout.replica;
         Self { cluster, replica, id: replica.number().into(), source: Source::File(layout) }
     }
 
@@ -100,7 +101,8 @@ impl Roster {
         is_https: bool,
     ) -> Self {
         let client_urls = client_urls.iter().map(Url::to_string).collect();
-        let (replica, name) = (own.id.number(), name.to_owned());
+        let replica = own.id.number();
+        let name = name.to_owned();
         let record = Record { replica, name, client_urls };
         let source = Source::Records { own: record, is_https };
         Self { cluster, replica: own.id, id: id_by_address(own), source }
@@ -131,6 +133,7 @@ impl Roster {
     fn entries(&self, membership: &Membership, records: &BTreeMap<u64, Record>) -> Vec<Entry> {
         let mut replicas: Vec<_> = membership.members().collect();
         replicas.sort_by_key(|replica| replica.id);
+
         let entries = replicas.into_iter().map(|replica| {
             let id = self.id_of(replica);
             let (name, client_urls) = match &self.source {
@@ -145,6 +148,7 @@ impl Roster {
                     (name, client_urls)
                 }
             };
+
             let scheme = self.peer_scheme();
             let peer_urls = replica.addresses.iter().map(|at| format!("{scheme}://{at}")).collect();
             let is_learner = is_learner(membership, replica.id);
@@ -177,8 +181,8 @@ pub(crate) async fn list(member: &Member, freshness: Freshness) -> Result<Vec<En
     let records = records(&member.node.client(), freshness).await?;
     if freshness == Freshness::Linearizable {
         // The node publishes its membership with its status, once per heartbeat.
-        let (applied, deadline) =
-            (member.summary.borrow().applied, Instant::now() + RETRY_PAUSE * 5);
+        let applied = member.summary.borrow().applied;
+        let deadline = Instant::now() + RETRY_PAUSE * 5;
         while member.node.status().replica.committed < applied && Instant::now() < deadline {
             sleep(RETRY_PAUSE / 20).await;
         }
@@ -196,6 +200,7 @@ pub(crate) async fn publish(member: Member) {
         }
         Ok::<_, Status>(())
     };
+
     let mut warned = Instant::now();
     while let Err(error) = attempt().await {
         if warned.elapsed() >= WARNING_INTERVAL {
@@ -218,7 +223,9 @@ pub(crate) async fn set_removed(member: &Member, id: u64, removed: bool) -> Resu
     {
         return Ok(());
     }
-    let (name, value) = (format!("{REMOVED}{id}"), removed.then(bytes::Bytes::new));
+
+    let name = format!("{REMOVED}{id}");
+    let value = removed.then(bytes::Bytes::new);
     member.execute(Command::SetAttribute { name, value }).await.map(drop)
 }
 

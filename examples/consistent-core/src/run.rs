@@ -40,6 +40,7 @@ fn base_settings(options: &Options, allowance: Allowance) -> Result<Settings, Se
     settings.config = replica::protocol_config(options);
     settings.node = replica::node_options();
     settings.network = allowance.transport_limits();
+
     let mut settings = settings.with_env()?;
     // Backups of a stopped member hold commands, and `restore` reads them with this codec.
     settings.codec = Codec::Postcard;
@@ -62,43 +63,52 @@ pub(crate) async fn run(flags: Flags) -> Result<(), String> {
     for warning in &deployment.warnings {
         tracing::warn!("{warning}");
     }
+
     // Whatever can fail comes first, so that a node never joins and then exits.
     let tls = deployment.tls.clone().map(TlsFiles::watch).transpose()?;
     let client_ports = try_join_all(deployment.client_urls.iter().map(Port::bind)).await?;
     let metrics_ports = try_join_all(deployment.metrics_urls.iter().map(Port::bind)).await?;
     let opened = Opened::open(&deployment).await?;
-    let (mut tasks, ready) = (JoinSet::new(), Arc::new(OnceLock::<Member>::new()));
+    let mut tasks = JoinSet::new();
+    let ready = Arc::new(OnceLock::<Member>::new());
     let probes = METRICS_CONNECTIONS_MAX.min(allowance.clients / 2);
+
     let serve = async {
         let slots = Arc::new(Semaphore::new(probes));
         for port in metrics_ports {
-            let (ready, service) = (Arc::clone(&ready), opened.service.clone());
+            let ready = Arc::clone(&ready);
+            let service = opened.service.clone();
             let backend = move || match ready.get() {
                 Some(member) => Backend::Member(member.clone(), Scope::Metrics),
                 None => Backend::Starting(service.clone()),
             };
             tasks.spawn(port.listen(Arc::clone(&slots), tls.as_ref())?.serve(backend));
         }
+
         let member = opened.member(&flags, &deployment).await?;
         replica::spawn_duties(&member, &mut tasks);
         if let Some(tls) = tls.clone() {
             let problems = opened.service.problems().clone();
             tasks.spawn(report_expiry(tls, Arc::clone(&member.metrics), problems));
         }
+
         let publish = || roster::publish(member.clone());
         if !opened.was_empty || timeout(PUBLISH_TIMEOUT, publish()).await.is_err() {
             tasks.spawn(publish());
         }
+
         let slots = Arc::new(Semaphore::new(allowance.clients - probes));
         for port in client_ports {
             let member = member.clone();
             let backend = move || Backend::Member(member.connect(), Scope::Clients);
             tasks.spawn(port.listen(Arc::clone(&slots), tls.as_ref())?.serve(backend));
         }
+
         banner(&flags.name, &member.roster, &deployment);
         ready.get_or_init(|| member);
         Err(format!("the member stopped: {}", opened.service.stopped().await))
     };
+
     let outcome = tokio::select! {
         name = signal => {
             say(format_args!("consistent-core: {name}, stopping"));
@@ -107,6 +117,7 @@ pub(crate) async fn run(flags: Flags) -> Result<(), String> {
         failed = serve => failed,
     };
     tasks.shutdown().await;
+
     let stopped = tokio::select! {
         stopped = opened.service.shutdown() => stopped,
         name = interrupted()? => return Err(format!("{name} again: no clean shutdown")),
@@ -146,9 +157,11 @@ impl Opened {
                 tracing::warn!("this member has no state to serve yet: waiting for a leader");
             }
         }
+
         if is_new {
             service.ready().await.map_err(|error| error.to_string())?;
         }
+
         let (cluster, membership) =
             service.cluster().zip(service.membership()).expect("the node is a member");
         if self.was_empty && membership.epoch() == Epoch::FIRST && membership.voters().len() == 1 {
@@ -159,15 +172,18 @@ impl Opened {
                 deployment.dir().display()
             );
         }
+
         let Some(own) = membership.members().find(|own| Some(own.id) == service.id()) else {
             return Err(format!("the member stopped: {}", service.stopped().await));
         };
+
         // A new address may not be recorded yet.
         let advertised = deployment.settings.advertise.clone().map(|address| vec![address]);
         let own = &paxos::Member {
             addresses: advertised.unwrap_or(own.addresses.clone()),
             ..own.clone()
         };
+
         let published = (&flags.name[..], &deployment.advertised_urls[..]);
         let roster = Roster::of_service(cluster, own, published, deployment.has_https_peers());
         let node = NodeHandle::Service(service.clone());

@@ -60,6 +60,7 @@ pub(crate) async fn refuse(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 
     });
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().keep_alive(false);
+
     let serving = server.serve_connection(TokioIo::new(AnyAuthority::new(stream)), answer);
     let _ended = timeout(REFUSAL_TIMEOUT, serving).await;
 }
@@ -76,12 +77,14 @@ pub(crate) async fn connection(
     let stream = AnyAuthority::new(stream);
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new());
+
     server
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(CALLS_MAX)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
+
     // Connection errors are routine, and the client sees the ones that matter.
     if let Err(error) = coalesced(server.serve_connection(TokioIo::new(stream), answer)).await {
         tracing::debug!(%error, "a connection ended");

@@ -120,6 +120,7 @@ impl TlsFiles {
             if read == last {
                 continue;
             }
+
             match read.clone().and_then(|contents| self.load(&contents)) {
                 Ok(loaded) => {
                     current.send_replace(loaded);
@@ -157,7 +158,8 @@ impl TlsFiles {
                 verifier.build().map_err(|error| unusable(error.to_string()))?
             }
         };
-        let (chain, key) = (self.certificate.display(), self.key.display());
+        let chain = self.certificate.display();
+        let key = self.key.display();
         let private = PrivateKeyDer::from_pem_slice(&contents.key)
             .map_err(|_| format!("--key-file {key} holds no unencrypted PEM private key"))?;
         let mut config = builder

@@ -30,6 +30,7 @@ pub(crate) async fn run(member: Member) {
             let _freed = free_compacted(&member).await;
         }
     };
+
     let compaction = async {
         if let Ok(Some(retention)) = member.options.retention() {
             auto_compact(&member, retention).await;
@@ -99,9 +100,10 @@ mod tests {
     #[test]
     fn periodic_mode_keeps_every_revision_of_the_period() {
         let retention = Retention::Period(Duration::from_secs(100));
-        let (mut schedule, begin) =
-            (Schedule { retention, samples: VecDeque::new() }, Instant::now());
+        let mut schedule = Schedule { retention, samples: VecDeque::new() };
+        let begin = Instant::now();
         assert_eq!(schedule.interval(), Duration::from_secs(10));
+
         // One revision a second.
         for second in (0..500).step_by(10) {
             let now = begin + Duration::from_secs(second);

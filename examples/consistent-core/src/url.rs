@@ -44,6 +44,7 @@ impl FromStr for Url {
         if !is_valid || !matches!(scheme, "http" | "https") {
             return Err(invalid());
         }
+
         let address = address
             .parse()
             .map_or_else(|_| address.to_ascii_lowercase(), |at: SocketAddr| at.to_string());

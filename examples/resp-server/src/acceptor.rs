@@ -71,6 +71,7 @@ impl Acceptor {
         if let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() {
             return Accepted::Admitted(socket, slot);
         }
+
         if let Some(refused) = self.refusals.count() {
             tracing::warn!(
                 port = self.port(),

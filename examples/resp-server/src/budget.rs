@@ -55,6 +55,7 @@ impl Reservation {
         } else {
             self.budget.free.fetch_add(self.held - bytes, Ordering::Relaxed);
         }
+
         self.held = bytes;
         true
     }

@@ -101,11 +101,13 @@ impl Connection {
             self.shared.commands.fetch_add(requests as u64, Ordering::Relaxed);
             handler.answer(&mut self).await?;
             self.flush().await?;
+
             match next {
                 Next::Again => continue,
                 Next::Close => return self.end().await,
                 Next::Receive => {}
             }
+
             let more = tokio::select! {
                 more = self.receive() => more?,
                 _ = closing.wait_for(|closing| *closing) => return Ok(()),
@@ -125,15 +127,18 @@ impl Connection {
         if self.parser.capacity() > WRITE_BYTES {
             self.parser.shrink();
         }
+
         let was_read_ahead = self.read_ahead.move_to(self.parser.buffer_mut());
         if !self.grow_input() {
             self.write_error(buffers_full());
             self.flush().await?;
             return Ok(false);
         }
+
         if was_read_ahead {
             return Ok(true);
         }
+
         let mut spare_capacity = self.spare_capacity();
         let mut read = self.socket.read_buf(self.parser.buffer_mut()).await?;
         let is_open = read > 0;
@@ -166,7 +171,8 @@ impl Connection {
 
     /// Hands the handler up to one group of the requests received. Returns how many they were.
     fn plan(&mut self, handler: &mut impl Handler) -> (usize, Next) {
-        let (mut requests, mut bytes) = (0, 0);
+        let mut requests = 0;
+        let mut bytes = 0;
         while requests < GROUP_COMMANDS_MAX && bytes < GROUP_BYTES_SOFT {
             let before = self.parser.unread();
             let next = match self.parser.next(&mut self.arguments) {
@@ -177,6 +183,7 @@ impl Connection {
                     if error.is_recoverable() { next } else { Some(Next::Close) }
                 }
             };
+
             requests += 1;
             bytes += before - self.parser.unread();
             if let Some(next) = next {
@@ -191,6 +198,7 @@ impl Connection {
         if bytes < WRITE_BYTES || self.reservation.resize(self.parser.capacity() + bytes) {
             return Ok(());
         }
+
         self.write_error(
             "UNKNOWN the server's buffers are too full for the replies; the commands were \
              applied"
@@ -210,6 +218,7 @@ impl Connection {
         let Reply::Array(items) = reply else {
             return self.write_item(reply).await;
         };
+
         write_array_head(&mut self.out, items.len());
         for item in items {
             self.write_item(item).await?;
@@ -228,6 +237,7 @@ impl Connection {
             self.out.extend_from_slice(b"\r\n");
             return Ok(());
         }
+
         reply.write(self.session.protocol, &mut self.out);
         if self.out.len() >= WRITE_BYTES {
             self.flush().await?;
@@ -243,6 +253,7 @@ impl Connection {
         if self.out.is_empty() {
             return Ok(());
         }
+
         send(&mut self.socket, &mut self.read_ahead, &self.out).await?;
         self.out.clear();
         // Release the capacity that large replies needed.

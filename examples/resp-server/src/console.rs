@@ -42,6 +42,7 @@ pub fn start() -> Result<(), String> {
     let stdout = spawn(io::stdout().as_fd(), None)?;
     let stderr = spawn(io::stderr().as_fd(), Some(dropped_notice))?;
     STDOUT.get_or_init(|| stdout);
+
     let stderr = STDERR.get_or_init(|| stderr);
     // The default hook would block the panicking thread, and its node would never stop.
     panic::set_hook(Box::new(|info| {
@@ -86,6 +87,7 @@ pub fn error_line(text: &str) {
             line.push(char);
         }
     }
+
     line.push('\n');
     print(&STDERR, io::stderr(), line);
 }
@@ -197,15 +199,19 @@ impl Queue {
                 backlog = self.changed.wait(backlog).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
+
             let dropped = mem::take(&mut backlog.dropped);
             backlog.writing = true;
             drop(backlog);
+
             if let Some(notice) = notice.filter(|_| dropped > 0) {
                 line.insert_str(0, &notice(dropped));
             }
+
             let written = write_all(stream, line.as_bytes());
             backlog = self.lock();
             backlog.writing = false;
+
             // A closed pipe or a full disk. The latter may accept a later line.
             if written.is_err() {
                 backlog.dropped += dropped + 1;

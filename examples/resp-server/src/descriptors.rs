@@ -35,8 +35,8 @@ impl Allowance {
         let free = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(open);
         let allowance = Self::of(free / replicas, clients_max);
         if allowance.clients < clients_max {
-            let (clients, needed) =
-                (allowance.clients, open + replicas * (clients_max + RESERVE_MAX));
+            let clients = allowance.clients;
+            let needed = open + replicas * (clients_max + RESERVE_MAX);
             tracing::warn!(
                 "the limit of {limit} open files allows {clients} client connections per replica; \
                  raise it (`ulimit -Hn`, LimitNOFILE) to {needed} for {clients_max}"

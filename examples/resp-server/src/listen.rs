@@ -18,6 +18,7 @@ pub async fn listen(dir: &Path, given: Option<String>) -> Result<(TcpListener, S
     let listener = TcpListener::bind(&address).await.map_err(|error| {
         format!("cannot listen for clients on {address}: {error}; choose another with --clients")
     })?;
+
     if remembered.as_ref() != Some(&address)
         && let Err(error) = fs::write(&file, &address)
     {

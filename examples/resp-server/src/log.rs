@@ -24,6 +24,7 @@ pub fn start(program: &str, variable: &str, default: Level) -> Result<(), String
         Ok("info") => Level::INFO,
         _ => default,
     };
+
     // Of the QUIC and TLS libraries, only errors are of use to an operator.
     let targets = Targets::new()
         .with_default(Level::ERROR)
@@ -57,8 +58,10 @@ where
         {
             write!(line.fields, " group={}", fields.trim_start_matches("id="))?;
         }
+
         event.record(&mut line);
-        let (time, level) = (console::timestamp(), event.metadata().level());
+        let time = console::timestamp();
+        let level = event.metadata().level();
         writeln!(writer, "{time} {level:5} {}{}", line.message, line.fields)
     }
 }

@@ -58,6 +58,7 @@ impl<T> Queue<T> {
                  {TRANSACTION_ARGUMENTS_MAX} arguments: split it, or pipeline without MULTI"
             )));
         }
+
         if !self.reservation.resize(self.bytes + self.arguments * ARGUMENT_OVERHEAD_BYTES) {
             return Err(Failure::Busy("the buffers for clients' requests are full".into()));
         }
@@ -66,7 +67,8 @@ impl<T> Queue<T> {
 
     /// Drops the commands and makes [`finish`](Self::finish) fail.
     pub fn abort(&mut self) {
-        (self.commands, self.aborted) = (Vec::new(), true);
+        self.commands = Vec::new();
+        self.aborted = true;
         let released = self.reservation.resize(0);
         debug_assert!(released, "shrinking a reservation cannot fail");
     }

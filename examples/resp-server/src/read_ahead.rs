@@ -60,9 +60,11 @@ impl ReadAhead {
         if self.chunks.is_empty() {
             return false;
         }
+
         let before = buffer.len();
         let count = self.chunks.len().min(GROUP_BYTES_SOFT / CHUNK_BYTES);
         self.chunks.drain(..count).for_each(|chunk| buffer.extend_from_slice(&chunk));
+
         let released = self.reservation.resize(self.chunks.len() * CHUNK_BYTES);
         debug_assert!(released, "shrinking a reservation cannot fail");
         buffer.len() > before

@@ -150,6 +150,7 @@ impl Parser {
         if self.discarding {
             self.discard();
         }
+
         loop {
             let complete = match self.expecting {
                 Expecting::Request => match self.buffer.first() {
@@ -168,12 +169,15 @@ impl Parser {
                 Expecting::Length { left } => self.length(left)?,
                 Expecting::Argument { left, bytes } => self.argument(left, bytes)?,
             };
+
             if self.discarding {
                 self.discard();
             }
+
             if !complete {
                 return Ok(false);
             }
+
             if self.expecting == Expecting::Request && self.at > 0 {
                 let request = self.take();
                 if self.ranges.is_empty() {
@@ -213,9 +217,11 @@ impl Parser {
             // As in Redis, a negative count is an empty request.
             return Ok(true);
         };
+
         if left > 0 {
             self.expecting = Expecting::Length { left };
         }
+
         if left > ARGUMENTS_MAX {
             self.discarding = true;
             return Err(ProtocolError::TooManyArguments(left));
@@ -230,12 +236,15 @@ impl Parser {
             Some(b'$') => {}
             Some(&other) => return Err(ProtocolError::ExpectedDollar(other)),
         }
+
         let Some(length) = self.length_line(ProtocolError::BulkLength)? else {
             return Ok(false);
         };
+
         let bytes = usize::try_from(length).map_err(|_| ProtocolError::BulkLength)?;
         let total = self.at.saturating_add(bytes).saturating_add(2);
         self.expecting = Expecting::Argument { left, bytes };
+
         // A request gets one error, unless a later argument is too long even to discard.
         if total > if self.discarding { DISCARDED_MAX } else { REQUEST_BYTES_MAX } {
             self.discarding = true;
@@ -252,6 +261,7 @@ impl Parser {
         if line_end != b"\r\n" {
             return Err(ProtocolError::ExpectedEnd);
         }
+
         self.ranges.push(self.at..end);
         self.at = end + 2;
         self.expecting = match left - 1 {
@@ -268,11 +278,13 @@ impl Parser {
         let Some(digits) = seen.iter().position(|&byte| byte == b'\r') else {
             return if seen.len() == LENGTH_LINE_MAX { Err(wrong) } else { Ok(None) };
         };
+
         match rest.get(digits + 1) {
             None => return Ok(None),
             Some(b'\n') => {}
             Some(_) => return Err(wrong),
         }
+
         let number = parse_integer(&rest[..digits]).ok_or(wrong)?;
         self.at += 1 + digits + 2;
         Ok(Some(number))
@@ -284,15 +296,18 @@ impl Parser {
         let found = unseen.iter().position(|&byte| byte == b'\n');
         // If the line is incomplete, the next call resumes here.
         self.at += found.unwrap_or(unseen.len());
+
         if self.at > INLINE_BYTES_MAX {
             return Err(ProtocolError::InlineTooLong);
         }
         if found.is_none() {
             return Ok(false);
         }
+
         let line = self.take();
         self.buffer.advance(1);
         split_words(line.strip_suffix(b"\r").unwrap_or(&line), arguments)?;
+
         if arguments.len() > ARGUMENTS_MAX {
             return Err(ProtocolError::TooManyArguments(arguments.len()));
         }
@@ -330,9 +345,11 @@ fn split_words(line: &[u8], words: &mut Vec<Bytes>) -> Result<(), ProtocolError>
                 after
             }
         };
+
         if rest.first().is_some_and(|byte| !byte.is_ascii_whitespace()) {
             return Err(ProtocolError::Quotes);
         }
+
         words.push(Bytes::from(word));
         rest = rest.trim_ascii_start();
     }
@@ -534,6 +551,7 @@ pub fn write_decimal(out: &mut Vec<u8>, number: i64) {
             break;
         }
     }
+
     if number < 0 {
         at -= 1;
         digits[at] = b'-';

@@ -86,9 +86,11 @@ pub async fn serve<H: Handler>(
             }
         };
         shared.accepted.fetch_add(1, Ordering::Relaxed);
+
         let connection = Connection::new(H::SERVER, socket, Arc::clone(&shared));
         let handler = handler();
-        let (alive, closing) = (alive.clone(), closing.clone());
+        let alive = alive.clone();
+        let closing = closing.clone();
         tokio::spawn(async move {
             if let Err(error) = connection.run(handler, closing).await {
                 tracing::debug!(%error, "client connection failed");
@@ -96,6 +98,7 @@ pub async fn serve<H: Handler>(
             drop((slot, alive));
         });
     }
+
     drop((acceptor, alive));
     if timeout(DRAIN_TIMEOUT, all_gone.recv()).await.is_err() {
         tracing::warn!(
@@ -112,6 +115,7 @@ fn refuse(mut socket: TcpStream, permit: Option<OwnedSemaphorePermit>) {
         let _sent = socket.into_std().and_then(|mut socket| socket.write_all(REFUSAL));
         return;
     };
+
     // Closing with a request unread would reset the connection, which can discard the reply.
     let linger = async move {
         socket.write_all(REFUSAL).await?;

@@ -89,7 +89,9 @@ impl Session {
             SessionCommand::Id => return Reply::Integer(self.id),
             SessionCommand::Info => return self.info(),
             SessionCommand::Reset => {
-                (self.protocol, self.database, self.name) = (Protocol::Resp2, 0, Bytes::new());
+                self.protocol = Protocol::Resp2;
+                self.database = 0;
+                self.name = Bytes::new();
                 return Reply::Simple("RESET");
             }
         }
@@ -132,6 +134,7 @@ pub(crate) fn hello(options: &[Bytes]) -> Result<SessionCommand, String> {
         Some(Some(_)) => return Err("NOPROTO unsupported protocol version".into()),
         Some(None) => return Err("ERR Protocol version is not an integer or out of range".into()),
     };
+
     let mut name = None;
     let mut rest = options.get(1..).unwrap_or_default();
     while let [option, values @ ..] = rest {
@@ -173,6 +176,7 @@ pub(crate) fn client(program: &str, arguments: &[Bytes]) -> Result<Option<Sessio
     let [subcommand, values @ ..] = arguments else {
         return Err(wrong_number(b"CLIENT"));
     };
+
     let mut upper = [0; NAME_MAX];
     let name = uppercase(subcommand, &mut upper);
     let exactly = |count| wrong_number_unless(values.len() == count, &[b"CLIENT|", name].concat());

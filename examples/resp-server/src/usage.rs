@@ -28,6 +28,7 @@ pub fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, String>
         .disable_help_subcommand(true)
         .mut_args(allow_hyphens)
         .mut_subcommands(|subcommand| subcommand.mut_args(allow_hyphens));
+
     let name = command.get_name().to_owned();
     let mut help = name.clone();
     if let Some(&first) = positionals(&arguments).first()
@@ -36,6 +37,7 @@ pub fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, String>
         help = format!("{name} {}", arguments[first]);
         arguments[..=first].rotate_right(1);
     }
+
     let matches = command.bin_name(&name).try_get_matches_from(arguments);
     let error = match matches.and_then(|matches| T::from_arg_matches(&matches)) {
         Ok(parsed) => return Ok(Parsed::Run(parsed)),
@@ -45,6 +47,7 @@ pub fn parse<T: Parser>(mut arguments: Vec<String>) -> Result<Parsed<T>, String>
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         return Ok(Parsed::Print(text.trim_end().to_owned()));
     }
+
     // The first paragraph is the error. Tips and the usage follow it.
     let lines = text.trim_start_matches("error: ").lines().take_while(|line| !line.is_empty());
     Err(format!("{}; see {help} --help", lines.map(str::trim).collect::<Vec<_>>().join(" ")))

@@ -96,7 +96,9 @@ impl<E: Environment> Placer<E> {
 
     /// Copies the span, freezes it, and copies what has changed meanwhile.
     async fn split(&self, source: GroupId, plan: &Plan, copy: u64) -> Result<(), Failure> {
-        let (env, start, groups) = (self.env(), &plan.span.start, (source, plan.target));
+        let env = self.env();
+        let start = &plan.span.start;
+        let groups = (source, plan.target);
         let missing = || Failure::rejected(format!("this host does not have the span of {source}"));
         let mut copied = Rows::new();
         for _ in 0..EARLY_PASSES {
@@ -137,6 +139,7 @@ impl<E: Environment> Shards for Placer<E> {
         if bytes <= limit || tried.is_some_and(|tried| tried.abs_diff(bytes) <= limit / 16) {
             return None;
         }
+
         let key = self.env().inspect(group, |shard| shard.split_key(limit))?;
         match key {
             Some(_) => lock(&self.unsplittable).remove(&group),
@@ -154,6 +157,7 @@ impl<E: Environment> Shards for Placer<E> {
         if let Some(source) = plan.source {
             return self.split(source, plan, copy).await;
         }
+
         self.send(plan.target, Step::Adopt(copy, plan.span.clone(), Timestamp::ZERO))
             .await
             .map(drop)

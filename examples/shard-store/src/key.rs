@@ -33,7 +33,8 @@ impl Database {
     pub fn key(self, name: &[u8]) -> Key {
         match self {
             Self::Hashed => {
-                let (slot, hash) = (hash_slot(name), crc32c::crc32c(name));
+                let slot = hash_slot(name);
+                let hash = crc32c::crc32c(name);
                 [&[0][..], &slot.to_be_bytes(), &hash.to_be_bytes(), name].concat().into()
             }
             Self::Ordered => [&[1], name].concat().into(),

@@ -94,7 +94,8 @@ pub struct SplitRow {
 
 /// Encodes this host's load report.
 pub(crate) fn load(store: &Store<impl Environment>, is_draining: bool) -> Bytes {
-    let (env, map) = (store.environment(), store.map());
+    let env = store.environment();
+    let map = store.map();
     let led = map.shards().map(|(group, _)| group).filter(|group| env.leads(*group));
     let led = led.filter_map(|group| Some((group, env.inspect(group, Shard::usage)?)));
     let clock_fault = env.checked_now().err().map(|fault| fault.to_string());
@@ -125,13 +126,16 @@ impl Overview {
             .iter()
             .map(|host| postcard::from_bytes(&host.load).unwrap_or_default())
             .collect();
+
         let mut leaders = std::collections::BTreeMap::new();
         for (host, load) in gossip.iter().zip(&loads).filter(|(host, _)| host.is_reachable) {
             leaders
                 .extend(load.led.iter().map(|(group, usage)| (*group, (host.id.number(), *usage))));
         }
+
         let shards = map.shards().map(|(group, span)| {
-            let (placement, leader) = (service.placement(group), leaders.get(&group));
+            let placement = service.placement(group);
+            let leader = leaders.get(&group);
             ShardRow {
                 group: group.number(),
                 start: key::describe(&span.start),
@@ -143,6 +147,7 @@ impl Overview {
                 usage: leader.map(|(_, usage)| *usage),
             }
         });
+
         let shards: Vec<_> = shards.collect();
         let hosts = gossip.into_iter().zip(loads).map(|(host, load)| {
             let id = host.id.number();
@@ -156,12 +161,15 @@ impl Overview {
                 clock_fault: load.clock_fault,
             }
         });
+
         let splits = map.plans().map(|plan| SplitRow {
             source: plan.source.map(GroupId::number),
             target: plan.target.number(),
             start: key::describe(&plan.span.start),
         });
-        let (own, hosts) = (service.id().map(ReplicaId::number), hosts.collect());
+
+        let own = service.id().map(ReplicaId::number);
+        let hosts = hosts.collect();
         Self { own, hosts, shards, splits: splits.collect() }
     }
 }

@@ -310,10 +310,15 @@ mod tests {
 
     #[test]
     fn every_version_of_a_list_can_be_read_back() {
-        let (mut rng, all) = (Rng::new(1), Action::Range(0, -1));
-        let (mut value, mut model, mut history) = (Value::Absent, VecDeque::new(), Vec::new());
+        let mut rng = Rng::new(1);
+        let all = Action::Range(0, -1);
+        let mut value = Value::Absent;
+        let mut model = VecDeque::new();
+        let mut history = Vec::new();
+
         for step in 0..500 {
-            let (before, mut draft) = (Vec::from(model.clone()), Draft::of(&value));
+            let before = Vec::from(model.clone());
+            let mut draft = Draft::of(&value);
             for part in 0..3 {
                 let item = Bytes::from(format!("{step}.{part}"));
                 let action = match rng.below(21) {
@@ -328,10 +333,12 @@ mod tests {
                 draft.run(&action);
                 assert_eq!(draft.run(&all), Outcome::List(model.clone().into()));
             }
+
             if let Some(patch) = draft.into_patch() {
                 history.push((before, value.apply(patch)));
             }
         }
+
         let mut draft = Draft::of(&value);
         for (before, undo) in history.iter().rev() {
             draft.undo(undo);

@@ -59,6 +59,7 @@ pub(crate) fn accept<V: PartialEq>(
     {
         return AcceptAnswer::Rejected(promised);
     }
+
     *promise = Some(ballot);
     match vote {
         Some((last, voted)) if last == ballot => {

@@ -17,6 +17,7 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
     out.put_u64_le(meta.clock.millis());
     out.put_u64_le(meta.bytes);
     out.put_u128_le(meta.digest.0);
+
     let count = u16::try_from(meta.governs.len()).expect("a snapshot has few memberships");
     out.put_u16_le(count);
     for governs in &meta.governs {
@@ -41,6 +42,7 @@ pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, DecodeError> {
     if slot == Slot::ZERO || slot == Slot::MAX {
         return Err(DecodeError::Field("slot"));
     }
+
     let mut governs: Vec<EffectiveMembership> = Vec::new();
     for _ in 0..count {
         let from = reader.slot()?;
@@ -55,6 +57,7 @@ pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, DecodeError> {
         }
         governs.push(EffectiveMembership { from, membership });
     }
+
     if governs.is_empty() {
         return Err(DecodeError::Field("governs"));
     }
@@ -91,6 +94,7 @@ mod tests {
         for len in 0..bytes.len() {
             assert!(decode_snapshot_meta(&bytes[..len]).is_err(), "cut at {len}");
         }
+
         let mut longer = bytes.to_vec();
         longer.push(0);
         assert_eq!(decode_snapshot_meta(&longer), Err(DecodeError::Trailing));
@@ -102,9 +106,11 @@ mod tests {
         let field = |name| Err(DecodeError::Field(name));
         assert_eq!(read(&SnapshotMeta { slot: Slot::ZERO, ..meta() }), field("slot"));
         assert_eq!(read(&SnapshotMeta { governs: Vec::new(), ..meta() }), field("governs"));
+
         let mut late = meta();
         late.governs[0].from = Slot::new(79);
         assert_eq!(read(&late), field("governs"), "the next slot has no membership");
+
         let mut twice = meta();
         twice.governs.push(twice.governs[0].clone());
         assert_eq!(read(&twice), field("governs"));

@@ -110,7 +110,8 @@ impl Membership {
 
     fn apply_change(&self, change: Change) -> Result<Self, ChangeError> {
         let rule = self.quorums.rule().clone();
-        let (voters, observers) = (self.voters.clone(), self.observers.clone());
+        let voters = self.voters.clone();
+        let observers = self.observers.clone();
         match change {
             Change::AddVoter(member) => self.joined(member, None),
             Change::Replace { old, new } => {
@@ -165,11 +166,13 @@ impl Membership {
         let Some(member) = self.observers.iter().find(|member| member.id == joining.id) else {
             return Err(ChangeError::Unknown(joining.id));
         };
+
         let mut voters = self.voters.clone();
         match joining.replaces.and_then(|old| self.voter_index(old)) {
             Some(place) => voters[place] = member.clone(),
             None => voters.push(member.clone()),
         }
+
         let observers = self.observers.iter().filter(|other| other.id != joining.id).cloned();
         self.following(voters, observers.collect(), self.quorums.rule().clone())
     }
@@ -180,9 +183,11 @@ impl Membership {
         if self.voter_index(member.id).is_some() || self.joining.contains(&joining) {
             return Err(ChangeError::Already(member.id));
         }
+
         let mut observers = self.observers.clone();
         observers.retain(|other| other.id != member.id);
         observers.push(member);
+
         let rule = self.quorums.rule().clone();
         let next = self.following(self.voters.clone(), observers, rule)?;
         let others = self.joining.iter().copied().filter(|other| other.id != joining.id);
@@ -198,6 +203,7 @@ impl Membership {
         for member in voters.iter().chain(&observers) {
             member.check_addresses(self.members().find(|known| known.id == member.id))?;
         }
+
         let next = Self::from_stored(self.epoch.next(), voters, observers, rule, self.window)?;
         let next = next.with_joining(self.joining.iter().copied());
         let left = self.members().filter(|member| !next.contains(member.id));

@@ -22,6 +22,7 @@ pub(crate) fn membership_len(membership: &Membership) -> usize {
         QuorumRule::Weights { weights, .. } => 8 + 2 * weights.len(),
         QuorumRule::Sets { prepare, accept } => 2 + 4 * (prepare.len() + accept.len()),
     };
+
     let members: usize = membership
         .members()
         .map(|member| {
@@ -29,6 +30,7 @@ pub(crate) fn membership_len(membership: &Membership) -> usize {
             4 + addresses + member.keys.len() * size_of::<KeyPin>()
         })
         .sum();
+
     let lease = membership.lease().map_or(0, |_| 12);
     let former = membership.former().iter().map(|left| 3 + left.keys.len() * size_of::<KeyPin>());
     let initial_digest = if membership.epoch() == Epoch::FIRST { 0 } else { INITIAL_DIGEST_LEN };
@@ -81,9 +83,11 @@ pub(super) fn digest(membership: &Membership) -> MembershipDigest {
     for member in membership.members() {
         bytes.put_u16_le(member.id.number());
     }
+
     let members_len = bytes.len();
     put_rule(&mut bytes, membership.quorums().rule());
     put_lease(&mut bytes, membership.lease());
+
     let (members, quorums) = bytes.split_at(members_len);
     MembershipDigest::of(members, quorums, membership.window())
 }

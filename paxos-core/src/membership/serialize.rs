@@ -75,13 +75,16 @@ impl Fields {
                 .ok_or("initial_digest must be 12 hexadecimal digits")?,
             None => MembershipDigest::default(),
         };
+
         let membership = Membership::from_stored(epoch, voters, observers, rule, window)
             .map_err(|error| error.to_string())?;
-        let (joining_count, former_count) = (joining.len(), former.len());
+        let joining_count = joining.len();
+        let former_count = former.len();
         let membership = membership.with_joining(joining);
         if membership.joining.len() != joining_count {
             return Err("each joining replica must be an observer, and be listed once".into());
         }
+
         let fits = |left: &FormerMember| left.keys.len() <= ADDRESSES_MAX;
         let membership = membership.with_former(former.into_iter().take(FORMER_MAX).filter(fits));
         if membership.former.len() != former_count {

@@ -52,7 +52,9 @@ pub(crate) struct Leases {
 impl Leases {
     pub(super) fn new(duration: Option<Duration>, now: Time) -> Self {
         let startup_wait_until = duration.map_or(now, |duration| now.after(duration));
-        let (grant, asked, held) = (None, None, None);
+        let grant = None;
+        let asked = None;
+        let held = None;
         Self { duration, startup_wait_until, grant, asked, held, released: 0 }
     }
 
@@ -74,6 +76,7 @@ impl Leases {
         let lasts = |until: Time| until > Time::ZERO;
         let grant = self.grant.clone().map(|grant| Grant { until: left(grant.until), ..grant });
         let held = self.held.map(|held| Held { until: left(held.until), ..held });
+
         // A lease is never longer than what this replica would grant itself.
         let age = |at| now.since(at).min(self.duration.unwrap_or_default());
         Self {

@@ -18,6 +18,7 @@ impl Pacemaker {
         let Some(peer) = found.filter(|peer| peer.incarnation == Some(incarnation)) else { return };
         peer.heard_at = peer.heard_at.max(Some(at));
         peer.echoed = peer.echoed.max(Some(at));
+
         if peer.connectivity == Connectivity::Quorum {
             let claims = self.claims.iter_mut().filter(|(ballot, _)| ballot.leader() == id);
             claims.for_each(|(_, claimed_at)| *claimed_at = at.max(*claimed_at));

@@ -61,11 +61,13 @@ fn candidates_that_are_outbid_leave_time_for_a_slow_disk() {
     let mut pacemaker = start(&three());
     pacemaker.note_campaign(at(0));
     pacemaker.note_written(at(600));
+
     // First the jitter, then the disk's write time, doubling up to twice `disk_stall`.
     for range in [250, 1200, 2400, 4000, 4000] {
         assert_eq!(longest_haste(&mut pacemaker), 100 + range);
         pacemaker.note_outbid();
     }
+
     pacemaker.reset_backoff();
     assert_eq!(longest_haste(&mut pacemaker), 350);
 }
@@ -90,6 +92,7 @@ fn echo_connects_only_the_incarnation_that_sent_it() {
     let mut pacemaker = start(&three());
     pacemaker.next_heartbeat(at(0));
     pacemaker.on_heartbeat(PEER, INCARNATION, &heartbeat(1), at(1));
+
     let deaf = Heartbeat { echoes: Vec::new(), ..heartbeat(2) };
     for (incarnation, connected) in [(INCARNATION, true), (Incarnation::new(2, 0), false)] {
         pacemaker.on_heartbeat(PEER, incarnation, &deaf, at(2));
@@ -110,10 +113,12 @@ fn former_voter_is_not_a_transfer_candidate() {
 
 #[test]
 fn vouching_is_ignored_when_leader_reports_no_quorum() {
-    let (mut pacemaker, leader) = (start(&three()), Some(Ballot::new(1, THIRD)));
+    let mut pacemaker = start(&three());
+    let leader = Some(Ballot::new(1, THIRD));
     pacemaker.next_heartbeat(at(0));
     pacemaker.on_heartbeat(PEER, INCARNATION, &Heartbeat { leader, ..heartbeat(1) }, at(1));
     assert!(pacemaker.is_vouched(at(1)));
+
     let own_word = Heartbeat { leader, connectivity: Connectivity::Partial, ..heartbeat(1) };
     pacemaker.on_heartbeat(THIRD, INCARNATION, &own_word, at(1));
     assert!(!pacemaker.is_vouched(at(1)));
@@ -160,6 +165,7 @@ fn same_round_the_higher_leader_is_the_highest_ballot_in_either_order() {
             pacemaker.withhold(ballot);
             pacemaker.note_vote(PEER, ballot, Slot::new(if ballot == LOW { 2 } else { 1 }));
         }
+
         assert_eq!(pacemaker.seen(), Some(HIGH));
         assert_eq!(pacemaker.withheld(), Some(HIGH));
         assert_eq!(pacemaker.heard_leader(at(0)), Some(HIGH));

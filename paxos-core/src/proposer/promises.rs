@@ -109,10 +109,12 @@ impl Promises {
         if promise.from > uncovered || promise.through < uncovered {
             return Page::Stale;
         }
+
         let reach = promise.committed.plus(self.reach);
         if promise.entries.last().is_some_and(|entry| entry.slot > reach) {
             return Page::Invalid;
         }
+
         self.reported = self.reported.max(promise.committed);
         for entry in promise.entries {
             if entry.slot < from {
@@ -122,11 +124,13 @@ impl Promises {
                 return Page::Invalid;
             }
         }
+
         if promise.through < Slot::MAX {
             let next = promise.through.next();
             self.uncovered.insert(replica, next);
             return Page::Next(next);
         }
+
         self.uncovered.remove(&replica);
         self.complete.insert(replica);
         Page::Last
@@ -147,6 +151,7 @@ impl Promises {
             self.best.insert(slot, new);
             return true;
         };
+
         match (old, &new) {
             (Best::Chosen(old), Best::Chosen(new)) => old == new,
             (Best::Chosen(_), Best::Accepted(..)) => true,
@@ -230,7 +235,8 @@ mod tests {
     }
 
     fn page(from: u64, through: u64, entries: Vec<PromiseEntry>) -> Promise {
-        let (from, through) = (Slot::new(from), Slot::new(through));
+        let from = Slot::new(from);
+        let through = Slot::new(through);
         Promise { ballot: OWN, committed: Slot::ZERO, from, through, entries }
     }
 
@@ -247,6 +253,7 @@ mod tests {
         assert_eq!(on(1, 2), (Page::Stale, Some(3)), "these slots were not requested");
         assert_eq!(on(1, 3), (Page::Next(Slot::new(4)), Some(4)));
         assert_eq!(on(4, 6), (Page::Next(Slot::new(7)), Some(7)));
+
         let end = Slot::MAX.number();
         assert_eq!(on(8, end), (Page::Stale, Some(7)));
         assert_eq!(on(7, end), (Page::Last, None));
@@ -274,12 +281,14 @@ mod tests {
                 promises.on_page(ReplicaId::new(peer), Slot::FIRST, page)
             };
             assert_eq!(says(2, first.clone()), Page::Last);
+
             let answer = says(3, second.clone());
             let Some(kept) = kept else {
                 assert_eq!(answer, Page::Invalid, "{first:?}, then {second:?}");
                 continue;
             };
             assert_eq!(answer, Page::Last);
+
             let adoption = promises.adoption(Slot::new(2));
             assert_eq!(adoption.value, value(kept), "{first:?}, then {second:?}");
             assert_eq!(promises.adoption(Slot::FIRST).origin, AdoptedFrom::Gap);
@@ -303,6 +312,7 @@ mod tests {
         let entries = [2, 3, 4, 5].map(|slot| entry(slot, voted(1, slot)));
         let told = page(1, Slot::MAX.number(), entries.to_vec());
         assert_eq!(promises.on_page(ReplicaId::new(2), Slot::new(3), told), Page::Last);
+
         let kept = |promises: &Promises| -> Vec<u64> {
             promises.best.keys().map(|slot| slot.number()).collect()
         };

@@ -32,13 +32,16 @@ pub(super) fn counts(prepare: usize, accept: usize, voters: usize) -> Result<(),
 /// Searches for a prepare quorum whose complement is an accept quorum, and fails if one exists.
 pub(super) fn weights(weights: &[u16], prepare: u32, accept: u32) -> Result<(), QuorumError> {
     let total: u32 = weights.iter().map(|weight| u32::from(*weight)).sum();
-    let (least, most) = (u64::from(prepare), u64::from(total).saturating_sub(u64::from(accept)));
+    let least = u64::from(prepare);
+    let most = u64::from(total).saturating_sub(u64::from(accept));
     if least > most {
         return Ok(());
     }
+
     let half = weights.len() / 2;
     let mut upper: Vec<(u64, u32)> = sums(&weights[half..]).collect();
     upper.sort_unstable();
+
     for (weight, voters) in sums(&weights[..half]) {
         let at = upper.partition_point(|(other, _)| weight + other < least);
         if let Some((other, others)) = upper.get(at)
@@ -83,11 +86,13 @@ pub(super) fn sets(
             return Err(QuorumError::Stranger { phase, voter, voters });
         }
     }
+
     for first in prepare {
         if let Some(second) = accept.iter().find(|second| !first.meets(**second)) {
             return Err(QuorumError::Apart { prepare: *first, accept: *second });
         }
     }
+
     for (phase, sets) in [(Phase::Prepare, prepare), (Phase::Accept, accept)] {
         for (index, larger) in sets.iter().enumerate() {
             let redundant = |(other, smaller): &(usize, &VoterSet)| {
@@ -98,6 +103,7 @@ pub(super) fn sets(
             }
         }
     }
+
     let used = |voter: &usize| prepare.iter().chain(accept).any(|set| set.contains(*voter));
     match (0..voters).find(|voter| !used(voter)) {
         Some(idle) => Err(QuorumError::Idle(idle)),
@@ -109,6 +115,7 @@ pub(super) fn sets(
 pub(super) fn spare_weight(weights: &[u16], needs: u32) -> usize {
     let mut heaviest: Vec<u32> = weights.iter().map(|weight| u32::from(*weight)).collect();
     heaviest.sort_unstable_by(|left, right| right.cmp(left));
+
     let mut left: u32 = heaviest.iter().sum();
     let mut spare = 0;
     for weight in heaviest {
@@ -132,6 +139,7 @@ fn can_break(sets: &[VoterSet], failed: VoterSet, count: usize) -> bool {
     let Some(whole) = sets.iter().find(|set| !set.meets(failed)) else {
         return true;
     };
+
     count > 0
         && whole.iter().any(|voter| {
             let mut failed = failed;

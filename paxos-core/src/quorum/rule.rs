@@ -94,9 +94,11 @@ impl QuorumRule {
         if !fits {
             return Err(QuorumError::Grid { rows, columns });
         }
+
         let row = |row| (0..columns).map(|column| row * columns + column).collect();
         let column = |column| (0..rows).map(|row| row * columns + column).collect();
-        let (prepare, accept) = ((0..rows).map(row).collect(), (0..columns).map(column).collect());
+        let prepare = (0..rows).map(row).collect();
+        let accept = (0..columns).map(column).collect();
         Ok(Self::Sets { prepare, accept })
     }
 

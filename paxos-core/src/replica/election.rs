@@ -19,6 +19,7 @@ impl Replica {
         if self.halted {
             return;
         }
+
         self.transfer_to_preferred();
         self.send_heartbeat();
         self.record_committed();
@@ -29,6 +30,7 @@ impl Replica {
         if !matches!(self.proposer, Proposer::Leading(_)) {
             return;
         }
+
         let now = self.now;
         if self.is_disk_stalled() || self.connectivity() == Connectivity::Partial {
             self.step_down();
@@ -60,6 +62,7 @@ impl Replica {
             released: self.pacemaker.released(),
             priority: self.pacemaker.priority(),
         };
+
         if !self.peers.is_empty() {
             self.outbox.send(Recipients::AllPeers, heartbeat);
         }
@@ -78,11 +81,13 @@ impl Replica {
             self.note_committed(from, heartbeat.committed);
             return;
         }
+
         let led_before = self.pacemaker.heard_leader(now);
         if !self.pacemaker.on_heartbeat(from, incarnation, heartbeat, now) {
             self.counters.dropped_stale += 1;
             return;
         }
+
         let leader = self.pacemaker.heard_leader(now);
         match (led_before, leader) {
             (_, Some(ballot)) if ballot.leader() == from => {
@@ -107,12 +112,14 @@ impl Replica {
             }
             (Some(_) | None, Some(_) | None) => {}
         }
+
         self.catchup.replace(from, heartbeat.committed);
         if let Some((ballot, committed)) = Pacemaker::watermark(from, heartbeat) {
             self.on_watermark(from, ballot, committed);
         } else {
             self.note_committed(from, heartbeat.committed);
         }
+
         // A voter with a higher promise will reject this leader's `Accept`s. Ignore it if it is not
         // connected, because it would receive none anyway.
         if let (Proposer::Leading(leadership), Some(promised)) =
@@ -136,9 +143,10 @@ impl Replica {
     pub(super) fn on_election_due(&mut self) {
         let now = self.now;
         if let Proposer::Leading(leadership) = &mut self.proposer {
-            let (ballot, committed) = (leadership.ballot(), self.learner.committed());
-            let (waits, behind) =
-                (leadership.waits(&self.history, committed), leadership.is_behind(committed));
+            let ballot = leadership.ballot();
+            let committed = self.learner.committed();
+            let waits = leadership.waits(&self.history, committed);
+            let behind = leadership.is_behind(committed);
             let is_stuck = leadership.is_stuck(&self.history, committed);
             if is_stuck && (behind || !self.is_promised(ballot)) {
                 // Either no peer can supply the reported prefix, which other promises may not need,
@@ -149,6 +157,7 @@ impl Replica {
             }
             return;
         }
+
         if self.is_being_promised() {
             if self.pacemaker.campaigned_since(now) > self.config.disk_stall {
                 // Another candidate may reach voters with faster disks.
@@ -157,8 +166,10 @@ impl Replica {
             self.pacemaker.arm_election(now);
             return;
         }
+
         // Abandon a campaign that missed its deadline. The next one uses a higher ballot.
         self.step_down();
+
         let connected = self.connectivity() == Connectivity::Quorum;
         if !self.may_campaign() || !connected || self.is_disk_stalled() {
             self.pacemaker.arm_election(now);
@@ -184,6 +195,7 @@ impl Replica {
         let Proposer::Preparing(campaign) = &self.proposer else {
             return false;
         };
+
         let now = self.now;
         let led = self.pacemaker.heard_leader(now).is_some() || self.pacemaker.is_vouched(now);
         // If a quorum has answered and that was not enough, slow disks are not the cause.
@@ -198,7 +210,8 @@ impl Replica {
     /// promised `ballot`. The missing promises are then only waiting for disks.
     fn is_promised(&self, ballot: Ballot) -> bool {
         let here = self.history.effective_at(self.learner.committed().next());
-        let (own, now) = (self.outbox.replica(), self.now);
+        let own = self.outbox.replica();
+        let now = self.now;
         let promised = |id| id == own || self.pacemaker.says_promised(id, ballot, now);
         here.quorums().is_prepare_quorum(here.voters_where(promised))
     }
@@ -211,14 +224,17 @@ impl Replica {
         assert!(answer == PrepareAnswer::Promised, "a new ballot is above every promise");
         self.counters.campaigns += 1;
         self.outbox.write(Write::Promised(ballot));
+
         let written = self.outbox.after_writes();
         let committed = self.learner.committed();
         let campaign = Campaign::new(ballot, after, committed, self.history.window(), written);
         let from = campaign.from();
         self.proposer = Proposer::Preparing(campaign);
+
         if !self.peers.is_empty() {
             self.outbox.send_after_durable(Recipients::AllPeers, Prepare { ballot, from });
         }
+
         let own = self.promise_page(ballot, from, usize::MAX);
         self.outbox.send_to_self(own);
         self.pacemaker.note_campaign(self.now);
@@ -231,12 +247,15 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
+
         let ballot = promise.ballot;
         if self.proposer.ballot() != Some(ballot) {
             self.counters.dropped_stale += 1;
             return;
         }
-        let (reported, committed) = (promise.committed, self.learner.committed());
+
+        let reported = promise.committed;
+        let committed = self.learner.committed();
         let promise = promise.clone();
         let step = match &mut self.proposer {
             Proposer::Preparing(campaign) => {
@@ -244,10 +263,12 @@ impl Replica {
             }
             Proposer::Idle | Proposer::Leading(_) => self.on_late_promise(from, promise),
         };
+
         let campaigns = matches!(self.proposer, Proposer::Preparing(_));
         if campaigns && from == self.outbox.replica() {
             self.pacemaker.note_written(self.now);
         }
+
         match step {
             Step::Stale => self.counters.dropped_stale += 1,
             Step::Invalid => self.counters.dropped_absurd += 1,
@@ -267,6 +288,7 @@ impl Replica {
             Step::Waiting => {}
             Step::Won => self.begin_leadership(),
         }
+
         if from != self.outbox.replica() {
             self.note_committed(from, reported);
         }
@@ -278,22 +300,27 @@ impl Replica {
             unreachable!("only a candidate can win an election");
         };
         self.counters.elections_won += 1;
+
         let leadership = campaign.into_leader_state();
         let committed = self.learner.committed();
-        let (overtaken, behind) =
-            (leadership.is_overtaken(committed), leadership.is_behind(committed));
+        let overtaken = leadership.is_overtaken(committed);
+        let behind = leadership.is_behind(committed);
         self.proposer = Proposer::Leading(leadership);
+
         if overtaken {
             self.step_down();
             return;
         }
+
         self.announced = self.learner.committed();
         self.retransmits.begin(self.learner.committed());
         self.pacemaker.begin_leadership(self.now);
         self.pacemaker.disarm(Timer::Election);
+
         if behind {
             self.watch_progress();
         }
+
         self.pacemaker.arm_retransmit(self.now);
         self.send_heartbeat();
     }
@@ -312,8 +339,10 @@ impl Replica {
     pub(super) fn retransmit_prepare(&mut self) {
         self.pacemaker.arm_retransmit(self.now);
         self.ask_promises();
+
         let Proposer::Preparing(campaign) = &self.proposer else { return };
-        let (ballot, own) = (campaign.ballot(), self.outbox.replica());
+        let ballot = campaign.ballot();
+        let own = self.outbox.replica();
         for id in campaign.promises().complete().filter(|id| *id != own) {
             let prepare = Prepare { ballot, from: Slot::MAX };
             self.outbox.send_after_durable(Recipients::One(id), prepare);
@@ -344,6 +373,7 @@ impl Replica {
             self.pacemaker.arm_election(self.now);
             return;
         }
+
         self.pacemaker.note_outbid();
         self.step_down();
         self.pacemaker.disarm(Timer::Election);
@@ -356,17 +386,21 @@ impl Replica {
         self.proposer = Proposer::Idle;
         self.learner.abandon();
         self.flows.reset();
+
         if let Some(through) = self.reads.abandon() {
             self.outbox.reads_lost(through);
         }
+
         self.outbox.drop_prepares();
         self.pacemaker.disarm(Timer::Retransmit);
         self.pacemaker.disarm(Timer::Transfer);
+
         if led {
             self.counters.step_downs += 1;
             self.pacemaker.release_lease();
             self.send_heartbeat();
         }
+
         if !self.pacemaker.is_armed(Timer::Election) {
             self.pacemaker.arm_election(self.now);
         }

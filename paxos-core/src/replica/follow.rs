@@ -19,12 +19,14 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
+
         self.pacemaker.see(Some(ballot));
         if self.is_incomplete() {
             // Rule X3: a replica under repair drops the message.
             self.counters.prepares_withheld += 1;
             return;
         }
+
         // Check an equal ballot too: an `Accept` can raise the promise without any `Promise` being
         // sent.
         if self.acceptor.promised() <= Some(ballot) {
@@ -38,6 +40,7 @@ impl Replica {
                 return;
             }
         }
+
         match self.acceptor.prepare(ballot) {
             PrepareAnswer::Rejected(promised) => {
                 self.outbox.send(Recipients::One(from), Reject { refused: ballot, promised });
@@ -52,10 +55,12 @@ impl Replica {
             // A request for the next page, or a retransmission: the candidate is still active.
             PrepareAnswer::PromisedBefore => self.pacemaker.arm_election(self.now),
         }
+
         if first == Slot::MAX {
             // The candidate has the whole promise and only signals that it is active (E12).
             return;
         }
+
         let promise = self.promise_page(ballot, first, self.config.page_bytes_max);
         self.outbox.send_after_durable(Recipients::One(from), promise);
     }
@@ -79,6 +84,7 @@ impl Replica {
         let mut votes = self.acceptor.votes_from(begin).peekable();
         let mut ahead = self.learner.ahead_from(begin).peekable();
         let mut lost_votes = self.acceptor.lost_votes_from(begin).peekable();
+
         loop {
             // Merge three iterators in slot order. Within a slot, a chosen value takes precedence.
             let next = [
@@ -89,6 +95,7 @@ impl Replica {
             let Some(slot) = next.into_iter().flatten().min() else {
                 break;
             };
+
             let vote = votes.next_if(|(at, _)| *at == slot).map(|(_, vote)| vote);
             let lost_vote = lost_votes.next_if(|(at, _)| *at == slot).map(|(_, up_to)| up_to);
             let state = if let Some((_, value)) = ahead.next_if(|(at, _)| *at == slot) {
@@ -99,6 +106,7 @@ impl Replica {
                 let vote = vote.expect("one of the three iterators has the slot");
                 SlotState::Accepted(vote.ballot, vote.value.clone())
             };
+
             bytes += PROMISE_ENTRY_LEN + state.encoded_len();
             if bytes > bytes_max && !entries.is_empty() {
                 through = slot.previous();
@@ -115,6 +123,7 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
+
         self.pacemaker.see(Some(ballot));
         if let Some(promised) = self.acceptor.promised()
             && promised > ballot
@@ -122,19 +131,24 @@ impl Replica {
             self.outbox.send(Recipients::One(from), Reject { refused: ballot, promised });
             return;
         }
+
         if self.acceptor.promised() < Some(ballot) && self.outbox.is_backlogged() {
             // While the disk hangs, each new ballot could queue votes for the whole window again.
             return;
         }
+
         self.step_down_if_outbid(ballot);
         // Apply the watermark first, because it advances the window.
         self.on_watermark(from, ballot, committed);
+
         if self.halted {
             return;
         }
+
         if first <= self.learner.committed() {
             self.answer_with_chosen(from, first);
         }
+
         for (offset, value) in values.iter().enumerate() {
             if !self.vote(ballot, first.plus(offset as u64), value) {
                 return;
@@ -149,22 +163,26 @@ impl Replica {
         if slot <= self.learner.committed().max(self.recorded) {
             return true;
         }
+
         // Rule A6.
         if slot.distance_from(self.learner.committed()) > 2 * self.history.window() {
             self.counters.dropped_beyond_window += 1;
             return false;
         }
+
         // Backpressure: a slow disk must not grow memory. Skipped values are fetched later.
         let own = ballot.leader() == self.outbox.replica();
         if !own && self.outbox.bytes_waiting() > self.config.window_bytes_max {
             self.counters.dropped_beyond_window += 1;
             return false;
         }
+
         // Rule A7.
         if self.learner.chosen_ahead(slot).is_some_and(|chosen| chosen != value) {
             self.counters.dropped_stale += 1;
             return true;
         }
+
         self.keep_record_near(slot);
         match self.acceptor.accept(ballot, slot, value, self.outbox.open_batch()) {
             AcceptAnswer::Accepted => {

@@ -44,6 +44,7 @@ impl Replica {
         if self.peers.is_empty() {
             return;
         }
+
         let bytes = values.iter().map(Value::encoded_len).sum();
         let mut held_back = Vec::new();
         for (place, peer) in self.peers.iter().enumerate() {
@@ -53,12 +54,14 @@ impl Replica {
                 held_back.push(*peer);
                 continue;
             }
+
             let mut slot = first;
             for value in &values {
                 self.flows.sent(place, slot, value.encoded_len());
                 slot = slot.next();
             }
         }
+
         // Peers that are held back learn the committed prefix from the next heartbeat.
         self.announced = self.learner.committed();
         if held_back.is_empty() {
@@ -79,6 +82,7 @@ impl Replica {
         let Proposer::Leading(leadership) = &mut self.proposer else {
             return false;
         };
+
         let ballot = leadership.ballot();
         let page = self.config.page_bytes_max;
         let mut run: Vec<(Slot, Value)> = Vec::new();
@@ -90,6 +94,7 @@ impl Replica {
             let Some(adoption) = leadership.next_adoption(committed, &self.history, room) else {
                 break;
             };
+
             match adoption.origin {
                 AdoptedFrom::Promise => self.counters.values_adopted += 1,
                 AdoptedFrom::Gap => self.counters.gaps_filled += 1,
@@ -97,12 +102,15 @@ impl Replica {
             if let Value::Batch(batch) = &adoption.value {
                 self.clock = self.clock.max(batch.clock());
             }
+
             bytes += VALUE_HEADER_LEN + adoption.value.encoded_len();
             run.push((adoption.slot, adoption.value));
         }
+
         if run.is_empty() {
             return false;
         }
+
         for (slot, value) in &run {
             self.open(*slot, ballot, value);
         }
@@ -118,16 +126,19 @@ impl Replica {
         let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
+
         let ballot = leadership.ballot();
         let Some(place) = self.peers.iter().position(|other| *other == peer) else {
             return;
         };
+
         let in_flight: Vec<(Slot, Value)> =
             self.learner.tallies().map(|(slot, tally)| (slot, tally.value.clone())).collect();
         let bytes = in_flight.iter().map(|(_, value)| value.encoded_len()).sum();
         if !self.flows.resume(place, in_flight.len(), bytes) {
             return;
         }
+
         for (slot, value) in &in_flight {
             self.flows.sent(place, *slot, value.encoded_len());
         }
@@ -142,11 +153,14 @@ impl Replica {
             self.counters.dropped_stale += 1;
             return;
         }
+
         self.flows.answered(from, first, last);
+
         // Clamp the range to the window, however long the message claims it is.
         let first = first.max(self.learner.committed().next());
         let last = last.min(self.window_end());
         self.pacemaker.note_vote(from, ballot, last);
+
         let mut slot = first;
         while slot <= last {
             match self.learner.count(from, slot, ballot, self.history.effective_at(slot)) {
@@ -162,6 +176,7 @@ impl Replica {
             }
             slot = slot.next();
         }
+
         self.extend_committed();
         if self.is_leading_at(ballot)
             && self.retransmits.answered(from, accepted.first, accepted.last)
@@ -179,6 +194,7 @@ impl Replica {
         let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
+
         let committed = self.learner.committed();
         if self.announced < committed && !self.peers.is_empty() {
             self.announced = committed;
@@ -211,6 +227,7 @@ impl Replica {
         let in_flight = self.learner.tallies().last().map(|(slot, _)| slot);
         let committed = self.learner.committed();
         self.retransmits.interval(in_flight.unwrap_or(committed));
+
         for voter in self.open_voters() {
             let voted = self.pacemaker.voted(voter).filter(|(at, _)| *at == ballot);
             let voted = voted.map_or(Slot::ZERO, |(_, slot)| slot);
@@ -231,6 +248,7 @@ impl Replica {
         if voter == self.outbox.replica() || !self.pacemaker.hears(voter, self.now) {
             return;
         }
+
         let through = self.retransmits.through(voter);
         let mut bytes = 0;
         let missing: Vec<_> = self
@@ -248,6 +266,7 @@ impl Replica {
             })
             .map(|(slot, tally)| (slot, tally.value.clone()))
             .collect();
+
         self.retransmits.sent(voter, missing.last().map(|(slot, _)| *slot));
         for (first, values) in consecutive(missing, self.config.page_bytes_max) {
             self.counters.retransmissions += 1;

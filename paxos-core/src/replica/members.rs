@@ -120,6 +120,7 @@ impl Replica {
         if self.peers.contains(&from) {
             return true;
         }
+
         let newest = self.outbox.origin().epoch;
         if from == self.outbox.replica() {
             return false;
@@ -127,11 +128,13 @@ impl Replica {
         if theirs.epoch > newest {
             return true;
         }
+
         if self.history.is_exact(self.learner.committed())
             && newest > Epoch::FIRST
             && self.settled().is_some_and(|(_, membership)| !membership.contains(from))
         {
-            let (from_slot, epoch) = (self.history.newest_from(), newest);
+            let from_slot = self.history.newest_from();
+            let epoch = newest;
             let removed = Removed { epoch, from: from_slot };
             self.outbox.send(Recipients::One(from), removed);
         }
@@ -191,7 +194,8 @@ impl Replica {
         self.flows.set_peers(&peers);
         self.catchup.set_peers(&peers);
         self.outbox.set_membership(self.history.newest());
-        (self.peers, self.is_voter) = (peers, self.history.is_voter(own));
+        self.peers = peers;
+        self.is_voter = self.history.is_voter(own);
     }
 
     /// Advances the durable committed prefix after a durability proof.
@@ -216,6 +220,7 @@ impl Replica {
             }
             self.refresh_peers();
         }
+
         let outgoing = self.history.outgoing(committed).filter(|_| !self.follows_removed_leader());
         if outgoing.is_some_and(|(from, membership)| self.is_durable_at_quorum(from, membership)) {
             let own = self.outbox.replica();
@@ -224,13 +229,16 @@ impl Replica {
                 // Wait for the leadership transfer to complete or time out.
                 return;
             }
+
             // A joining replica may pass through memberships from before it was added.
             let was_member = self.history.oldest().is_some_and(|(_, oldest)| oldest.contains(own));
             self.history.retire_oldest();
             self.reads.ask_others();
             self.refresh_peers();
+
             if was_member && !self.history.contains(own) {
-                let (epoch, from) = (self.history.newest().epoch(), self.history.newest_from());
+                let epoch = self.history.newest().epoch();
+                let from = self.history.newest_from();
                 self.step_down();
                 self.halt(Halt::Removed { epoch, from });
                 return;
@@ -256,6 +264,7 @@ impl Replica {
             self.counters.dropped_stale += 1;
             return;
         }
+
         let Removed { epoch, from } = removed;
         if matches!(self.proposer, Proposer::Preparing(_) | Proposer::Leading(_)) {
             self.step_down();

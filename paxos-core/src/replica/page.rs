@@ -40,6 +40,7 @@ impl Replica {
         if from >= self.log.first() {
             return LogPage::Values(self.log.run(from, through, self.config.page_bytes_max));
         }
+
         let through = through.min(self.log.first().previous());
         LogPage::Load(self.loads.for_host(), self.load_range(from, through))
     }

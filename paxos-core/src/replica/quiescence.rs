@@ -25,6 +25,7 @@ impl Replica {
             || self.durable_committed < committed
             || self.log.applied() < committed
             || self.is_incomplete();
+
         let (oldest, newest) = self.epochs();
         let is_changing = oldest != newest || !self.membership().joining().is_empty();
         !(self.halted || has_work || is_changing || self.pacemaker.has_leases())

@@ -61,6 +61,7 @@ impl Replica {
                 return;
             }
         }
+
         if let Some((through, point)) = self.quorum_reads.settle(self.learner.committed()) {
             self.outbox.quorum_reads_ready(through, point);
         }
@@ -72,11 +73,13 @@ impl Replica {
         let asked = self.history.effective_at(committed.next()).clone();
         let round = self.quorum_reads.begin(self.now, asked.epoch(), committed);
         self.counters.surveys += 1;
+
         if let Some(own) = asked.voter_index(self.outbox.replica()) {
             let highest = self.highest_known();
             self.quorum_reads.answer(own, round, highest, asked.quorums());
             self.settle_quorum_reads();
         }
+
         self.retransmit_survey();
         self.arm_survey();
     }
@@ -90,6 +93,7 @@ impl Replica {
             self.quorum_reads.ask_again();
             return;
         };
+
         for (voter, member) in asked.voters().iter().enumerate() {
             if member.id != self.outbox.replica() && self.quorum_reads.awaits(voter) {
                 self.outbox.send(Recipients::One(member.id), Survey { round });
@@ -116,6 +120,7 @@ impl Replica {
         {
             self.outbox.quorum_reads_lost(through, reason);
         }
+
         self.counters.quorum_reads_lost += waiting - self.quorum_reads.waiting();
         if self.quorum_reads.open_round().is_some() {
             self.retransmit_survey();
@@ -138,7 +143,9 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
-        let (committed, highest) = (self.learner.committed(), self.highest_known());
+
+        let committed = self.learner.committed();
+        let highest = self.highest_known();
         let answer = Surveyed { asker, round: survey.round, committed, highest };
         self.outbox.send(Recipients::One(from), answer);
     }
@@ -149,6 +156,7 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
+
         let voters = self.surveyed().cloned();
         let voter = voters.as_ref().and_then(|asked| Some((asked.voter_index(from)?, asked)));
         // An earlier incarnation may have used the same round numbers.
@@ -160,6 +168,7 @@ impl Replica {
             self.counters.dropped_stale += 1;
             return;
         }
+
         self.settle_quorum_reads();
         self.note_committed(from, committed);
     }

@@ -20,7 +20,9 @@ impl Replica {
         let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
-        let (ballot, committed) = (leadership.ballot(), self.learner.committed());
+
+        let ballot = leadership.ballot();
+        let committed = self.learner.committed();
         let here = self.history.effective_at(committed.next());
         let may_renew = here.lease().is_some() && self.reads.is_idle();
         let renews = may_renew && self.pacemaker.wants_renewal(self.now);
@@ -30,18 +32,21 @@ impl Replica {
         if !leadership.can_serve_reads(&self.history, committed) {
             return;
         }
+
         // A round would grant a new lease, and the transfer target would have to wait it out.
         let transfer_sent =
             leadership.transfer_target().is_some() && leadership.unnotified_target().is_none();
         if transfer_sent && self.history.longest_lease().is_some() {
             return;
         }
+
         if self.lease_until().is_some_and(|until| self.now < until) {
             self.counters.lease_reads += self.reads.waiting();
             if let Some(through) = self.reads.serve() {
                 self.outbox.reads_ready(through, committed);
             }
         }
+
         if renews || self.reads.wants_round() {
             self.begin_round(ballot, committed);
         }
@@ -60,7 +65,8 @@ impl Replica {
         if asked.lease().is_none() {
             return VoterSet::EMPTY;
         }
-        let (own, chosen_in) = (self.outbox.replica(), self.history.chosen_in(asked.epoch()));
+        let own = self.outbox.replica();
+        let chosen_in = self.history.chosen_in(asked.epoch());
         asked.voters_where(|id| id == own || self.pacemaker.durable_committed(id) >= chosen_in)
     }
 
@@ -71,6 +77,7 @@ impl Replica {
         self.pacemaker.on_round_asked(round, self.now);
         self.counters.read_rounds += 1;
         self.count_confirmation(self.outbox.replica(), round);
+
         if self.reads.open_round() == Some(round) {
             self.outbox.send(Recipients::AllPeers, Confirm { ballot, round });
         }
@@ -88,6 +95,7 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
+
         self.pacemaker.see(Some(ballot));
         match self.acceptor.promised() {
             Some(promised) if promised > ballot => {
@@ -131,6 +139,7 @@ impl Replica {
         let Some(round) = self.reads.open_round() else {
             return;
         };
+
         for voter in self.reads.awaits() {
             if voter != self.outbox.replica() {
                 self.outbox.send(Recipients::One(voter), Confirm { ballot, round });

@@ -39,6 +39,7 @@ impl Replica {
             let hint = self.leader().map(Ballot::leader);
             return Err(ReconfigureError::NotLeader { hint });
         }
+
         let next = self.history.newest().changed(change)?;
         let proposed = self.propose_membership(next)?;
         self.settle();
@@ -53,10 +54,13 @@ impl Replica {
         if let Some(to) = leadership.transfer_target() {
             return Err(ReconfigureError::Transferring { to });
         }
-        let (ballot, committed) = (leadership.ballot(), self.learner.committed());
+
+        let ballot = leadership.ballot();
+        let committed = self.learner.committed();
         let Some(slot) = leadership.peek_next(&self.history, committed) else {
             return Err(ReconfigureError::Busy);
         };
+
         let is_change = |value: &Value| matches!(value, Value::Membership(_));
         // A change that is chosen beyond a gap is in progress too.
         let ahead = self.learner.ahead_from(committed.next()).map(|(_, value)| value);
@@ -65,6 +69,7 @@ impl Replica {
         if is_open || slot < self.history.newest_from() || self.settled().is_none() {
             return Err(ReconfigureError::UnderWay { epoch: self.history.newest().epoch() });
         }
+
         let old = self.history.newest();
         let new = next.voters().iter().map(|member| member.id);
         if let Some(id) = new.filter(|id| old.voter_index(*id).is_none()).find(|id| self.lags(*id))
@@ -74,9 +79,11 @@ impl Replica {
         if !self.pacemaker.reaches(&next, self.now) {
             return Err(ReconfigureError::Unreachable);
         }
+
         if next.lease() != old.lease() {
             self.config.check_for(&next).map_err(ReconfigureError::Config)?;
         }
+
         self.counters.changes += 1;
         self.propose_next(slot, ballot, Value::Membership(Arc::new(next)));
         Ok(Proposed { slot, ballot })
@@ -97,12 +104,14 @@ impl Replica {
         {
             return;
         }
+
         let own = self.outbox.replica();
         let here = self.history.effective_at(self.learner.committed().next());
         if here.voter_index(own).is_none() {
             self.transfer_to_best();
             return;
         }
+
         let newest = self.history.newest();
         let ready = |joining: &&Joining| !self.lags(joining.id);
         let ready = newest.joining().iter().find(ready).copied();
@@ -136,6 +145,7 @@ impl Replica {
         if leadership.next() > end || leadership.transfer_target().is_some() {
             return false;
         }
+
         let ballot = leadership.ballot();
         let mut slots: Vec<Slot> = Vec::new();
         while let Some(slot) =
@@ -144,12 +154,15 @@ impl Replica {
             slots.push(leadership.take_next());
             assert!(slots.last() == Some(&slot), "the slot is the one that was peeked");
         }
+
         let Some(first) = slots.first().copied() else {
             return false;
         };
+
         for slot in &slots {
             self.open(*slot, ballot, &Value::Noop);
         }
+
         self.counters.slots_filled += slots.len() as u64;
         self.send_proposals(ballot, first, vec![Value::Noop; slots.len()]);
         true
@@ -169,10 +182,12 @@ impl Replica {
             }
             Proposer::Leading(leadership) => (leadership.promises(), committed.next(), true),
         };
+
         let has_promises_of = |membership: &Membership| match &self.proposer {
             Proposer::Leading(leadership) => leadership.has_promises_of(membership, &self.history),
             Proposer::Idle | Proposer::Preparing(_) => false,
         };
+
         let ballot = promises.ballot();
         let mut asked: Vec<(ReplicaId, Slot)> = Vec::new();
         for membership in self.history.open(committed) {
@@ -187,6 +202,7 @@ impl Replica {
                 }
             }
         }
+
         for (id, from) in asked {
             if id != self.outbox.replica() {
                 let prepare = Prepare { ballot, from };
@@ -209,9 +225,11 @@ impl Replica {
             }
             SlotState::Accepted(..) | SlotState::Unknown(_) => false,
         });
+
         let Proposer::Leading(leadership) = &mut self.proposer else {
             return Step::Stale;
         };
+
         let wanted = self.history.open(committed).any(|membership| {
             membership.voter_index(from).is_some()
                 && !leadership.has_promises_of(membership, &self.history)
@@ -223,11 +241,13 @@ impl Replica {
             self.step_down();
             return Step::Stale;
         }
+
         let behind = leadership.is_behind(committed);
         let page = leadership.on_promise(from, committed.next(), promise);
         if !behind && leadership.is_behind(committed) {
             self.watch_progress();
         }
+
         match page {
             Page::Stale => Step::Stale,
             Page::Invalid => Step::Invalid,

@@ -31,6 +31,7 @@ impl StartState {
             let RecoveredVote { slot, ballot, value } = vote;
             (slot, Vote { ballot, value, written: WriteSequence::default() })
         });
+
         let mut chosen = take(&mut recovered.chosen);
         let mut lost_votes = take(&mut recovered.lost);
         if self.committed < recovered.committed {
@@ -38,6 +39,7 @@ impl StartState {
             // lost.
             lost_votes.extend(take(&mut chosen).into_iter().map(|(slot, _)| slot));
         }
+
         let lost_votes = lost_votes.into_iter().filter(|slot| *slot > known);
         let acceptor = Acceptor::recovered(recovered.promised, votes, lost_votes);
         (acceptor, Learner::recovered(self.committed, chosen.into_iter()))
@@ -69,9 +71,11 @@ impl Replica {
         if !self.missing.is_empty() {
             self.missing = self.missing.split_off(&next);
         }
+
         if self.halted || !self.reads_back() {
             return;
         }
+
         let through = self.missing.first().map_or(self.recorded, |lost| lost.previous());
         if let Some(ticket) = self.loads.for_learner(next) {
             self.outbox.load(ticket, self.load_range(next, through));
@@ -84,6 +88,7 @@ impl Replica {
             // The storage has since found that this slot is lost too.
             self.missing.insert(first);
         }
+
         let mut slot = first;
         for value in values {
             // The value came from disk, so it is already durable.
@@ -96,6 +101,7 @@ impl Replica {
             }
             slot = slot.next();
         }
+
         self.extend_committed();
         self.apply_watermark();
         self.settle();

@@ -79,11 +79,13 @@ impl Replica {
     /// Returns the view by which to compare replicas, given the events in `scope`.
     pub fn safety_state(&self, scope: ModelScope) -> SafetyState<'_> {
         let ModelScope { changes, starts } = scope;
-        let (proved, committed) = (self.outbox.proved(), self.learner.committed());
+        let proved = self.outbox.proved();
+        let committed = self.learner.committed();
         // The watermark's slot is irrelevant once it is committed.
         let watermark = self
             .watermark
             .map(|(ballot, slot)| (ballot, if slot > committed { slot } else { Slot::ZERO }));
+
         SafetyState {
             scope,
             acceptor: self.acceptor.normalized(proved),

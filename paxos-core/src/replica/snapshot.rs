@@ -43,26 +43,31 @@ pub(super) struct StartState {
 impl StartState {
     /// Computes the positions from the stored state and the state machine's last durable slot.
     pub(super) fn after(recovered: &Recovered, applied: Slot) -> Result<Self, RecoverError> {
-        let (mut snapshot, mut clock) = (Slot::ZERO, recovered.clock);
+        let mut snapshot = Slot::ZERO;
+        let mut clock = recovered.clock;
         let mut history =
             MembershipHistory::recovered(&recovered.format.membership, &recovered.governs);
         let mut learned = Vec::new();
         if let Some(meta) = &recovered.snapshot {
-            (snapshot, clock) = (meta.slot, clock.max(meta.clock));
+            snapshot = meta.slot;
+            clock = clock.max(meta.clock);
             if !history.admits(meta) {
                 return Err(RecoverError::SnapshotMembership { slot: snapshot });
             }
             learned = history.install(&meta.governs);
         }
+
         let applied = applied.max(snapshot);
         let trimmed = recovered.trimmed;
         if applied < trimmed {
             return Err(RecoverError::AppliedBelowTrim { applied, trimmed });
         }
+
         let skips = recovered.committed < snapshot;
         let voted = recovered.votes.last().map_or(Slot::ZERO, |vote| vote.slot);
         let chosen = recovered.chosen.last().map_or(Slot::ZERO, |(slot, _)| *slot);
         let lost = recovered.lost.last().copied().unwrap_or_default();
+
         // Applied slots are committed, even if that was never recorded.
         let mut committed = recovered.committed.max(applied);
         let above = recovered.lost.iter().filter(|slot| **slot > applied);
@@ -71,6 +76,7 @@ impl StartState {
             // Rule X3.
             committed = first.previous();
         }
+
         history.start_at(committed);
         history.forget(snapshot);
         Ok(Self {
@@ -105,10 +111,12 @@ impl Replica {
     /// Fails if `through` is beyond the applied slot, or beyond the newest snapshot that was
     /// recovered, installed or passed to [`Replica::handle_snapshot`].
     pub fn trim(&mut self, through: Slot) -> Result<(), TrimError> {
-        let (applied, snapshot) = (self.log.applied(), self.snapshot);
+        let applied = self.log.applied();
+        let snapshot = self.snapshot;
         if through > applied || through > snapshot {
             return Err(TrimError { applied, snapshot });
         }
+
         if through > self.log.trimmed() && !self.halted {
             self.log.trim(through);
             self.record_committed();
@@ -129,6 +137,7 @@ impl Replica {
         if !self.history.admits(meta) {
             return Err(InstallError::Membership);
         }
+
         let committed = self.learner.committed();
         if meta.slot <= committed {
             return Err(InstallError::Old { committed });
@@ -152,14 +161,17 @@ impl Replica {
         if matches!(accepted, Ok(()) | Err(InstallError::Old { .. })) {
             self.handle_snapshot(meta);
         }
+
         accepted?;
         self.skip_to(meta);
         // Values accepted or learned above the snapshot may commit now, even without a leader.
         self.extend_committed();
         self.apply_watermark();
+
         if self.catchup.target() > self.learner.committed() {
             self.fetch();
         }
+
         self.settle();
         Ok(())
     }
@@ -170,6 +182,7 @@ impl Replica {
         if self.learner.tallies().next().is_some_and(|(slot, _)| slot <= through) {
             self.step_down();
         }
+
         self.learner.skip_to(through);
         self.acceptor.forget_through(through);
         self.log.skip_to(through);
@@ -178,12 +191,14 @@ impl Replica {
         self.catchup.settle();
         self.clock = self.clock.max(meta.clock);
         self.counters.snapshots_installed += 1;
+
         let joined = self.history.is_joining();
         let learned = self.history.install(&meta.governs);
         self.record_memberships(learned);
         self.record_skip(through);
         self.refresh_peers();
         self.note_joined(joined);
+
         if let Proposer::Leading(leadership) = &self.proposer
             && leadership.is_overtaken(through)
         {

@@ -32,12 +32,14 @@ impl Replica {
         if self.halted {
             return Err(TransferError::Halted);
         }
+
         let Proposer::Leading(leadership) = &self.proposer else {
             return Err(TransferError::NotLeader { hint: self.leader().map(Ballot::leader) });
         };
         if let Some(to) = leadership.transfer_target() {
             return Err(TransferError::UnderWay { to });
         }
+
         self.check_transfer_target(to)?;
         self.begin_transfer(to);
         self.settle();
@@ -58,6 +60,7 @@ impl Replica {
         if !matches!(self.proposer, Proposer::Leading(_)) {
             return Vec::new();
         }
+
         let fit = self.pacemaker.transfer_candidates(self.now);
         let fit = fit.filter(|(_, id)| self.check_transfer_target(*id).is_ok());
         let mut fit: Vec<_> = fit.map(|(priority, id)| (priority, self.progress(id), id)).collect();
@@ -76,7 +79,9 @@ impl Replica {
         if !self.pacemaker.can_lead(to, self.now) {
             return Err(TransferError::NotConnected(to));
         }
-        let (own, theirs) = (self.learner.committed(), self.progress(to));
+
+        let own = self.learner.committed();
+        let theirs = self.progress(to);
         let window = self.history.window();
         if own.distance_from(theirs) > window {
             let wanted = Slot::new(own.number() - window);
@@ -116,6 +121,7 @@ impl Replica {
         let Some(target) = leadership.unnotified_target() else {
             return;
         };
+
         let committed = self.learner.committed();
         let settled = self.learner.slots_in_flight() == 0 && leadership.has_adopted(committed);
         if settled || self.pacemaker.transfer_is_urgent(self.now) {
@@ -131,16 +137,21 @@ impl Replica {
             // The target stopped being a voter while the in-flight slots drained.
             return self.on_transfer_due();
         }
+
         let Proposer::Leading(leadership) = &mut self.proposer else {
             unreachable!("only a leader sends Transfer");
         };
         leadership.note_notified();
-        let (ballot, committed) = (leadership.ballot(), self.learner.committed());
+
+        let ballot = leadership.ballot();
+        let committed = self.learner.committed();
         self.pacemaker.release_lease();
+
         if self.history.longest_lease().is_some() {
             // Announce the release, so that no voter's grant delays the target's `Prepare`.
             self.send_heartbeat();
         }
+
         let released = self.pacemaker.released();
         self.outbox.send(Recipients::One(target), Transfer { ballot, committed, released });
     }
@@ -179,16 +190,20 @@ impl Replica {
             self.counters.dropped_absurd += 1;
             return;
         }
+
         let now = self.now;
         self.pacemaker.on_released(from, released);
+
         // Evaluate these before the watermark changes them.
         let leads = self.leader() == Some(ballot);
         let went_on = committed < self.learner.committed();
         self.pacemaker.see(Some(ballot));
         self.on_watermark(from, ballot, committed);
+
         if self.halted {
             return;
         }
+
         let able = self.may_campaign()
             && self.connectivity() == Connectivity::Quorum
             && !self.is_disk_stalled()
@@ -210,6 +225,7 @@ impl Replica {
         {
             return;
         }
+
         if let Some(target) = self.preferred_leader() {
             self.pacemaker.note_yield(now);
             self.begin_transfer(target);
@@ -218,7 +234,8 @@ impl Replica {
 
     /// Returns the voter with the highest priority above this replica's that can take over.
     pub(super) fn preferred_leader(&self) -> Option<ReplicaId> {
-        let (own, now) = (self.pacemaker.priority(), self.now);
+        let own = self.pacemaker.priority();
+        let now = self.now;
         let preferred =
             self.pacemaker.transfer_candidates(now).filter(|(priority, _)| *priority > own);
         let preferred = preferred.filter(|(_, id)| self.check_transfer_target(*id).is_ok());

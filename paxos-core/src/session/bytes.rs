@@ -69,6 +69,7 @@ impl SessionTable {
         out.put_u64_le(self.due.millis());
         out.put_u64_le(self.uses);
         put_len(&mut out, self.sessions.len());
+
         for (id, session) in &self.sessions {
             out.put_u128_le(id.bits());
             out.put_u64_le(session.ttl.millis());
@@ -76,14 +77,17 @@ impl SessionTable {
             out.put_u64_le(session.used);
             out.put_u64_le(session.requests.acknowledged_below);
             put_len(&mut out, session.requests.runs.len());
+
             for run in &session.requests.runs {
                 out.put_u64_le(run.first);
                 out.put_u64_le(run.last);
             }
+
             if !with_replies {
                 put_len(&mut out, 0);
                 continue;
             }
+
             put_len(&mut out, session.replies.iter().len());
             for (number, reply) in session.replies.iter() {
                 out.put_u64_le(number.number());
@@ -101,6 +105,7 @@ impl SessionTable {
         if version != VERSION {
             return Err(TableError::Version(version));
         }
+
         let clock = LogClock::from_millis(number(rest)?);
         let due = LogClock::from_millis(number(rest)?);
         let uses = number(rest)?;
@@ -108,6 +113,7 @@ impl SessionTable {
         if count > bounds.sessions_max {
             return Err(TableError::Field("count"));
         }
+
         let mut table = Self { clock, due, uses, ..Self::new(bounds) };
         for _ in 0..count {
             let id = SessionId::new(rest.try_get_u128_le().map_err(|_| TableError::Length)?);
@@ -118,9 +124,11 @@ impl SessionTable {
             table.reply_bytes += session.replies.bytes();
             table.sessions.insert(id, session);
         }
+
         if !rest.is_empty() {
             return Err(TableError::Length);
         }
+
         let uses: BTreeSet<_> = table.sessions.values().map(|session| session.used).collect();
         if uses.len() != table.sessions.len() {
             return Err(TableError::Field("used"));
@@ -142,6 +150,7 @@ fn read_session(rest: &mut Bytes, table: &SessionTable) -> Result<Session, Table
     if used > table.uses {
         return Err(TableError::Field("used"));
     }
+
     let lasts_until = session.lasts_until();
     if used_at > table.clock || lasts_until < table.clock || lasts_until < table.due {
         return Err(TableError::Field("used_at"));
@@ -155,6 +164,7 @@ fn read_requests(rest: &mut Bytes, runs_max: usize) -> Result<Requests, TableErr
     if count > runs_max {
         return Err(TableError::Field("runs"));
     }
+
     let mut runs: VecDeque<Run> = VecDeque::new();
     for _ in 0..count {
         let run = Run { first: number(rest)?, last: number(rest)? };
@@ -178,7 +188,8 @@ fn read_replies(
     let mut replies = Replies::default();
     let mut last = None;
     for _ in 0..count {
-        let (number, len) = (number(rest)?, len(rest)?);
+        let number = number(rest)?;
+        let len = len(rest)?;
         let place = requests.runs.partition_point(|run| run.last < number);
         let applied = requests.runs.get(place).is_some_and(|run| run.first <= number);
         if !applied || last.is_some_and(|last| last >= number) {
@@ -187,6 +198,7 @@ fn read_replies(
         if len > rest.len() {
             return Err(TableError::Length);
         }
+
         last = Some(number);
         replies.keep(RequestNumber::new(number), &rest.split_to(len), usize::MAX);
         if replies.iter().len() > bounds.replies_max || replies.bytes() > bounds.reply_bytes_max {

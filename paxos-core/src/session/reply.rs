@@ -71,12 +71,14 @@ impl Replies {
         if reply.cost() > bytes_max {
             return;
         }
+
         self.bytes += reply.cost();
         // Fast path: most replies arrive in order.
         if self.entries.back().is_none_or(|(last, _)| *last < request) {
             self.entries.push_back((request, reply));
             return;
         }
+
         let place = self.entries.partition_point(|(number, _)| *number < request);
         self.entries.insert(place, (request, reply));
     }

@@ -33,6 +33,7 @@ impl Requests {
         if below <= self.acknowledged_below {
             return false;
         }
+
         self.acknowledged_below = below;
         while let Some(run) = self.runs.front_mut() {
             if run.last >= below {
@@ -50,6 +51,7 @@ impl Requests {
         if number < self.acknowledged_below {
             return Verdict::Stale;
         }
+
         // Fast path: most requests arrive in order.
         let place = match self.runs.back() {
             Some(last) if number > last.last => self.runs.len(),
@@ -58,6 +60,7 @@ impl Requests {
         if self.runs.get(place).is_some_and(|run| run.first <= number) {
             return Verdict::Repeated;
         }
+
         let follows = place > 0 && self.runs[place - 1].last.checked_add(1) == Some(number);
         let precedes = self.runs.get(place).is_some_and(|run| run.first - 1 == number);
         match (follows, precedes) {

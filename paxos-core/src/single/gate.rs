@@ -72,7 +72,8 @@ impl Writer {
     /// Returns a write of `state`, and `message` gated on that write.
     pub(super) fn gate<S, M>(&mut self, state: S, message: M) -> (Write<S>, Gated<M>) {
         self.last += 1;
-        let (writer, number) = (self.id, self.last);
+        let writer = self.id;
+        let number = self.last;
         (Write { writer, number, state }, Gated { writer, number, message })
     }
 }

@@ -88,9 +88,12 @@ impl<V: Clone> Attempt<V> {
 
     pub(super) fn prepare(&mut self) -> (Write<Ballot>, Gated<Prepare>) {
         let ballot = Ballot::above(self.seen, self.writer.id);
-        (self.seen, self.own) = (Some(ballot), Some(ballot));
-        (self.promised_by, self.accepted_by) = (VoterSet::EMPTY, VoterSet::EMPTY);
-        (self.highest, self.proposed) = (None, None);
+        self.seen = Some(ballot);
+        self.own = Some(ballot);
+        self.promised_by = VoterSet::EMPTY;
+        self.accepted_by = VoterSet::EMPTY;
+        self.highest = None;
+        self.proposed = None;
         self.writer.gate(ballot, Prepare { ballot })
     }
 
@@ -106,15 +109,18 @@ impl<V: Clone> Attempt<V> {
         if self.own != Some(promise.ballot) || self.proposed.is_some() {
             return None;
         }
+
         self.promised_by.insert(voter);
         if let Some((ballot, value)) = promise.accepted
             && self.highest.as_ref().is_none_or(|(highest, _)| *highest < ballot)
         {
             self.highest = Some((ballot, value));
         }
+
         if !self.membership.quorums().is_prepare_quorum(self.promised_by) {
             return None;
         }
+
         let value = pick(self.highest.take().map(|(_, value)| value));
         self.proposed = Some(value.clone());
         Some(Accept { ballot: promise.ballot, value })
@@ -125,9 +131,11 @@ impl<V: Clone> Attempt<V> {
         if self.own != Some(accepted.ballot) {
             return None;
         }
+
         let quorums = self.membership.quorums();
         let before = quorums.is_accept_quorum(self.accepted_by);
         self.accepted_by.insert(voter);
+
         let chosen = !before && quorums.is_accept_quorum(self.accepted_by);
         if chosen { self.proposed.clone() } else { None }
     }

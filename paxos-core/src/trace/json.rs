@@ -83,6 +83,7 @@ impl Json<'_> {
     ) {
         self.key(key);
         self.out.push('[');
+
         let mut inner = Json { out: self.out, first: true };
         for item in items {
             inner.next();
@@ -250,12 +251,15 @@ fn command(json: &mut Json<'_>, command: &Command) {
         CommandKind::CloseSession { .. } => "close_session",
         CommandKind::Raise { .. } => "raise",
     };
+
     json.text("kind", kind);
     json.text("client", &command.client.number().to_string());
     json.text("request", &command.request.number().to_string());
+
     if let CommandKind::Apply | CommandKind::InSession { .. } = command.kind {
         json.number("group", u64::from(command.is_group));
     }
+
     match command.kind {
         CommandKind::Apply => {}
         CommandKind::OpenSession { session, ttl } => {
@@ -275,6 +279,7 @@ fn command(json: &mut Json<'_>, command: &Command) {
             json.number("machine", u64::from(level.machine));
         }
     }
+
     json.number("bytes", command.payload.len() as u64);
     let mut digest = Digest::new();
     digest.write(&command.payload);
@@ -339,6 +344,7 @@ fn message(json: &mut Json<'_>, message: &Message) {
     json.text("kind", message.body.name());
     json.incarnation("life", message.origin.incarnation);
     json.number("epoch", u64::from(message.origin.epoch.number()));
+
     match &message.body {
         Body::Prepare(prepare) => {
             json.ballot("ballot", prepare.ballot);
@@ -415,6 +421,7 @@ fn heartbeat(json: &mut Json<'_>, heartbeat: &Heartbeat) {
     });
     json.ballot("promised", heartbeat.promised);
     json.ballot("leader", heartbeat.leader);
+
     let reaches = match heartbeat.connectivity {
         Connectivity::Partial => "partial",
         Connectivity::Quorum => "quorum",
@@ -432,6 +439,7 @@ fn promise(json: &mut Json<'_>, page: &Promise) {
     json.slot("committed", page.committed);
     json.slot("from", page.from);
     json.slot("through", page.through);
+
     json.array("entries", &page.entries, |json, entry| {
         json.slot("slot", entry.slot);
         match &entry.state {

@@ -22,9 +22,11 @@ fn plain_payloads_appear_in_text_but_never_in_json() {
         let payload = Bytes::from_static(payload);
         Command::apply(ClientId::new(3), RequestNumber::new(4), payload)
     };
+
     let value = |commands| Value::Batch(Batch::new(LogClock::default(), commands));
     assert_eq!(value(vec![command(b"secret")]).to_string(), "secret");
     assert_eq!(value(vec![command(b"\x01\x02"), command(b"x")]).to_string(), "[c3#4, x]");
+
     let event = Event::Apply { slot: Slot::FIRST, value: value(vec![command(b"secret")]) };
     assert_eq!(event.to_string(), "hands out 1 = secret");
     assert!(!line(&event).contains("secret"), "{}", line(&event));

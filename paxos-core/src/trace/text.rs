@@ -83,6 +83,7 @@ fn command(f: &mut fmt::Formatter<'_>, command: &Command) -> fmt::Result {
         CommandKind::Raise { level } => return write!(f, "level {level}"),
         CommandKind::Apply | CommandKind::InSession { .. } => {}
     }
+
     let text = str::from_utf8(&command.payload).unwrap_or_default();
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_=".contains(c);
     if (1..=WORD_MAX).contains(&text.len()) && text.chars().all(plain) {
@@ -146,7 +147,8 @@ impl fmt::Display for DisplayBody<'_> {
                 write!(f, "; committed {}, trimmed {}", committed.number(), trimmed.number())
             }
             Body::Refused(refused) => {
-                let (own, known) = (refused.refused.boot(), refused.remembered.boot());
+                let own = refused.refused.boot();
+                let known = refused.remembered.boot();
                 let other = if own == known { "another " } else { "" };
                 write!(f, "Refused life {own}, remembers {other}life {known}")
             }
@@ -161,7 +163,8 @@ impl fmt::Display for DisplayBody<'_> {
             }
             Body::Survey(Survey { round }) => write!(f, "Survey, round {round}"),
             Body::Surveyed(Surveyed { asker, round, committed, highest }) => {
-                let (asker, highest) = (asker.boot(), highest.number());
+                let asker = asker.boot();
+                let highest = highest.number();
                 write!(f, "Surveyed for life {asker}, round {round}: highest {highest}")?;
                 write!(f, "; committed {}", committed.number())
             }
@@ -178,6 +181,7 @@ fn write_promise(f: &mut fmt::Formatter<'_>, promise: &Promise) -> fmt::Result {
     if promise.entries.is_empty() {
         f.write_str("no votes")?;
     }
+
     list(f, promise.entries.iter(), |f, PromiseEntry { slot, state }| {
         write!(f, "{} ", slot.number())?;
         match state {
@@ -203,13 +207,16 @@ fn write_heartbeat(f: &mut fmt::Formatter<'_>, heartbeat: &Heartbeat) -> fmt::Re
         heartbeat.committed.number(),
         heartbeat.durable.number(),
     )?;
+
     if heartbeat.released > 0 {
         write!(f, " leases up to round {} given up,", heartbeat.released)?;
     }
+
     f.write_str(" hears")?;
     if heartbeat.priority != Priority::default() {
         write!(f, " with {}", heartbeat.priority)?;
     }
+
     if heartbeat.echoes.is_empty() {
         return f.write_str(" nobody");
     }
@@ -333,7 +340,8 @@ fn halted(halt: &Halt) -> String {
     match halt {
         Halt::Refused { by, remembered, own } => {
             let other = if own.boot() == remembered.boot() { "another " } else { "" };
-            let (own, known) = (own.boot(), remembered.boot());
+            let own = own.boot();
+            let known = remembered.boot();
             format!("{} remembers {other}life {known}, this is life {own}", ShortId(*by))
         }
         Halt::AgreementBroken { slot } => format!("two values are chosen in {}", slot.number()),

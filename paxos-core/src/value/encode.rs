@@ -39,6 +39,7 @@ pub(super) fn encode_batch(clock: LogClock, commands: &[Command]) -> Bytes {
     let mut out = Vec::with_capacity(len);
     out.put_u64_le(clock.millis());
     out.put_u32_le(len_u32(commands.len()));
+
     for command in commands {
         out.put_u8(command_kind(command.kind));
         out.put_u8(COMMAND_VERSION);
@@ -47,6 +48,7 @@ pub(super) fn encode_batch(clock: LogClock, commands: &[Command]) -> Bytes {
         out.put_u64_le(command.client.number());
         out.put_u64_le(command.request.number());
         out.put_u64_le(command.acknowledged_below.number());
+
         match command.kind {
             CommandKind::Apply => {}
             CommandKind::OpenSession { session, ttl } => {
@@ -66,6 +68,7 @@ pub(super) fn encode_batch(clock: LogClock, commands: &[Command]) -> Bytes {
         }
         out.put_slice(&command.payload);
     }
+
     assert_eq!(out.len(), len, "a batch's length is known without encoding it");
     out.into()
 }

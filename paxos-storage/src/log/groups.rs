@@ -35,14 +35,17 @@ impl<F: FileSystem> Log<F> {
         for group in groups.iter().filter_map(|id| self.groups.remove(id)) {
             group.release(&mut self.segments);
         }
+
         if is_current {
             let next = self.groups.keys().next().expect("a log keeps at least one group");
             self.writer.turn_to(*next);
             self.flush()?;
         }
+
         for group in groups {
             self.writer.remove_group(*group);
         }
+
         self.free_segments()?;
         self.refill()
     }

@@ -48,29 +48,36 @@ impl<F: FileSystem> Log<F> {
         if self.groups.len() < 2 || !self.segments.are_sparse(self.rewrite_below_percent) {
             return Ok(left);
         }
+
         let share = self.spares.size() / SHARE;
         // Each group switch costs a record, including the switch back.
         let mut bytes = record_len(0) as u64;
-        let (mut groups, mut slots) = (BTreeSet::new(), BTreeSet::new());
+        let mut groups = BTreeSet::new();
+        let mut slots = BTreeSet::new();
         let mut chunk = Chunk::default();
+
         for (group, slot, _) in self.oldest_values(share) {
             if !slots.insert((group, slot)) {
                 continue;
             }
+
             // A slot that cannot move pins its segment and all later ones.
             let Some(records) = self.needed_of(group, slot, &mut chunk)? else { break };
             let turn = if groups.insert(group) { record_len(0) } else { 0 };
             let len = records.iter().map(|(_, record)| record_len(record.payload.len()));
             bytes += (len.sum::<usize>() + turn) as u64;
+
             // The first slot is always taken, or a large one would pin its segment forever.
             if bytes > share && !left.records.is_empty() {
                 break;
             }
+
             for (location, record) in records {
                 left.locations.push((group, slot, location));
                 left.records.push(record);
             }
         }
+
         // Sorted by group to minimize group switches.
         left.locations.sort_by_key(|(group, ..)| *group);
         left.records.sort_by_key(Moved::group);
@@ -87,14 +94,17 @@ impl<F: FileSystem> Log<F> {
         chunk: &mut Chunk,
     ) -> Result<Option<Vec<(Location, Moved)>>, StorageError> {
         let known = &self.groups[&group];
-        let (locations, later) = (known.needed(slot), known.later_vote(slot));
+        let locations = known.needed(slot);
+        let later = known.later_vote(slot);
         let mut records = Vec::with_capacity(locations.len());
         for location in locations {
             records.push((location, self.read_raw(group, slot, location, chunk)?));
         }
+
         let Some(later) = later else {
             return Ok(Some(records));
         };
+
         let vote = self.read_raw(group, slot, later, chunk).ok();
         let value = |of: &Moved| (of.head.value_kind, of.payload.clone());
         let agree = vote.as_ref().map(value) == records.last().map(|(_, chosen)| value(chosen));
@@ -115,6 +125,7 @@ impl<F: FileSystem> Log<F> {
         };
         let mut values: Vec<_> = self.groups.iter().flat_map(of_group).collect();
         values.sort_unstable_by_key(|(.., location)| (location.sequence, location.offset()));
+
         let oldest = self.segments.oldest();
         let readable =
             values.iter().take_while(|(.., location)| location.sequence == oldest).count();
@@ -140,7 +151,7 @@ impl<F: FileSystem> Log<F> {
             let len = record_len(record.payload.len());
             let to = Location::new(self.current.sequence, (*offset, len), from.holds);
             if let Some(group) = self.groups.get_mut(group) {
-                group.relocate(*slot, (*from, to), &mut self.segments);
+                group.relocate(*slot, *from, to, &mut self.segments);
             }
         }
     }

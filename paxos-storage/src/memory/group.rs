@@ -111,10 +111,12 @@ impl Group {
         if slot <= self.trimmed {
             return None;
         }
+
         let at = slot.distance_from(self.trimmed.next());
         if at >= self.slots.len() as u64 + STRETCH_MAX {
             return Some(self.far.entry(slot).or_default());
         }
+
         let at = at as usize;
         if at >= self.slots.len() {
             self.slots.resize(at + 1, Entry::default());
@@ -134,6 +136,7 @@ impl Group {
         self.bytes -= self.slots.drain(..count).map(|entry| entry.bytes()).sum::<u64>();
         self.trimmed = self.trimmed.max(through);
         self.committed = self.committed.max(through);
+
         while let Some(far) = self.far.first_entry().filter(|far| *far.key() <= through) {
             self.bytes -= far.remove().bytes();
         }
@@ -166,6 +169,7 @@ impl Group {
             governs: self.governs.clone(),
             snapshot: self.snapshots.newest().cloned(),
         };
+
         for (slot, entry) in near.chain(far).filter(|(slot, _)| *slot > self.committed) {
             if let Some((ballot, value)) = &entry.accepted {
                 recovered.votes.push(RecoveredVote { slot, ballot: *ballot, value: value.clone() });
@@ -179,7 +183,8 @@ impl Group {
 
     pub(super) fn load(&self, range: LoadRange) -> Loaded {
         let mut loaded = Loaded { values: Vec::new(), trimmed: self.trimmed };
-        let (mut slot, mut bytes) = (range.from, 0);
+        let mut slot = range.from;
+        let mut bytes = 0;
         while slot <= range.through {
             let Some(value) = self.find(slot).and_then(Entry::value) else { break };
             bytes += value.encoded_len();
@@ -198,7 +203,9 @@ impl Group {
     /// Returns committed slots with the cumulative size of their values, about `step` bytes apart.
     pub(super) fn marks(&self, step: u64) -> Vec<(Slot, u64)> {
         let slots = (self.trimmed.next().number()..).map(Slot::new).zip(&self.slots);
-        let (mut marks, mut last, mut bytes) = (Vec::new(), None, 0);
+        let mut marks = Vec::new();
+        let mut last = None;
+        let mut bytes = 0;
         for (slot, entry) in slots.take_while(|(slot, _)| *slot <= self.committed) {
             bytes += entry.bytes();
             last = Some((slot, bytes));
@@ -207,6 +214,7 @@ impl Group {
                 marks.extend(last.take());
             }
         }
+
         marks.extend(last);
         marks
     }

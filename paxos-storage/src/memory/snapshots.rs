@@ -115,12 +115,14 @@ impl SnapshotStore for MemorySnapshots {
         let mut log = self.running(meta.group)?;
         let kept = &mut *log;
         kept.receiving_turn += 1;
+
         let turn = kept.receiving_turn;
         let same = kept.receiving.take().filter(|(held, _)| held == meta);
         let (_, held) = kept.receiving.insert(same.unwrap_or_else(|| (meta.clone(), Vec::new())));
         let mut hasher = ImageHasher::new();
         hasher.update(held);
         drop(log);
+
         let writer = self.writer(meta.group, turn, Some(meta.clone()));
         Ok(Box::new(MemoryWriter { hasher, ..writer }))
     }
@@ -176,6 +178,7 @@ impl MemoryWriter {
         if self.failed {
             return Err(StorageError::Poisoned);
         }
+
         let log = running(&self.log, self.generation, self.group)?;
         let kept = &*log;
         let current = match self.offered {
@@ -185,6 +188,7 @@ impl MemoryWriter {
         if current {
             return Ok(log);
         }
+
         Err(StorageError::Mismatch {
             what: "the image was abandoned because a newer snapshot was started or finished"
                 .to_owned(),
@@ -204,6 +208,7 @@ impl MemoryWriter {
                 ),
             });
         }
+
         if (bytes, digest) != (meta.bytes, meta.digest) {
             return Err(StorageError::Corrupt {
                 what: format!(
@@ -213,6 +218,7 @@ impl MemoryWriter {
                 ),
             });
         }
+
         let kept = &mut *log;
         let received = kept.receiving.take_if(|_| self.offered.is_some());
         let image = received.map_or(made, |(_, held)| Bytes::from(held));
@@ -248,15 +254,18 @@ impl SnapshotWriter for MemoryWriter {
             );
             return self.forget_on_error(Err(StorageError::Corrupt { what }));
         }
+
         let mut log = self.current()?;
         let own = self.offered.is_none();
         if let Some((_, held)) = log.receiving.as_mut().filter(|_| !own) {
             held.extend_from_slice(bytes);
         }
+
         drop(log);
         if own {
             self.made.extend_from_slice(bytes);
         }
+
         self.hasher.update(bytes);
         Ok(())
     }

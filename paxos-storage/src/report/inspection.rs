@@ -18,15 +18,18 @@ pub fn inspection<F: FileSystem>(inspection: &mut Inspection<F>) -> Result<Strin
         inspection.turn_to(group);
         let recovered = inspection.recovered()?;
         parts.push(head(inspection, &recovered));
+
         if parts.len() == 1 {
             parts.push(segments(&inspection.segments()).to_string());
         }
+
         let snapshots = inspection.snapshots();
         if !snapshots.is_empty() {
             parts.push(images(&snapshots).to_string());
         }
         parts.extend(notes(inspection));
     }
+
     let ranges = retired(inspection).into_iter().map(|[first, last]| {
         if first == last { first.to_string() } else { format!("{first} to {last}") }
     });
@@ -48,11 +51,13 @@ pub fn inspection_json<F: FileSystem>(
         let recovered = inspection.recovered()?;
         groups.push(as_json(inspection, &recovered));
     }
+
     let mut others = groups.split_off(1);
     for other in others.iter_mut().filter_map(Value::as_object_mut) {
         // The segments are shared, so list them once.
         other.remove("segments");
     }
+
     let mut first = groups.remove(0);
     first["others"] = Value::Array(others);
     first["retired"] = json!(retired(inspection));
@@ -80,6 +85,7 @@ fn head<F: FileSystem>(inspection: &Inspection<F>, recovered: &Recovered) -> Str
         None => "no slots".to_owned(),
         Some((first, last)) => format!("{first} to {last}"),
     };
+
     let mut lines = vec![
         format!(
             "{} of cluster {}, {}, formatted for replicas {} ({}); {}",
@@ -103,6 +109,7 @@ fn head<F: FileSystem>(inspection: &Inspection<F>, recovered: &Recovered) -> Str
             recovered.chosen.len()
         ),
     ];
+
     for governs in &recovered.governs {
         lines.push(format!("membership: {}", who(governs)));
     }
@@ -159,6 +166,7 @@ fn notes<F: FileSystem>(inspection: &Inspection<F>) -> Vec<String> {
              be started again"
         ));
     }
+
     if let lost @ [first, ..] = &inspection.lost()[..] {
         let count = lost.len();
         notes.push(format!(
@@ -166,10 +174,12 @@ fn notes<F: FileSystem>(inspection: &Inspection<F>) -> Vec<String> {
              verify` for details"
         ));
     }
+
     if inspection.torn_bytes() > 0 {
         let bytes = inspection.torn_bytes();
         notes.push(format!("{bytes} bytes at the end belong to a torn write"));
     }
+
     if let Some(meta) = inspection.unfinished_snapshot() {
         notes.push(format!("a snapshot of {} was being received", meta.slot));
     }
@@ -203,12 +213,14 @@ fn as_json<F: FileSystem>(inspection: &Inspection<F>, recovered: &Recovered) -> 
             "last_record": segment.last_record, "values": segment.values,
         })
     });
+
     let snapshots = inspection.snapshots().into_iter().map(|meta| {
         json!({
             "slot": meta.slot.number(), "bytes": meta.bytes, "digest": meta.digest.to_string(),
             "governs": spans(&meta.governs),
         })
     });
+
     let peers = recovered.peers.iter();
     let refused = inspection.refused();
     json!({

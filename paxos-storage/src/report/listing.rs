@@ -80,6 +80,7 @@ pub fn list_on<F: FileSystem>(
     if !exists(&log_dir)? || !exists(&dir.join(META))? {
         return Err(StorageError::NotFormatted { path: dir.to_owned() });
     }
+
     let _lock = lock(fs, dir)?;
     let mut listing = Listing::default();
     for segment in segments(fs, &log_dir)? {
@@ -96,6 +97,7 @@ pub fn list_on<F: FileSystem>(
                 Box::new([entry(0, Found::Damage { what })].into_iter())
             }
         };
+
         for entry in entries {
             listing.damaged += u64::from(entry.is_damaged());
             if !slots.is_none_or(|slots| entry.is_of(slots)) {
@@ -162,6 +164,7 @@ impl Entry {
                 });
             }
         };
+
         json!({
             "file": file, "offset": self.offset, "kind": word(head.kind), "record": head.lsn,
             "synced": head.synced_lsn, "group": head.group, "slot": slot_of(head),
@@ -183,6 +186,7 @@ impl fmt::Display for Entry {
                 return write!(f, "! {:>8}  {segment:>7}  {:<8}  DAMAGED: {what}", "", self.offset);
             }
         };
+
         let slot = slot_of(head).map(|slot| slot.to_string()).unwrap_or_default();
         let ballot = head.ballot().map(|ballot| ballot.to_string()).unwrap_or_default();
         let mark = if *mended { '!' } else { ' ' };
@@ -273,6 +277,7 @@ impl Content {
                     1 => "1 command".to_owned(),
                     count => format!("{count} commands"),
                 };
+
                 let group = if group { "a group of " } else { "" };
                 format!("{count}: {group}\"{}\"{more}", shown.escape_ascii())
             }
@@ -312,6 +317,7 @@ fn command(command: &Command) -> Value {
         CommandKind::Raise { .. } => ("raise", None),
         _ => ("unknown", None),
     };
+
     let hex = format!("{:x}", command.payload);
     json!({
         "kind": kind, "session": session.map(|session| format!("{:032x}", session.bits())),

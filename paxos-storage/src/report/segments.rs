@@ -44,6 +44,7 @@ pub(super) fn segments<F: FileSystem>(fs: &F, dir: &Path) -> Result<Vec<Segment>
             // Segments below a gap are leftovers from freeing.
             break;
         }
+
         let end = next.and_then(|next| next.head.as_ref().ok()).map(|head| head.previous);
         let path = dir.join(segment_name(sequence));
         let file = fs.open(&path).map_err(failed("cannot open", &path))?;
@@ -57,6 +58,7 @@ pub(super) fn segments<F: FileSystem>(fs: &F, dir: &Path) -> Result<Vec<Segment>
         };
         found.push(Segment { path, sequence, head, damaged, end });
     }
+
     found.reverse();
     Ok(found)
 }

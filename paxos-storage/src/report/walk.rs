@@ -95,25 +95,32 @@ impl<'a> Iterator for Walk<'a> {
         if self.done {
             return None;
         }
+
         let rest = self.rest();
         if let Some(record) = take_record(rest, self.salt).filter(|r| r.head.lsn == self.lsn) {
             let offset = self.pass(&record.head, record.len());
             return Some(Piece::Whole { offset, record });
         }
+
         if let Some((byte, mask, bytes)) = mend(rest, self.salt, self.lsn) {
             let record = take_record(&bytes, self.salt)?;
             let offset = self.pass(&record.head, record.len());
-            let (head, payload) = (record.head, record.payload.to_vec());
+            let head = record.head;
+            let payload = record.payload.to_vec();
             return Some(Piece::Flipped { offset, head, payload, at: offset + byte as u64, mask });
         }
+
         if !self.asked {
             self.ask();
         }
-        let (offset, first) = (self.at as u64, self.lsn);
+
+        let offset = self.at as u64;
+        let first = self.lsn;
         if first > self.durable {
             self.done = true;
             return None;
         }
+
         let (len, last) = if let Some((distance, record)) = self.later(8) {
             self.at += distance;
             self.lsn = record.head.lsn;
@@ -137,6 +144,7 @@ fn mend(bytes: &[u8], salt: u32, lsn: u64) -> Option<(usize, u8, Vec<u8>)> {
     if (lsn_at(head) ^ lsn).count_ones() > 1 {
         return None;
     }
+
     let changed = |byte: usize, mask: u8| {
         let mut head = *head;
         if let Some(byte) = head.get_mut(byte) {
@@ -147,8 +155,10 @@ fn mend(bytes: &[u8], salt: u32, lsn: u64) -> Option<(usize, u8, Vec<u8>)> {
         let is_it = take_record(&record, salt).is_some_and(|record| record.head.lsn == lsn);
         is_it.then_some((byte, mask, record))
     };
+
     let mut fields = &head[..8];
-    let (checksum, len) = (fields.get_u32_le(), fields.get_u32_le() as usize);
+    let checksum = fields.get_u32_le();
+    let len = fields.get_u32_le() as usize;
     let covered = bytes.get(4..record_len(len));
     let found = covered.and_then(|covered| flip::find_in(covered, salt, checksum));
     let found = found.and_then(|(byte, mask)| changed(byte, mask));

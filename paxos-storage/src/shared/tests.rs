@@ -64,6 +64,7 @@ fn caller(log: &SharedLog, group: u64, count: usize) -> Caller {
         replica: ReplicaId::new(1),
         incarnation: Incarnation::new(1, 1),
     };
+
     spawn(move || {
         let mut batches = Batches::new(origin);
         let proofs = storage.persist((0..count).map(|_| batches.batch(Vec::new())).collect())?;
@@ -74,16 +75,19 @@ fn caller(log: &SharedLog, group: u64, count: usize) -> Caller {
 
 /// Starts three callers: one is writing and two are waiting.
 fn three() -> (SharedLog, Sender<Outcome>, Receiver<usize>, [Caller; 3]) {
-    let ((calls, called), (order, orders)) = (channel(), channel());
+    let (calls, called) = channel();
+    let (order, orders) = channel();
     let log = SharedLog::new(Blocked { calls, orders });
     let first = caller(&log, 1, 1);
     assert_eq!(called.recv().unwrap(), 1);
+
     let others = [caller(&log, 2, 2), caller(&log, 3, 3)];
     let deadline = Instant::now() + Duration::from_secs(60);
     while log.state.queue().waiting.len() < 2 {
         assert!(Instant::now() < deadline, "the others never came");
         sleep(Duration::from_millis(1));
     }
+
     let [second, third] = others;
     (log, order, called, [first, second, third])
 }
@@ -94,10 +98,12 @@ fn callers_arriving_during_a_write_share_the_next() {
     order.send(Outcome::Write).unwrap();
     assert_eq!(called.recv().unwrap(), 5, "both of them are written with one call");
     order.send(Outcome::Write).unwrap();
+
     for (group, caller) in (1..).zip(callers) {
         let own: Vec<_> = (1..=group).map(|batch| (GroupId::new(group), batch)).collect();
         assert_eq!(caller.join().unwrap().unwrap(), own);
     }
+
     assert!(called.try_recv().is_err(), "there was no third call");
     assert!(log.state.queue().written.is_empty(), "every caller took its proofs");
 }
@@ -107,10 +113,12 @@ fn failed_write_poisons_all_callers() {
     let (log, order, called, [first, second, third]) = three();
     order.send(Outcome::Write).unwrap();
     assert_eq!(called.recv().unwrap(), 5);
+
     order.send(Outcome::Fail).unwrap();
     // Another call to the storage would now panic.
     drop(order);
     assert!(first.join().unwrap().is_ok(), "the earlier write still succeeds");
+
     for caller in [second, third, caller(&log, 1, 1)] {
         assert!(matches!(caller.join().unwrap(), Err(StorageError::Poisoned)));
     }
@@ -124,9 +132,11 @@ fn panicking_writer_fails_waiting_callers() {
     // Another call to the storage would now panic.
     drop(order);
     assert!(first.join().is_err());
+
     for caller in [second, third] {
         assert!(matches!(caller.join().unwrap(), Err(StorageError::Poisoned)));
     }
+
     let range =
         LoadRange { group: GroupId::new(2), from: Slot::FIRST, through: Slot::FIRST, bytes_max: 1 };
     let loaded = log.group(GroupId::new(2)).load(range);

@@ -101,6 +101,7 @@ impl SimWal {
             compress_snapshots: false,
             ..WalOptions::default()
         };
+
         let mut wal = Wal::open_or_format_on(self.fs.clone(), DIR, &self.format, options)?;
         let recovered = wal.recover(nonce)?;
         self.wal = Some(wal);
@@ -129,6 +130,7 @@ impl SimWal {
         let Some((newest, limit)) = &self.unvouched else {
             return Vec::new();
         };
+
         let mut targets = Vec::new();
         for path in self.segments() {
             let mut bytes = self.fs.contents(&path).unwrap_or_default();
@@ -142,6 +144,7 @@ impl SimWal {
             bytes.truncate(used);
             targets.push(Target { path, bytes });
         }
+
         targets.retain(|target| target.sectors() > 0);
         targets
     }
@@ -171,19 +174,24 @@ impl SimWal {
         {
             return Some((meta, rng.below(bytes.len() as u64) as usize));
         }
+
         let targets = if snapshots { self.victims(rng) } else { self.targets() };
         if targets.is_empty() {
             return None;
         }
-        let (mut target, mut first) = (rng.pick(&targets), 0);
+
+        let mut target = rng.pick(&targets);
+        let mut first = 0;
         if let Some(newest) = targets.last()
             && !snapshots
             && self.format.replica == ReplicaId::new(1)
         {
             // The newest records are the least redundant, and the simulator restarts this replica
             // soon.
-            (target, first) = (newest, newest.bytes.len().saturating_sub(NEWEST_BYTES));
+            target = newest;
+            first = newest.bytes.len().saturating_sub(NEWEST_BYTES);
         }
+
         let byte = rng.between(first as u64, target.bytes.len() as u64 - 1) as usize;
         Some((target.path.clone(), byte))
     }
@@ -195,6 +203,7 @@ impl SimWal {
         if targets.is_empty() {
             return false;
         }
+
         let target = rng.pick(&targets);
         let sector = rng.below(target.sectors() as u64) as usize;
         if misdirected {
@@ -202,6 +211,7 @@ impl SimWal {
             let over = rng.below(victim.sectors() as u64) as usize * SECTOR_LEN;
             self.fs.overwrite(&victim.path, over, target.sector(sector));
         }
+
         // Restore the sector's contents from before this incarnation, or zeros for a newer file.
         let at = sector * SECTOR_LEN;
         let old = self.before.as_ref().and_then(|fs| fs.contents(&target.path));
@@ -216,6 +226,7 @@ impl SimWal {
         let Some(before) = self.before.take() else {
             return false;
         };
+
         self.fs = before;
         self.wal = None;
         self.starts_cut.clear();
@@ -234,6 +245,7 @@ impl Storage for SimWal {
                 Err(other) => return Err(other),
             }
         }
+
         let before = self.fs.fork();
         let recovered = self.start(nonce)?;
         self.before = Some(before);
@@ -295,6 +307,7 @@ impl CrashStorage for SimWal {
     fn crash(&mut self, unproved: Vec<WriteBatch>, rng: &mut Rng) {
         // Some calls may complete before the power fails.
         self.fs.cut_power_after(rng.below(CHANGES_OF_A_CALL));
+
         let mut left = unproved.into_iter().peekable();
         while left.peek().is_some() && self.wal.is_some() {
             let call = rng.between(1, left.len() as u64) as usize;
@@ -304,6 +317,7 @@ impl CrashStorage for SimWal {
                 break;
             }
         }
+
         // After a process crash, the next incarnation reads its last writes from the page cache. A
         // lying disk always loses power, so that the lie has an effect.
         if rng.chance(250) && !self.fs.is_lying() {
@@ -311,10 +325,12 @@ impl CrashStorage for SimWal {
         } else {
             self.fs.crash(rng.bits());
         }
+
         // Dropped after the crash, so that the log's destructor cannot write.
         self.wal = None;
         while rng.chance(200) {
-            let (changes, seed) = (rng.below(CHANGES_OF_A_START), rng.bits());
+            let changes = rng.below(CHANGES_OF_A_START);
+            let seed = rng.bits();
             self.starts_cut.push(Cut { changes, seed });
         }
     }
@@ -326,10 +342,12 @@ impl CrashStorage for SimWal {
     fn would_rot(&self, mut rng: Rng) -> Option<Slot> {
         // Mirrors the first draw in `inject`.
         rng.below(NEXT_CALLS);
+
         let (path, byte) = self.draw_byte(false, &mut rng)?;
         let bytes = self.fs.contents(&path)?;
         let salt = SegmentHead::decode(&bytes).ok()?.salt();
-        let (mut end, mut struck) = (SEGMENT_HEADER_LEN as usize, None);
+        let mut end = SEGMENT_HEADER_LEN as usize;
+        let mut struck = None;
         while end <= byte {
             let record = take_record(&bytes[end..], salt)?;
             end += record.len();

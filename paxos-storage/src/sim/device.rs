@@ -122,6 +122,7 @@ impl Disk {
         if let Some(trace) = &mut self.trace {
             trace.push((op, path.to_owned()));
         }
+
         if op != SimOp::Read {
             match &mut self.power {
                 Some(0) => return Err(broken()),
@@ -132,6 +133,7 @@ impl Disk {
         } else if self.power == Some(0) {
             return Err(broken());
         }
+
         let mut met = None;
         self.faults.retain_mut(|fault| {
             if fault.op != op {
@@ -144,6 +146,7 @@ impl Disk {
             met = Some(fault.effect);
             false
         });
+
         match met {
             Some(Effect::Fail(io::ErrorKind::Other)) => Err(broken()),
             Some(Effect::Fail(kind)) => Err(kind.into()),
@@ -189,7 +192,8 @@ impl Disk {
     /// Writes to the cache and marks the sectors dirty.
     pub(super) fn write(&mut self, inode: usize, bytes: &[u8], start: usize) {
         let end = start + bytes.len();
-        let (first, order) = (start / SECTOR_LEN, self.order);
+        let first = start / SECTOR_LEN;
+        let order = self.order;
         let file = &mut self.inodes[inode];
         let size = file.cache.len();
         let first = first.min(size / SECTOR_LEN);
@@ -197,11 +201,14 @@ impl Disk {
         if size < end {
             cache.resize(end, 0);
         }
+
         cache[start..end].copy_from_slice(bytes);
         file.last_write = (start, end);
+
         let sectors = first..end.div_ceil(SECTOR_LEN);
         self.order += sectors.len() as u64;
         file.dirty.extend(sectors.zip(order + 1..));
+
         if size < end {
             let order = self.next_order();
             self.inodes[inode].resized = Some(order);
@@ -215,6 +222,7 @@ impl Disk {
             let sectors = self.inodes[*inode].durable.len() / SECTOR_LEN;
             (0..sectors).map(|sector| SectorId { inode: *inode, sector })
         });
+
         let is_meant = |p: &SectorId| p.inode == meant.inode && p.sector == meant.sector;
         let candidates: Vec<_> = candidates.filter(|sector_id| !is_meant(sector_id)).collect();
         (!candidates.is_empty()).then(|| candidates[random.below(candidates.len() as u64) as usize])
@@ -228,6 +236,7 @@ impl Disk {
         if start >= end {
             return;
         }
+
         if let Some(other) = file.misdirected.remove(&at.sector) {
             let mut sector = file.cache[start..end].to_vec();
             sector.resize(SECTOR_LEN, 0);
@@ -238,6 +247,7 @@ impl Disk {
             }
             return;
         }
+
         let durable = Arc::make_mut(&mut file.durable);
         if durable.len() < end {
             durable.resize(end, 0);
@@ -249,6 +259,7 @@ impl Disk {
     pub(super) fn sync(&mut self, inode: usize) {
         let file = &mut self.inodes[inode];
         file.resized = None;
+
         let len = file.cache.len();
         if file.durable.len() != len {
             Arc::make_mut(&mut file.durable).resize(len, 0);
@@ -266,6 +277,7 @@ impl Disk {
             let len = file.cache.len();
             Arc::make_mut(&mut file.durable).resize(len, 0);
         }
+
         for sector in std::mem::take(&mut file.dirty).into_keys() {
             if keep() {
                 self.write_back(SectorId { inode, sector });
@@ -287,10 +299,12 @@ impl Disk {
         self.faults.clear();
         self.lying = false;
         self.hang = Duration::ZERO;
+
         let mut unsynced: Vec<(u64, Unsynced)> = Vec::new();
         for (order, naming) in std::mem::take(&mut self.pending) {
             unsynced.push((order, Unsynced::Name(naming)));
         }
+
         for (inode, file) in self.inodes.iter_mut().enumerate() {
             if let Some(order) = file.resized.take() {
                 unsynced.push((order, Unsynced::Size(inode)));
@@ -299,11 +313,13 @@ impl Disk {
                 unsynced.push((order, Unsynced::Sector(SectorId { inode, sector })));
             }
         }
+
         unsynced.sort_unstable_by_key(|(order, _)| *order);
         for (at, (_, change)) in unsynced.into_iter().enumerate() {
             if !keep(at) {
                 continue;
             }
+
             match change {
                 Unsynced::Name(naming) => {
                     naming.apply(&mut self.durable_names, &mut self.durable_dirs);
@@ -315,6 +331,7 @@ impl Disk {
                 Unsynced::Sector(sector_id) => self.write_back(sector_id),
             }
         }
+
         // Losing a directory loses its contents.
         let lost: Vec<_> = self.dirs.difference(&self.durable_dirs).cloned().collect();
         let stays = |path: &OsString| !lost.iter().any(|dir| Path::new(path).starts_with(dir));
@@ -322,6 +339,7 @@ impl Disk {
         self.durable_dirs.retain(stays);
         self.dirs.clone_from(&self.durable_dirs);
         self.names.clone_from(&self.durable_names);
+
         let named: BTreeSet<_> = self.names.values().copied().collect();
         for (inode, file) in self.inodes.iter_mut().enumerate() {
             if named.contains(&inode) {

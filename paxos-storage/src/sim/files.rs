@@ -41,6 +41,7 @@ impl FileSystem for SimFs {
                 disk.durable_dirs.insert(dir.into());
             }
         }
+
         if !disk.dirs.contains(path.as_os_str()) {
             disk.name(NameChange::MakeDir(path.to_owned()));
         }
@@ -84,6 +85,7 @@ impl FileSystem for SimFs {
         if disk.names.contains_key(path.as_os_str()) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
+
         disk.inodes.push(Inode::default());
         let inode = disk.inodes.len() - 1;
         disk.name(NameChange::Link(path.to_owned(), inode));
@@ -115,10 +117,13 @@ impl FileSystem for SimFs {
         let disk = &mut *self.disk();
         disk.call(SimOp::SyncDir, path)?;
         disk.wait();
+
         if disk.lying {
             return Ok(());
         }
-        let (names, dirs) = (&mut disk.durable_names, &mut disk.durable_dirs);
+
+        let names = &mut disk.durable_names;
+        let dirs = &mut disk.durable_dirs;
         disk.pending.retain(|(_, naming)| {
             let here = naming.dir() == Some(path);
             if here {
@@ -134,6 +139,7 @@ impl FileSystem for SimFs {
         if !disk.locks.insert(path.into()) {
             return Ok(None);
         }
+
         Ok(Some(SimLock {
             disk: Arc::clone(&self.disk),
             path: path.to_owned(),
@@ -188,11 +194,13 @@ impl LogFile for SimFile {
         if disk.inodes[self.inode].unreadable.range(sectors).next().is_some() {
             return Err(io::Error::other("a medium error"));
         }
+
         let other = misdirected.and_then(|seed| disk.elsewhere(seed, self.at(offset as usize)));
         let Some(other) = other else {
             buffer[..len].copy_from_slice(&rest[..len]);
             return Ok(len);
         };
+
         let there = &disk.inodes[other.inode].durable;
         let found = there.get(other.sector * SECTOR_LEN..).unwrap_or_default();
         let found = &found[..len.min(found.len())];
@@ -205,15 +213,18 @@ impl LogFile for SimFile {
         let disk = &mut *self.alive()?;
         let misdirected = disk.call(SimOp::Write, &self.path)?;
         let len = disk.transfer(bytes.len())?;
-        let (start, end) = (offset as usize, offset as usize + len);
+        let start = offset as usize;
+        let end = offset as usize + len;
         let size = disk.inodes[self.inode].cache.len();
         let more = end.saturating_sub(size) as u64;
         if disk.capacity.is_some_and(|most| more > 0 && disk.used() + more > most) {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         disk.write(self.inode, &bytes[..len], start);
         let written = start.div_ceil(SECTOR_LEN)..end / SECTOR_LEN;
         disk.inodes[self.inode].unreadable.retain(|sector| !written.contains(sector));
+
         // The write's first sector is misdirected on write-back.
         let target = misdirected.and_then(|seed| disk.elsewhere(seed, self.at(start)));
         if let Some(target) = target {
@@ -226,6 +237,7 @@ impl LogFile for SimFile {
         let disk = &mut *self.alive()?;
         let called = disk.call(SimOp::Sync, &self.path);
         disk.wait();
+
         if called.is_err() {
             // Without power, the cache stays untouched until the crash.
             if disk.power != Some(0) {
@@ -234,6 +246,7 @@ impl LogFile for SimFile {
             }
             return called.map(|_| ());
         }
+
         if !disk.lying {
             disk.sync(self.inode);
         }

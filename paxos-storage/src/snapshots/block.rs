@@ -117,11 +117,13 @@ impl Blocks {
         let Ok(position) = u32::try_from(index) else {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "an image of 2^32 blocks"));
         };
+
         let len = u32::try_from(len).expect("a block is far below 4 GiB");
         block[4..8].copy_from_slice(&len.to_le_bytes());
         block[8..12].copy_from_slice(&position.to_le_bytes());
         block[12..14].copy_from_slice(&VERSION.to_le_bytes());
         block[14..16].copy_from_slice(&form.to_le_bytes());
+
         let crc = crc32c::crc32c_append(self.salt, &block[4..]);
         block[..4].copy_from_slice(&crc.to_le_bytes());
         write_all(file, block, index * self.block_bytes as u64)
@@ -139,24 +141,30 @@ impl Blocks {
         let Some(mut head) = bytes.first_chunk::<BLOCK_HEADER_LEN>().map(|head| &head[..]) else {
             return Ok(Found::Damaged(format!("the file ends after {} bytes of it", bytes.len())));
         };
-        let (stored, claimed) = (head.get_u32_le(), head.get_u32_le() as usize);
+
+        let stored = head.get_u32_le();
+        let claimed = head.get_u32_le() as usize;
         let position = u64::from(head.get_u32_le());
-        let (_version, form) = (head.get_u16_le(), head.get_u16_le());
+        let _version = head.get_u16_le();
+        let form = head.get_u16_le();
         let there = bytes.len() - BLOCK_HEADER_LEN;
         if claimed != there || (form == PLAIN && claimed != due) {
             return Ok(Found::Damaged(format!(
                 "it claims {claimed} bytes, {there} are present, and {due} are expected"
             )));
         }
+
         let computed = crc32c::crc32c_append(self.salt, &bytes[4..]);
         if stored != computed {
             return Ok(Found::Damaged(format!(
                 "its checksum is {stored:08x}, computed {computed:08x}"
             )));
         }
+
         if position != index {
             return Ok(Found::Damaged(format!("it is block {position}")));
         }
+
         let bytes = bytes.slice(BLOCK_HEADER_LEN..);
         match form {
             PLAIN => Ok(Found::Whole(bytes)),

@@ -34,12 +34,14 @@ pub(crate) fn images<F: FileSystem>(
         let Some(Name::Manifest { state: State::Finished, at }) = Name::parse(&name) else {
             continue;
         };
+
         let path = dir.join(&name);
         let file = fs.open(&path).map_err(failed("cannot open", &path))?;
         let mut bytes =
             read_up_to(&file, 0, MANIFEST_BYTES_MAX + 1).map_err(failed("cannot read", &path))?;
         checked.files += 1;
         checked.bytes += bytes.len() as u64;
+
         if let Err(ManifestError::Damaged(_)) = Manifest::decode(&bytes) {
             let what = format!("the manifest of the snapshot of {}", at.slot);
             let mut damage = Damage::new(&path, 0, what, Loss::Snapshot);
@@ -49,6 +51,7 @@ pub(crate) fn images<F: FileSystem>(
             }
             checked.damage.push(damage);
         }
+
         if let Ok(manifest) = Manifest::decode(&bytes) {
             let blocks =
                 Blocks::new(owner, manifest.meta.group, manifest.number, manifest.block_bytes);
@@ -67,12 +70,14 @@ impl Checked {
         blocks: Blocks,
     ) -> Result<(), StorageError> {
         let path = dir.join(Name::Image(manifest.number).to_string());
-        let (slot, image_bytes) = (manifest.meta.slot, manifest.meta.bytes);
+        let slot = manifest.meta.slot;
+        let image_bytes = manifest.meta.bytes;
         if !fs.exists(&path).map_err(failed("cannot access", &path))? {
             let what = format!("the file is missing: the snapshot of {slot}");
             self.damage.push(Damage::new(&path, 0, what, Loss::Snapshot));
             return Ok(());
         }
+
         let file = fs.open(&path).map_err(failed("cannot open", &path))?;
         self.files += 1;
         for index in 0..blocks.count(image_bytes) {
@@ -84,9 +89,11 @@ impl Checked {
                 }
                 Found::Damaged(why) => why,
             };
+
             let looked = blocks.look(&file, index, image_bytes);
             let (offset, bytes) = looked.map_err(failed("cannot read", &path))?;
             self.bytes += bytes.len() as u64;
+
             let what = format!("block {index} of the snapshot of {slot}: {why}");
             let mut damage = Damage::new(&path, offset, what, Loss::Snapshot);
             if let Some((mut checksum, covered)) = bytes.split_at_checked(4)

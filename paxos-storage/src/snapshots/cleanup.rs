@@ -29,12 +29,14 @@ impl<F: FileSystem> StoreState<F> {
         if !self.fs.exists(&self.dir).map_err(failed("cannot access", &self.dir))? {
             return Ok(());
         }
+
         for name in self.fs.list(&self.dir).map_err(failed("cannot list", &self.dir))? {
             let is_retired_note = note::group_of(&name).is_some_and(|id| retired.contains(id));
             if is_retired_note || Name::parse(&name).is_some() {
                 self.suspects.insert(name, None);
             }
         }
+
         for name in self.groups.values().flat_map(super::GroupSnapshots::files) {
             self.suspects.remove(&name.to_string());
         }
@@ -61,7 +63,8 @@ pub(super) fn remove_files<'a>(
     dir: &Path,
     files: impl Iterator<Item = &'a String>,
 ) -> Result<(), StorageError> {
-    let (mut manifests, mut others) = (Vec::new(), Vec::new());
+    let mut manifests = Vec::new();
+    let mut others = Vec::new();
     for file in files {
         let path = dir.join(file);
         if fs.exists(&path).map_err(failed("cannot access", &path))? {
@@ -69,6 +72,7 @@ pub(super) fn remove_files<'a>(
             if is_manifest { &mut manifests } else { &mut others }.push(path);
         }
     }
+
     let remove = |path: &Path| fs.remove(path).map_err(failed("cannot remove", path));
     manifests.iter().try_for_each(|path| remove(path))?;
     if !manifests.is_empty() {

@@ -80,12 +80,15 @@ pub(crate) fn read<F: FileSystem>(
     if !fs.exists(dir).map_err(failed("cannot access", dir))? {
         return Ok(trimmed.keys().map(|group| (*group, Inventory::default())).collect());
     }
+
     // A crashed process may have left directory entries that are not durable yet.
     fs.sync_dir(dir).map_err(failed("cannot sync", dir))?;
+
     let names = fs.list(dir).map_err(failed("cannot list", dir))?;
     let names: Vec<_> = names.iter().filter_map(|name| Name::parse(name)).collect();
     let owner = meta.owner();
-    let (mut manifests, mut images) = (BTreeMap::<GroupId, Vec<Name>>::new(), BTreeSet::new());
+    let mut manifests = BTreeMap::<GroupId, Vec<Name>>::new();
+    let mut images = BTreeSet::new();
     for name in &names {
         match name {
             Name::Image(number) => drop(images.insert(*number)),
@@ -98,6 +101,7 @@ pub(crate) fn read<F: FileSystem>(
             }
         }
     }
+
     let next = names.iter().map(|name| name.number().saturating_add(1)).max().unwrap_or_default();
     let of_group = |(group, trimmed): (&GroupId, &Slot)| {
         let reading =
@@ -155,6 +159,7 @@ impl<F: FileSystem> Reading<'_, F> {
         inventory.finished.reverse();
         inventory.finished.dedup_by_key(|manifest| manifest.meta.slot);
         inventory.finished.reverse();
+
         let newest = inventory.newest().map(|meta| meta.slot);
         inventory.receiving =
             inventory.receiving.take().filter(|manifest| newest < Some(manifest.meta.slot));
@@ -186,6 +191,7 @@ impl<F: FileSystem> Reading<'_, F> {
                 },
             }
         }
+
         inventory.finished.sort_unstable_by_key(Manifest::at);
         Ok(inventory)
     }
@@ -211,6 +217,7 @@ impl<F: FileSystem> Reading<'_, F> {
                 });
             }
         };
+
         if (manifest.owner, manifest.meta.group) != (self.owner, self.group) {
             return Err(foreign(&path, manifest.owner, manifest.meta.group));
         }
@@ -237,6 +244,7 @@ impl<F: FileSystem> Reading<'_, F> {
         if !self.fs.exists(path).map_err(failed("cannot access", path))? {
             return Ok(Some(Why::Damaged("it is missing".to_owned())));
         }
+
         let file = self.fs.open(path).map_err(failed("cannot open", path))?;
         let blocks = Blocks::new(manifest.owner, self.group, manifest.number, manifest.block_bytes);
         for index in 0..blocks.count(manifest.meta.bytes) {
@@ -265,6 +273,7 @@ impl<F: FileSystem> Reading<'_, F> {
         let needed = self.damage.iter().position(is_open);
         let needed = needed.or_else(|| self.damage.iter().position(is_needed));
         let Some(needed) = needed.filter(|_| trimmed > reached) else { return Ok(()) };
+
         let Damage { at, path, why } = self.damage.swap_remove(needed);
         Err(match why {
             Why::Unreadable(error) => failed("cannot read", &path)(error),

@@ -57,6 +57,7 @@ impl Manifest {
         out.extend_from_slice(&self.number.to_le_bytes());
         out.extend_from_slice(&u64::try_from(facts.len()).ok()?.to_le_bytes());
         out.extend_from_slice(&facts);
+
         let crc = crc32c::crc32c(&out);
         out.extend_from_slice(&crc.to_le_bytes());
         let readable = out.len() <= MANIFEST_BYTES_MAX && decode_snapshot_meta(&facts).is_ok();
@@ -70,20 +71,25 @@ impl Manifest {
         let Some((body, mut crc)) = body.map(|len| bytes.split_at(len)) else {
             return Err(damaged("it is truncated"));
         };
-        let (stored, computed) = (crc.get_u32_le(), crc32c::crc32c(body));
+
+        let stored = crc.get_u32_le();
+        let computed = crc32c::crc32c(body);
         if stored != computed {
             return Err(ManifestError::Damaged(format!(
                 "its checksum is {stored:08x}, computed {computed:08x}"
             )));
         }
+
         let (magic, mut rest) = body.split_at(MAGIC.len());
         if magic != MAGIC {
             return Err(damaged("it has the wrong magic number"));
         }
+
         let version = rest.get_u16_le();
         if version != VERSION {
             return Err(ManifestError::Version(version));
         }
+
         let replica = ReplicaId::new(rest.get_u16_le());
         let block_bytes = rest.get_u32_le();
         let cluster = ClusterId::new(rest.get_u128_le());
@@ -92,6 +98,7 @@ impl Manifest {
         if len != rest.len() as u64 || !block_bytes_fit(block_bytes) {
             return Err(damaged("its lengths are wrong"));
         }
+
         let meta = decode_snapshot_meta(rest)
             .map_err(|error| ManifestError::Damaged(format!("its metadata: {error}")))?;
         Ok(Self { owner: Owner { cluster, replica }, number, block_bytes, meta })
@@ -156,10 +163,13 @@ impl Name {
         if suffix == "image" {
             return Some(Self::Image(number(stem)?));
         }
+
         let states = [State::Making, State::Receiving, State::Finished, State::Damaged];
         let state = states.into_iter().find(|state| state.suffix() == suffix)?;
         let mut parts = stem.split('-').map(number);
-        let (group, slot, image) = (parts.next()??, parts.next()??, parts.next()??);
+        let group = parts.next()??;
+        let slot = parts.next()??;
+        let image = parts.next()??;
         let at = At { group: GroupId::new(group), slot: Slot::new(slot), number: image };
         parts.next().is_none().then_some(Self::Manifest { state, at })
     }

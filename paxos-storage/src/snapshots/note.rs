@@ -50,6 +50,7 @@ pub(super) fn save(
         }
         Ok(()) | Err(_) => {}
     }
+
     let mut file = fs.create(&temporary).map_err(failed("cannot create", &temporary))?;
     write_all(&mut file, note, 0).map_err(failed("cannot write", &temporary))?;
     sync(&mut file).map_err(failed("cannot sync", &temporary))?;

@@ -26,7 +26,7 @@ pub(super) struct Reader<File> {
 }
 
 impl<File: LogFile> Reader<File> {
-    pub(super) fn new((file, path): (File, PathBuf), blocks: Blocks, meta: &SnapshotMeta) -> Self {
+    pub(super) fn new(file: File, path: PathBuf, blocks: Blocks, meta: &SnapshotMeta) -> Self {
         Self { file, path, blocks, slot: meta.slot, image_bytes: meta.bytes, last: None }
     }
 
@@ -36,6 +36,7 @@ impl<File: LogFile> Reader<File> {
         {
             return Ok(bytes.clone());
         }
+
         let found = self.blocks.take(&self.file, index, self.image_bytes);
         match found.map_err(failed("cannot read", &self.path))? {
             Found::Whole(bytes) => {
@@ -62,11 +63,13 @@ impl<File: LogFile> SnapshotReader for Reader<File> {
         if len == 0 {
             return Ok(Bytes::new());
         }
+
         let (mut index, mut start) = self.blocks.locate(offset);
         let first = self.block(index)?;
         if start + len <= first.len() {
             return Ok(first.slice(start..start + len));
         }
+
         let mut out = BytesMut::with_capacity(len);
         let mut block = first;
         loop {
@@ -75,7 +78,8 @@ impl<File: LogFile> SnapshotReader for Reader<File> {
             if out.len() == len {
                 return Ok(out.freeze());
             }
-            (index, start) = (index + 1, 0);
+            index += 1;
+            start = 0;
             block = self.block(index)?;
         }
     }

@@ -27,9 +27,14 @@ impl Removal {
         {
             return queued.extend(files);
         }
-        let (queue, (running, ended)) = (Arc::new(Mutex::new(Some(files))), channel());
-        (self.queue, self.ended) = (Arc::downgrade(&queue), Some(ended));
-        let (own_fs, dir) = (fs.clone(), dir.to_owned());
+
+        let queue = Arc::new(Mutex::new(Some(files)));
+        let (running, ended) = channel();
+        self.queue = Arc::downgrade(&queue);
+        self.ended = Some(ended);
+
+        let own_fs = fs.clone();
+        let dir = dir.to_owned();
         fs.background(Box::new(move || {
             while let Some(files) = take(&queue) {
                 if let Err(error) = remove_files(&own_fs, &dir, files.iter()) {

@@ -106,6 +106,7 @@ impl<F: FileSystem> Writer<F> {
                 ),
             });
         }
+
         while !bytes.is_empty() {
             let (now, later) = bytes.split_at(self.room().min(bytes.len()));
             self.take(now);
@@ -128,6 +129,7 @@ impl<F: FileSystem> Writer<F> {
             let put = self.blocks.put(&mut self.file, self.index, &mut self.block);
             put.map_err(failed("cannot write", &self.path))?;
         }
+
         self.index += 1;
         self.block.truncate(BLOCK_HEADER_LEN);
         self.unsynced += 1;
@@ -160,6 +162,7 @@ impl<F: FileSystem> Writer<F> {
                 ),
             });
         }
+
         if (bytes, digest) != (meta.bytes, meta.digest) {
             return Err(StorageError::Corrupt {
                 what: format!(
@@ -169,9 +172,11 @@ impl<F: FileSystem> Writer<F> {
                 ),
             });
         }
+
         if self.block.len() > BLOCK_HEADER_LEN {
             self.put_block()?;
         }
+
         self.sync()?;
         let mut kept = lock(&self.kept);
         if !kept.is_current(self.turn) {

@@ -23,17 +23,21 @@ impl<F: FileSystem> Wal<F> {
         let mut meta = self.meta.clone();
         let log = self.running()?;
         check_new(formats, meta.owner(), &meta.retired, |group| log.group(group).is_some())?;
+
         if formats.is_empty() {
             return Ok(Vec::new());
         }
+
         // The space that is left is for the writes in flight and for the next start.
         if log.room() == DiskSpace::Full {
             return Err(self.disk_full());
         }
+
         let incarnation = meta.last.expect("a running log has an incarnation");
         let since = incarnation.boot();
         meta.groups.extend(formats.iter().map(|format| MetaGroup::new(format.clone(), since)));
         self.replace_meta(meta)?;
+
         if let Phase::Running { log, snapshots, .. } = &mut self.phase {
             let groups = || formats.iter().map(|format| format.group);
             groups().for_each(|group| log.add_group(group));
@@ -49,6 +53,7 @@ impl<F: FileSystem> Wal<F> {
         if new.is_empty() {
             return Ok(());
         }
+
         let mut existing = Vec::new();
         for id in new {
             meta.retired.insert(*id);
@@ -60,11 +65,14 @@ impl<F: FileSystem> Wal<F> {
             }
             existing.push(*id);
         }
+
         check_one_left(&existing, meta.groups.len())?;
         meta.groups.retain(|group| !meta.retired.contains(group.format.group));
         self.replace_meta(meta)?;
+
         let Phase::Running { log, snapshots, .. } = &mut self.phase else { return Ok(()) };
         snapshots.remove_groups(&existing);
+
         let removed = log.remove_groups(&existing).map(|()| log.newest());
         let removed = removed.and_then(|newest| self.require_segment(newest));
         self.poison(removed)
@@ -85,6 +93,7 @@ impl<F: FileSystem> Wal<F> {
                 ),
             });
         }
+
         let replaced = match meta.write(&self.fs, &self.dir) {
             Ok(()) => {
                 self.meta = meta;

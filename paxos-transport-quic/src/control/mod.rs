@@ -462,12 +462,14 @@ impl Admission {
 
     /// Logs a failed connection. Refused credentials are warnings, at a limited rate.
     fn log_failure(&self, remote: SocketAddr, close: &Close) {
-        let (remote, reason) = (bind::unmapped(remote), &close.text);
+        let remote = bind::unmapped(remote);
+        let reason = &close.text;
         let mut warned = lock(&self.warned);
         let is_due = warned.is_none_or(|at| at.elapsed() >= self.limits.refused_interval);
         if close.code != Some(Code::Key) || !is_due {
             return tracing::debug!(%remote, reason, "a control connection failed");
         }
+
         *warned = Some(Instant::now());
         drop(warned);
         if close.by_peer {
@@ -495,6 +497,7 @@ async fn accept_without_transport(admission: Arc<Admission>, endpoint: Endpoint)
         let Some((incoming, handshake)) = handshakes.admit(incoming, reject_handshake) else {
             continue;
         };
+
         let admission = Arc::clone(&admission);
         tokio::spawn(async move {
             match timeout(admission.limits.handshake_timeout, incoming).await {

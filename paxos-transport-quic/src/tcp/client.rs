@@ -95,6 +95,7 @@ pub(crate) async fn dial(
         socket.read_exact(&mut welcome).await?;
         Ok((socket, certificates, welcome))
     };
+
     let late = |_| Target::Tcp(remote).timed_out();
     let dialled = timeout(limits.handshake_timeout, dialling).await.map_err(late)?;
     let (socket, certificates, welcome) = dialled.map_err(|error: io::Error| refused(&error))?;
@@ -181,6 +182,7 @@ impl Authenticated {
         let guard = admit(CloseHandle(Arc::downgrade(&line)))?;
         self.socket.write_all(&WELCOME).await.map_err(lost)?;
         self.socket.flush().await.map_err(lost)?;
+
         let stream = Stream { line, key: self.credentials.pin, remote: self.remote.to_string() };
         stream.begin(self.socket, Some(guard))?;
         Ok(stream)
@@ -260,6 +262,7 @@ impl LinkState {
             self.out.advance(count);
             self.unflushed = true;
         }
+
         if self.unflushed {
             ready!(Pin::new(self.socket()?).poll_flush(cx))?;
             self.unflushed = false;
@@ -269,6 +272,7 @@ impl LinkState {
 
     fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         self.holder = Some(cx.waker().clone());
+
         // Keep flushing while the owner only reads. A write error surfaces below, after the
         // received data.
         let _ = self.poll_out(cx);
@@ -278,12 +282,14 @@ impl LinkState {
                 self.body.copy_to_slice(&mut into[..count]);
                 return Poll::Ready(Ok(count));
             }
+
             if let Some(text) = &self.ended {
                 return Poll::Ready(Err(aborted(text)));
             }
             if self.unpack()? {
                 continue;
             }
+
             self.received.reserve(BODY_MAX);
             let mut received = core::mem::take(&mut self.received);
             let read = pin!(self.socket()?.read_buf(&mut received)).poll(cx);
@@ -300,6 +306,7 @@ impl LinkState {
         self.holder = Some(cx.waker().clone());
         ready!(self.poll_out(cx))?;
         self.socket()?;
+
         let count = bytes.len().min(BODY_MAX);
         self.out = record::data(&bytes[..count]).into();
         match self.poll_out(cx) {
@@ -326,7 +333,9 @@ impl LinkState {
         self.ended.get_or_insert_with(|| reason.to_owned());
         self.observer = None;
         let Some(mut socket) = self.socket.take() else { return };
-        let (out, last) = (core::mem::take(&mut self.out), record::close(code, reason));
+
+        let out = core::mem::take(&mut self.out);
+        let last = record::close(code, reason);
         let guard = self.guard.take();
         self.runtime.spawn(async move {
             let said = async {
@@ -339,10 +348,12 @@ impl LinkState {
                 while socket.read(&mut rest).await? > 0 {}
                 io::Result::Ok(())
             };
+
             // Best effort: the other end may be gone.
             let _ = timeout(CLOSE_TIMEOUT, said).await;
             drop(guard);
         });
+
         if let Some(holder) = self.holder.take() {
             holder.wake();
         }
@@ -373,7 +384,8 @@ impl Stream {
         if let Some(reason) = &line.ended {
             return Err(Close::ours(Code::Key, reason));
         }
-        (line.socket, line.guard) = (Some(socket), guard);
+        line.socket = Some(socket);
+        line.guard = guard;
         Ok(())
     }
 }

@@ -71,6 +71,7 @@ pub(crate) fn listen(address: SocketAddr, limits: &Limits) -> io::Result<std::ne
     // Only on Unix: elsewhere this would let a second process bind the port.
     #[cfg(unix)]
     socket.set_reuse_address(true)?;
+
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
@@ -78,6 +79,7 @@ pub(crate) fn listen(address: SocketAddr, limits: &Limits) -> io::Result<std::ne
         // Accepted sockets inherit it.
         socket.set_recv_buffer_size(bytes)?;
     }
+
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
@@ -191,6 +193,7 @@ pub(crate) async fn dial(
         }
         Ok(Parts { sockets, remote, key, purpose, sought: replica, registration })
     };
+
     let parts = timeout(limits.handshake_timeout, dialling)
         .await
         .unwrap_or_else(|_| Err(target.timed_out()))?;
@@ -207,6 +210,7 @@ async fn open(
     let lost = |error: io::Error| Close::of_socket(&error);
     let stream = target.connect().await.map_err(lost)?;
     tune(&stream, limits);
+
     let (mut socket, key): (Socket, _) = match tls {
         None => (stream, None),
         Some(tls) => {
@@ -214,10 +218,12 @@ async fn open(
             (socket, Some(key_of(Some(&certificates))?))
         }
     };
+
     // Ignore write errors, as the read below reports the refusal.
     if socket.write_all(&opening.encode()).await.is_ok() {
         let _ = socket.flush().await;
     }
+
     if read_answer(&mut socket).await? != record::welcome(opening.lane) {
         return Err(Close::ours(Code::Version, ONE_SIDED_TLS));
     }
@@ -284,6 +290,7 @@ pub(crate) fn tune(socket: &Socket, limits: &Limits) {
         }
         None => Ok(()),
     });
+
     #[cfg(any(target_os = "android", target_os = "linux"))]
     let tuned = tuned.and_then(|()| socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX));
     if let Err(error) = tuned {
@@ -334,6 +341,7 @@ impl Pairing {
                         "a socket for the log lane belongs to no connection",
                     )
                 })?;
+
                 answer(&mut socket, lane).await.map_err(lost)?;
                 // If the first socket has given up, the dialer notices the close.
                 drop(first.send(socket));

@@ -48,12 +48,14 @@ fn records(mut rest: &[u8]) {
             assert!(usize::from(claimed) <= BODY_MAX, "an incomplete record fits the buffer");
             return;
         };
+
         let (whole, after) = rest.split_at(body.end);
         assert_eq!(
             record::parse(&whole[..body.end - 1]),
             Ok(None),
             "a truncated record is not parsed"
         );
+
         match kind {
             Kind::Data => assert_eq!(record::data(&whole[body]), whole, "a record has one form"),
             Kind::Alive => {}

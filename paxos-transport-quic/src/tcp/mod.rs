@@ -112,6 +112,7 @@ impl Out {
             written = writing => written,
             () = end.over() => return Err(end.closed().await),
         };
+
         records.clear();
         written.map_err(|error| Close::lost(error.to_string()))?;
         self.half = Some(half);
@@ -158,7 +159,8 @@ impl Connection {
     fn new(parts: Parts, limits: &Limits) -> Arc<Self> {
         let Parts { sockets, remote, key, purpose, sought, registration } = parts;
         let end = Arc::new(End(watch::Sender::default()));
-        let (mut outs, mut incoming) = (Vec::new(), VecDeque::new());
+        let mut outs = Vec::new();
+        let mut incoming = VecDeque::new();
         for socket in sockets {
             let (read, write) = tokio::io::split(socket);
             // Other sockets expect keep-alives only after the first one arrives, as an earlier
@@ -168,7 +170,9 @@ impl Connection {
             incoming.push_back(RecvStream::new(read, Arc::clone(&end), limit, sends_keepalives));
             outs.push(Arc::new(Mutex::new(Out { half: Some(write), records: Vec::new() })));
         }
-        let (registry, number) = (Arc::clone(&registration.registry), registration.number);
+
+        let registry = Arc::clone(&registration.registry);
+        let number = registration.number;
         let connection = Arc::new(Self {
             end: Arc::clone(&end),
             remote,
@@ -180,11 +184,14 @@ impl Connection {
             runtime: Handle::current(),
             registration: SyncMutex::new(Some(registration)),
         });
+
         for out in &connection.outs {
             // One task per socket, so that a blocked socket does not stop the others' keep-alives.
-            let (out, end) = (Arc::clone(out), Arc::clone(&end));
+            let out = Arc::clone(out);
+            let end = Arc::clone(&end);
             tokio::spawn(keep_alive(out, Arc::downgrade(&connection), end, limits.keep_alive));
         }
+
         registry.hold(number, &connection);
         connection
     }
@@ -205,7 +212,9 @@ impl Connection {
         if !self.end.begin(Close::lost("closed by this side"), false) {
             return;
         }
-        let (connection, last) = (Arc::clone(self), record::close(code, text));
+
+        let connection = Arc::clone(self);
+        let last = record::close(code, text);
         let farewell = async move {
             for out in &connection.outs {
                 let said = timeout(CLOSE_TIMEOUT, async {
@@ -221,6 +230,7 @@ impl Connection {
             }
             connection.end.begin(Close::lost("closed by this side"), true);
         };
+
         // If the runtime has shut down, the connection closes without a reason.
         self.runtime.spawn(farewell);
     }
@@ -282,6 +292,7 @@ async fn keep_alive(
             () = end.over() => break,
             () = tokio::time::sleep(interval) => {}
         }
+
         // If the lock is held, data is being written, which serves as a keep-alive.
         if let Ok(mut out) = out.try_lock()
             && end.reason().is_none()
@@ -291,6 +302,7 @@ async fn keep_alive(
             let _ = out.write(&end).await;
         }
     }
+
     if let Some(connection) = connection.upgrade() {
         connection.release().await;
     }

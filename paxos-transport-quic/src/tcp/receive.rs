@@ -57,7 +57,9 @@ impl RecvStream {
         sends_keepalives: bool,
     ) -> Self {
         let buffer = vec![0; BUFFER_BYTES].into();
-        let (unread, body, last) = (0..0, 0..0, None);
+        let unread = 0..0;
+        let body = 0..0;
+        let last = None;
         Self { half, end, silence_max, sends_keepalives, buffer, unread, body, last }
     }
 
@@ -79,6 +81,7 @@ impl RecvStream {
             let close = self.ended(close);
             return if is_fault(&close) { Err(close) } else { Ok(false) };
         }
+
         while !self.body.is_empty() {
             let body = core::mem::take(&mut self.body);
             assembler.feed(&self.buffer[body]).map_err(broken)?;
@@ -122,6 +125,7 @@ impl RecvStream {
         if let Some(last) = self.last.take() {
             return Err(last);
         }
+
         while self.body.is_empty() {
             if !self.advance()? {
                 self.fill().await?;
@@ -155,6 +159,7 @@ impl RecvStream {
     async fn fill(&mut self) -> Result<(), Close> {
         self.buffer.copy_within(self.unread.clone(), 0);
         self.unread = 0..self.unread.len();
+
         let silence_max = self.sends_keepalives.then_some(self.silence_max);
         let reading = async {
             let reading = self.half.read(&mut self.buffer[self.unread.end..]);
@@ -163,12 +168,14 @@ impl RecvStream {
                 Some(limit) => timeout(limit, reading).await,
             }
         };
+
         let read = tokio::select! {
             biased;
             read = reading => read.map_err(|_| Close::lost("idle timeout"))?,
             // The connection was closed elsewhere.
             close = self.end.closed() => return Err(close),
         };
+
         match read {
             Ok(0) => Err(Close::lost(GONE)),
             Ok(count) => {

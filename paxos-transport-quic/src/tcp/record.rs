@@ -63,10 +63,12 @@ fn push(out: &mut Vec<u8>, kind: Kind, fill: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_LEN]);
     fill(out);
+
     let (header, body) = out[start..].split_at_mut(HEADER_LEN);
     let len = u16::try_from(body.len()).expect("the largest body fits into 16 bits");
     header[..2].copy_from_slice(&len.to_le_bytes());
     header[2] = kind as u8;
+
     let sum = checksum(&header[..4], body);
     header[4..].copy_from_slice(&sum.to_le_bytes());
 }
@@ -126,6 +128,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Kind, Range<usize>)>, Record
     let Some((header, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else {
         return Ok(None);
     };
+
     let [l0, l1, kind, zero, s0, s1, s2, s3] = *header;
     let len = usize::from(u16::from_le_bytes([l0, l1]));
     let kind = match kind {
@@ -134,9 +137,11 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Kind, Range<usize>)>, Record
         2 => Kind::Close,
         _ => return Err(RecordError::Header),
     };
+
     if len > BODY_MAX || zero != 0 {
         return Err(RecordError::Header);
     }
+
     let Some(body) = rest.get(..len) else {
         return Ok(None);
     };
@@ -204,7 +209,8 @@ mod tests {
         let chunks = sizes.iter().zip(1_u8..).map(|(size, fill)| Bytes::from(vec![fill; *size]));
         let mut chunks: VecDeque<Bytes> = chunks.collect();
         let expected = chunks.iter().flatten().copied().collect::<Vec<u8>>();
-        let (mut got, mut writes) = (Vec::new(), 0);
+        let mut got = Vec::new();
+        let mut writes = 0;
         while !chunks.is_empty() {
             let mut out = Vec::new();
             pack(&mut out, &mut chunks);
@@ -212,6 +218,7 @@ mod tests {
             got.extend(unpack(&out));
             writes += 1;
         }
+
         assert!(got == expected);
         assert!(writes < 10, "{writes} writes");
     }
@@ -229,6 +236,7 @@ mod tests {
             damaged.extend(vec![7; BODY_MAX]);
             assert!(parse(&damaged).is_err(), "bit {bit}");
         }
+
         for len in 0..record.len() {
             assert_eq!(parse(&record[..len]), Ok(None));
         }
@@ -242,6 +250,7 @@ mod tests {
             assert_eq!(kind, Kind::Close);
             parse_close(&record[body])
         };
+
         let close = told("another cluster");
         assert_eq!((close.code, close.by_peer), (Some(Code::Cluster), true));
         assert_eq!(close.text, "another cluster");

@@ -90,6 +90,7 @@ fn removed_field_must_be_declared() {
         struct Optional { total: u32, removed: Option<u32> }
         struct Skipped { #[serde(skip)] total: u32 }
     }
+
     assert_eq!(restore(&image_of(Required { total: 7, removed: 1 })), Ok(Old { total: 7_u32 }));
     assert_refused::<Required>(&old(), "missing field `removed`");
     assert_eq!(restore(&old()), Ok(Optional { total: 7, removed: None }));
@@ -103,6 +104,7 @@ fn renamed_field_needs_its_old_name() {
         struct Aliased { #[serde(alias = "total")] sum: u32 }
         struct Forgotten { #[serde(default)] sum: u32 }
     }
+
     assert_eq!(image_of(restore::<Kept>(&old()).unwrap()), old());
     assert_eq!(restore(&old()), Ok(Aliased { sum: 7 }));
     assert_refused::<Old<Option<u32>>>(&image_of(Aliased { sum: 7 }), "data in `sum`");
@@ -116,6 +118,7 @@ fn added_or_removed_variant_is_refused_while_the_state_holds_it() {
         enum Lenient { Basic, #[serde(other)] Unknown }
         enum Many { Gold, Basic }
     }
+
     assert_eq!(restore(&image_of([Few::Basic])), Ok([Many::Basic]));
     assert_eq!(restore(&image_of([Many::Basic])), Ok([Few::Basic]));
     assert_refused::<[Few; 1]>(&image_of([Many::Gold]), "unknown variant `Gold`");
@@ -149,6 +152,7 @@ fn restructured_state_is_read_through_a_conversion() {
         #[serde(untagged)]
         enum Stored { New { totals: Vec<u32> }, Old(Old) }
     }
+
     impl From<Stored> for New {
         fn from(stored: Stored) -> Self {
             match stored {

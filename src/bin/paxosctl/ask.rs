@@ -74,6 +74,7 @@ impl Answers {
                 self.lines.recv_timeout(left)
             }
         };
+
         received.unwrap_or_else(|error| {
             let socket = self.socket.display();
             Err(RequestError::NoAnswer(match error {
@@ -115,6 +116,7 @@ fn exchange(
     let sent = stream.write_all(request.to_line().as_bytes());
     let mut lines = BufReader::new(stream);
     let mut line = Vec::new();
+
     // Read even if the write failed: the node may have sent its reason for closing the connection.
     while lines.read_until(b'\n', &mut line).map_err(|error| lost(&error))? > 0 {
         let answer = match Answer::from_line(&line) {
@@ -190,6 +192,7 @@ pub(crate) fn combine_errors<T>(answers: Vec<Result<T, RequestError>>) -> Failur
     let errors: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
     let mut texts: Vec<_> = errors.iter().map(ToString::to_string).collect();
     texts.dedup();
+
     let text = texts.join("; ");
     if errors.iter().all(RequestError::is_no_answer) {
         Failure::NoAnswer(text)

@@ -77,17 +77,20 @@ fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), F
         Some(_) => status::find_leader(&ManyNodes { group: None, ..target.clone() }),
         None => Err(error),
     })?;
+
     match ask::one(&socket, in_group(target.group, Request::Change(change)), target.timeout) {
         Ok(Answer::Changed(report)) if target.json => print_line(json!(report)),
         Ok(Answer::Changed(ChangeReport { epoch, from, took, .. })) => {
             print_line(format_args!("{epoch} is in effect from {from} ({} ms)", took.as_millis()));
             print_line(note);
+
             // A leader that removed itself no longer answers.
             if let Ok(Answer::Members(report)) =
                 ask::one(&socket, in_group(target.group, Request::Members), target.timeout)
             {
                 print_line(fault_tolerance(&report));
             }
+
             if let Ok(Answer::Groups(_)) = ask::one(&socket, Request::Groups, target.timeout) {
                 print_line(
                     "that applies to group 0 only: check paxosctl groups for moving or degraded ones",

@@ -124,7 +124,9 @@ fn split_verb(
         let mut options = command.get_subcommands().flat_map(Command::get_arguments);
         options.any(|option| option.get_long() == Some(name) && option.get_action().takes_values())
     };
-    let (mut verb, mut rest) = (Vec::new(), Vec::new());
+
+    let mut verb = Vec::new();
+    let mut rest = Vec::new();
     let mut arguments = arguments.into_iter();
     let mut parent = Some(command);
     while let Some(current) = parent
@@ -141,6 +143,7 @@ fn split_verb(
             verb.push(argument);
         }
     }
+
     rest.extend(arguments);
     (verb, rest)
 }
@@ -211,9 +214,11 @@ mod tests {
             let prefix = format!("paxosctl {name} ");
             let examples = examples(&prefix);
             assert!(!examples.is_empty(), "{name}");
+
             let help = printed(&format!("{name} --help"));
             assert!(help.replace('\n', " ").contains(&format!("Usage: {prefix}")), "{help}");
             assert_eq!(printed(&format!("help {name}")), help);
+
             for example in examples {
                 let variant = format!("{:?}", verb(&example["paxosctl ".len()..])).to_lowercase();
                 assert!(variant.starts_with(&command.get_name().replace('-', "")), "{variant}");
@@ -236,26 +241,35 @@ mod tests {
     #[test]
     fn parses_options_with_and_without_an_equals_sign() {
         let id = ReplicaId::new;
-        let (nodes, timeout) = (vec!["a".into(), "b".into()], Duration::from_millis(500));
+        let nodes = vec!["a".into(), "b".into()];
+        let timeout = Duration::from_millis(500);
         let target = ManyNodes { nodes, group: None, json: true, timeout };
         let given = verb("transfer-leader --to=2 a --timeout 0.5 b --json");
         assert_eq!(given, Verb::TransferLeader { to: Some(id(2)), target });
-        let (addresses, keys) = (vec!["a:1".into(), "b:2".into()], vec!["ab".into()]);
+
+        let addresses = vec!["a:1".into(), "b:2".into()];
+        let keys = vec!["ab".into()];
         let given = verb("move --replica 4 --address a:1 --address=b:2 --key ab x");
         assert_eq!(given, Verb::Move { replica: id(4), addresses, keys, target: many(30) });
-        let (voters, observers) = (vec![id(4), id(5)], vec![id(6)]);
+
+        let voters = vec![id(4), id(5)];
+        let observers = vec![id(6)];
         let quorums = Some(RuleRequest::Accepting { count: 1 });
         let given = verb("set --voters 4,5 --observers 6 --quorums accepting:1 x");
         assert_eq!(given, Verb::Set { voters, observers, quorums, target: many(30) });
         assert_eq!(verb("raise --level 7 x"), Verb::Raise { level: 7, target: one(15) });
         assert_eq!(verb("watch --changes 3 x"), Verb::Watch { changes: Some(3), target: one(5) });
+
         let target = ManyNodes { nodes: vec!["-odd".into()], ..many(5) };
         assert_eq!(verb("status -- -odd"), Verb::Status(target));
+
         let slot = Some(Slot::new(7));
         assert_eq!(verb("trim --slot 7 x"), Verb::Trim { slot, target: one(15) });
         assert_eq!(verb("export x f"), Verb::Export { target: one(600), file: "f".into() });
+
         let dir = || Directory { dir: "x".into(), json: false };
         assert_eq!(verb("log inspect x"), Verb::Log(LogVerb::Inspect(dir())));
+
         let given = verb("recover x --yes-lose-what-only-others-have");
         assert_eq!(given, Verb::Recover { yes: true, target: dir() });
         assert_eq!(verb("recover x"), Verb::Recover { yes: false, target: dir() });
@@ -273,6 +287,7 @@ mod tests {
         ] {
             assert_eq!(verb(line), verb(same), "{line}");
         }
+
         assert_eq!(printed("--help status"), printed("status --help"));
         assert_eq!(printed("status x -V"), concat!("paxosctl ", env!("CARGO_PKG_VERSION"), "\n"));
     }

@@ -19,6 +19,7 @@ pub(crate) fn run(target: &OneHost, request: Request) -> Result<(), Failure> {
         }
         Err(error) => return Err(error.into()),
     };
+
     let DrainReport { replica, draining, still_leads, took, .. } = &report;
     if target.json {
         print_line(json!(report));
@@ -27,6 +28,7 @@ pub(crate) fn run(target: &OneHost, request: Request) -> Result<(), Failure> {
     } else if still_leads.is_empty() {
         print_line(format_args!("{replica} leads no group ({} ms)", took.as_millis()));
     }
+
     still_leads.first().map_or(Ok(()), |first| {
         Err(Failure::Failed(format!(
             "{replica} still leads {first} and {} other groups, because no other voter can take \

@@ -108,6 +108,7 @@ impl<'a> Row<'a> {
             (State::Degraded, newest.voters.len() < newest.replicas),
             (State::Active, reports().any(|of| !of.quiescent)),
         ];
+
         Self {
             group: newest.group.number(),
             kind: &newest.kind,
@@ -148,7 +149,9 @@ impl HostRow {
 
 pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
     let sockets = nodes::sockets(&target.nodes)?;
-    let (mut reports, mut hosts, mut errors) = (Vec::new(), Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut hosts = Vec::new();
+    let mut errors = Vec::new();
     for (socket, answer) in sockets.iter().zip(ask::all(&sockets, &Request::Groups, target.timeout))
     {
         match answer {
@@ -159,15 +162,18 @@ pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
             other => errors.push(other.err().unwrap_or_else(|| ask::unexpected(socket))),
         }
     }
+
     if reports.is_empty() {
         return Err(ask::combine_errors::<()>(errors.into_iter().map(Err).collect()));
     }
+
     let mut replicas = BTreeMap::<_, Vec<_>>::new();
     for report in &reports {
         for group in &report.groups {
             replicas.entry(group.group).or_default().push((report.replica, group));
         }
     }
+
     let mut rows: Vec<_> = replicas.values().map(|replicas| Row::of(replicas)).collect();
     let total = reports.iter().map(|report| report.total).fold(rows.len(), usize::max);
     let count =
@@ -177,6 +183,7 @@ pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
     rows.retain(|row| row.matches(filter, target.group));
     // Problems first, so that the limit does not hide them.
     rows.sort_by_key(|row| row.state.min(State::Active));
+
     let matching = rows.len();
     rows.truncate(filter.limit.unwrap_or(if target.json { matching } else { 50 }));
     if target.json {
@@ -192,19 +199,23 @@ pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
         let counts = summary.iter().filter(|(_, count)| *count > 0);
         let counts: Vec<_> = counts.map(|(state, count)| format!(", {count} {state}")).collect();
         print_line(format_args!("\n{total} groups{}", counts.concat()));
+
         if matching == 0 && !replicas.is_empty() {
             print_line("no group matches the filters");
         }
+
         print_groups(&rows, matching);
         for id in hosts.iter().flat_map(|host| &host.unreachable).collect::<BTreeSet<_>>() {
             print_line(format_args!(
                 "! replica {id} is unreachable: do not stop or wipe another host"
             ));
         }
+
         for error in &errors {
             print_line(format_args!("! {error}"));
         }
     }
+
     match errors.len() {
         0 => Ok(()),
         silent => {
@@ -237,6 +248,7 @@ fn print_groups(rows: &[Row<'_>], matching: usize) {
             listed(&row.voters) + &target.unwrap_or_default(),
         ]);
     }
+
     if !rows.is_empty() {
         print_line(format_args!("\n{table}"));
     }
@@ -246,6 +258,7 @@ fn print_groups(rows: &[Row<'_>], matching: usize) {
     if rows.iter().any(|row| row.state == State::Degraded) {
         print_line("! degraded groups have too few voters: add a host before you stop or wipe one");
     }
+
     for row in rows {
         for (host, reason) in &row.stopped {
             let reason = reason.replace(char::is_control, " ");

@@ -59,6 +59,7 @@ fn run() -> Result<(), Failure> {
             return Ok(());
         }
     };
+
     match verb {
         Verb::Health { can_stop, target } => health::run(&target, can_stop),
         Verb::Status(target) => status::run(&target),

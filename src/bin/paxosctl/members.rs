@@ -20,12 +20,14 @@ pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
     };
     let answers: Vec<_> =
         sockets.iter().map(std::path::PathBuf::as_path).zip(answers).map(of).collect();
+
     // Within an epoch, prefer the leader: it is the first to know of a pending change.
     let leads = |report: &MembersReport| report.leader == Some(report.replica);
     let reports = answers.iter().filter_map(|answer| answer.as_ref().ok());
     let Some(report) = reports.max_by_key(|report| (report.epoch, leads(report))) else {
         return Err(ask::combine_errors(answers));
     };
+
     if target.json {
         print_line(json!(report));
     } else {
@@ -44,6 +46,7 @@ fn table(report: &MembersReport) -> Table {
         None if member.is_standby => (member, "standby"),
         None => (member, "no"),
     });
+
     for (member, votes) in voters.chain(observers) {
         let MemberReport { id, addresses, .. } = member;
         let leads = if report.leader == Some(*id) { "leads" } else { "-" };
@@ -78,9 +81,11 @@ fn pending_changes(report: &MembersReport) -> String {
         let promotion = format!("{id} becomes a voter once it has caught up{place}");
         lines.push(format!("\n{promotion}: it is {behind} slots behind"));
     }
+
     if let [.., old, new] = &report.governs[..] {
         let from = new.from.map_or("a future slot".to_owned(), |from| from.to_string());
-        let (new, old) = (new.epoch, old.epoch);
+        let new = new.epoch;
+        let old = old.epoch;
         let wait = "keep its voters running until this line disappears";
         lines.push(format!("\n{new} is in effect from {from}; {old} is still needed: {wait}"));
     }
@@ -107,6 +112,7 @@ fn summary(report: &MembersReport) -> String {
         fault_tolerance(report),
         report.window
     );
+
     let text = text + &pending_changes(report);
     match report.lease {
         Some(lease) => text + &format!("; leases of {} ms", lease.as_millis()),

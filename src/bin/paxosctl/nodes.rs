@@ -76,10 +76,12 @@ fn resolve(node: &Path) -> Result<Vec<PathBuf>, Failure> {
     if !file.is_dir() {
         return Err(Failure::Usage(format!("{shown} is neither a socket nor a directory")));
     }
+
     let own = node.join(SOCKET);
     if own.exists() {
         return Ok(vec![own]);
     }
+
     let entries = fs::read_dir(node)
         .map_err(|error| Failure::Failed(format!("cannot read {shown}: {error}")))?;
     let entries = entries.flatten().map(|entry| entry.path().join(SOCKET));

@@ -16,7 +16,8 @@ pub(crate) fn run(target: &OneNode, level: u32) -> Result<(), Failure> {
                 print_line(json!(report));
             } else {
                 let RaiseReport { level, took, .. } = report;
-                let (machine, took) = (level.machine, took.as_millis());
+                let machine = level.machine;
+                let took = took.as_millis();
                 print_line(format_args!("commands up to level {machine} are enabled ({took} ms)"));
             }
             Ok(())

@@ -86,13 +86,15 @@ fn survey_json(survey: &Survey) -> Value {
 }
 
 fn print_recovery(recovery: &Recovery, json: bool) {
-    let (dir, cluster) = (recovery.dir.display().to_string(), recovery.cluster.to_string());
+    let dir = recovery.dir.display().to_string();
+    let cluster = recovery.cluster.to_string();
     let kept = recovery.kept.as_ref().map(|kept| kept.display().to_string());
     let last = recovery.founded.map(|founded| founded.last.number());
     if json {
         print_line(json!({ "dir": dir, "cluster": cluster, "kept": kept, "last": last }));
         return;
     }
+
     print_line(format_args!("{dir} now belongs to the new cluster {cluster}"));
     if let Some(last) = last {
         print_line(format_args!("its log has {last} slots, and this replica is its only voter"));
@@ -100,6 +102,7 @@ fn print_recovery(recovery: &Recovery, json: bool) {
     if let Some(kept) = kept {
         print_line(format_args!("the old directory is kept as {kept}"));
     }
+
     if recovery.dir.ends_with("replica/data") {
         print_line("next, start this node as usual; the others join it with empty directories");
     } else {

@@ -18,6 +18,7 @@ pub(crate) fn run(target: &OneHost, group: GroupId, yes: bool) -> Result<(), Fai
             group.number()
         )));
     }
+
     match ask::one(&socket, in_group(Some(group), Request::Retire), target.timeout) {
         Ok(Answer::Retired(report)) if target.json => print_line(json!(report)),
         Ok(Answer::Retired(_)) => print_line(format_args!("{group} is retired")),

@@ -15,6 +15,7 @@ pub(crate) fn run(target: &OneNode) -> Result<(), Failure> {
     else {
         return Err(ask::unexpected(&socket).into());
     };
+
     if target.json {
         print_line(json!(report));
     } else {

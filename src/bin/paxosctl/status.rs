@@ -38,6 +38,7 @@ fn ask_all(target: &ManyNodes) -> Result<Vec<NodeAnswer>, Failure> {
         });
         NodeAnswer { socket, report }
     };
+
     let mut answered: Vec<_> = sockets.into_iter().zip(answers).map(of).collect();
     if answered.iter().any(|one| one.report.is_ok()) {
         answered.retain(|one| !matches!(one.report, Err(RequestError::NoReplica(_))));
@@ -56,9 +57,11 @@ pub(crate) fn run(target: &ManyNodes) -> Result<(), Failure> {
             print_line(note);
         }
     }
+
     if reports.is_empty() {
         return Err(ask::combine_errors(answered.into_iter().map(|one| one.report).collect()));
     }
+
     let silent = answered.len() - reports.len();
     if silent > 0 {
         return Err(Failure::Failed(format!(
@@ -90,6 +93,7 @@ pub(crate) fn find_leader(target: &ManyNodes) -> Result<(PathBuf, StatusReport),
     if let Some((socket, report)) = leader(&answered) {
         return Ok((socket.to_owned(), report.clone()));
     }
+
     for one in &answered {
         if let Ok(report) = &one.report
             && report.forwards
@@ -98,6 +102,7 @@ pub(crate) fn find_leader(target: &ManyNodes) -> Result<(PathBuf, StatusReport),
             return Ok((one.socket.clone(), (**report).clone()));
         }
     }
+
     let known = answered.iter().filter_map(|one| one.report.as_ref().ok()?.ballot).max();
     Err(Failure::Failed(match known.map(Ballot::leader) {
         Some(leader) => format!(
@@ -133,6 +138,7 @@ fn table(answered: &[NodeAnswer]) -> Table {
         "up",
         "node",
     ]);
+
     let reports: Vec<_> = answered.iter().filter_map(|one| one.report.as_ref().ok()).collect();
     // A single follower's status does not show how far behind it is.
     let is_comparable = leader(answered).is_some() || reports.len() > 1;
@@ -143,6 +149,7 @@ fn table(answered: &[NodeAnswer]) -> Table {
             table.row(row(report, committed, node));
             continue;
         }
+
         let is_waiting = matches!(one.report, Err(RequestError::Waiting(_)));
         let role = if is_waiting { "waiting" } else { "no answer" };
         let mut cells = vec!["?".to_owned(), role.to_owned()];
@@ -158,11 +165,13 @@ fn row(report: &StatusReport, committed: Option<Slot>, node: String) -> [String;
         Some(_) => "stopped".to_owned(),
         None => report.role.to_string(),
     };
+
     let others = report.voters.len() + report.observers.len();
     let room = match report.room {
         DiskSpace::Ample => "ok",
         DiskSpace::Full => "full",
     };
+
     [
         report.replica.number().to_string(),
         role,
@@ -203,6 +212,7 @@ fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
         notes.extend(clusters.into_iter().map(|cluster| format!("cluster {cluster}")));
         notes.extend(cluster_notes(answered));
     }
+
     notes.extend(reports().flat_map(|report| node_notes(report, group)));
     for one in answered {
         if let Err(error) = &one.report {
@@ -230,8 +240,10 @@ fn cluster_notes(answered: &[NodeAnswer]) -> Vec<String> {
              will step down"
         ),
     }];
+
     let newest = reports.iter().max_by_key(|report| report.epoch);
     notes.extend(newest.and_then(|newest| raise_hint(newest, &reports)));
+
     let members = newest.iter().flat_map(|report| report.voters.iter().chain(&report.observers));
     for id in members {
         notes.extend(disconnected_alarm(*id, &reports));
@@ -274,15 +286,18 @@ fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
         notes.push(format!("! {id} has stopped: {reason}"));
         return notes;
     }
+
     if report.age > STALE_STATUS_AGE {
         let age = format_duration(report.age);
         notes.push(format!(
             "! {id}: its driver task has not run for {age}: it is overloaded or stuck"
         ));
     }
+
     if report.room == DiskSpace::Full {
         notes.push(format!("! {id} has no disk space for new commands: free some space"));
     }
+
     if report.connectivity == Connectivity::Partial {
         let remedy = match group.map(GroupId::number) {
             None | Some(0) => "see paxosctl recover --help".to_owned(),
@@ -293,12 +308,15 @@ fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
              permanently lost, {remedy}"
         ));
     }
+
     for mismatch in &report.disagreeing {
-        let (peer, what) = (mismatch.peer, &mismatch.what);
+        let peer = mismatch.peer;
+        let what = &mismatch.what;
         notes.push(format!(
             "! {id} ignores {peer}, which {what}: one of the two must be reformatted"
         ));
     }
+
     if let Some(lost) = &report.repairing {
         notes.push(format!(
             "! {id} is repairing slots {} to {}, which its disk lost: keep a majority of the \
@@ -306,6 +324,7 @@ fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
             lost.first, lost.last
         ));
     }
+
     if let Some(conflict) = &report.history_conflict {
         notes.push(format!(
             "! {id} and {} committed different values at {} or earlier: replace the one that \
@@ -313,18 +332,21 @@ fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
             conflict.peer, conflict.slot
         ));
     }
+
     for mismatch in &report.mismatches {
         notes.push(format!(
             "! {id} and {} have conflicting settings: {}",
             mismatch.peer, mismatch.what
         ));
     }
+
     if let Some(alarm) = report.clock.as_ref().and_then(|clock| clock.alarm.as_ref()) {
         notes.push(format!("! {id}: {alarm}"));
     }
     for flow in report.flows.iter().filter(|flow| flow.probed) {
         notes.push(format!("! {} does not keep up with {id}, or is unreachable", flow.peer));
     }
+
     if let Some(to) = report.transferring {
         notes.push(format!("{id} is transferring leadership to {to}"));
     }

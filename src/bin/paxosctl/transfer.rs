@@ -12,7 +12,8 @@ use crate::status;
 pub(crate) fn run(target: &ManyNodes, to: Option<ReplicaId>) -> Result<(), Failure> {
     let (socket, report) = status::find_leader(target)?;
     if to == Some(report.replica) && report.leader == to {
-        let (leader, ballot) = (report.replica, report.ballot);
+        let leader = report.replica;
+        let ballot = report.ballot;
         let ballot = ballot.map_or("-".to_owned(), |ballot| ballot.to_string());
         if target.json {
             print_line(json!({ "leader": leader.number(), "ballot": ballot, "took_ms": 0 }));
@@ -21,6 +22,7 @@ pub(crate) fn run(target: &ManyNodes, to: Option<ReplicaId>) -> Result<(), Failu
         }
         return Ok(());
     }
+
     match ask::one(&socket, in_group(target.group, Request::Transfer { to }), target.timeout) {
         Ok(Answer::Transferred(report)) => {
             print_report(&report, target.json);

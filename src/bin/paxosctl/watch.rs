@@ -16,13 +16,16 @@ pub(crate) fn run(target: &OneNode, changes: Option<u64>) -> Result<(), Failure>
     let answers = ask::send(&socket, in_group(target.group, Request::Watch));
     let mut until = Some(began + target.timeout);
     let mut left = changes;
+
     while left != Some(0) {
         let Answer::Leadership(report) = answers.next(until)? else {
             return Err(ask::unexpected(&socket).into());
         };
+
         // A stable cluster sends no more lines, so only the first one has a timeout.
         until = None;
         left = left.map(|left| left - 1);
+
         let line = if target.json {
             json!(report).to_string()
         } else {

@@ -255,6 +255,7 @@ impl Branch<'_> {
         if self.index == usize::MAX {
             return Err(End::Other);
         }
+
         let route = self.tracer.route.filter(|_| self.index == 0);
         if self.tracer.route.is_some() {
             self.index = self.index.wrapping_sub(1);
@@ -281,6 +282,7 @@ impl<'de> de::MapAccess<'de> for Branch<'_> {
         if self.tracer.route.is_none() {
             return Ok(None);
         }
+
         let Some(name) = self.name.take() else {
             return seed.deserialize(self.element()?).map(Some);
         };

@@ -121,6 +121,7 @@ impl<'a> Search<'a> {
             if !is_known && !pair.before.is_empty() && self.is_lost(difference, pair) {
                 losses.push(Loss { name: name.to_owned(), path: self.path(pair) });
             }
+
             if losses.len() == LOSSES_MAX {
                 break;
             }
@@ -168,6 +169,7 @@ impl<'a> Search<'a> {
         if let Some(is_ignored) = self.fields.get(&key) {
             return *is_ignored;
         }
+
         let is_ignored =
             self.fields.len() >= FIELD_PROBES_MAX || self.probe(pair.before, OTHER_VALUE);
         self.fields.insert(key, is_ignored);

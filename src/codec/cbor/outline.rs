@@ -91,6 +91,7 @@ impl<'a> Walker<'a> {
         if core::mem::replace(&mut self.last_shape, shape) == shape {
             return Ok(());
         }
+
         match &mut self.goal {
             Goal::Collect(outline) => drop(outline.shapes.insert(shape)),
             Goal::Find(shapes) if shapes.binary_search(&shape).is_err() => {

@@ -52,6 +52,7 @@ pub(super) fn read_with_fidelity<'de, T: Deserialize<'de>>(
     let mut reader = Reader::new(bytes, nesting_max);
     let value = T::deserialize(&mut reader);
     check_nesting(reader.guard, nesting_max)?;
+
     let value =
         value.map_err(|fault| Item(bytes).locate(fault, bytes.len() - reader.rest.len()))?;
     match reader.rest.len() {
@@ -96,6 +97,7 @@ impl<'de> Reader<'de> {
             0xa0..0xb8 => Header::Map(Some(argument.into())),
             _ => return self.any_header(),
         };
+
         self.rest = rest;
         Ok(header)
     }
@@ -157,6 +159,7 @@ impl<'de> Reader<'de> {
         if left.is_some_and(|len| len > self.rest.len()) {
             return Err(truncated());
         }
+
         // `flatten` writes a map of indefinite length.
         self.fidelity.is_buffered |= levels == UNTYPED_LEVELS || left.is_none();
         self.nested(levels, |reader| {

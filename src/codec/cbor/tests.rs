@@ -52,6 +52,7 @@ fn commands_survive_compatible_changes() {
     }
     assert_eq!(convert(&Old::Retry(7)), Ok(New::Retry(7)));
     assert_eq!(convert(&Old::Claim), Ok(New::Claim { worker: None }));
+
     let add = Old::Add { name: "a".into(), gone: vec![1] };
     assert_eq!(convert(&add), Ok(New::Add { priority: 0, title: Some("a".into()) }));
     assert_eq!(convert(&Bytes::from_static(b"ab")), Ok(b"ab".to_vec()));
@@ -66,6 +67,7 @@ fn incompatible_changes_are_errors() {
         Retry(i64),
         Add,
     }
+
     assert_refused(convert::<New>(&Old::Retry(u64::MAX)), "expected i64");
     assert_refused(convert::<New>(&Old::Move(1, 2)), "unknown variant `Move`");
     assert_refused(convert::<(New, u8)>(&(Old::Claim, 1)), "lacks its data");
@@ -82,6 +84,7 @@ fn serde_attributes_round_trip() {
         Number(u64),
         Name(String),
     }
+
     #[derive(Debug, Deserialize, PartialEq, Serialize)]
     #[serde(tag = "op")]
     enum Tagged {
@@ -97,9 +100,11 @@ fn serde_attributes_round_trip() {
             extra: HashMap<String, Value>,
         },
     }
+
     for (id, body) in [(Id::Number(1), Some(Value::Null)), (Id::Name("a".into()), None)] {
         let extra = (0..9).map(|n| (format!("k{n}"), json!({"a": [n, -1.5, null]}))).collect();
-        let (from, cleared) = (IpAddr::from([127, 0, 0, 1]), Some(Ok(())));
+        let from = IpAddr::from([127, 0, 0, 1]);
+        let cleared = Some(Ok(()));
         round_trips(&Tagged::Put { id, from, nothing: (), cleared, body, note: None, extra });
     }
 }
@@ -123,9 +128,11 @@ fn reader_is_right_where_ciborium_is_not() {
     enum Tagged {
         A { unit: () },
     }
+
     let tagged = Tagged::A { unit: () };
     round_trips(&tagged);
     assert!(ciborium::from_reader::<Tagged, _>(&encode(&tagged).unwrap()[..]).is_err());
+
     let longer = encode(&((1, 2, 3), 4)).unwrap();
     assert_eq!(ciborium::from_reader(&longer[..]).ok(), Some(((1, 2), 3)));
     assert_refused(decode::<((u8, u8), u8)>(&longer, 9), "more elements");
@@ -146,6 +153,7 @@ fn value_that_would_not_read_back_is_refused() {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         items: Vec<u8>,
     }
+
     #[derive(Deserialize, Serialize)]
     struct Reset {
         #[serde(skip_deserializing)]
@@ -161,11 +169,13 @@ fn malformed_input_is_refused() {
     for len in 0..bytes.len() {
         assert_refused(decode::<Old>(&bytes[..len], 9), "end before");
     }
+
     assert_refused(decode::<Old>(&[&bytes[..], &[0]].concat(), 9), "1 bytes follow");
     for major in [0x5b, 0x7b, 0x9b, 0xbb] {
         let huge = [&[major][..], &[0xff; 8], &[0xf6; 9]].concat();
         assert_refused(decode::<Value>(&huge, 9), "end before");
     }
+
     let message = convert::<Old>(&"\n".repeat(9000)).unwrap_err().0;
     assert!(message.len() < 1200 && !message.contains('\n'), "{message}");
 }
@@ -191,14 +201,18 @@ fn deep_input_is_refused_without_overflowing_the_stack() {
         End,
         Next { n: Box<Tagged> },
     }
+
     let max = DEFAULT_NESTING_MAX;
     assert!(decode::<List>(&list_bytes(500), max).is_ok());
     assert_refused(decode::<List>(&list_bytes(max + 1), max), "nested too deeply");
+
     for byte in [0x81, 0x9f] {
         assert_refused(decode::<Value>(&vec![byte; 1 << 20], max), "nested too deeply");
     }
+
     assert_refused(decode::<Value>(&b"\xdaSome".repeat(1 << 16), max), "nested too deeply");
     assert_refused(decode::<Endless>(&[0], max), "nested too deeply");
+
     let tagged = |depth| (0..depth).fold(Tagged::End, |n, _| Tagged::Next { n: Box::new(n) });
     assert!(encode(&tagged(127)).is_ok());
     assert_refused(encode(&tagged(128)), "nested too deeply");
@@ -220,9 +234,11 @@ fn digest_ignores_only_the_order_of_maps_and_hash_sets() {
     let build = |keys: Vec<u64>| -> HashMap<u64, HashSet<u64>> {
         keys.iter().map(|key| (*key, keys.iter().copied().collect())).collect()
     };
-    let (up, down) = (build((0..40).collect()), build((0..40).rev().collect()));
+    let up = build((0..40).collect());
+    let down = build((0..40).rev().collect());
     assert_ne!(encode(&up), encode(&down));
     assert_eq!(digest::of(&up), digest::of(&down));
+
     let different = [
         digest::of(&vec![1, 2]),
         digest::of(&vec![2, 1]),

@@ -42,10 +42,13 @@ fn exchange(a: &mut HistoryCheck, b: &mut HistoryCheck) {
             check.catch_up();
             check.tend(peer, round == 0);
         }
-        let (to_b, to_a) = (a.take_frames(), b.take_frames());
+
+        let to_b = a.take_frames();
+        let to_a = b.take_frames();
         if to_a.is_empty() && to_b.is_empty() {
             return;
         }
+
         for (_, frame) in to_b {
             b.on_frame(A, frame);
         }
@@ -64,7 +67,8 @@ fn located(check: &HistoryCheck) -> Option<u64> {
 #[test]
 fn both_sides_find_the_first_differing_slot() {
     for fork in 1..=40 {
-        let (mut a, mut b) = (node(0, 40, None), node(0, 55, Some(fork)));
+        let mut a = node(0, 40, None);
+        let mut b = node(0, 55, Some(fork));
         exchange(&mut a, &mut b);
         assert_eq!((located(&a), located(&b)), (Some(fork), Some(fork)));
         assert!(!a.is_supported_by(B, true) && !b.is_supported_by(A, true));
@@ -73,10 +77,12 @@ fn both_sides_find_the_first_differing_slot() {
 
 #[test]
 fn follower_ahead_of_its_peer_waits_until_the_peer_catches_up() {
-    let (mut a, mut b) = (node(0, 30, None), node(0, 10, None));
+    let mut a = node(0, 30, None);
+    let mut b = node(0, 10, None);
     exchange(&mut a, &mut b);
     assert!(!a.is_supported_by(B, false));
     assert!(a.is_supported_by(B, true), "a leader does not wait for followers");
+
     commit(&mut b, 30, None);
     exchange(&mut a, &mut b);
     assert!(a.is_supported_by(B, false) && b.is_supported_by(A, false));
@@ -90,7 +96,8 @@ fn follower_ahead_of_its_peer_waits_until_the_peer_catches_up() {
 fn h7_adopted_digest_still_reveals_later_forks() {
     for (start_a, start_b) in [(0, 7), (7, 0), (3, 7), (7, 7)] {
         for fork in [None, Some(8)] {
-            let (mut a, mut b) = (node(start_a, 20, None), node(start_b, 20, fork));
+            let mut a = node(start_a, 20, None);
+            let mut b = node(start_b, 20, fork);
             exchange(&mut a, &mut b);
             assert_eq!((located(&a), located(&b)), (fork, fork));
             assert_eq!(a.is_supported_by(B, false), fork.is_none());
@@ -126,7 +133,8 @@ fn fork_below_a_snapshot_is_found_after_a_restart_or_a_transfer() {
 #[test]
 fn h8_verified_node_learns_only_from_a_compatible_peer() {
     for (start, fork, learns) in [(0, None, true), (0, Some(5), false), (20, None, true)] {
-        let (mut a, mut ahead) = (node(0, 10, None), node(start, 30, fork));
+        let mut a = node(0, 10, None);
+        let mut ahead = node(start, 30, fork);
         assert!(a.may_learn_from(B), "catching up must not wait for verification");
         a.set_verified();
         assert!(!a.may_learn_from(B));
@@ -138,7 +146,8 @@ fn h8_verified_node_learns_only_from_a_compatible_peer() {
 #[test]
 fn lost_report_is_requested_again_unless_the_histories_differ() {
     for (fork, learns) in [(None, true), (Some(5), false)] {
-        let (mut behind, mut ahead) = (node(0, 10, None), node(0, 30, fork));
+        let mut behind = node(0, 10, None);
+        let mut ahead = node(0, 30, fork);
         behind.set_verified();
         ahead.set_verified();
         behind.tend(B, true);

@@ -116,11 +116,13 @@ impl SnapshotPool {
             pace: RateLimiter::new(bytes_per_second),
             is_closed: false,
         });
+
         let pool = Arc::new(Pool { state, work: Condvar::new(), clock });
         let readers = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
         let started = Self { pool, threads: watch::Sender::new(()), readers };
         for order in [[Line::Jobs, Line::Images], [Line::Images, Line::Jobs]] {
-            let (pool, running) = (Arc::clone(&started.pool), started.threads.subscribe());
+            let pool = Arc::clone(&started.pool);
+            let running = started.threads.subscribe();
             let body = move || {
                 pool.serve(order);
                 drop(running);
@@ -150,6 +152,7 @@ impl SnapshotPool {
             done,
             _ended: ended,
         });
+
         let mut state = lock(&self.pool.state);
         if !state.is_closed {
             let added = Group {
@@ -188,6 +191,7 @@ impl State {
         let Some(group) = self.groups.get_mut(&id).filter(|group| group.task.is_some()) else {
             return false;
         };
+
         let has_job = group.is_closed || !group.jobs.is_empty();
         let mut has_joined = false;
         for (line, is_due) in [(Line::Jobs, has_job), (Line::Images, group.is_woken)] {
@@ -205,6 +209,7 @@ impl State {
             let id = self.lines[line as usize].pop_front()?;
             let Some(group) = self.groups.get_mut(&id) else { continue };
             group.is_in_line[line as usize] = false;
+
             let Some(task) = group.task.take() else { continue };
             let turn = match line {
                 Line::Jobs => group.jobs.pop_front().map_or(Turn::End, Turn::Job),
@@ -232,9 +237,11 @@ impl Pool {
                     self.remove(id, task);
                 }
             }
+
             // Heartbeats must not wait for snapshots on a machine with few cores.
             std::thread::yield_now();
         }
+
         let groups = core::mem::take(&mut lock(&self.state).groups);
         groups.into_values().for_each(discard);
     }
@@ -251,6 +258,7 @@ impl Pool {
                     return Some(turn);
                 }
             }
+
             state = if state.lines[Line::Images as usize].is_empty() {
                 self.work.wait(state).unwrap_or_else(PoisonError::into_inner)
             } else {
@@ -264,10 +272,12 @@ impl Pool {
     fn give_back(&self, id: GroupId, task: Box<Task>, progress: &Progress) {
         let mut state = lock(&self.state);
         state.pace.pass(progress.bytes, self.clock.now());
+
         let Some(group) = state.groups.get_mut(&id) else {
             drop(state);
             return discard(task);
         };
+
         group.task = Some(task);
         group.is_woken |= progress.has_more;
         if state.schedule(id) {
@@ -321,7 +331,9 @@ impl Task {
         let begin = Instant::now();
         let failed = self.make.take().and_then(|make| self.worker.work(make));
         self.tell(failed);
-        let (mut bytes, mut is_pending) = (0, false);
+
+        let mut bytes = 0;
+        let mut is_pending = false;
         while self.worker.is_making() && !is_pending {
             let mut cx = Context::from_waker(&self.waker);
             let event = self.worker.step(|image| match image.poll_next_unpin(&mut cx) {
@@ -335,6 +347,7 @@ impl Task {
                 }
             });
             self.tell(event);
+
             if bytes >= TURN_BYTES || begin.elapsed() >= TURN_TIME {
                 break;
             }

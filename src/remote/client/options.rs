@@ -64,6 +64,7 @@ impl RemoteOptions {
             ),
             (frames.contains(&self.frame_bytes_max), "frame_bytes_max must be from 2 KiB to 4 GiB"),
         ];
+
         match rules.into_iter().find(|(holds, _)| !holds) {
             Some((_, rule)) => Err(ConnectError::Options(rule)),
             None => Ok(()),

@@ -65,26 +65,32 @@ impl Reconnector {
     pub(crate) async fn run(mut self) {
         let mut replicas = self.connector.replicas();
         let mut failures = Vec::new();
-        let (mut index, mut redirect) = (0, None);
+        let mut index = 0;
+        let mut redirect = None;
         // The node that just failed. Redirects to it are ignored.
         let mut avoided = None;
         let mut pause = BACKOFF.0;
         let mut warned_at: Option<Instant> = None;
+
         loop {
             // A connector may follow membership changes.
             let current = self.connector.replicas();
             let is_same =
                 current.len() == replicas.len() && current.iter().all(|id| replicas.contains(id));
             if !current.is_empty() && !is_same {
-                (replicas, index) = (current, 0);
+                replicas = current;
+                index = 0;
             }
+
             let replica = redirect.unwrap_or_else(|| replicas[index % replicas.len()]);
             self.greeted_at = None;
+
             let follows = redirect.take().is_none() && self.options.follow_leader;
             let others =
                 replicas.iter().copied().filter(|other| follows && Some(*other) != avoided);
             let end = self.connect_and_serve(replica, &others.collect::<Vec<_>>()).await;
             self.calls.end();
+
             let reason = match end {
                 End::NoClients => return,
                 End::Redirected(leader) => {
@@ -94,28 +100,33 @@ impl Reconnector {
                 End::Failed(reason) => reason,
             };
             tracing::debug!(%replica, %reason, "link to a node failed");
+
             let served = self.greeted_at.is_some_and(|begin| begin.elapsed() >= STABLE_AFTER);
             avoided = (!served).then_some(replica);
             if served {
                 pause = BACKOFF.0;
                 failures.clear();
             }
+
             index += 1;
             failures.push((replica, reason));
             if failures.len() < replicas.len() {
                 continue;
             }
+
             let failures = core::mem::take(&mut failures);
             if let Some(first) = self.first.take() {
                 // The caller may be gone.
                 let _ = first.send(Err(ConnectError::Unreachable(failures)));
                 return;
             }
+
             if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                 warned_at = Some(Instant::now());
                 let error = ConnectError::Unreachable(failures);
                 tracing::warn!(%error, "the client has lost its cluster, and keeps trying");
             }
+
             if self.while_queuing(sleep(with_jitter(pause))).await.is_none() {
                 return;
             }
@@ -128,6 +139,7 @@ impl Reconnector {
     async fn connect_and_serve(&mut self, replica: ReplicaId, others: &[ReplicaId]) -> End {
         let connector = Arc::clone(&self.connector);
         self.rejection = None;
+
         let mut link = match self.while_queuing(connector.connect(replica)).await {
             None => return End::NoClients,
             Some(Err(error)) => {
@@ -136,12 +148,14 @@ impl Reconnector {
             }
             Some(Ok(link)) => link,
         };
+
         self.calls.begin(Hello {
             cluster: self.options.cluster,
             group: self.options.group,
             frame_max: u32::try_from(self.options.frame_bytes_max).unwrap_or(u32::MAX),
             removes_defaults: true,
         });
+
         let end = self.run_link(&mut *link, replica, others).await;
         link.close(match &end {
             End::NoClients => "the client was dropped",
@@ -162,6 +176,7 @@ impl Reconnector {
         loop {
             let now = Instant::now();
             self.calls.fill(now);
+
             let was_greeted = self.calls.welcome().is_some();
             let leaves_at = self.calls.leaves_at(now);
             if leaves_at.is_some_and(|limit| limit <= now) {
@@ -171,10 +186,13 @@ impl Reconnector {
                     "{replica} does not answer, or cannot serve at the moment"
                 ));
             }
+
             let limit = leaves_at.unwrap_or(greeting_deadline);
-            let (waits, sweep_at) = (self.calls.has_waiting(), self.swept_at + SWEEP_INTERVAL);
+            let waits = self.calls.has_waiting();
+            let sweep_at = self.swept_at + SWEEP_INTERVAL;
             let out = self.calls.out().expect("the link is up");
             let into = &mut buffer[..];
+
             let result = tokio::select! {
                 result = poll_fn(|cx| poll_link(link, cx, out, Some(&mut *into))) => result,
                 call = self.inbox.recv() => match call {
@@ -193,10 +211,12 @@ impl Reconnector {
                     continue;
                 }
             };
+
             match self.on_io(result, &buffer) {
                 Ok(()) => {}
                 Err(reason) => return End::Failed(reason),
             }
+
             if !was_greeted && let Some(welcome) = self.calls.welcome() {
                 if let Some(leader) = redirect_target(&welcome, replica, others) {
                     return End::Redirected(leader);

@@ -37,18 +37,23 @@ pub(super) async fn keep_recorded(state: &State, switch: &Switch) {
 
 /// Records one address. Returns `None` if there is none to record, or if that failed.
 async fn record_next(state: &State, switch: &Switch) -> Option<()> {
-    let (node, view) = (state.node()?, state.view()?);
+    let node = state.node()?;
+    let view = state.view()?;
     view.leader.filter(|leader| *leader == view.replica)?;
-    let wanted = |member: &Member| {
+
+    let new_address = |member: &Member| {
         let table = state.gossip.table();
         let entry = table.entry(view.replica, member.id)?;
         (entry.has_moved && !has_address(member, &entry.address)).then(|| entry.address.clone())
     };
+
     let mut members = view.membership.members();
-    let member = members.find(|host| wanted(host).is_some() && switch.is_reachable(host.id))?;
+    let member =
+        members.find(|host| new_address(host).is_some() && switch.is_reachable(host.id))?;
     // The entry may be from an earlier run of that host.
     state.gossip.sync(view.replica, |update| send_over_link(switch, member.id, update)).await?;
-    let address = wanted(member)?;
+
+    let address = new_address(member)?;
     let changing = record(node, &view, member, &address);
     if let Err(error) = timeout(state.operation_timeout, changing).await.ok()? {
         tracing::debug!(%error, address, "cannot record the new address of {} yet", member.id);

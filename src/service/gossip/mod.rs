@@ -86,11 +86,12 @@ impl Gossip {
             let is_reachable = switch.is_reachable(member.id);
             let table = self.table();
             let entry = table.entry(view.replica, member.id);
-            let published = entry.map(|entry| &entry.address).filter(|at| !at.is_empty());
+            let published = entry.map(|entry| &entry.address).filter(|address| !address.is_empty());
             let address = published.or(member.addresses.first()).cloned().unwrap_or_default();
             let load = entry.map(|entry| Bytes::copy_from_slice(&entry.load)).unwrap_or_default();
             HostInfo { id: member.id, address, load, is_reachable }
         });
+
         let mut hosts: Vec<_> = hosts.collect();
         hosts.sort_by_key(|host| host.id);
         hosts
@@ -116,7 +117,8 @@ impl Gossip {
 
 /// Answers a peer's message that came over a link.
 pub(super) fn answer_call(state: &State, request: &[u8]) -> Option<Bytes> {
-    let (own, update) = (state.format.get()?.replica, postcard::from_bytes(request).ok()?);
+    let own = state.format.get()?.replica;
+    let update = postcard::from_bytes(request).ok()?;
     let reply = state.gossip.table().merge(own, update);
     encode(&reply)
 }
@@ -130,9 +132,9 @@ async fn send_over_link(switch: &Switch, peer: ReplicaId, update: Update) -> Opt
     postcard::from_bytes(&reply.await.ok()?).ok()
 }
 
-fn choose<T>(among: &[T]) -> Option<&T> {
+fn choose<T>(items: &[T]) -> Option<&T> {
     let random = RandomState::new().hash_one(0_u8);
-    among.get(random.checked_rem(among.len() as u64)? as usize)
+    items.get(random.checked_rem(items.len() as u64)? as usize)
 }
 
 /// Answers a message that came over a control connection.
@@ -170,7 +172,9 @@ pub(super) async fn run(state: Arc<State>, switch: Switch, settings: Settings) {
 async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
     let mut ticks = interval(ROUND_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut rounds, mut due) = (FuturesUnordered::new(), BTreeMap::new());
+
+    let mut rounds = FuturesUnordered::new();
+    let mut due = BTreeMap::new();
     // Once the membership agrees with the settings, an operator may change it.
     let mut is_recorded = false;
     loop {
@@ -208,7 +212,8 @@ async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
         }
         let linked =
             reachable.iter().filter_map(|host| learned.get(&host.id).or(host.addresses.first()));
-        let (linked, now): (Vec<_>, _) = (linked.map(|at| canonical(at)).collect(), Instant::now());
+        let linked: Vec<_> = linked.map(|at| canonical(at)).collect();
+        let now = Instant::now();
         due.retain(|_, at| *at > now);
         let listed = state.discovery.known().resolved_peers.clone();
         for address in listed.iter().chain(learned.values()) {

@@ -58,7 +58,8 @@ impl Table {
 
     pub(super) fn set_address(&mut self, address: &str, has_moved: bool) {
         if (self.own.address.as_str(), self.own.has_moved) != (address, has_moved) {
-            (self.own.address, self.own.has_moved) = (address.to_owned(), has_moved);
+            address.clone_into(&mut self.own.address);
+            self.own.has_moved = has_moved;
             self.own.version.counter += 1;
         }
     }
@@ -73,14 +74,17 @@ impl Table {
         self.others.retain(|host, _| is_host(*host));
     }
 
-    /// Returns the message for a peer that has `theirs`. If that is unknown, it holds no entries.
-    pub(super) fn update_for(&self, own: ReplicaId, theirs: Option<&VersionVector>) -> Update {
+    /// Returns the message for a peer that has `peer_digest`. If that is unknown, it holds no
+    /// entries.
+    pub(super) fn update_for(&self, own: ReplicaId, peer_digest: Option<&VersionVector>) -> Update {
         let versions = self.others.iter().map(|(host, entry)| (*host, entry.version));
         let digest: VersionVector = versions.chain([(own, self.own.version)]).collect();
-        let mut hosts = theirs.map(|theirs| digest.ahead_of(theirs)).unwrap_or_default();
+        let mut hosts =
+            peer_digest.map(|peer_digest| digest.ahead_of(peer_digest)).unwrap_or_default();
         // In random order, so that the size limit starves no host.
         let random = RandomState::new();
         hosts.sort_by_key(|host| random.hash_one(host));
+
         let mut bytes = 0;
         let entries = hosts.into_iter().filter_map(|host| {
             let entry = self.entry(own, host)?;
@@ -92,9 +96,12 @@ impl Table {
 
     /// Takes the newer entries of a peer's message, and returns the answer to it.
     pub(super) fn merge(&mut self, own: ReplicaId, update: Update) -> Update {
-        if let Some(heard) = update.digest.get(own).filter(|heard| *heard > self.own.version) {
-            self.own.version = Version { boot: heard.boot.saturating_add(1), counter: 0 };
+        if let Some(peer_version) =
+            update.digest.get(own).filter(|peer_version| *peer_version > self.own.version)
+        {
+            self.own.version = Version { boot: peer_version.boot.saturating_add(1), counter: 0 };
         }
+
         for (host, entry) in update.entries {
             let fits =
                 entry.load.len() <= LOAD_BYTES_MAX && entry.address.len() <= ADDRESS_BYTES_MAX;
@@ -130,7 +137,8 @@ mod tests {
 
     #[test]
     fn one_round_carries_news_both_ways_and_the_next_carries_nothing() {
-        let (mut a, mut b) = (Table::new(1), Table::new(1));
+        let mut a = Table::new(1);
+        let mut b = Table::new(1);
         a.set_load(b"a");
         b.set_load(b"b");
         assert_eq!(sync(&mut a, &mut b), 2);
@@ -141,9 +149,11 @@ mod tests {
 
     #[test]
     fn host_whose_clock_went_back_overtakes_its_old_entry() {
-        let (mut a, mut b) = (Table::new(1000), Table::new(1));
+        let mut a = Table::new(1000);
+        let mut b = Table::new(1);
         a.set_load(b"old");
         sync(&mut a, &mut b);
+
         let mut a = Table::new(5);
         a.set_load(b"new");
         sync(&mut a, &mut b);

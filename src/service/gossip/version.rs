@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn later_boot_outranks_any_counter() {
-        let (before, after) = (vector(&[(1, 1, u64::MAX)]), vector(&[(1, 2, 0)]));
+        let before = vector(&[(1, 1, u64::MAX)]);
+        let after = vector(&[(1, 2, 0)]);
         assert_eq!(after.ahead_of(&before), [ReplicaId::new(1)]);
         assert_eq!(before.ahead_of(&after), []);
     }

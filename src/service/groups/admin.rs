@@ -35,6 +35,7 @@ fn report(placement: Placement, node: Option<Started>) -> GroupReport {
         quiescent: false,
         stopped: None,
     };
+
     match node.map(|node| node.map(|node| node.shared())) {
         Some(Ok(shared)) => {
             report.ballot = shared.events.borrow().leader;
@@ -64,7 +65,8 @@ impl GroupAdmin for Groups {
         };
         let groups = self.replicas().into_iter().filter_map(describe).collect();
         let total = self.catalog().entries().len();
-        let (replica, draining) = (self.host.id(), self.host.is_draining());
+        let replica = self.host.id();
+        let draining = self.host.is_draining();
         GroupsReport { replica, draining, unreachable: self.unreachable_hosts(), total, groups }
     }
 
@@ -75,7 +77,8 @@ impl GroupAdmin for Groups {
     fn move_replica(
         self: Arc<Self>,
         group: GroupId,
-        (from, to): (Option<ReplicaId>, Option<ReplicaId>),
+        from: Option<ReplicaId>,
+        to: Option<ReplicaId>,
     ) -> BoxFuture<'static, Result<MoveReport, Fault>> {
         let moving = async move {
             self.execute(Command::Move { group, from, to }).await?;
@@ -106,7 +109,9 @@ impl Groups {
             self.catalog().entries().filter(|(_, entry)| holds(entry)).count()
         };
         let survey = self.survey();
-        let (mut text, replica) = (self.host.prometheus(), self.host.id().number());
+        let mut text = self.host.prometheus();
+        let replica = self.host.id().number();
+
         for (name, help, value) in [
             ("catalog_groups", "Groups in the cluster, on any host.", count(|_| true)),
             (

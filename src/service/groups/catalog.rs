@@ -129,8 +129,10 @@ impl Entry {
     }
 
     pub(in crate::service) fn placement(&self, group: GroupId) -> Placement {
-        let (voters, target) = (self.voters(), self.target.iter().copied().collect());
-        let (kind, replicas) = (self.kind.clone(), self.replicas);
+        let voters = self.voters();
+        let target = self.target.iter().copied().collect();
+        let kind = self.kind.clone();
+        let replicas = self.replicas;
         Placement { group, kind, voters, target, is_moving: self.is_moving(), replicas }
     }
 
@@ -181,13 +183,16 @@ impl Catalog {
         if self.hosts_epoch >= Some(epoch) {
             return;
         }
+
         self.hosts_epoch = Some(epoch);
         self.loads.retain(|host, _| hosts.contains(host));
+
         // A host that replaces another appears in the same epoch, and takes over its replicas.
         let older: Vec<_> = self.loads.keys().copied().collect();
         for host in hosts {
             self.loads.entry(*host).or_default();
         }
+
         let is_affected = |entry: &Entry| entry.is_degraded() || !entry.target.is_subset(hosts);
         let affected = self.entries().filter(|(_, entry)| is_affected(entry));
         for (group, mut entry) in
@@ -216,9 +221,11 @@ impl Catalog {
             Err(GroupError::Unknown(_)) => {}
             Err(error) => return Err(error),
         }
+
         if self.loads.is_empty() {
             return Err(GroupError::Unavailable("it lists no hosts yet".to_owned()));
         }
+
         let target: BTreeSet<_> = self.ranked_hosts(group, avoid).take(replicas).collect();
         let membership = Membership::voters_only(target.iter().copied())
             .map_err(|error| GroupError::Refused(format!("cannot create {group}: {error}")))?;
@@ -246,6 +253,7 @@ impl Catalog {
         if !from.is_some_and(is_target) && to.is_none_or(is_target) {
             return Ok(());
         }
+
         match (from, to) {
             (Some(from), _) if !is_target(from) => {
                 refuse(format!("{from} is not a voter of {group}"))
@@ -264,9 +272,11 @@ impl Catalog {
         }?;
         entry.target.retain(|host| Some(*host) != from);
         entry.target.extend(to);
+
         if from.is_none() || to.is_none() {
             entry.replicas = entry.target.len();
         }
+
         self.store(group, Some(entry));
         Ok(())
     }
@@ -318,6 +328,7 @@ impl Catalog {
                 self.loads.get_mut(host).into_iter().for_each(|load| *load -= 1);
             }
         }
+
         if let Some(entry) = entry {
             for host in &entry.target {
                 self.loads.get_mut(host).into_iter().for_each(|load| *load += 1);

@@ -45,7 +45,7 @@ pub(super) struct Monitor {
 }
 
 /// Names the groups in the cause of a problem. Returns `None` if there are none.
-fn of_groups(groups: &[GroupId], problem: Problem) -> Option<Problem> {
+fn with_group_names(groups: &[GroupId], problem: Problem) -> Option<Problem> {
     let groups = name_groups(groups.iter().copied())?;
     Some(Problem { cause: format!("{groups}: {}", problem.cause), ..problem })
 }
@@ -58,8 +58,8 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
     let mut merged = BTreeMap::<_, (Problem, Vec<GroupId>)>::new();
     for Finding { group, problems, .. } in survey.findings {
         for mut problem in problems {
-            let is_of_disk = matches!(problem.name.as_str(), "disk_full" | "disk_stalled");
-            if !(is_of_disk || are_all_faulty || better_elsewhere.contains(&group)) {
+            let is_disk_problem = matches!(problem.name.as_str(), "disk_full" | "disk_stalled");
+            if !(is_disk_problem || are_all_faulty || better_elsewhere.contains(&group)) {
                 problem.severity = Severity::Warning;
             }
             let key = (problem.severity, problem.name.clone());
@@ -79,7 +79,7 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
     );
     let counted = [(unavailable, survey.unavailable), (under_replicated, survey.under_replicated)];
     let all = merged.into_values().chain(counted);
-    all.filter_map(|(problem, groups)| of_groups(&groups, problem)).collect()
+    all.filter_map(|(problem, groups)| with_group_names(&groups, problem)).collect()
 }
 
 impl Groups {
@@ -125,7 +125,7 @@ impl Groups {
                     "a replica is being rebuilt or is catching up",
                     "keep the other hosts running, and see `paxosctl groups` if it lasts",
                 );
-                problems.extend(of_groups(&pending, catching_up));
+                problems.extend(with_group_names(&pending, catching_up));
                 pause /= STARTING_SPEEDUP;
             }
             self.monitor.verdict.send_replace(Verdict { has_caught_up, problems });

@@ -50,6 +50,7 @@ pub(super) fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>)
     if joining.peek().is_some() {
         return joining.find(|id| !target.contains(id)).map(Change::Remove);
     }
+
     let old = membership.voters().iter().map(|voter| voter.id).find(|id| !target.contains(id));
     let new = target.iter().find(|id| membership.voter_index(**id).is_none());
     match (old, new.copied().map(Member::new)) {
@@ -135,7 +136,7 @@ impl Groups {
     }
 
     async fn try_step(self: &Arc<Self>, group: GroupId, node: &Shared) -> Result<(), String> {
-        let _turn = self.moves.acquire().await;
+        let _permit = self.moves.acquire().await;
         match self.next_step(group, node) {
             None => Ok(()),
             Some((membership, Step::Report)) => {
@@ -174,15 +175,20 @@ mod tests {
         let first = Membership::voters_only(ids(&[1, 2, 3])).expect("three voters");
         let joined = first.changed(Change::AddVoter(Member::new(ReplicaId::new(9)))).expect("new");
         assert_eq!(next_change(&joined, &ids(&[1, 2, 9])), None);
+
         for (target, count) in [(&[1, 2, 3][..], 1), (&[2], 3), (&[4, 5, 6], 4), (&[1, 2, 4, 5], 3)]
         {
-            let (target, mut membership, mut changes) = (ids(target), joined.clone(), 0);
+            let target = ids(target);
+            let mut membership = joined.clone();
+            let mut changes = 0;
             while let Some(change) = next_change(&membership, &target) {
-                (membership, changes) = (membership.changed(change).expect("valid"), changes + 1);
+                membership = membership.changed(change).expect("valid");
+                changes += 1;
                 if let Some(joining) = membership.joining().first() {
                     membership = membership.promoted(*joining).expect("valid");
                 }
             }
+
             assert_eq!(membership.members().map(|voter| voter.id).collect::<BTreeSet<_>>(), target);
             assert_eq!(changes, count);
         }

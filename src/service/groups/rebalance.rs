@@ -14,14 +14,20 @@ impl Groups {
         let plan = || {
             // Read the epoch second: a host that is removed meanwhile then counts as unreachable,
             // or makes the epoch newer than the catalog's.
-            let is_whole = self.unreachable_hosts().is_empty();
+            let are_all_reachable = self.unreachable_hosts().is_empty();
             let epoch = self.hosts.published(|published| published.membership.epoch());
-            if is_whole { self.catalog().plan_moves(epoch, MOVING_MAX) } else { Vec::new() }
+            if are_all_reachable {
+                self.catalog().plan_moves(epoch, MOVING_MAX)
+            } else {
+                Vec::new()
+            }
         };
+
         // A balanced cluster needs no read barrier, so group 0 stays quiescent.
         if plan().is_empty() {
             return Ok(0);
         }
+
         self.refresh().await?;
         let mut started = 0;
         for (group, from, to) in plan() {

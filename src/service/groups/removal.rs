@@ -15,11 +15,13 @@ use crate::service::groups::{Catalog, GroupError, Groups};
 /// Returns `listed`, and the memberships that follow it on the way to `target`. The group may have
 /// reached one of them without the catalog knowing yet.
 fn memberships_ahead(listed: &Membership, target: &BTreeSet<ReplicaId>) -> Vec<Membership> {
-    let promoted = |of: &Membership| of.promoted(*of.joining().first()?).ok();
-    let next = |of: &Membership| match next_change(of, target) {
-        Some(change) => of.changed(change).ok(),
-        None => promoted(of),
+    let promoted =
+        |membership: &Membership| membership.promoted(*membership.joining().first()?).ok();
+    let next = |membership: &Membership| match next_change(membership, target) {
+        Some(change) => membership.changed(change).ok(),
+        None => promoted(membership),
     };
+
     // A joiner that is no longer wanted may be promoted before it is removed.
     let starts = [Some(listed.clone()), promoted(listed)];
     starts.into_iter().flat_map(|start| core::iter::successors(start, next)).collect()
@@ -180,8 +182,9 @@ mod tests {
         let [old, new] = [1, 2].map(ReplicaId::new);
         let needs_new = |listed: &Membership, target| {
             let ahead = memberships_ahead(listed, &BTreeSet::from([target]));
-            ahead.iter().any(|of| !has_quorum(of, |id| id != new))
+            ahead.iter().any(|membership| !has_quorum(membership, |id| id != new))
         };
+
         let alone = Membership::voters_only([old]).expect("one voter");
         let joining = alone.changed(Change::Replace { old, new: Member::new(new) }).expect("new");
         assert!(!needs_new(&alone, old));

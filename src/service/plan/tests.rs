@@ -42,7 +42,8 @@ fn planner(key: u8) -> Planner {
 
 /// Returns the format that founder `key` of keys 1, 2 and 3 decides on.
 fn founded(key: u8) -> Format {
-    let (mut planner, all) = (planner(key), round([1, 2, 3].map(|key| Some(empty(key)))));
+    let mut planner = planner(key);
+    let all = round([1, 2, 3].map(|key| Some(empty(key))));
     assert_eq!(planner.step(&all), Step::Probe, "one round is not enough");
     let Step::Format(format) = planner.step(&all) else { panic!("two equal rounds found") };
     format
@@ -70,6 +71,7 @@ fn j2_founders_derive_one_cluster_and_distinct_ids() {
             (formats[0].cluster, &formats[0].membership)
         );
     }
+
     let other_keys = round([1, 2, 9].map(|key| Some(empty(key))));
     let Step::Format(other) = settled(&mut planner(1), &other_keys) else { panic!("it founds") };
     assert_ne!(other.cluster, formats[0].cluster);
@@ -78,12 +80,14 @@ fn j2_founders_derive_one_cluster_and_distinct_ids() {
 #[test]
 fn names_the_founder_that_is_missing_or_differs() {
     let standing = |has_waited, contact: Option<&str>| {
-        let (founders, contact) = (PEERS.map(Into::into).into(), contact.map(Into::into));
+        let founders = PEERS.map(Into::into).into();
+        let contact = contact.map(Into::into);
         Some(Description {
             standing: Standing::Empty { founders, has_waited, contact },
             ..empty(3)
         })
     };
+
     for (third, expected) in [
         (None, "c:1: no answer"),
         (Some(empty_listing(3, &["a:1", "c:1"])), "c:1: its list of peers differs: a:1,c:1"),
@@ -94,6 +98,7 @@ fn names_the_founder_that_is_missing_or_differs() {
         let round = round([Some(empty(1)), Some(empty(2)), third]);
         assert_waits(&settled(&mut planner(1), &round), expected);
     }
+
     let early = round([Some(empty(1)), Some(empty(2)), standing(false, None)]);
     assert_eq!(settled(&mut planner(1), &early), Step::Delay);
     let all = round([1, 2, 3].map(|key| Some(empty(key))));
@@ -110,7 +115,8 @@ fn j3_founder_adopts_the_cluster_that_pins_its_key() {
 
 #[test]
 fn wiped_node_joins_through_the_leader_with_its_old_address() {
-    let (first, second) = (member_of(&founded(1), 1, Some(2)), member_of(&founded(2), 2, Some(2)));
+    let first = member_of(&founded(1), 1, Some(2));
+    let second = member_of(&founded(2), 2, Some(2));
     let round = round([Some(first), Some(second), Some(empty(7))]);
     let join = |address: &str| Step::Join { leader: "b:1".into(), address: address.into() };
     assert_eq!(settled(&mut planner(7), &round), join("c:1"));
@@ -164,8 +170,10 @@ fn member_reports_the_replacement_of_all_its_peers() {
         )
     };
     assert_eq!(warning(&founded(2)), None);
+
     let other = Format { cluster: ClusterId::new(5), ..founded(2) };
     assert_eq!(warning(&other), None, "another cluster is a conflict, which `contact` reports");
+
     let mut later = founded(2);
     for (address, key) in [("b:1", 7), ("c:1", 8)] {
         assert_eq!(warning(&later), None);
@@ -179,7 +187,8 @@ fn member_reports_the_replacement_of_all_its_peers() {
 #[test]
 fn joins_neither_of_two_clusters() {
     let other = Format { cluster: ClusterId::new(5), ..founded(2) };
-    let (first, second) = (member_of(&founded(1), 1, Some(1)), member_of(&other, 2, Some(2)));
+    let first = member_of(&founded(1), 1, Some(1));
+    let second = member_of(&other, 2, Some(2));
     let round = round([Some(first), Some(second), Some(empty(7))]);
     assert_waits(&settled(&mut planner(7), &round), "different clusters");
 }
@@ -194,6 +203,7 @@ fn j5_every_join_takes_an_id_above_all_earlier_ones() {
         membership = membership.changed(change.clone()).unwrap();
         change
     };
+
     let new = |id, address: &str, key| Member {
         id: ReplicaId::new(id),
         addresses: vec![address.to_owned()],
@@ -298,26 +308,33 @@ fn advance(founders: &mut [Founder; 3], at: usize, rng: &mut Rng, loss_per_mille
 /// Interleaves the founders' steps with crashes and, if `wipes`, with lost directories. Checks that
 /// no cluster gets a majority while a directory remains that may hold the writes of another.
 fn run_founding(seed: u64, wipes: bool) -> [Founder; 3] {
-    let (mut rng, mut next_key) = (Rng::new(seed), 4);
+    let mut rng = Rng::new(seed);
+    let mut next_key = 4;
     let mut founders = [1, 2, 3].map(|key| Founder::start(key, None));
     let mut served = BTreeSet::new();
     for _ in 0..25 {
         let at = rng.below(3) as usize;
         match rng.below(8) {
             0 => founders[at] = Founder::start(founders[at].key, founders[at].stored.take()),
-            1 if wipes => (founders[at], next_key) = (Founder::start(next_key, None), next_key + 1),
+            1 if wipes => {
+                founders[at] = Founder::start(next_key, None);
+                next_key += 1;
+            }
             // Long turns let one founder finish while another is paused between two probes.
             _ => (0..=rng.below(10)).for_each(|_| advance(&mut founders, at, &mut rng, 150)),
         }
+
         let stored =
             founders.iter().filter_map(|one| Some((one.key, one.stored.as_ref()?.cluster)));
         let stored: Vec<_> = stored.collect();
         let has_majority = |id| stored.iter().filter(|(_, cluster)| *cluster == id).count() >= 2;
         served.extend(stored.iter().filter(|(_, cluster)| has_majority(*cluster)).copied());
+
         let remaining = stored.iter().filter(|directory| served.contains(*directory));
         let remaining: BTreeSet<_> = remaining.map(|(_, cluster)| cluster).collect();
         assert!(remaining.len() <= 1, "seed {seed}: two clusters");
     }
+
     (0..60).for_each(|turn| advance(&mut founders, turn % 3, &mut rng, 0));
     founders
 }

@@ -124,7 +124,10 @@ async fn client_secret_allows_only_commands_and_only_members_change_the_membersh
     let _bound =
         ControlEndpoint::bind(address, &[], &key, credentials, client.network.clone()).unwrap();
     let refusal = async || {
-        describe(&endpoint, address, None).await.err().filter(|why| why.contains("client secret"))
+        describe(&endpoint, address, None)
+            .await
+            .err()
+            .filter(|reason| reason.contains("client secret"))
     };
     eventually("the refusal", refusal).await;
 }

@@ -17,19 +17,23 @@ use crate::settings::{Codec, Settings};
 #[tokio::test]
 async fn founds_only_with_all_peers_and_restarts_from_the_directory_alone() {
     let site = Site::new().await;
-    let (last, first) = (site.open(2).await, site.open(0).await);
+    let last = site.open(2).await;
+    let first = site.open(0).await;
     waits_because(&first, &format!("{}: no answer", site.addresses[1])).await;
     assert_eq!(first.prometheus().lines().last(), Some("paxos_ready 0"));
+
     let nodes = [first, site.open_ready(1).await, last];
     assert_eq!(say(&nodes[2], "kept").await, 1);
     for node in &nodes {
         node.shutdown().await.unwrap();
     }
+
     let mut restarted = Vec::new();
     for node in 0..3 {
         let settings = Settings { dir: Some(site.dir(node)), ..Settings::default() };
         restarted.push(open(settings, Words::default()).await.unwrap());
     }
+
     assert_eq!(count(&restarted[0], "kept").await, 1);
     // They can still authenticate a new node, although they were not given the secret.
     assert_eq!(count(&site.open_ready(3).await, "kept").await, 1);
@@ -44,6 +48,7 @@ async fn each_wiped_node_replaces_itself_from_a_snapshot() {
         node.node().unwrap().snapshot().await.unwrap();
         node.node().unwrap().trim(None).await.unwrap();
     }
+
     for (at, voters) in [(0, [2, 3, 4]), (1, [3, 4, 5]), (2, [4, 5, 6])] {
         site.wipe(at, &nodes[at]).await;
         nodes[at] = site.open_ready(at).await;
@@ -58,6 +63,7 @@ async fn two_more_nodes_join_at_once_whichever_list_they_have() {
     let nodes = site.founded().await;
     let mut longer = site.settings(4);
     longer.peers.clone_from(&site.addresses);
+
     let joined = [site.open(3).await, open(longer, Words::default()).await.unwrap()];
     for node in &joined {
         ready(node).await;
@@ -98,6 +104,7 @@ async fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {
     for (at, node) in nodes.iter().enumerate() {
         site.wipe(at, node).await;
     }
+
     let wiped = [site.open(0).await, site.open(1).await, site.open(2).await];
     waits_because(&wiped[0], "has lost its quorum").await;
     sleep(Duration::from_secs(2)).await;
@@ -129,8 +136,11 @@ async fn j5_change_computed_from_an_outdated_membership_is_not_made() {
     let settings = Settings { peers: site.addresses[..1].to_vec(), ..site.settings(0) };
     let only = open(settings, Words::default()).await.unwrap();
     ready(&only).await;
-    let (node, outdated) = (only.node().unwrap(), only.membership().unwrap().epoch());
+
+    let node = only.node().unwrap();
+    let outdated = only.membership().unwrap().epoch();
     node.reconfigure(Change::Leases(None)).await.unwrap();
+
     let refused = reconfigure_from(&node.shared(), Change::Leases(None), Some(outdated)).await;
     assert_eq!(refused, Err(ReconfigureError::Superseded));
 }
@@ -144,9 +154,11 @@ async fn directory_and_cluster_refuse_another_codec() {
     let error = joining.ready().await.unwrap_err().to_string();
     assert!(error.starts_with("the cluster uses the codec \"cbor\""), "{error}");
     assert!(!joining.health().is_live());
+
     let error = service::connect::<Words>(postcard(3)).await.unwrap_err().to_string();
     assert!(error.starts_with("the cluster uses the codec \"cbor\""), "{error}");
     nodes[0].shutdown().await.unwrap();
+
     let error = open(postcard(0), Words::default()).await.unwrap_err().to_string();
     assert!(error.starts_with("directory ") && error.contains("codec \"cbor\""), "{error}");
     assert_eq!(count(&site.open_ready(0).await, "first").await, 1);
@@ -158,15 +170,19 @@ async fn backup_is_restored_into_one_node_that_the_others_join() {
     let nodes = site.founded().await;
     let file = site.scratch.path().join("backup");
     nodes[0].node().unwrap().export(&file).await.unwrap();
+
     let backup = Backup::open(&file).unwrap();
     nodes[2].shutdown().await.unwrap();
     let error = service::restore(&backup, &site.dir(2), &site.addresses[2]).unwrap_err();
     assert!(error.to_string().contains("holds a replica"), "{error}");
+
     for (at, node) in nodes.iter().enumerate() {
         site.wipe(at, node).await;
     }
+
     // The restored node is not among the peers, who must not found a cluster beside it.
     service::restore(&backup, &site.dir(3), &site.addresses[3]).unwrap();
+
     let restored = site.open_ready(3).await;
     let nodes = [site.open(0).await, site.open(1).await, site.open(2).await];
     has_voters(&nodes[0], &[1, 2, 3, 4]).await;

@@ -37,7 +37,8 @@ async fn two_hosts(site: &Site) -> (HostService, HostService) {
 async fn call_returns_its_reply_or_says_whether_the_handler_may_have_run() {
     let site = Site::new().await;
     let (a, b) = two_hosts(&site).await;
-    let (caller, id) = (a.id().unwrap(), b.id().unwrap());
+    let caller = a.id().unwrap();
+    let id = b.id().unwrap();
     assert_eq!(call(&a, &b, b"early").await, Err(CallError::NotServed(id)));
     let hanging = Arc::new(Notify::new());
     let held = Arc::clone(&hanging);
@@ -84,8 +85,10 @@ async fn running_calls_are_limited_by_size_and_by_number() {
     let site = Site::new().await;
     let mut settings = site.settings(0);
     settings.peers.truncate(1);
+
     let host = open_host(settings, Kinds::new()).await.unwrap();
     timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
+
     let id = host.id().unwrap();
     for (bytes, limit) in [(CALL_BYTES_MAX, 64), (1, 32_768)] {
         let (release, released) = watch::channel(false);
@@ -114,6 +117,7 @@ async fn calls_queued_for_one_peer_are_limited() {
     let id = b.id().unwrap();
     b.serve_calls(|_, _| async { Bytes::new() }.boxed());
     call(&a, &b, b"").await.unwrap();
+
     let request = Bytes::from(vec![0; CALL_BYTES_MAX]);
     let start = || a.call(id, request.clone(), PATIENCE).now_or_never();
     // The queue holds 16 of these, beyond those that the lane has taken.

@@ -112,8 +112,8 @@ fn assert_unsupported<T: core::fmt::Debug>(
 ) {
     let error = outcome.unwrap_err();
     assert!(error.is_retryable() && error.to_string().contains(name), "{error}");
-    let ClientError::Rejected(Rejection::Unsupported(why)) = error else { panic!("{error}") };
-    assert_eq!(why.members.iter().map(|id| id.number()).collect::<Vec<_>>(), members);
+    let ClientError::Rejected(Rejection::Unsupported(reason)) = error else { panic!("{error}") };
+    assert_eq!(reason.members.iter().map(|id| id.number()).collect::<Vec<_>>(), members);
 }
 
 async fn assert_stops_at_fee(cluster: &TestCluster, index: usize) {

@@ -35,6 +35,7 @@ fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinH
         ControlEndpoint::bind(&site.addresses[2], &[], key, credentials, limits).unwrap();
     let mut founders = site.addresses[..3].to_vec();
     founders.sort();
+
     let standing = Standing::Empty { founders, has_waited: true, contact: None };
     let own = Description {
         process: 0,
@@ -44,6 +45,7 @@ fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinH
         standing,
         profile: None,
     };
+
     let answering = tokio::spawn(async move {
         while let Some(mut stream) = listener.accept().await {
             if message::read::<Request>(&mut *stream.link).await.is_ok() {
@@ -60,9 +62,11 @@ fn crash(site: &Site, directory: Directory, format: &Format, reached: Reached) {
     if reached == Reached::Announced {
         return;
     }
+
     let record = Record { codec: Some("cbor".into()), ..Record::default() };
     directory.create_replica((format, &record), site.settings(2).wal, |_| Ok(())).unwrap();
     drop(directory);
+
     let pending = site.dir(2).join("pending");
     if reached < Reached::Renamed {
         fs::rename(site.dir(2).join("replica"), &pending).unwrap();
@@ -70,6 +74,7 @@ fn crash(site: &Site, directory: Directory, format: &Format, reached: Reached) {
     if reached < Reached::Record {
         fs::rename(pending.join("node.json"), pending.join("node.tmp")).unwrap();
     }
+
     if reached < Reached::Log {
         fs::remove_file(pending.join("data/META")).unwrap();
     }
@@ -99,6 +104,7 @@ async fn resumes_after(reached: Reached, joins: bool) {
             let limit = Duration::from_secs(10);
             drop(message::call(&endpoint, &site.addresses[leader], &request, limit).await);
         }
+
         let view = message::describe(&endpoint, &site.addresses[leader], None).await.ok()?;
         let view = view.view()?.clone();
         let replica = view.membership.members().find(|member| member.keys == [key.pin()])?.id;
@@ -142,7 +148,8 @@ async fn j4_directory_that_lost_a_part_is_never_taken_for_empty() {
     assert!(error.contains("another node is running in it"), "{error}");
     nodes[2].shutdown().await.unwrap();
     for part in ["data", "key.pem", "node.json"] {
-        let (path, aside) = (site.dir(2).join("replica").join(part), site.dir(4));
+        let path = site.dir(2).join("replica").join(part);
+        let aside = site.dir(4);
         fs::rename(&path, &aside).unwrap();
         let error = open(site.settings(2), Words::default()).await.unwrap_err().to_string();
         assert!(error.contains(&format!("cannot read replica/{part}")), "{error}");

@@ -24,7 +24,8 @@ pub(super) fn with_secret(settings: Settings, secret: &Secret) -> Settings {
 
 #[tokio::test]
 async fn wrong_secret_is_refused_for_founders_joiners_clients_and_directories() {
-    let (site, wrong) = (Site::new().await, Secret::generate());
+    let site = Site::new().await;
+    let wrong = Secret::generate();
     let right = site.open(0).await;
     let mistaken = open(with_secret(site.settings(1), &wrong), Words::default()).await.unwrap();
     waits_because(&right, &format!("{}: wrong secret", site.addresses[1])).await;
@@ -50,7 +51,8 @@ async fn wrong_secret_is_refused_for_founders_joiners_clients_and_directories() 
 
 #[tokio::test]
 async fn secret_is_changed_by_a_rolling_restart() {
-    let (site, new) = (Site::new().await, Secret::generate());
+    let site = Site::new().await;
+    let new = Secret::generate();
     let mut nodes = site.founded().await;
     for (at, node) in nodes.iter_mut().enumerate() {
         node.shutdown().await.unwrap();
@@ -59,6 +61,7 @@ async fn secret_is_changed_by_a_rolling_restart() {
         *node = open(settings, Words::default()).await.unwrap();
         assert_eq!(say(node, "first").await, at as u64 + 2);
     }
+
     waits_because(&site.open(3).await, "wrong secret").await;
     let joined = open(with_secret(site.settings(4), &new), Words::default()).await.unwrap();
     assert_eq!(count(&joined, "first").await, 4);
@@ -68,7 +71,8 @@ pub(super) struct Pki(Issuer<'static, KeyPair>, pub(super) String);
 
 impl Pki {
     pub(super) fn new() -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let root = params.self_signed(&key).unwrap().pem();
         Self(Issuer::new(params, key), root)
@@ -101,6 +105,7 @@ impl Pki {
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
             path
         };
+
         let credentials = Credentials::Certificates {
             authority: write("authority", &self.1),
             certificate: write("certificate", &certificate),
@@ -113,7 +118,8 @@ impl Pki {
 #[tokio::test]
 async fn certificates_admit_nodes_by_host_and_clients_by_usage() {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-    let (site, pki) = (Site::new().await, Pki::new());
+    let site = Site::new().await;
+    let pki = Pki::new();
     let start = async |node| {
         open(pki.issue(&site, node, "127.0.0.1", ServerAuth), Words::default()).await.unwrap()
     };
@@ -151,7 +157,8 @@ async fn certificates_admit_nodes_by_host_and_clients_by_usage() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_move_to_new_addresses_with_certificates_for_those_alone() {
-    let (site, pki) = (Site::new().await, Pki::new());
+    let site = Site::new().await;
+    let pki = Pki::new();
     let start = async |name: &str, addresses: &[String], seeds: usize| {
         let hosts = (0..3).map(|host| {
             let mut settings = pki.issue(&site, host, name, ExtendedKeyUsagePurpose::ServerAuth);
@@ -159,6 +166,7 @@ async fn hosts_move_to_new_addresses_with_certificates_for_those_alone() {
             let listen = addresses[host].replace(name, "127.0.0.1");
             open_host(settings.listen(&listen).advertise(&addresses[host]), kinds())
         });
+
         let hosts = try_join_all(hosts).await.unwrap();
         for host in &hosts {
             let outcome = timeout(PATIENCE, host.ready()).await;

@@ -24,11 +24,14 @@ async fn load_reports_spread_and_a_restart_supersedes_them() {
     let [a, b, c] = site.ready_hosts([0, 1, 2]).await;
     c.publish_load("busy".into());
     c.publish_load(vec![0; LOAD_BYTES_MAX + 1].into());
+
     for host in [&a, &b, &c] {
         sees(host, &c, "busy", true).await;
     }
+
     c.shutdown().await.unwrap();
     sees(&a, &c, "busy", false).await;
+
     let [c] = site.ready_hosts([2]).await;
     c.publish_load("idle".into());
     sees(&a, &c, "idle", true).await;
@@ -45,6 +48,7 @@ async fn gossip_writes_nothing_to_disk_on_a_drained_host() {
     let site = Site::new().await;
     let [a, b, _c] = site.ready_hosts([0, 1, 2]).await;
     a.host().unwrap().drain().await;
+
     // A loaded machine may cause an election, which does write.
     let mut reports = 0;
     let is_silent = async || {
@@ -94,7 +98,8 @@ async fn five_hosts_restarted_on_new_addresses_with_one_seed_serve_again() {
     assert_eq!(total(&hosts[voter], 1).await, 11);
     for observer in &hosts {
         let look = async || {
-            let (members, gossip) = (observer.hosts()?, observer.gossip());
+            let members = observer.hosts()?;
+            let gossip = observer.gossip();
             let is_known = |(host, address): (&HostService, &String)| {
                 let id = host.id().unwrap();
                 members.members().any(|it| it.id == id && it.addresses == [address.clone()])

@@ -35,10 +35,12 @@ impl Drop for Cancelled {
 async fn leader_task_moves_with_the_leadership_under_a_rising_token() {
     let site = Site::new().await;
     let nodes = site.founded().await;
-    let ((start, mut started), (end, mut ended)) =
-        (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let (start, mut started) = mpsc::unbounded_channel();
+    let (end, mut ended) = mpsc::unbounded_channel();
     for node in &nodes {
-        let (id, start, end) = (node.id(), start.clone(), end.clone());
+        let id = node.id();
+        let start = start.clone();
+        let end = end.clone();
         node.while_leading(move |leading| {
             start.send((id, leading.token())).unwrap();
             let cancelled = Cancelled(end.clone(), leading.token());
@@ -48,11 +50,13 @@ async fn leader_task_moves_with_the_leadership_under_a_rising_token() {
             }
         });
     }
+
     let (first, token) = timeout(PATIENCE, started.recv()).await.unwrap().unwrap();
     let followers: Vec<_> = nodes.iter().filter(|node| node.id() != first).collect();
     let ballot = followers[0].transfer(followers[1].id()).await.unwrap();
     assert_eq!(Some(ballot.leader()), followers[1].id());
     assert_eq!(timeout(PATIENCE, ended.recv()).await.unwrap(), Some(token));
+
     let (second, next) = timeout(PATIENCE, started.recv()).await.unwrap().unwrap();
     assert!(second == followers[1].id() && next > token);
     followers[1].shutdown().await.unwrap();
@@ -66,11 +70,13 @@ async fn follower_removes_the_leader_and_then_itself() {
     let [leader, follower, last] = by_role(&site.founded().await).await;
     let unknown = follower.reconfigure(Change::Remove(ReplicaId::new(9))).await;
     assert_eq!(unknown, Err(OperationError::Refused("replica 9 is not a member".into())));
+
     for removed in [&leader, &follower] {
         follower.reconfigure(Change::Remove(removed.id().unwrap())).await.unwrap();
         let error = timeout(PATIENCE, removed.stopped()).await.unwrap().to_string();
         assert!(error.contains("removed from the cluster"), "{error}");
     }
+
     has_voters(&last, &[last.id().unwrap().number()]).await;
     assert_eq!(count(&last, "first").await, 1);
 }

@@ -96,6 +96,7 @@ fn value_out_of_range_is_named_with_its_line() {
         ("network.backoff_max = '1ms'", "network.backoff_min and network.backoff_max must"),
         ("network.frame_bytes_max = '64KiB'", "network.frame_bytes_max must be at least"),
     ]);
+
     let mut settings = Settings::from_toml("disk_stall = '1s'").unwrap();
     settings.config.disk_stall = Duration::ZERO;
     assert_eq!(message(Ok(settings)), "disk_stall must be above zero");
@@ -120,6 +121,7 @@ fn bad_variable_is_named() {
         let message = message(vars(&[(name, value)]));
         assert!(message.contains(expected), "{message}");
     }
+
     let both = message(vars(&[("PAXOS_SECRET", SECRET), ("PAXOS_SECRET_FILE", "secret")]));
     assert_eq!(both, "PAXOS_SECRET_FILE: PAXOS_SECRET is also set; remove one of them");
 }

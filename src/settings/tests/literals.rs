@@ -40,6 +40,7 @@ fn random_secrets_and_ordinary_directories_are_taken_literally() {
     ] {
         assert_eq!(misread("PAXOS_SECRET", secret), None, "{secret}");
     }
+
     for dir in ["/var/lib/queue", "data", "/home/o'neill/My Data", "/mnt/c$/100%/disk #2"] {
         assert_eq!(misread("PAXOS_DIR", dir), None, "{dir}");
     }

@@ -42,6 +42,7 @@ fn random_secrets_are_accepted() {
             assert!(text.parse::<Secret>().is_ok(), "{text}");
         }
     }
+
     let text = Secret::generate_text();
     assert!(text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()), "{text}");
     assert_eq!(format!("\u{feff} {text}\r\n").parse::<Secret>().unwrap().expose(), text.as_bytes());
@@ -80,11 +81,13 @@ fn misplaced_secret_is_not_in_the_error() {
             let path = write(dir.path(), "paxos.toml", text);
             assert_hidden(secret, &message(vars(&[("PAXOS_CONFIG", path.to_str().unwrap())])));
         }
+
         let others = ["PAXOS_CONFIG", "PAXOS_SECERT"].map(String::from);
         let names = keys::all().map(|key| keys::variable_of(key.name)).chain(others);
         let errors: Vec<_> = names.filter_map(|name| vars(&[(&name, secret)]).err()).collect();
         assert!(errors.iter().any(|error| error.to_string().starts_with("PAXOS_SECRET_FILE: ")));
         assert_hidden(secret, &format!("{errors:?}"));
+
         for json in [format!("\"{secret}\""), format!(r#"{{"secert": "{secret}"}}"#)] {
             let error = serde_json::from_str::<Settings>(&json).unwrap_err();
             assert_hidden(secret, &format!("{error} {error:?}"));

@@ -73,6 +73,7 @@ fn variables_override_the_config_file_which_overrides_code() {
         ("PAXOS_ADMIN", "off"),
         ("PAXOS_REMOTE_REQUESTS_MAX", "7"),
     ];
+
     let settings = settings.with_vars(variables).unwrap();
     assert_eq!(settings.dir, Some(dir.path().join("data")));
     assert_eq!(settings.peers, ["b:1", "c:1"]);
@@ -108,6 +109,7 @@ fn preset_changes_only_what_is_not_set() {
     settings.config.disk_stall = Duration::from_secs(9);
     let wan = settings.with_vars([("PAXOS_PRESET", "wan")]).unwrap();
     wan.check().unwrap();
+
     let config = crate::Config {
         heartbeat_interval: Duration::from_millis(100),
         disk_stall: Duration::from_secs(9),
@@ -115,6 +117,7 @@ fn preset_changes_only_what_is_not_set() {
     };
     assert_eq!((&wan.config, &wan.network), (&config, &crate::quic::Limits::wan()));
     assert_eq!(wan.node.request_timeout, Duration::from_secs(15));
+
     let lan = wan.with_vars([("PAXOS_PRESET", "lan")]).unwrap();
     assert_eq!(lan.config.election_timeout, Duration::from_millis(500));
     assert_eq!(lan.config.disk_stall, Duration::from_secs(9));
@@ -124,12 +127,17 @@ fn preset_changes_only_what_is_not_set() {
 fn variables_complete_or_replace_the_credentials_of_a_file() {
     let partial = Settings::from_toml("[tls]\nauthority = 'ca.pem'").unwrap();
     assert!(message(Ok(partial.clone())).contains("set PAXOS_TLS_CERTIFICATE, or `tls.cert"));
+
     let rest = [("PAXOS_TLS_KEY", "a.key"), ("PAXOS_TLS_CERTIFICATE", "a.pem")];
     let complete = partial.with_vars(rest).unwrap();
     complete.check().unwrap();
-    let (authority, certificate, key) = ("ca.pem".into(), "a.pem".into(), "a.key".into());
+
+    let authority = "ca.pem".into();
+    let certificate = "a.pem".into();
+    let key = "a.key".into();
     let expected = Credentials::Certificates { authority, certificate, key };
     assert_eq!(complete.credentials, Some(expected));
+
     let replaced = complete.with_vars([("PAXOS_SECRET", SECRET)]).unwrap();
     assert_eq!(replaced.credentials, Some(secret()));
 }
@@ -140,12 +148,14 @@ fn settings_can_be_a_table_of_the_applications_config() {
     struct Own {
         paxos: Settings,
     }
+
     let toml = "port = 80\n[paxos]\ndir = 'd'\npeers = ['a:1']\n[paxos.wal]\nspares = 3";
     let json = r#"{"paxos": {"dir": "d", "peers": ["a:1"], "listen": null, "wal": {"spares": 3}}}"#;
     for own in [toml::from_str::<Own>(toml).unwrap(), serde_json::from_str(json).unwrap()] {
         assert_eq!(own.paxos.dir.as_deref(), Some(Path::new("d")));
         assert_eq!((own.paxos.peers, own.paxos.wal.spares), (vec!["a:1".to_owned()], 3));
     }
+
     for (json, expected) in [
         (r#"{"wal": {"spare": 3}}"#, "unknown key `wal.spare`; did you mean `wal.spares`?"),
         (r#"{"disk_stall": 3}"#, "disk_stall: 3 has no unit"),

@@ -230,6 +230,7 @@ impl<'a> Rollout<'a> {
                 let place = path.map_or("the order of a sequence".into(), |at| format!("`{at}`"));
                 return Err(format!("the replicas' states differ in {place}"));
             }
+
             let digests = replica.state.own_digest().zip(other.state.own_digest());
             if digests.is_some_and(|(own, other)| own != other) {
                 return Err("`App::digest` differs between the replicas".to_owned());

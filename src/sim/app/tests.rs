@@ -42,6 +42,7 @@ impl App for Index {
             Bug::DependsOnSkippedField => self.picked = vec![self.calls],
             Bug::CannotBeRestored => self.write_only = 1,
         }
+
         let tags = self.tags.entry(key).or_default();
         tags.insert(tag);
         tags.clone()
@@ -69,6 +70,7 @@ fn simulation(bug: Bug, read: Read<Index>) -> Simulation<Replicated<Index>> {
         calls: 0,
         write_only: 0,
     };
+
     let workload = move |rng: &mut Rng| {
         if rng.chance(300) {
             Question::Query(read.clone())

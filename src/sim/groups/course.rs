@@ -44,6 +44,7 @@ where
         self.elects(&quorum, timeout)?;
         self.cluster.heal_all();
         self.create_all()?;
+
         if self.rng.chance(300) {
             let others: Vec<_> = self.cluster.ids().filter(|id| !quorum.contains(id)).collect();
             for id in others {
@@ -51,17 +52,20 @@ where
             }
         }
         self.quiesces()?;
+
         // These faults are certain to strike quiescent groups.
         let (quorum, timeout) = self.cluster.heal_quorum();
         let elected = self.elects(&quorum, timeout)?;
         self.world.get().count(ELECTED, elected);
         self.serves(&quorum, timeout)?;
+
         let verdict = self.world.verdict(true);
         verdict.map_err(|wrong| self.cluster.check().fail(Invariant::Answers, || wrong)).ok()
     }
 
     fn inject_faults(&mut self, plan: &Plan) -> Option<()> {
-        let (timeout, mut last) = (plan.options.election_timeout(), Time::ZERO);
+        let timeout = plan.options.election_timeout();
+        let mut last = Time::ZERO;
         for (place, (at, fault)) in plan.faults.iter().enumerate() {
             self.cluster.run_for(at.since(core::mem::replace(&mut last, *at)));
             let is_first = place == 0 && self.rng.chance(700);
@@ -71,6 +75,7 @@ where
                 });
             }
             self.cluster.violation().is_none().then_some(())?;
+
             // Lost disks and membership changes would need the cluster to know every group.
             if !matches!(fault, Fault::Wipe(..) | Fault::LoseRecord(_) | Fault::Change(_)) {
                 let quiescent = self.world.get().quiescent().count();
@@ -78,6 +83,7 @@ where
                 self.cluster.inject(fault);
             }
         }
+
         self.cluster.run_for(plan.end.since(last));
         self.cluster.violation().is_none().then_some(())
     }
@@ -151,6 +157,7 @@ where
                 && world.idle().all(|id| world.nodes(id).all(|(_, node)| node.is_quiescent()))
         });
         self.require(is_silent, "the groups do not become quiescent and silent")?;
+
         let world = self.world.get();
         let up: Vec<_> = world.processes.keys().copied().collect();
         let is_sound = world.idle().filter(|id| world.can_serve(*id, &up)).all(|id| {
@@ -166,6 +173,7 @@ where
     fn serves(&mut self, quorum: &[ReplicaId], timeout: Duration) -> Option<()> {
         let since = self.cluster.now();
         self.world.get().probes_all = true;
+
         let has_served = |world: &mut World<M>| {
             world.served_by(quorum).all(|id| world.groups[&id].fleet.newest_served() >= Some(since))
         };

@@ -58,6 +58,7 @@ impl Disk {
                 batches.push(batch);
             }
         }
+
         let proofs = self.wal.persist(batches)?.into_iter();
         let (main, others): (Vec<_>, Vec<_>) =
             proofs.partition(|proof| proof.origin().group == MAIN);
@@ -157,6 +158,7 @@ impl CrashStorage for SharedDisk {
             let batch = |job| if let Job::Persist(batch) = job { Some(batch) } else { None };
             unproved.extend(disk.jobs.drain(..).filter_map(batch));
         }
+
         disk.jobs.clear();
         disk.done.clear();
         disk.wal.crash(unproved, rng);

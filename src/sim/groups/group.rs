@@ -56,7 +56,8 @@ where
     /// and no clients.
     pub(super) fn draw(
         id: GroupId,
-        (setting, options): (&Arc<Setting<M>>, &Options),
+        setting: &Arc<Setting<M>>,
+        options: &Options,
         is_usual: bool,
         rng: &mut Rng,
     ) -> Self {
@@ -67,6 +68,7 @@ where
             hosts.remove(rng.below(hosts.len() as u64) as usize);
             rule = QuorumRule::Majority;
         }
+
         let voters = hosts.iter().copied().map(Member::new).collect();
         let membership = Membership::new(Epoch::FIRST, voters, Vec::new(), rule, options.window)
             .expect("the options describe a membership");
@@ -74,6 +76,7 @@ where
             Some(terms) => membership.with_lease(terms),
             None => membership,
         };
+
         let commands =
             if is_usual { 0 } else { rng.between(1, setting.limits.commands.div_ceil(3)) };
         let own = Options { seed: rng.bits(), ..options.clone() };
@@ -94,8 +97,8 @@ where
 
     /// Returns whether these hosts hold both a prepare and an accept quorum.
     pub(super) fn has_quorum(&self, is_counted: impl Fn(ReplicaId) -> bool) -> bool {
-        let (voters, quorums) =
-            (self.membership.voters_where(is_counted), self.membership.quorums());
+        let voters = self.membership.voters_where(is_counted);
+        let quorums = self.membership.quorums();
         quorums.is_prepare_quorum(voters) && quorums.is_accept_quorum(voters)
     }
 

@@ -59,10 +59,12 @@ where
     };
     let mut plan = Plan::new(seed, &limits);
     adapt(&mut plan.options);
+
     let setting = Arc::new(Setting { limits, ..setting });
     outside_runtime(|| {
         let world = SharedWorld::draw(&setting, &plan.options, false);
-        let (fleet, rng) = (Box::new(world.clone()), Rng::new(seed ^ 0x6209_0b51));
+        let fleet = Box::new(world.clone());
+        let rng = Rng::new(seed ^ 0x6209_0b51);
         run_groups(
             plan.options.clone(),
             |format| world.format(format),

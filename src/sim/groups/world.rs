@@ -86,8 +86,9 @@ where
             host.memory_bytes = *rng.pick(&[1000, host.memory_bytes, host.memory_bytes]);
             host.balance_leaders = rng.chance(700);
         }
+
         let ids = (0..count).map(|place| GroupId::new(MAIN.number() + place));
-        let draw = |id| (id, Group::draw(id, (setting, options), is_usual, &mut rng));
+        let draw = |id| (id, Group::draw(id, setting, options, is_usual, &mut rng));
         let met = [STRUCK, ELECTED, LEADER_CRASHED, RECREATED, STOPPED].into_iter();
         Self(Rc::new(RefCell::new(World {
             groups: ids.map(draw).collect(),
@@ -108,7 +109,8 @@ where
 
     /// Returns a new disk for a host.
     pub(super) fn format(&self, format: Format) -> Box<dyn CrashStorage> {
-        let (id, disk) = (format.replica, SharedDisk::new(format));
+        let id = format.replica;
+        let disk = SharedDisk::new(format);
         self.get().disks.insert(id, disk.clone());
         Box::new(disk)
     }
@@ -155,16 +157,20 @@ where
         let id = GroupId::new(MAIN.number() + rng.between(1, self.groups.len() as u64 - 1));
         let group = self.groups.get_mut(&id)?;
         let host = rng.pick(group.membership.voters()).id;
-        let (process, stored) = (self.processes.get_mut(&host)?, group.stored.get_mut(&host)?);
+        let process = self.processes.get_mut(&host)?;
+        let stored = group.stored.get_mut(&host)?;
         let is_interrupted = rng.chance(INTERRUPTED);
+
         let name = match (*stored, process.nodes.get(&id)) {
             (Stored::Absent, _) => {
-                (*stored, process.is_doomed) = (Stored::Creating, is_interrupted);
+                *stored = Stored::Creating;
+                process.is_doomed = is_interrupted;
                 process.create(id, &self.groups);
                 CREATED[usize::from(is_interrupted)]
             }
             (Stored::Present, None) if group.retirements_left > 0 => {
-                (*stored, process.is_doomed) = (Stored::Retiring, is_interrupted);
+                *stored = Stored::Retiring;
+                process.is_doomed = is_interrupted;
                 group.retirements_left -= 1;
                 process.retire(id);
                 RETIRED[usize::from(is_interrupted)]
@@ -199,7 +205,8 @@ where
     M::Query: Clone,
 {
     fn start(&mut self, init: HostInit) -> Box<dyn Host> {
-        let (id, world) = (init.recovered.format.replica, &mut *self.get());
+        let id = init.recovered.format.replica;
+        let world = &mut *self.get();
         let disk = world.disks[&id].clone();
         world.processes.insert(id, Process::start(init, disk, &world.options, &mut world.groups));
         // The cluster gives the host a turn next.
@@ -230,10 +237,12 @@ where
         if !under_faults {
             return ClientAction::default();
         }
+
         let Some(group) = world.groups.get_mut(&GroupId::new(client as u64)) else {
             let again = Some(rng.duration(Duration::ZERO, world.timeout));
             return ClientAction { asked: world.operate(rng), again };
         };
+
         let one = rng.below(group.fleet.clients() as u64) as usize;
         let asked = group.fleet.act(one, now, true, rng).asked;
         let longest = if rng.chance(200) { group.gap_max } else { Duration::from_millis(20) };

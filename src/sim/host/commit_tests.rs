@@ -18,8 +18,10 @@ fn calm(delay: Duration) -> (World, usize, usize) {
     for node in world.nodes.iter_mut().flatten() {
         node.host.driver.set_commit_delay(delay);
     }
+
     world.is_calm = true;
     world.run_for(Duration::from_secs(2));
+
     let leads = |node: &usize| world.nodes[*node].as_ref().unwrap().host.status().role;
     let leader = (0..3).find(|node| leads(node) == Role::Leader).unwrap();
     (world, leader, (leader + 1) % 3)
@@ -74,11 +76,13 @@ fn read_at_a_follower_does_not_wait_for_the_delay() {
     for consistency in [Consistency::Linearizable, Consistency::Quorum] {
         let (mut world, leader, follower) = calm(COMMIT_DELAY);
         stream(&mut world, leader);
+
         // Act as the follower's client, which asks right after the leader has replied.
         let client = world.client(follower);
         let mut read = Box::pin(client.read(consistency, ()));
         assert!(futures::FutureExt::now_or_never(&mut read).is_none());
         world.schedule(world.now, follower, HostInput::Asked);
+
         let waited = world.time_to_commit(follower, world.committed(leader));
         assert!(waited <= 2 * CALM_DELAY, "{consistency:?}: {waited:?}");
         assert_eq!(world.wait(follower, read), Ok(100 + WRITES as u64));

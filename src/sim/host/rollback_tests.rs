@@ -19,21 +19,25 @@ fn forked(seed: u64) -> (World, Slot) {
     let fork = world.nodes[0].as_ref().unwrap().host.status().committed.next();
     earlier.crash(2);
     world.crash(1);
+
     for _ in 0..world.rng.between(1, 6) {
         world.add(0, 1);
     }
     if seed % 2 == 1 {
         world.snapshot(0);
     }
+
     world.run_for(Duration::from_secs(1));
     world.crash(0);
     world.crash(2);
     core::mem::swap(&mut world.disks[2], &mut earlier.disks[2]);
     world.start(1);
     world.start(2);
+
     for _ in 0..world.rng.between(1, 12) {
         world.add(1, 1000);
     }
+
     if seed % 4 >= 2 {
         world.snapshot(1);
         world.crash(1);
@@ -52,12 +56,14 @@ fn h6_replica_with_the_lost_writes_stops_before_it_answers() {
         let expected = world.read(1, Consistency::Linearizable);
         assert!(expected.is_some_and(|sum| sum % 1000 == 100), "seed {seed}");
         world.start(0);
+
         let consistency =
             if seed % 3 == 0 { Consistency::Quorum } else { Consistency::Linearizable };
         let answer = world.read(0, consistency);
         // The cluster may have to reach the slots that replica 1 has committed.
         (0..8).for_each(|_| world.add(1, 1000));
         world.run_for(Duration::from_secs(2));
+
         if world.failures.is_empty() {
             // A snapshot from a peer replaced its history before anything was compared.
             assert!(answer.is_none_or(|sum| sum % 1000 == 100), "seed {seed}: {answer:?}");
@@ -66,8 +72,10 @@ fn h6_replica_with_the_lost_writes_stops_before_it_answers() {
             assert!(seed % 4 >= 2, "seed {seed}: there is no snapshot to receive");
             continue;
         }
+
         assert_eq!(answer, None, "seed {seed}");
         assert_eq!(world.failures.keys().collect::<Vec<_>>(), [&0], "seed {seed}");
+
         let failure = &world.failures[&0];
         assert!(failure.contains("history diverged"), "seed {seed}: {failure}");
         assert!(seed % 4 != 0 || failure.contains(&format!("{fork} ")), "seed {seed}: {failure}");
@@ -87,6 +95,7 @@ fn h5_two_replicas_that_disagree_both_refuse_to_serve() {
         world.start(0);
         world.start(1);
         world.run_for(Duration::from_secs(5));
+
         for node in [0, 1] {
             for consistency in [Consistency::Linearizable, Consistency::AtLeast(Slot::ZERO)] {
                 assert_eq!(world.read(node, consistency), None, "seed {seed}");

@@ -46,7 +46,8 @@ impl TraceSink for Readings {
 #[test]
 fn r7_clock_is_read_after_read_request_arrives() {
     let at = |now| ClockReadings { now, local: now, wall: LogClock::default() };
-    let (replica, readings) = (ReplicaId::new(1), Arc::new(Readings::default()));
+    let replica = ReplicaId::new(1);
+    let readings = Arc::new(Readings::default());
     let membership = Membership::voters_only([replica]).unwrap();
     let format =
         Format { cluster: ClusterId::new(1), group: GroupId::default(), replica, membership };
@@ -72,7 +73,8 @@ fn r7_clock_is_read_after_read_request_arrives() {
     let proofs = effects.drain(..).filter_map(written).map(WriteBatch::into_durable).collect();
     host.turn(HostInput::Durable(proofs, DiskSpace::Ample), at(Time::ZERO), &mut effects);
 
-    let (mut read, later) = (Box::pin(client.query(())), Time::from_nanos(60_000_000_000));
+    let mut read = Box::pin(client.query(()));
+    let later = Time::from_nanos(60_000_000_000);
     assert_eq!((&mut read).now_or_never(), None);
     host.turn(HostInput::Asked, at(later), &mut effects);
     assert_eq!(*readings.0.lock().unwrap(), [later]);

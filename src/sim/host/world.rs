@@ -92,6 +92,7 @@ impl World {
                 membership: Membership::voters_only([0, 1, 2].map(id)).unwrap(),
             })
         };
+
         let mut world = Self {
             rng: Rng::new(seed),
             now: Time::ZERO,
@@ -103,6 +104,7 @@ impl World {
             is_calm: false,
             commits: 0,
         };
+
         (0..3).for_each(|node| world.start(node));
         world.add(0, 100);
         world.run_for(Duration::from_secs(1));
@@ -129,6 +131,7 @@ impl World {
             moment: self.moment(),
             snapshots: self.disks[node].snapshots(),
         };
+
         let common = Common {
             codec: Arc::new(Postcard),
             options: NodeOptions::default(),
@@ -138,6 +141,7 @@ impl World {
         };
         let (host, client, _) = SimHost::start(birth, Sum::default(), &common);
         self.schedule(self.now, node, HostInput::Start);
+
         for peer in 0..3 {
             let Some(running) = &self.nodes[peer] else { continue };
             self.schedule(self.now, node, HostInput::Up(id(peer), running.incarnation));
@@ -156,16 +160,20 @@ impl World {
     fn step(&mut self) {
         let ((at, _), (node, stimulus)) = self.agenda.pop_first().unwrap();
         self.now = self.now.max(at);
-        let (moment, mut effects) = (self.moment(), Vec::new());
+
+        let moment = self.moment();
+        let mut effects = Vec::new();
         let Some(running) = &mut self.nodes[node] else { return };
         running.host.turn(stimulus, moment, &mut effects);
+
         let soon = self.now.after(Duration::from_micros(100));
         for effect in effects {
             match effect {
                 Effect::Send { to, frame } if self.is_calm || !self.rng.chance(30) => {
                     let delay = Duration::from_micros(self.rng.between(100, 5000));
                     let at = self.now.after(if self.is_calm { CALM_DELAY } else { delay });
-                    let (channel, bytes) = (frame.channel, frame.chunks.concat().into());
+                    let channel = frame.channel;
+                    let bytes = frame.chunks.concat().into();
                     let message = paxos_core::codec::decode(&bytes);
                     let is_commit = message.is_ok_and(|sent| matches!(sent.body, Body::Commit(_)));
                     self.commits += usize::from(channel == Channel::Core && is_commit);

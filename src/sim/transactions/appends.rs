@@ -25,11 +25,13 @@ pub fn check_appends(history: &[Transaction], isolation: Isolation) -> Result<()
             applied[append.writer] = true;
         }
     }
+
     let mut graph = Graph::new(history.len());
     for list in lists.values_mut() {
         list.find_unread(&applied);
         list.add_edges(&mut graph);
     }
+
     check_acyclic(&graph)?;
     if isolation == Isolation::StrictSerializable {
         lists.values().try_for_each(|list| list.check_missed_appends(history))?;
@@ -82,6 +84,7 @@ fn collect_lists(history: &[Transaction]) -> Result<BTreeMap<u64, List<'_>>, Ano
         if committed && transaction.end < transaction.start {
             return Err(Anomaly::InvalidTimes { transaction: index });
         }
+
         let mut own_appends = BTreeMap::<u64, Vec<u64>>::new();
         for action in &transaction.actions {
             let (Action::Append { key, .. } | Action::Read { key, .. }) = *action;
@@ -126,6 +129,7 @@ impl<'a> List<'a> {
         if self.reads.last().is_some_and(|r| r.reader == reader && r.external != external) {
             return Err(internal);
         }
+
         self.reads.push(Read { reader, values, external });
         Ok(())
     }
@@ -136,6 +140,7 @@ impl<'a> List<'a> {
         let Some(longest) = self.reads.iter().max_by_key(|read| read.values.len()) else {
             return Ok(());
         };
+
         let reader = longest.reader;
         for &value in longest.values {
             let append =
@@ -147,17 +152,21 @@ impl<'a> List<'a> {
             if history[writer].outcome == Outcome::Aborted {
                 return Err(Anomaly::AbortedRead { reader, writer, key, value });
             }
+
             let unfinished = self.order.last().filter(|before| !before.last);
             if append.previous != unfinished.map(|before| before.value) {
                 let writer = unfinished.map_or(writer, |before| before.writer);
                 return Err(Anomaly::TornAppends { reader, writer, key });
             }
+
             append.read = true;
             self.order.push(*append);
         }
+
         for read in &self.reads {
             if let Some(index) = read.values.iter().zip(longest.values).position(|(a, b)| a != b) {
-                let (first, second) = (read.reader.min(reader), read.reader.max(reader));
+                let first = read.reader.min(reader);
+                let second = read.reader.max(reader);
                 return Err(Anomaly::IncompatibleOrders { first, second, key, index });
             }
         }
@@ -185,10 +194,12 @@ impl<'a> List<'a> {
     }
 
     fn add_edges(&self, graph: &mut Graph) {
-        let (ww, rw) = (Dependency::WriteWrite(self.key), Dependency::ReadWrite(self.key));
+        let ww = Dependency::WriteWrite(self.key);
+        let rw = Dependency::ReadWrite(self.key);
         for pair in self.order.windows(2) {
             graph.add_edge(pair[0].writer, pair[1].writer, ww);
         }
+
         let mut read_to_end = Vec::new();
         for read in &self.reads {
             if let Some(last) = self.order[..read.external].last() {
@@ -199,9 +210,11 @@ impl<'a> List<'a> {
                 None => read_to_end.push(read.reader),
             }
         }
+
         if self.unread.is_empty() {
             return;
         }
+
         // Unread appends follow the whole order and all its readers. A transaction that is both
         // such a reader and such a writer serves as the junction, or it would precede itself.
         // Readers are in the order of the history, hence sorted.
@@ -211,6 +224,7 @@ impl<'a> List<'a> {
         for &reader in &read_to_end {
             graph.add_edge(reader, junction, rw);
         }
+
         for writer in writers() {
             graph.add_edge(junction, writer, rw);
             if let Some(last) = self.order.last() {
@@ -229,6 +243,7 @@ impl<'a> List<'a> {
             let candidates = acknowledged.then_some(append).into_iter().chain(later);
             earliest.push(candidates.min_by_key(|append| history[append.writer].end));
         }
+
         earliest.reverse();
         for &Read { reader, external, .. } in &self.reads {
             if let Some(&Some(&Append { writer, value, .. })) = earliest.get(external)
@@ -251,10 +266,12 @@ fn add_real_time_edges(history: &[Transaction], graph: &mut Graph) {
             ends.push((transaction.end, junction));
         }
     }
+
     ends.sort_unstable();
     for pair in ends.windows(2) {
         graph.add_edge(pair[0].1, pair[1].1, Dependency::RealTime);
     }
+
     for (index, transaction) in history.iter().enumerate() {
         let before = ends.partition_point(|(end, _)| *end < transaction.start);
         if let Some(&(_, junction)) = ends[..before].last() {

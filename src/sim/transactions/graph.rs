@@ -40,6 +40,7 @@ impl Graph {
     pub(super) fn find_cycle(&self) -> Option<Vec<Edge>> {
         // Depth-first search can return a very long cycle. Shorten it, for a readable report.
         const ATTEMPTS: usize = 8;
+
         let first = self.shortest_cycle_through(self.transaction_on_cycle()?)?;
         let others = first.iter().skip(1).step_by(first.len().div_ceil(ATTEMPTS));
         let shortest = others
@@ -58,12 +59,14 @@ impl Graph {
                 visits[root] = Visit::OnPath;
                 path.push((root, self.successors[root].iter()));
             }
+
             while let Some((node, edges)) = path.last_mut() {
                 let Some(&(next, _)) = edges.next() else {
                     visits[*node] = Visit::Done;
                     path.pop();
                     continue;
                 };
+
                 match visits[next] {
                     Visit::New => {
                         visits[next] = Visit::OnPath;
@@ -98,6 +101,7 @@ impl Graph {
                 }
             }
         }
+
         let mut cycle = Vec::new();
         let mut to = start;
         while cycle.is_empty() || to != start {
@@ -105,6 +109,7 @@ impl Graph {
             cycle.push(Edge { from, to, dependency });
             to = from;
         }
+
         cycle.reverse();
         Some(cycle)
     }

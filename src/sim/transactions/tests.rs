@@ -83,6 +83,7 @@ fn finds_write_cycles_and_circular_information_flow() {
         ok(&[read(1, &[1, 2]), read(2, &[2, 1])]),
     ];
     assert_rejected(&writes, "cycle: T1 -ww(key 2)-> T0, T0 -ww(key 1)-> T1");
+
     let flow = [ok(&[append(1, 1), read(2, &[1])]), ok(&[append(2, 1), read(1, &[1])])];
     assert_rejected(&flow, "cycle: T1 -wr(key 2)-> T0, T0 -wr(key 1)-> T1");
 }
@@ -134,6 +135,7 @@ fn finds_a_plain_read_that_misses_a_delayed_write() {
         timed(6, 7, Committed, &[read(1, &[])]),
         timed(3, 21, Committed, &[read(1, &[1]), read(2, &[])]),
     ];
+
     assert_only_serializable(
         &history,
         "cycle: T2 -rw(key 1)-> T0, T0 -wr(key 1)-> T3, T3 -rw(key 2)-> T1, T1 -real time-> T2",
@@ -163,6 +165,7 @@ fn serial_history(rng: &mut Rng, length: u64) -> Vec<Transaction> {
             list.push(value);
             append(key, value)
         };
+
         let actions = [step(time * 2), step(time * 2 + 1)];
         let outcome = if rng.chance(100) { Unknown } else { Committed };
         timed(time.saturating_sub(rng.between(0, 3)), time + rng.between(0, 3), outcome, &actions)
@@ -184,6 +187,7 @@ fn has_serial_order(rest: &[&Transaction], lists: &[Vec<u64>; 2], isolation: Iso
         if isolation == StrictSerializable && committed().any(|t| t.end < next.start) {
             return false;
         }
+
         let mut lists = lists.clone();
         for action in &next.actions {
             match action {
@@ -211,6 +215,7 @@ fn agrees_with_exhaustive_search_on_damaged_histories() {
                 transaction.start = rng.between(0, 8);
                 transaction.end = transaction.start + 1;
             }
+
             for action in &mut transaction.actions {
                 match action {
                     Action::Read { list, .. } if rng.chance(200) => drop(list.pop()),
@@ -219,6 +224,7 @@ fn agrees_with_exhaustive_search_on_damaged_histories() {
                 }
             }
         }
+
         for isolation in [Serializable, StrictSerializable] {
             let all: Vec<_> = history.iter().collect();
             let valid = has_serial_order(&all, &[Vec::new(), Vec::new()], isolation);

@@ -42,7 +42,9 @@ fn every_form_of_authority_is_overwritten_at_any_read_size() {
         ]
         .concat()
     };
-    let (sent, expected) = (connection(b"\x03a/b", CODED), connection(b"\x03000", CODED_ZEROS));
+
+    let sent = connection(b"\x03a/b", CODED);
+    let expected = connection(b"\x03000", CODED_ZEROS);
     for read_size in 1..=sent.len() {
         assert_eq!(filtered(&sent, read_size), expected, "reads of {read_size} bytes");
     }

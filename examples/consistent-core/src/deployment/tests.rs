@@ -38,6 +38,7 @@ fn kubeadm_flags_make_a_member_that_joins_and_never_founds() {
     assert!(member.has_https_peers());
     assert_eq!(member.tls.unwrap().authority, Some("pki/ca.crt".into()));
     assert_eq!(member.warnings, [""; 0]);
+
     let older = "--experimental-initial-corrupt-check=true \
                  --experimental-watch-progress-notify-interval=5s";
     deployment(&format!("{KUBEADM} {older}")).unwrap();
@@ -49,11 +50,14 @@ fn variables_and_single_dashes_mean_the_same_as_flags() {
         let (name, value) = flag[2..].split_once('=').unwrap();
         (format!("ETCD_{}", name.to_uppercase().replace('-', "_")), value.to_owned())
     };
-    let (expected, mut all) = (flags(KUBEADM, &[]).unwrap(), Vec::new());
+
+    let expected = flags(KUBEADM, &[]).unwrap();
+    let mut all = Vec::new();
     all.extend(KUBEADM.split_whitespace().map(variable));
     all.extend(variables(&[("ETCD_PORT", "tcp://10.0.0.1:2379"), ("ETCD_SERVICE_PORT", "2379")]));
     assert_eq!(flags("", &all).unwrap(), expected);
     assert_eq!(flags("run --name other", &all).unwrap().name, "other");
+
     let go = KUBEADM.replace("-auth=true", "-auth").replace("--name=", "-name ");
     assert_eq!(flags(&go, &[]).unwrap(), expected);
 }

@@ -71,7 +71,8 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let (mut seen, mut chosen) = (0_u64, None);
+        let mut seen = 0_u64;
+        let mut chosen = None;
         while let Some(key) = map.next_key::<String>()? {
             let mut fields = self.schema.0.iter().enumerate();
             let Some((index, field)) = fields.find(|(_, field)| is_name(field.name, &key)) else {
@@ -81,10 +82,12 @@ impl<'de> Visitor<'de> for Object<'_> {
             if seen & 1 << index != 0 {
                 return Err(Error::duplicate_field(field.name));
             }
+
             seen |= 1 << index;
             let place = if field.label == Label::Repeated { Place::List } else { Place::Field };
             let before = self.out.len();
             map.next_value_seed(Value { field, place, out: self.out })?;
+
             if field.label == Label::Oneof
                 && self.out.len() > before
                 && let Some(other) = chosen.replace(field.name)
@@ -144,6 +147,7 @@ impl Value<'_> {
             Some(Type::Enum(_)) => i32::try_from(value).ok().map(|n| i64::from(n).cast_unsigned()),
             _ => None,
         };
+
         let wire = wire.ok_or_else(|| self.invalid())?;
         self.varint(wire);
         Ok(())
@@ -224,7 +228,8 @@ impl<'de> Visitor<'de> for Value<'_> {
         if self.place != Place::List {
             return Err(self.invalid());
         }
-        let (field, place) = (self.field, Place::Element);
+        let field = self.field;
+        let place = Place::Element;
         while elements.next_element_seed(Value { field, place, out: self.out })?.is_some() {}
         Ok(())
     }

@@ -34,7 +34,8 @@ pub(super) async fn single(
     mut body: Body,
     bytes_max: usize,
 ) -> Result<Body, Status> {
-    let (mut json, mut received) = (Vec::new(), 0);
+    let mut json = Vec::new();
+    let mut received = 0;
     while received <= DISCARDED_BYTES_MAX
         && let Some(chunk) = next_chunk(&mut body).await?
     {
@@ -43,6 +44,7 @@ pub(super) async fn single(
             json.extend_from_slice(&chunk);
         }
     }
+
     if received > bytes_max {
         return Err(fault::message_too_large(received, bytes_max));
     }
@@ -85,11 +87,13 @@ impl Splitter {
                 return Err(Status::invalid_argument("invalid JSON request: expected an object"));
             }
         }
+
         while let Some(byte) = self.text.get(self.scanned) {
             self.scanned += 1;
             if self.scanned > bytes_max {
                 return Err(fault::message_too_large(self.text.len(), bytes_max));
             }
+
             match byte {
                 _ if self.after_backslash => self.after_backslash = false,
                 b'\\' if self.in_string => self.after_backslash = true,
@@ -98,6 +102,7 @@ impl Splitter {
                 b'}' if !self.in_string => self.depth -= 1,
                 _ => {}
             }
+
             if self.depth == 0 {
                 return Ok(Some(self.text.split_to(std::mem::take(&mut self.scanned))));
             }

@@ -22,12 +22,14 @@ enum Wire<'a> {
 pub(super) fn convert(schema: &Schema, message: &[u8], out: &mut String) -> Option<()> {
     out.push('{');
     for field in schema.0 {
-        let (mut rest, mut count) = (message, 0);
+        let mut rest = message;
+        let mut count = 0;
         while !rest.is_empty() {
             let (tag, value) = next_field(&mut rest)?;
             if tag != field.tag {
                 continue;
             }
+
             if !out.ends_with('{') {
                 out.push(',');
             }
@@ -35,13 +37,16 @@ pub(super) fn convert(schema: &Schema, message: &[u8], out: &mut String) -> Opti
                 let open = if field.label == Label::Repeated { "[" } else { "" };
                 write!(out, "\"{}\":{open}", field.name).ok()?;
             }
+
             count += 1;
             write_value(field.kind, value, out)?;
         }
+
         if count > 0 && field.label == Label::Repeated {
             out.push(']');
         }
     }
+
     out.push('}');
     Some(())
 }

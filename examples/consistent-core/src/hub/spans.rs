@@ -53,6 +53,7 @@ impl<Id: Copy + Ord> SpanIndex<Id> {
         let Some(prefixes) = self.filed.get_mut(&prefix.len()) else { return };
         let Some(spans) = prefixes.get_mut(&prefix) else { return };
         spans.remove(&id);
+
         if spans.is_empty() {
             prefixes.remove(&prefix);
         }
@@ -110,6 +111,7 @@ mod tests {
             index.insert(Span::new(format!("/a/{id}/").into(), format!("/a/{id}0").into()), id);
             index.insert(Span::One(format!("/b/{id:03}").into()), id);
         }
+
         assert_eq!(index.candidates(b"/a/17/x").count(), 1);
         assert_eq!(index.candidates(b"/b/017").count(), 1);
         assert_eq!(index.candidates(b"/a/x").count(), 0);

@@ -171,9 +171,11 @@ impl Stream {
                 return;
             }
         }
+
         if self.queue.is_empty() {
             self.wake.notify_one();
         }
+
         self.queued_bytes += bytes + OVERHEAD_BYTES;
         self.queue.push_back((Notice { watch, revision, kind }, bytes));
     }
@@ -202,11 +204,13 @@ impl Stream {
             self.reject(if is_taken { Rejected::DuplicateId } else { Rejected::TooMany }, now);
             return None;
         }
+
         let id = id.unwrap_or_else(|| self.unused_id());
         let next = interest.start.unwrap_or(now.next());
         if next <= now {
             self.behind.insert((next, id));
         }
+
         self.watches.insert(id, Watch { interest, next, is_idle: true });
         self.push(id, now, Kind::Created);
         Some(id)
@@ -236,16 +240,19 @@ impl Stream {
 
     /// Offers a watch some changes of the latest revision, including all that it matches.
     pub(super) fn offer(&mut self, id: WatchId, changes: &[Arc<Change>], store: &Store) {
-        let (now, is_full) = (store.revision(), self.is_full());
+        let now = store.revision();
+        let is_full = self.is_full();
         let Some(watch) = self.watches.get_mut(&id) else { return };
         if now < watch.next || self.behind.contains(&(watch.next, id)) {
             return;
         }
+
         if is_full {
             watch.next = now;
             self.behind.insert((now, id));
             return;
         }
+
         let events: Vec<_> = watch.interest.select(changes, store).collect();
         if !events.is_empty() {
             watch.is_idle = false;
@@ -285,7 +292,8 @@ impl Stream {
     /// Reads history for the watches that are furthest behind. Returns those that have ended
     /// because it is compacted.
     pub(super) fn catch_up(&mut self, store: &Store) -> Vec<(WatchId, Span)> {
-        let (mut budget, mut ended) = (SCAN_CHANGES_MAX, Vec::new());
+        let mut budget = SCAN_CHANGES_MAX;
+        let mut ended = Vec::new();
         while budget > 0
             && !self.is_full()
             && let Some((from, id)) = self.behind.pop_first()
@@ -297,6 +305,7 @@ impl Stream {
                 self.push(id, store.revision(), Kind::Compacted(store.trimmed()));
             }
         }
+
         self.settle_progress(store.revision());
         ended
     }
@@ -304,7 +313,8 @@ impl Stream {
     /// Queues one notice of complete revisions from a watch's cursor on, and advances the cursor.
     fn read_page(&mut self, id: WatchId, store: &Store, budget: &mut usize) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         let mut next = store.revision().next();
         for changes in store.changes(watch.next) {
             let earlier = events.len();
@@ -318,6 +328,7 @@ impl Stream {
             }
             *budget = budget.saturating_sub(changes.len());
         }
+
         watch.next = next;
         if !events.is_empty() {
             watch.is_idle = false;
@@ -348,6 +359,7 @@ impl Stream {
         if self.is_full() {
             return;
         }
+
         let mut due = Vec::new();
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.interest.progress) {
             let is_current = !self.behind.contains(&(watch.next, *id));
@@ -356,6 +368,7 @@ impl Stream {
             }
             watch.is_idle = true;
         }
+
         for id in due {
             self.push(id, now, Kind::Progress);
         }

@@ -37,7 +37,8 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let (store, hub) = (Store::default(), Arc::<Hub>::default());
+        let store = Store::default();
+        let hub = Arc::<Hub>::default();
         hub.reset(&store);
         Self { store, stream: hub.subscribe(), hub }
     }
@@ -45,7 +46,8 @@ impl Bench {
     /// Puts keys in one revision, without telling the hub.
     fn write(&mut self, keys: &[u8], len: usize) {
         let put = |key: &u8| {
-            let (key, value) = (vec![*key].into(), Some(Bytes::from_static(&VALUE[..len])));
+            let key = vec![*key].into();
+            let value = Some(Bytes::from_static(&VALUE[..len]));
             Op::Put(Put { key, value, lease: Some(LeaseId::NONE), previous: Previous::Unwanted })
         };
         let then = keys.iter().map(put).collect();
@@ -119,6 +121,7 @@ fn judge(store: &Store, watches: &mut [Resumable], notices: Vec<Notice>) {
         let own = changes.filter(|change| change.key()[..] == [watch.key]);
         own.map(|change| change.revision().0).filter(|at| *at <= through).collect::<Vec<_>>()
     };
+
     let mut created = 0;
     for Notice { watch: id, revision: Revision(now), kind } in notices {
         let own = usize::try_from(id.0).map_or(0..created, |id| id..id + 1);
@@ -150,7 +153,9 @@ proptest! {
 
     #[test]
     fn client_that_resumes_from_any_notice_gets_each_event_once(steps in vec(step(), 1..60)) {
-        let (mut bench, mut watches, mut notices) = (Bench::new(), Vec::new(), Vec::new());
+        let mut bench = Bench::new();
+        let mut watches = Vec::new();
+        let mut notices = Vec::new();
         for step in steps {
             match step {
                 Step::Put(keys, len) => bench.put(&keys, len),
@@ -180,6 +185,7 @@ fn progress_request_is_answered_after_the_slowest_watch_has_caught_up() {
     (0..10).for_each(|_| bench.put(&[1], VALUE.len()));
     bench.watch(1, Some(2));
     bench.stream.request_progress();
+
     let notices = bench.drain();
     let last = notices.last().unwrap();
     assert!(notices.len() > 3 && matches!(last.kind, Kind::Progress));

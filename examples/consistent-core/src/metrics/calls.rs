@@ -67,9 +67,11 @@ impl Calls {
         let used: Vec<_> = used.map(|(method, counters)| (labels(method), counters)).collect();
         let name = "grpc_server_started_total";
         text.describe(name, "counter", "Calls started.");
+
         for (labels, counters) in &used {
             text.sample(name, labels, counters.started.load(Relaxed));
         }
+
         let name = "grpc_server_handled_total";
         text.describe(name, "counter", "Calls completed, by status code.");
         for (labels, counters) in &used {
@@ -77,6 +79,7 @@ impl Calls {
                 text.sample(name, &format!("grpc_code=\"{code}\",{labels}"), count.load(Relaxed));
             }
         }
+
         let name = "grpc_server_handling_seconds";
         text.describe(name, "histogram", "Duration of completed calls.");
         for (labels, counters) in &used {
@@ -114,6 +117,7 @@ impl Call {
             self.code = Code::Ok;
             return response;
         }
+
         response.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 if let Some(trailers) = frame.trailers_ref() {

@@ -58,6 +58,7 @@ impl Text {
             let bound = BOUNDS.get(index).map_or_else(|| "+Inf".to_owned(), seconds);
             self.sample(&format!("{name}_bucket"), &format!("{labels},le=\"{bound}\""), total);
         }
+
         let sum = Duration::from_micros(histogram.sum_micros.load(Relaxed));
         self.sample(&format!("{name}_sum"), labels, sum.as_secs_f64());
         self.sample(&format!("{name}_count"), labels, total);

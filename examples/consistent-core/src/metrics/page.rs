@@ -13,6 +13,7 @@ pub(crate) fn render(member: &Member) -> String {
     counters(member, &mut text);
     identity(member, &mut text);
     member.metrics.calls.render(&mut text);
+
     for (name, help, value) in [
         ("process_resident_memory_bytes", "Resident memory size.", process::resident_bytes()),
         ("process_open_fds", "Open file descriptors.", process::open_files()),
@@ -22,6 +23,7 @@ pub(crate) fn render(member: &Member) -> String {
             text.gauge(name, help, value);
         }
     }
+
     let node = member.node.probes().get("/metrics").body;
     fsync_durations(&node, &mut text);
     text.0 + &node
@@ -29,7 +31,8 @@ pub(crate) fn render(member: &Member) -> String {
 
 /// Renders the gauges of the store and the log, many of them under two names.
 fn state(member: &Member, text: &mut Text) {
-    let (summary, status) = (*member.summary.borrow(), member.node.status());
+    let summary = *member.summary.borrow();
+    let status = member.node.status();
     let leader = member.leader().map(paxos::Ballot::leader);
     let applied = summary.applied.number();
     let mut gauge = |names: &[&str], help, value: u64| {
@@ -37,35 +40,43 @@ fn state(member: &Member, text: &mut Text) {
             text.gauge(name, help, value);
         }
     };
+
     let names = ["core_revision", "etcd_debugging_mvcc_current_revision"];
     gauge(&names, "The newest revision.", summary.revision.0.unsigned_abs());
+
     let names = ["core_compacted", "etcd_debugging_mvcc_compact_revision"];
     gauge(&names, "The oldest readable revision.", summary.trimmed.0.unsigned_abs());
     gauge(&["core_keys", "etcd_debugging_mvcc_keys_total"], "Keys with a value.", summary.keys);
     gauge(&["core_bytes"], "Bytes of the current keys and values.", summary.bytes);
     gauge(&["core_leases"], "Leases that are granted.", summary.leases);
+
     let names = ["core_watches", "etcd_debugging_mvcc_watcher_total"];
     gauge(&names, "Watches of this member's clients.", member.watches.load(Relaxed));
     let leads = leader == Some(status.replica.replica);
     gauge(&["core_leads", "etcd_server_is_leader"], "Whether this member leads.", leads.into());
+
     let names = ["core_has_leader", "etcd_server_has_leader"];
     gauge(&names, "Whether this member knows a leader.", leader.is_some().into());
     let is_learner = member.is_learner();
     gauge(&["etcd_server_is_learner"], "Whether this member does not vote.", is_learner.into());
+
     let names = ["core_committed_slot", "etcd_server_proposals_committed_total"];
     gauge(&names, "The last committed slot.", status.replica.committed.number().max(applied));
     let names = ["core_applied_slot", "etcd_server_proposals_applied_total"];
     gauge(&names, "The last applied slot.", applied);
+
     let names = ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"];
     gauge(&names, "Size of the keys and their history.", summary.db_bytes);
     if let Some(quota) = member.options.quota() {
         gauge(&["etcd_server_quota_backend_bytes"], "The limit on the size of the store.", quota);
     }
+
     let expiry = member.metrics.certificate_expiry.load(Relaxed);
     if expiry > 0 {
         let names = ["core_certificate_expiry_timestamp_seconds"];
         gauge(&names, "When the client port's certificate expires.", expiry);
     }
+
     let pending = member.metrics.proposals_pending.load(Relaxed);
     gauge(&["etcd_server_proposals_pending"], "Client writes in progress.", pending);
 }
@@ -80,9 +91,11 @@ fn counters(member: &Member, text: &mut Text) {
     ] {
         text.counter(name, help, counter.load(Relaxed));
     }
+
     let node = member.node.metrics();
     let link = &node.transport;
     text.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", link.bytes_sent);
+
     let name = "etcd_network_peer_received_bytes_total";
     text.counter(name, "Bytes received from peers.", link.bytes_received);
     let name = "etcd_network_peer_sent_failures_total";

@@ -79,7 +79,8 @@ impl Writer {
                 }
                 Position::Lease(after) => match self.store.leases.after(*after) {
                     Some((id, lease)) => {
-                        let (ttl, generation) = (lease.ttl, lease.generation);
+                        let ttl = lease.ttl;
+                        let generation = lease.generation;
                         (Some(Record::Lease { id, ttl, generation }), Position::Lease(Some(id)))
                     }
                     None => (None, Position::Entry(Bytes::new())),
@@ -101,7 +102,8 @@ impl Writer {
                 },
                 Position::Attribute(at) => match self.store.attributes.under("").nth(*at) {
                     Some((name, value)) => {
-                        let (name, value) = (name.to_owned(), value.clone());
+                        let name = name.to_owned();
+                        let value = value.clone();
                         (Some(Record::Attribute { name, value }), Position::Attribute(at + 1))
                     }
                     None => (None, Position::End),
@@ -112,6 +114,7 @@ impl Writer {
                 Position::Over => return None,
             };
             self.place = next;
+
             if record.is_some() {
                 return record;
             }
@@ -127,6 +130,7 @@ impl Iterator for Writer {
         if matches!(self.place, Position::Head) {
             piece.put_slice(&MAGIC);
         }
+
         while piece.len() < PIECE_BYTES
             && let Some(record) = self.record()
         {
@@ -171,6 +175,7 @@ impl Reader {
             self.rest.advance(MAGIC.len());
             self.begun = true;
         }
+
         while let Some(length) = self.rest.first_chunk::<LENGTH_LEN>() {
             let length = u32::from_le_bytes(*length) as usize;
             if length > RECORD_BYTES_MAX {
@@ -221,6 +226,7 @@ impl Reader {
         let Store { history, leases, .. } = &mut self.store;
         let changes = std::mem::take(&mut self.changes);
         let Some(revision) = changes.first().map(Change::revision) else { return Ok(()) };
+
         // The `Entry` records already include the changes of the oldest revision.
         if revision > history.trimmed() {
             let held = |entry: Option<&KeyValue>| entry.map_or(LeaseId::NONE, |entry| entry.lease);
@@ -229,6 +235,7 @@ impl Reader {
                 leases.move_key(change.key(), before, held(change.entry()));
             }
         }
+
         if history.restore_revision(revision, changes) {
             Ok(())
         } else {

@@ -20,6 +20,7 @@ impl Store {
             let granted = store.leases.grant(id, ttl);
             granted.map_err(|_| format!("lease {:x} is invalid or appears twice", id.0))?;
         }
+
         for entry in entries {
             if let Some(problem) = store.problem_with(&entry) {
                 return Err(format!("key \"{}\" {problem}", entry.key.escape_ascii()));

@@ -103,6 +103,7 @@ impl Child {
             items.shrink_to_fit();
             upper
         }
+
         let upper = (node.len() > FANOUT).then(|| match &mut node {
             Node::Leaf(keys) => {
                 let upper = upper_half(keys);
@@ -136,6 +137,7 @@ fn rebalance(children: &mut Vec<Child>, at: usize) {
     if len <= FANOUT && !merges {
         return;
     }
+
     let at = if merges { at.saturating_sub(1) } else { at };
     let Child { first, node, .. } = children.remove(at);
     let mut node = Arc::unwrap_or_clone(node);
@@ -198,11 +200,13 @@ impl Node {
             }
             Self::Branch(children) => children,
         };
-        let (first, last) =
-            (bound_position(children, bounds.0), bound_position(children, bounds.1));
+
+        let first = bound_position(children, bounds.0);
+        let last = bound_position(children, bounds.1);
         let count = |index: usize| {
             let edge = |edge, bound| if edge == Some(index) { bound } else { Bound::Unbounded };
-            let (child, bounds) = (&children[index], (edge(first, bounds.0), edge(last, bounds.1)));
+            let child = &children[index];
+            let bounds = (edge(first, bounds.0), edge(last, bounds.1));
             let is_inside = bounds == (Bound::Unbounded, Bound::Unbounded);
             let known = child.census.keys_at(at).filter(|_| is_inside);
             known.unwrap_or_else(|| child.node.count(bounds, at))
@@ -305,6 +309,7 @@ impl<'a> Iterator for Entries<'a, '_> {
                     return Some(entry);
                 }
             }
+
             match self.branches.last_mut()?.next() {
                 None => drop(self.branches.pop()),
                 Some(child) if !within(bounds, &child.first) => return None,

@@ -90,10 +90,12 @@ impl RangeResult {
         if range.wanted == Wanted::Count {
             return Self { revision, entries: Vec::new(), more: false, count: number(count()) };
         }
+
         // One entry beyond the limit shows that there are more. Sorting needs all entries.
         let limit = range.limit.unwrap_or(usize::MAX);
         let kept = if range.sort.is_some() { usize::MAX } else { limit.saturating_add(1) };
-        let (mut chosen, mut read) = (Vec::new(), 0);
+        let mut chosen = Vec::new();
+        let mut read = 0;
         while chosen.len() < kept
             && let Some(entry) = found.next()
         {
@@ -102,12 +104,15 @@ impl RangeResult {
                 chosen.push(entry);
             }
         }
+
         let count = if chosen.len() < kept { read } else { count() };
         if let Some(sort) = range.sort {
             chosen.sort_by(|one, other| sort.compare(one, other));
         }
+
         let more = chosen.len() > limit;
         chosen.truncate(limit);
+
         let given = |entry: &KeyValue| match range.wanted {
             Wanted::Keys => KeyValue { value: bytes::Bytes::new(), ..entry.clone() },
             Wanted::Entries | Wanted::Count => entry.clone(),
@@ -126,6 +131,7 @@ impl Sort {
             By::Modified => one.modified.cmp(&other.modified),
             By::Value => one.value.cmp(&other.value),
         };
+
         match self.direction {
             Direction::Rising => order,
             Direction::Falling => order.reverse(),

@@ -112,6 +112,7 @@ impl Naive {
                 None => condition.holds_of(None),
             }
         });
+
         let next = self.revision().next();
         let mut outcomes = Vec::new();
         for op in if held { &txn.then } else { &txn.otherwise } {
@@ -130,6 +131,7 @@ impl Naive {
                 }
                 Op::Range(range) => Outcome::Range(self.range(range, after)?),
             };
+
             outcomes.push(match outcome {
                 Outcome::Delete { deleted, previous, .. } if after == before => {
                     Outcome::Delete { revision: self.revision(), deleted, previous }
@@ -145,10 +147,12 @@ impl Naive {
         if had.is_none() && (put.value.is_none() || put.lease.is_none()) {
             return Err(Refusal::NoSuchKey);
         }
+
         let known = |lease: LeaseId| lease == LeaseId::NONE || self.leases.contains_key(&lease);
         if !put.lease.is_none_or(known) {
             return Err(Refusal::NoSuchLease);
         }
+
         let modified = self.revision().next();
         let kept = had.clone().unwrap_or(KeyValue { created: modified, ..KeyValue::default() });
         let entry = KeyValue {
@@ -159,6 +163,7 @@ impl Naive {
             version: kept.version + 1,
             lease: put.lease.unwrap_or(kept.lease),
         };
+
         after.insert(put.key.clone(), entry);
         let previous = had.filter(|_| put.previous == Previous::Wanted);
         Ok(Outcome::Put { revision: modified, previous })
@@ -173,18 +178,21 @@ impl Naive {
             Some(at) => &self.states[at.0.unsigned_abs() as usize],
             None => now,
         };
+
         let mut entries: Vec<_> =
             state.values().filter(|entry| range.span.contains(&entry.key)).cloned().collect();
         let count = entries.len() as i64;
         if range.wanted == Wanted::Count {
             return Ok(RangeResult { revision, entries: Vec::new(), more: false, count });
         }
+
         let within = |bounds: Within, at: Revision| {
             at >= bounds.min && (bounds.max.0 == 0 || at <= bounds.max)
         };
         entries.retain(|entry| {
             within(range.created, entry.created) && within(range.modified, entry.modified)
         });
+
         if let Some(Sort { by, direction }) = range.sort {
             let number = |entry: &KeyValue| match by {
                 By::Key | By::Value => 0,
@@ -192,11 +200,13 @@ impl Naive {
                 By::Created => entry.created.0,
                 By::Modified => entry.modified.0,
             };
+
             let text = |entry: &KeyValue| match by {
                 By::Key => entry.key.clone(),
                 By::Value => entry.value.clone(),
                 By::Version | By::Created | By::Modified => Bytes::new(),
             };
+
             // Both sorts are stable, so ties stay in key order.
             match direction {
                 Direction::Rising => entries.sort_by_key(|entry| (number(entry), text(entry))),
@@ -207,9 +217,11 @@ impl Naive {
                 }
             }
         }
+
         let limit = range.limit.unwrap_or(usize::MAX);
         let more = entries.len() > limit;
         entries.truncate(limit);
+
         if range.wanted == Wanted::Keys {
             for entry in &mut entries {
                 entry.value = Bytes::new();
@@ -249,6 +261,7 @@ fn range() -> impl Strategy<Value = Range> {
         let some = (revision(), revision()).prop_map(|(min, max)| Within { min, max });
         prop_oneof![3 => Just(Within::default()), 1 => some]
     };
+
     let at = option::weighted(0.3, revision());
     let asked = (span(), at, option::of(0..4_usize), sort, wanted, bounds(), bounds());
     asked.prop_map(|(span, at, limit, sort, wanted, created, modified)| Range {
@@ -270,6 +283,7 @@ fn condition() -> impl Strategy<Value = Condition> {
         lease().prop_map(Operand::Lease),
         key().prop_map(Operand::Value),
     ];
+
     let relations = [Relation::Equal, Relation::NotEqual, Relation::Greater, Relation::Less];
     (span(), select(relations.to_vec()), operand).prop_map(|(span, relation, operand)| Condition {
         span,
@@ -289,6 +303,7 @@ fn txn() -> impl Strategy<Value = Txn> {
         let parts = (vec(condition(), 0..2), vec(op.clone(), 0..4), vec(op, 0..3));
         parts.prop_map(|(conditions, then, otherwise)| Txn { conditions, then, otherwise })
     };
+
     let op = op.boxed();
     let inner = prop_oneof![6 => op.clone(), 1 => txn(op).prop_map(Op::Txn)];
     txn(inner.boxed()).prop_filter("a key changes once", |txn| txn.check().is_ok())
@@ -315,15 +330,18 @@ fn compare_histories(store: &Store, naive: &Naive) {
         store.changes(naive.trimmed).map(|changes| (changes[0].revision(), changes)).collect();
     let revisions = told.iter().map(|(revision, _)| revision.0);
     assert!(revisions.eq(first.0..=naive.revision().0), "a revision is missing: {told:?}");
+
     for (revision, changes) in told {
         let at = revision.0.unsigned_abs() as usize;
-        let (before, after) = (&naive.states[at - 1], &naive.states[at]);
+        let before = &naive.states[at - 1];
+        let after = &naive.states[at];
         let mut keys: Vec<_> = changes.iter().map(|change| change.key()).collect();
         for change in changes {
             assert_eq!(change.entry(), after.get(change.key()));
             let had = before.get(change.key()).filter(|_| revision > naive.trimmed);
             assert_eq!(store.replaced_by(change).and_then(|put| put.entry()), had);
         }
+
         keys.sort();
         let different = before.keys().chain(after.keys());
         let mut different: Vec<_> =
@@ -353,7 +371,8 @@ proptest! {
         questions in vec(range(), 4),
         restart in 0..40_usize,
     ) {
-        let (mut store, mut naive) = (Store::default(), Naive::new());
+        let mut store = Store::default();
+        let mut naive = Naive::new();
         for (number, command) in commands.iter().enumerate() {
             prop_assert_eq!(store.execute(command), naive.execute(command), "{:?}", command);
             if number == restart {
@@ -404,6 +423,7 @@ fn transaction_with_conflicting_writes_is_rejected() {
     assert_eq!(all(vec![put("b"), delete("a", "c")]).check(), duplicate);
     assert_eq!(all(vec![delete("a", "c"), put("b")]).check(), duplicate);
     assert_eq!(all(vec![delete("a", "c"), delete("b", ""), put("c")]).check(), Ok(()));
+
     let either = Txn { then: vec![put("a")], otherwise: vec![put("a")], ..Txn::default() };
     assert_eq!(either.check(), Ok(()), "only one branch executes");
     assert_eq!(all(vec![Op::Txn(either.clone()), put("b")]).check(), Ok(()));
@@ -412,11 +432,14 @@ fn transaction_with_conflicting_writes_is_rejected() {
 
 #[test]
 fn n12_renewal_cancels_a_pending_expiry() {
-    let (mut store, id) = (Store::default(), LeaseId(7));
+    let mut store = Store::default();
+    let id = LeaseId(7);
     store.execute(&Command::Grant { id, ttl: 5 });
+
     let found_out = store.lease(id).unwrap().generation;
     store.execute(&Command::Renew(id));
     store.execute(&Command::Expire(id, found_out));
+
     let renewed = store.lease(id).expect("it was renewed").generation;
     store.execute(&Command::Expire(id, renewed));
     assert_eq!(store.lease(id), None);
@@ -425,10 +448,13 @@ fn n12_renewal_cancels_a_pending_expiry() {
 /// A lease is revoked and granted again under the same id, and then the first one's expiry arrives.
 #[test]
 fn stale_expiry_spares_a_regranted_lease() {
-    let (mut store, id) = (Store::default(), LeaseId(i64::MIN));
+    let mut store = Store::default();
+    let id = LeaseId(i64::MIN);
     store.execute(&Command::Grant { id, ttl: 5 });
+
     let old = store.lease(id).unwrap().generation;
     store.execute(&Command::Revoke(id));
+
     let mut store = restored(&bytes_of(&store), 9);
     store.execute(&Command::Grant { id, ttl: 5 });
     store.execute(&Command::Expire(id, old));
@@ -446,15 +472,19 @@ fn write_with_an_oversized_reply_changes_nothing() {
     let mut store = Store::default();
     for key in ["a", "b", "c"] {
         let value = Some(Bytes::from(vec![0; WRITE_BYTES_MAX / 2]));
-        let (lease, previous) = (Some(LeaseId::NONE), Previous::Unwanted);
+        let lease = Some(LeaseId::NONE);
+        let previous = Previous::Unwanted;
         let put = Op::Put(Put { key: key.into(), value, lease, previous });
         store.execute(&Command::Txn(all(vec![put])));
     }
-    let (before, span) = (store.digest(), Span::new("a".into(), "z".into()));
+
+    let before = store.digest();
+    let span = Span::new("a".into(), "z".into());
     let told = Op::Delete(Delete { span: span.clone(), previous: Previous::Wanted });
     let refused = store.execute(&Command::Txn(all(vec![put("d"), told])));
     assert_eq!(refused, Reply::Refused(Refusal::AnswerTooLarge));
     assert_eq!(store.digest(), before);
+
     let untold = Op::Delete(Delete { span, previous: Previous::Unwanted });
     assert!(matches!(store.execute(&Command::Txn(all(vec![untold]))), Reply::Txn(_)));
     assert_eq!(store.size(), (0, 0));
@@ -466,13 +496,16 @@ fn compacted_history_is_freed_incrementally() {
     for _ in 0..10_000 {
         store.execute(&Command::Txn(all(vec![put("a")])));
     }
+
     let before = store.clone();
     store.execute(&Command::Trim(store.revision()));
     let image = bytes_of(&store);
     assert!(store.history.kept() > 9_000, "compaction frees nothing synchronously");
+
     for _ in 0..=10_000 / SWEEP_PER_COMMAND {
         store.execute(&Command::Renew(LeaseId(1)));
     }
+
     assert_eq!(store.history.kept(), 1);
     assert_eq!(bytes_of(&store), image, "sweeping does not change the image");
     assert_eq!(before.history.kept(), 10_000, "a clone does not see it");
@@ -482,15 +515,18 @@ fn compacted_history_is_freed_incrementally() {
 fn invalid_store_image_is_rejected() {
     let mut store = Store::default();
     store.execute(&Command::Txn(all(vec![put("a"), put("b")])));
+
     let image = bytes_of(&store);
     for length in 0..image.len() {
         let mut reader = Reader::default();
         let taken = reader.take(&image[..length]);
         assert!(taken.and_then(|()| reader.finish()).is_err(), "cut at {length}");
     }
+
     let mut other = image.clone();
     other[0] ^= 1;
     assert!(Reader::default().take(&other).is_err());
+
     let mut long = image;
     long[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
     assert!(Reader::default().take(&long).is_err());

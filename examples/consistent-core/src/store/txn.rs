@@ -156,7 +156,8 @@ impl Txn {
 
     /// Returns the possible writes. The branches may overlap, because only one executes.
     fn writes(&self) -> Result<Writes<'_>, DuplicateKey> {
-        let (mut writes, otherwise) = (writes_of(&self.then)?, writes_of(&self.otherwise)?);
+        let mut writes = writes_of(&self.then)?;
+        let otherwise = writes_of(&self.otherwise)?;
         writes.puts.extend(otherwise.puts);
         writes.deletes.extend(otherwise.deletes);
         Ok(writes)
@@ -179,6 +180,7 @@ fn writes_of(ops: &[Op]) -> Result<Writes<'_>, DuplicateKey> {
             Op::Delete(delete) => Writes { puts: BTreeSet::new(), deletes: vec![&delete.span] },
             Op::Txn(txn) => txn.writes()?,
         };
+
         let hit = |puts: &BTreeSet<&[u8]>, deletes: &[&Span]| {
             deletes.iter().any(|span| puts.range::<[u8], _>(span.bounds()).next().is_some())
         };
@@ -186,6 +188,7 @@ fn writes_of(ops: &[Op]) -> Result<Writes<'_>, DuplicateKey> {
         if twice || hit(&all.puts, &more.deletes) || hit(&more.puts, &all.deletes) {
             return Err(DuplicateKey);
         }
+
         all.puts.extend(more.puts);
         all.deletes.extend(more.deletes);
     }
@@ -196,7 +199,8 @@ impl Condition {
     /// Evaluates the condition on one entry, or on a missing key for `None`.
     pub(crate) fn holds_of(&self, entry: Option<&KeyValue>) -> bool {
         let nothing = KeyValue::default();
-        let (had, entry) = (entry.is_some(), entry.unwrap_or(&nothing));
+        let had = entry.is_some();
+        let entry = entry.unwrap_or(&nothing);
         let order = match &self.operand {
             Operand::Version(version) => entry.version.cmp(version),
             Operand::Created(revision) => entry.created.cmp(revision),
@@ -205,6 +209,7 @@ impl Condition {
             Operand::Value(_) if !had => return false,
             Operand::Value(value) => entry.value.cmp(value),
         };
+
         match self.relation {
             Relation::Equal => order.is_eq(),
             Relation::NotEqual => order.is_ne(),

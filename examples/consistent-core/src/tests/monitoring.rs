@@ -18,7 +18,8 @@ pub(super) async fn metric(port: u16, start: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn member_without_a_quorum_is_live_but_not_ready() {
     let mut core = Core::start(2).await;
-    let (port, client) = (core.port, core.client(0).await);
+    let port = core.port;
+    let client = core.client(0).await;
     client.put("k", "v").await.unwrap();
     assert_eq!(get(port, "/health").await, (200, r#"{"health":"true","reason":""}"#.to_owned()));
     assert_eq!(get(port, "/readyz").await, (200, "ok\n".to_owned()));
@@ -65,8 +66,10 @@ async fn no_space_alarm_fails_only_the_health_endpoint() {
     let port = core.port;
     let raise = json!({ "action": "ACTIVATE", "memberID": 2, "alarm": "NOSPACE" });
     wait_until("an alarm", async || post(port, "maintenance/alarm", &raise).await.0 == 200).await;
+
     let (_, listed) = post(port, "maintenance/alarm", &json!({})).await;
     assert_eq!(listed["alarms"], json!([{ "memberID": "2", "alarm": "NOSPACE" }]));
+
     let unhealthy = r#"{"health":"false","reason":"ALARM NOSPACE"}"#;
     assert_eq!(get(port, "/health").await, (503, unhealthy.to_owned()));
     assert_eq!(get(port, "/health?exclude=NOSPACE").await.0, 200);
@@ -77,14 +80,17 @@ async fn no_space_alarm_fails_only_the_health_endpoint() {
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_count_calls_by_outcome_and_include_all_documented_names() {
     let core = Core::start(MEMBERS).await;
-    let (port, client) = (core.port, core.client(0).await);
+    let port = core.port;
+    let client = core.client(0).await;
     client.put("a", "1").await.unwrap();
     client.put("", "1").await.unwrap_err();
     post(port, "kv/put", &json!({ "key": "Yg==" })).await;
     post(port, "lease/keepalive", &json!({ "ID": 1 })).await;
+
     let mut watching = client.watch().await.unwrap();
     create(&mut watching, prefix("a", "", 0)).await;
     drop(watching);
+
     for (code, method, count) in [
         ("OK", "Put", "2"),
         ("InvalidArgument", "Put", "1"),
@@ -95,10 +101,12 @@ async fn metrics_count_calls_by_outcome_and_include_all_documented_names() {
             format!(r#"grpc_server_handled_total{{grpc_code="{code}",grpc_method="{method}""#);
         wait_until(&series, async || metric(port, &series).await == count).await;
     }
+
     assert_eq!(metric(port, r#"grpc_server_handling_seconds_count{grpc_method="Put""#).await, "3");
     assert_eq!(metric(port, "etcd_debugging_mvcc_keys_total").await, "2");
     assert_ne!(metric(port, "etcd_server_leader_changes_seen_total").await, "0");
     assert_ne!(metric(port, "etcd_disk_wal_fsync_duration_seconds_count").await, "0");
+
     let (_, page) = get(port, "/metrics").await;
     let described = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     let is_etcds = |name: &&str| name.starts_with("etcd_") || name.starts_with("grpc_server_");

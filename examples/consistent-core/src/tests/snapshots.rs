@@ -26,14 +26,17 @@ async fn fifth_snapshot_is_refused_until_another_ends() {
     for key in ["a", "b", "c", "d"] {
         client.put(key, vec![0; 1 << 20]).await.unwrap();
     }
+
     let mut stalled = Vec::new();
     for _ in 0..4 {
         stalled.push(stalled_snapshot(&core).await.unwrap());
     }
+
     let refused = stalled_snapshot(&core).await.map(drop).unwrap_err();
     assert_eq!(refused.code(), Code::ResourceExhausted);
     assert!(refused.message().contains("4 snapshots"), "{refused}");
     stalled.pop();
+
     let accepted = async {
         while stalled_snapshot(&core).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -29,7 +29,8 @@ impl Clock {
     }
 
     pub(super) fn now(&self) -> Interval {
-        let (now, offset) = (self.system.now(), self.offset_millis.saturating_mul(1000));
+        let now = self.system.now();
+        let offset = self.offset_millis.saturating_mul(1000);
         let shift =
             |at: Timestamp| Timestamp::from_micros(at.micros().saturating_add_signed(offset));
         Interval { earliest: shift(now.earliest), latest: shift(now.latest) }

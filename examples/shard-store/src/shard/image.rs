@@ -67,7 +67,8 @@ impl Shard {
     /// Adds the whole records in `pending` to the state, and removes them from it. Returns whether
     /// one was a header.
     pub(super) fn load(&mut self, pending: &mut Vec<u8>) -> postcard::Result<bool> {
-        let (mut rest, mut has_header) = (&pending[..], false);
+        let mut rest = &pending[..];
+        let mut has_header = false;
         while let Some((length, after)) = rest.split_first_chunk()
             && let Some((record, after)) =
                 after.split_at_checked(u64::from_le_bytes(*length) as usize)
@@ -75,13 +76,16 @@ impl Shard {
             rest = after;
             match postcard::from_bytes(record)? {
                 Record::Header(header, forgotten) => {
-                    (self.header, self.table.forgotten, has_header) = (header, forgotten, true);
+                    self.header = header;
+                    self.table.forgotten = forgotten;
+                    has_header = true;
                 }
                 Record::Row(key, row) => self.table.put(key, row),
                 Record::Lock(key, lock) => drop(self.locks.insert(key, lock)),
                 Record::Decision(decision) => self.record(decision),
             }
         }
+
         pending.drain(..pending.len() - rest.len());
         Ok(has_header)
     }

@@ -125,7 +125,8 @@ impl Shard {
 
     /// Returns the shard's size.
     pub fn usage(&self) -> Usage {
-        let (locks, decisions) = (self.locks.len(), self.decisions.len());
+        let locks = self.locks.len();
+        let decisions = self.decisions.len();
         Usage { keys: self.table.keys, bytes: self.table.bytes, locks, decisions }
     }
 
@@ -142,6 +143,7 @@ impl Shard {
             let new = || Unresolved { attempt: holder.clone(), keys: Vec::new(), is_home: false };
             holders.entry(holder.id).or_insert_with(new).keys.push(key.clone());
         }
+
         let unfinished = self.decisions.values().filter(|of| !of.locked.is_empty());
         let committed = unfinished.filter(|of| self.owns(&of.attempt.home)).map(|of| Unresolved {
             attempt: of.attempt.clone(),
@@ -169,12 +171,14 @@ impl Shard {
         if self.is_expired(attempt) {
             return Err(Refusal::Expired);
         }
+
         for (key, since) in &part.watched {
             let (_, written) = self.table.read(key, None);
             if written > *since {
                 return Err(Refusal::Changed(written));
             }
         }
+
         let mut drafts = BTreeMap::new();
         for key in part.keys() {
             if let Some(lock) = self.locks.get(key) {
@@ -182,6 +186,7 @@ impl Shard {
             }
             drafts.entry(key).or_insert_with(|| self.table.read(key, None).0);
         }
+
         let run = |op: &Op| drafts.get_mut(&op.key).expect("a key").run(&op.action);
         let outcomes = within_limit(part.ops.iter().map(run))?;
         let writes = drafts.into_iter().map(|(key, draft)| (key.clone(), draft.into_patch()));
@@ -208,6 +213,7 @@ impl Shard {
         if self.decisions.contains_key(&attempt.id) {
             return Err(Refusal::Aborted);
         }
+
         let (outcomes, writes) = self.evaluate(&attempt, part)?;
         let at = self.header.clock.tick(now);
         for (key, patch) in writes {
@@ -215,6 +221,7 @@ impl Shard {
                 self.table.write(&key, patch, at);
             }
         }
+
         if !locked.is_empty() {
             self.record(Decision { attempt, verdict: Verdict::Committed(at), locked });
         }
@@ -267,12 +274,14 @@ impl Shard {
         let now = self.header.clock.last();
         self.header.horizon = self.header.horizon.max(now.before(RETENTION));
         self.table.prune(self.header.horizon);
+
         while self.table.history_bytes > HISTORY_BYTES_MAX
             && let Some(at) = self.table.next_expiry()
         {
             self.header.horizon = at;
             self.table.prune(at);
         }
+
         while let Some(&(deadline, id)) = self.expiry.first()
             && deadline < now
         {

@@ -34,7 +34,8 @@ fn newest(key: &Key, row: &Arc<Row>) -> Record {
 
 /// Returns the records that turn `copied` into `rows`.
 fn changes(copied: &Rows, rows: &Rows) -> Vec<Record> {
-    let (mut records, mut old) = (Vec::new(), copied.iter().peekable());
+    let mut records = Vec::new();
+    let mut old = copied.iter().peekable();
     for (key, row) in rows {
         while let Some((deleted, _)) = old.next_if(|(old, _)| *old < key) {
             records.push(Record::Row(deleted.clone(), None));
@@ -44,6 +45,7 @@ fn changes(copied: &Rows, rows: &Rows) -> Vec<Record> {
             records.push(newest(key, row));
         }
     }
+
     records.extend(old.map(|(deleted, _)| Record::Row(deleted.clone(), None)));
     records
 }
@@ -65,7 +67,9 @@ impl Shard {
     /// There is none if it would only cut a sliver off one large key or slot.
     pub(crate) fn split_key(&self, bytes_max: usize) -> Option<Vec<u8>> {
         let span = self.header.span.as_ref().filter(|_| self.table.bytes > bytes_max)?;
-        let (mut before, mut last, mut best) = (0, None, None);
+        let mut before = 0;
+        let mut last = None;
+        let mut best = None;
         for (key, row) in self.table.rows() {
             let at = key::boundary(key);
             if last.replace(at) != Some(at) && before > 0 && span.can_split_at(at) {
@@ -123,7 +127,8 @@ impl Shard {
             Step::Freeze(at) => {
                 if let Some(span) = self.header.span.as_mut().filter(|span| span.can_split_at(&at))
                 {
-                    (span.end, self.header.frozen) = (Some(at.clone()), Some(at));
+                    span.end = Some(at.clone());
+                    self.header.frozen = Some(at);
                 }
             }
             Step::Release(at) => {

@@ -71,7 +71,8 @@ impl Table {
     pub(super) fn read(&self, key: &[u8], at: Option<Timestamp>) -> (Draft<'_>, Timestamp) {
         static ABSENT: Value = Value::Absent;
         let Some(row) = self.rows.get(key) else { return (Draft::of(&ABSENT), self.forgotten) };
-        let (mut draft, mut written) = (Draft::of(&row.value), row.written);
+        let mut draft = Draft::of(&row.value);
+        let mut written = row.written;
         for (earlier, undo) in row.history.iter().rev() {
             if at.is_none_or(|at| written <= at) {
                 break;
@@ -86,14 +87,18 @@ impl Table {
     pub(super) fn write(&mut self, key: &Key, patch: Patch, at: Timestamp) {
         let new = || Arc::new(Row { written: self.forgotten.min(at), ..Row::default() });
         let row = Arc::make_mut(self.rows.entry(key.clone()).or_insert_with(new));
-        let (existed, old_bytes, added) = (row.exists(), row.key_bytes(key), patch.bytes());
+        let existed = row.exists();
+        let old_bytes = row.key_bytes(key);
+        let added = patch.bytes();
         let undo = row.value.apply(patch);
         self.bytes = self.bytes + added + row.key_bytes(key) - undo.bytes() - old_bytes;
         self.keys = self.keys + usize::from(row.exists()) - usize::from(existed);
+
         if row.history.is_empty() {
             row.history.reserve_exact(1);
             self.expiry.insert((at, key.clone()));
         }
+
         self.history_bytes += undo.bytes() + VERSION_BYTES;
         row.history.push_back((row.written, undo));
         row.written = at;
@@ -109,6 +114,7 @@ impl Table {
                 self.expiry.remove(&(at, key.clone()));
             }
         }
+
         if let Some(row) = row {
             self.keys += usize::from(row.exists());
             self.bytes += row.bytes(&key);
@@ -133,6 +139,7 @@ impl Table {
             {
                 self.history_bytes -= undo.bytes() + VERSION_BYTES;
             }
+
             if let Some(at) = row.first_replaced() {
                 self.expiry.insert((at, key));
             } else if row.exists() {

@@ -21,7 +21,8 @@ fn whole_shard() -> Shard {
 }
 
 fn write(shard: &mut Shard, key: &'static str, action: Action, micros: u64) -> Reply {
-    let (key, now) = (Key::from(key), at(micros));
+    let key = Key::from(key);
+    let now = at(micros);
     let attempt =
         Attempt { id: AttemptId { start: now, nonce: 0 }, home: key.clone(), deadline: now };
     let part = Part { ops: vec![Op { key, action }], watched: Vec::new() };
@@ -55,14 +56,16 @@ fn old_versions_are_readable_until_they_are_collected() {
 
 #[test]
 fn split_moves_a_row_larger_than_a_command_and_the_source_refuses_its_keys() {
-    let (mut source, mut target) = (whole_shard(), Shard::default());
+    let mut source = whole_shard();
+    let mut target = Shard::default();
     let items = vec![Bytes::from(vec![7; 1000]); 400];
     for micros in 1..=5 {
         write(&mut source, "list", Action::Push(End::Back, items.clone()), micros);
     }
     write(&mut source, "a", set("stays"), 6);
     write(&mut source, "y", set("deleted during the copy"), 7);
-    let (start, copied) = (b"b".to_vec(), source.rows_from(b"b"));
+    let start = b"b".to_vec();
+    let copied = source.rows_from(b"b");
     write(&mut source, "y", Action::Delete, 8);
     write(&mut source, "z", set("written during the copy"), 9);
     step(&mut source, Step::Freeze(start.clone()));
@@ -92,6 +95,7 @@ fn appends_to_a_long_string_keep_a_bounded_history() {
     for micros in 2..100 {
         write(&mut shard, "a", Action::Append("x".into()), micros);
     }
+
     assert!(shard.table.rows()[&b"a"[..]].history.len() <= 20);
     assert!(read(&shard, "a", Action::Get, 5).is_err_and(|why| why.contains("TooOld")));
     assert_eq!(read(&shard, "a", Action::StringLength, 99), Ok(Outcome::Integer((400 << 10) + 97)));

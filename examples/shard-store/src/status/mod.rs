@@ -31,6 +31,7 @@ pub async fn serve(listener: TcpListener, hosted: Hosted) {
             respond(Html(page::render(&hosted.overview(), refreshes)))
         })
     };
+
     let json = get(|State(hosted): State<Hosted>| async move { respond(Json(hosted.overview())) });
     let routes = Router::new().route("/", html(true)).route("/paused", html(false));
     let routes = Probes::PATHS.iter().fold(routes, |routes, path| routes.route(path, get(probe)));

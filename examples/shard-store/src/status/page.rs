@@ -39,17 +39,21 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
     } else {
         (String::new(), r#"<a href="./">Resume updates</a>"#)
     };
+
     let reachable = hosts.iter().filter(|host| host.is_reachable).count();
     let led = shards.iter().filter(|shard| shard.leader.is_some()).count();
     let degraded = match shards.iter().filter(|shard| shard.is_degraded()).count() {
         0 => String::new(),
         count => format!(" <strong>Degraded shards, with too few voters: {count}.</strong>"),
     };
+
     let under_replicated = match overview.under_replicated() {
         0 => String::new(),
         count => format!(" <strong>Shards with an unreachable voter: {count}.</strong>"),
     };
-    let (host_count, shard_count) = (hosts.len(), shards.len());
+
+    let host_count = hosts.len();
+    let shard_count = shards.len();
     let host_columns = ["Host", "Address", "Reachable", "Replicas", "Leaders", "Clock guard"];
     let shard_columns = ["Shard", "From", "Before", "Leader", "Voters", "Keys", "Bytes", "Locks"];
     let sections = [
@@ -67,6 +71,7 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
         section("Shards", shard_columns, shards.iter().map(shard_row)),
     ]
     .concat();
+
     format!(
         r#"<!doctype html>
 <html lang="en">
@@ -105,18 +110,21 @@ fn split_row(split: &SplitRow) -> [Cell; 3] {
 }
 
 fn move_row(shard: &ShardRow) -> Option<[Cell; 3]> {
-    let (voters, target) = (host_list(&shard.voters), host_list(shard.moving_to.as_ref()?));
+    let voters = host_list(&shard.voters);
+    let target = host_list(shard.moving_to.as_ref()?);
     Some([text(shard.group), Cell::Text(voters), Cell::Text(target)])
 }
 
 fn shard_row(shard: &ShardRow) -> [Cell; 8] {
     let usage = |field: fn(Usage) -> usize| shard.usage.map(field).map_or(text("unknown"), text);
-    let (count, voters) = (shard.voters.len(), host_list(&shard.voters));
+    let count = shard.voters.len();
+    let voters = host_list(&shard.voters);
     let voters = if shard.is_degraded() {
         Cell::Problem(format!("{voters} (only {count} of {})", shard.replicas))
     } else {
         Cell::Text(voters)
     };
+
     [
         text(shard.group),
         Cell::Key(shard.start.clone()),
@@ -148,6 +156,7 @@ fn section<const N: usize>(
             _ => format!("<td{}>{content}</td>", classes[column]),
         }
     };
+
     let render_row = |row: [Cell; N]| {
         format!("<tr>{}</tr>\n", row.iter().enumerate().map(render_cell).collect::<String>())
     };
@@ -157,6 +166,7 @@ fn section<const N: usize>(
     if body.is_empty() {
         return format!("<section>{heading}<p>None.</p></section>\n");
     }
+
     let header = |(name, class)| format!(r#"<th scope="col"{class}>{name}</th>"#);
     let head: String = columns.into_iter().zip(classes).map(header).collect();
     format!(
@@ -183,6 +193,7 @@ mod tests {
             leaders: 0,
             clock_fault: Some("<i>skewed".into()),
         };
+
         let shard = ShardRow {
             group: 7,
             start: "<i>&amp;".into(),
@@ -193,12 +204,14 @@ mod tests {
             moving_to: Some(vec![1, 2, 4]),
             usage: None,
         };
+
         let overview = Overview {
             own: Some(1),
             hosts: vec![host(1, true), host(2, false)],
             shards: vec![shard],
             splits: vec![SplitRow { source: Some(7), target: 8, start: "<i>split".into() }],
         };
+
         let page = render(&overview, true);
         for expected in [
             "Reachable hosts: 1 of 2. Shards with a leader: 0 of 1. <strong>Degraded shards",

@@ -30,6 +30,7 @@ impl<E: Environment> Store<E> {
             next.waiting.push(sender);
             is_first
         };
+
         if is_first {
             self.0.env.spawn(Box::pin(self.clone().send_advances(group)));
         }

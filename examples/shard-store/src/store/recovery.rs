@@ -39,6 +39,7 @@ impl<E: Environment> Store<E> {
                 seen = self.sweep(&seen);
             }
         };
+
         let finish = async {
             loop {
                 env.sleep(FINISH_INTERVAL).await;
@@ -57,8 +58,8 @@ impl<E: Environment> Store<E> {
         mut backoff: Backoff,
     ) -> Result<(), Setback> {
         let env = &self.0.env;
-        let (is_older, patience) =
-            (waiter.is_some_and(|id| id < holder.id), env.elapsed() + PATIENCE);
+        let is_older = waiter.is_some_and(|id| id < holder.id);
+        let patience = env.elapsed() + PATIENCE;
         let query = Query::Unlocked(key.clone());
         while backoff.pause(env).await {
             let reply = env.query(group, &query).await.map_err(Setback::retry)?;
@@ -91,7 +92,10 @@ impl<E: Environment> Store<E> {
         if keys.is_empty() {
             return;
         }
-        let (store, home, id) = (self.clone(), attempt.home.clone(), attempt.id);
+
+        let store = self.clone();
+        let home = attempt.home.clone();
+        let id = attempt.id;
         self.0.env.spawn(Box::pin(async move {
             let resolved = store.retry(|_| store.try_resolve(id, verdict, &keys)).await;
             if resolved.is_ok() && matches!(verdict, Verdict::Committed(_)) {
@@ -110,6 +114,7 @@ impl<E: Environment> Store<E> {
         for key in keys {
             parts.entry(self.owner(key)?).or_default().push(key.clone());
         }
+
         let resolves = parts.into_iter().map(|(group, keys)| async move {
             let reply = self.0.env.execute(group, Command::Resolve(id, verdict, keys)).await;
             let reply = reply.map_err(Setback::retry)?;
@@ -127,6 +132,7 @@ impl<E: Environment> Store<E> {
                 homes.entry(group).or_default().push(id);
             }
         }
+
         for (group, ids) in homes {
             for ids in ids.chunks(FINISHED_MAX) {
                 self.send_later(group, Command::Finish(ids.to_vec()));
@@ -141,16 +147,19 @@ impl<E: Environment> Store<E> {
 
     /// Looks at the shards that this host leads, and returns their unresolved attempts.
     fn sweep(&self, seen: &BTreeSet<AttemptId>) -> BTreeSet<AttemptId> {
-        let (env, mut found) = (&self.0.env, BTreeSet::new());
+        let env = &self.0.env;
+        let mut found = BTreeSet::new();
         for (group, _) in self.map().shards().filter(|(group, _)| env.leads(*group)) {
             if let Ok(now) = env.checked_now()
                 && env.inspect(group, |shard| shard.has_garbage(now.earliest)) == Some(true)
             {
                 self.send_later(group, Command::Advance(now.earliest));
             }
+
             let mut unresolved = env.inspect(group, Shard::unresolved).unwrap_or_default();
             found.extend(unresolved.iter().map(|of| of.attempt.id));
             unresolved.retain(|of| seen.contains(&of.attempt.id));
+
             if !unresolved.is_empty() {
                 let store = self.clone();
                 let recover = move |unresolved| store.clone().recover(unresolved);

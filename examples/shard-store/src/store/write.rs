@@ -54,7 +54,8 @@ impl<E: Environment> Store<E> {
         (start, floor): (Timestamp, Timestamp),
         backoff: Backoff,
     ) -> Result<Written, Setback> {
-        let (now, mut others) = (self.now()?.latest.max(floor), self.route(whole)?);
+        let now = self.now()?.latest.max(floor);
+        let mut others = self.route(whole)?;
         let home = whole.keys().next().expect("a write has a key").clone();
         let first = others.iter().position(|(_, part, _)| part.keys().any(|key| *key == home));
         let (group, part, positions) = others.swap_remove(first.expect("each key is in a part"));
@@ -63,7 +64,7 @@ impl<E: Environment> Store<E> {
         let locked: Vec<_> = others.iter().flat_map(|(_, part, _)| part.keys().cloned()).collect();
 
         let mut all = vec![Outcome::Nil; whole.ops.len()];
-        let now = match self.lock_all(&attempt, (others, now), &mut all, backoff).await {
+        let now = match self.lock_all(&attempt, others, now, &mut all, backoff).await {
             Ok(highest) => highest,
             Err(stop) => {
                 self.resolve_later(&attempt, Verdict::Aborted, locked);
@@ -90,7 +91,8 @@ impl<E: Environment> Store<E> {
     async fn lock_all(
         &self,
         attempt: &Attempt,
-        (parts, now): (Vec<Routed>, Timestamp),
+        parts: Vec<Routed>,
+        now: Timestamp,
         all: &mut [Outcome],
         backoff: Backoff,
     ) -> Result<Timestamp, Stop> {
@@ -98,6 +100,7 @@ impl<E: Environment> Store<E> {
             let lock = Command::Lock { attempt: attempt.clone(), part, now };
             (self.submit(group, attempt.id, lock, backoff).await, positions)
         });
+
         let mut highest = now;
         // All are awaited, so that no lock arrives after the attempt has been resolved.
         for (locked, positions) in join_all(locks.collect::<Vec<_>>()).await {

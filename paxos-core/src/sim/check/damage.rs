@@ -112,6 +112,7 @@ impl DurableState {
         if let Some((slot, (ballot, _))) = vote {
             return Some(format!("its vote in {slot} at ballot {ballot}"));
         }
+
         let chosen = self.chosen.range(above..).find(|(slot, value)| {
             if recovered.lost.binary_search(slot).is_ok() {
                 return false;
@@ -122,6 +123,7 @@ impl DurableState {
         if let Some((slot, _)) = chosen {
             return Some(format!("the chosen value of {slot}"));
         }
+
         let peer = self.peers.iter().find(|(peer, incarnation)| {
             let mut peers = recovered.peers.iter();
             !peers.any(|(id, found)| id == *peer && found.boot() >= incarnation.boot())
@@ -129,12 +131,14 @@ impl DurableState {
         if let Some((peer, incarnation)) = peer {
             return Some(format!("incarnation {incarnation} of {peer}"));
         }
+
         if self.refused {
             return Some("its refusal by a peer".to_owned());
         }
         if recovered.clock < self.clock {
             return Some(format!("the clock {:?}", self.clock));
         }
+
         // If a whole write is missing, the trim may be missing too. Rule X1 then applies to the
         // whole recovered log.
         let is_owed = !harms.contains(&FaultImpact::Gap);
@@ -249,6 +253,7 @@ impl Check {
             | StorageError::AlreadyOpen { .. }
             | StorageError::Poisoned => false,
         };
+
         replica.gone |= match error {
             StorageError::Io { .. } | StorageError::Poisoned => false,
             // The next recovery determines what is lost.
@@ -259,6 +264,7 @@ impl Check {
             | StorageError::Mismatch { .. }
             | StorageError::Refused { .. } => true,
         };
+
         self.require(explained, Invariant::DamageNamed, || {
             format!(
                 "the storage of {id} fails with an error that no injected fault explains: {error}"
@@ -309,8 +315,12 @@ impl Check {
     /// Returns the voters that can still answer and lack the value chosen in `slot`, or `None` if
     /// no value is chosen.
     fn voters_without(&self, slot: Slot, history: &SlotHistory) -> Option<VoterSet> {
-        let (chosen, chosen_at) = (history.chosen.as_ref()?, history.chosen_at?);
-        let (mut others, mut copies, mut losses) = (VoterSet::EMPTY, 0, 0);
+        let chosen = history.chosen.as_ref()?;
+        let chosen_at = history.chosen_at?;
+        let mut others = VoterSet::EMPTY;
+        let mut copies = 0;
+        let mut losses = 0;
+
         for (voter, member) in self.governing(slot).voters().iter().enumerate() {
             let replica = &self.replicas[usize::from(member.id.number()) - 1];
             // A voter that lost the slot reports the loss or stays silent, and holds no copy.
@@ -318,15 +328,18 @@ impl Check {
                 losses += 1;
                 continue;
             }
+
             let holds = replica.durable_committed.max(replica.snapshot) >= slot
                 || replica.held.reveals(slot, chosen, chosen_at);
             copies += usize::from(holds);
+
             // Peers refuse a wiped or rolled-back replica, and a permanently failed one never
             // answers.
             if !holds && !replica.gone && !replica.wiped {
                 others.insert(voter);
             }
         }
+
         // Replicas that joined later hold the value as chosen, or in a snapshot.
         let is_learned = || {
             let mut left = self.replicas.iter().filter(|r| !r.gone && !r.held.lost.contains(&slot));

@@ -50,14 +50,17 @@ impl Check {
                 self.require(holds, Invariant::VoteAtPromise, || {
                     format!("{by} votes at {ballot} in {slot} after promising {promised:?}")
                 });
+
                 let agrees =
                     self.replica(by).held.chosen(*slot).is_none_or(|chosen| chosen == value);
                 self.require(agrees, Invariant::ChosenStable, || {
                     format!("{by} votes in {slot} against the chosen value in its log")
                 });
+
                 if ballot.leader() == by {
                     self.use_ballot(*ballot, by);
                 }
+
                 if self.note_proposal(*slot, *ballot, value) {
                     let own = ballot.leader() == by;
                     self.require(own, Invariant::Validity, || {
@@ -70,7 +73,8 @@ impl Check {
             Write::Committed(slot) => self.require_prefix(by, *slot, "records"),
             Write::Trimmed(slot) => {
                 let replica = self.replica(by);
-                let (applied, snapshot) = (replica.applied, replica.snapshot);
+                let applied = replica.applied;
+                let snapshot = replica.snapshot;
                 self.require(*slot <= applied, Invariant::AppliedInOrder, || {
                     format!("{by} trims {slot} but applied {applied}")
                 });
@@ -110,6 +114,7 @@ impl Check {
         let replica = self.replica(by);
         replica.durable_promised = replica.durable_promised.max(promise_of(write));
         replica.held.note(write);
+
         match write {
             Write::Accepted { slot, ballot, value } => self.note_vote(by, *slot, *ballot, value),
             Write::Committed(slot) => {
@@ -154,8 +159,10 @@ impl Check {
             // An unacknowledged vote may have survived the crash. It counts from now on.
             self.note_vote(by, vote.slot, vote.ballot, &vote.value);
         }
+
         let state = self.state_at(applied);
         self.require_prefix(by, recovered.committed, "recovers");
+
         let replica = self.replica(by);
         replica.pending.clear();
         replica.incarnation = Some(recovered.incarnation);
@@ -163,6 +170,7 @@ impl Check {
         replica.durable_promised = recovered.promised;
         replica.told_once = replica.told();
         replica.durable_committed = recovered.committed;
+
         let chosen = recovered.chosen.last().map_or(Slot::ZERO, |(slot, _)| *slot);
         let lost = recovered.lost.last().copied().unwrap_or_default();
         let reach = recovered.committed.max(newest_of(recovered)).max(chosen).max(lost);
@@ -172,6 +180,7 @@ impl Check {
         replica.applied = applied;
         replica.reads.clear();
         replica.quorum_reads.clear();
+
         replica.rounds = Rounds::default();
         replica.formatted = Some(recovered.format.membership.epoch());
         replica.began = (recovered.committed, applied);
@@ -186,8 +195,10 @@ impl Check {
 
     fn check_recovered(&mut self, by: ReplicaId, recovered: &Recovered) {
         let replica = self.replica(by);
-        let (promised, written) = (replica.durable_promised, replica.promised);
-        let (committed, incarnation) = (replica.durable_committed, replica.incarnation);
+        let promised = replica.durable_promised;
+        let written = replica.promised;
+        let committed = replica.durable_committed;
+        let incarnation = replica.incarnation;
         let wiped = replica.wiped;
         let missing = replica.held.forgotten(recovered, &replica.harms);
         let is_known = |slot: &Slot| replica.held.may_call_lost(*slot);
@@ -198,16 +209,19 @@ impl Check {
         self.require(missing.is_none(), Invariant::RecoveryExact, || {
             format!("{by} does not recover {}", missing.unwrap_or_default())
         });
+
         let holds = recovered.promised >= promised && recovered.promised <= written;
         self.require(holds, Invariant::PromiseMonotonic, || {
             let found = recovered.promised;
             format!("{by} recovers promise {found:?}, durable {promised:?}, written {written:?}")
         });
+
         let newer =
             incarnation.is_none_or(|incarnation| incarnation.boot() < recovered.incarnation.boot());
         self.require(newer && recovered.committed >= committed, Invariant::RecoveryExact, || {
             format!("{by} recovers an older incarnation or committed prefix")
         });
+
         let index = index_of(by);
         let mut lost = None;
         let above = recovered.committed.max(recovered.trimmed).next();
@@ -222,9 +236,11 @@ impl Check {
                 lost = Some(*slot);
             }
         }
+
         self.require(lost.is_none(), Invariant::RecoveryExact, || {
             format!("{by} lost a durable vote in {lost:?}")
         });
+
         for vote in &recovered.votes {
             let history = self.slots.get(vote.slot);
             let known = history.is_some_and(|history| {

@@ -64,7 +64,8 @@ impl Check {
     pub fn start_lease_wait(&mut self, by: ReplicaId, at: Time) {
         let (recorded, applied) = self.replica(by).began;
         let prefix = recorded.max(applied);
-        let (lasts, epoch) = (self.grant_lasts(by, prefix), self.governing(prefix.next()).epoch());
+        let lasts = self.grant_lasts(by, prefix);
+        let epoch = self.governing(prefix.next()).epoch();
         let grants = &mut self.replica(by).grants;
         grants.lease_wait_until = at.after(lasts);
         // Grants of an epoch whose slots are all committed no longer apply, because that epoch's
@@ -90,8 +91,10 @@ impl Check {
         let until = at.after(self.grant_lasts(by, prefix));
         let epoch = self.governing(prefix.next()).epoch();
         let replica = self.replica(by);
-        let (own, grants) = (replica.incarnation, &mut replica.grants);
+        let own = replica.incarnation;
+        let grants = &mut replica.grants;
         grants.expire(at);
+
         // A replica forgets its grants on restart. R9 keeps it from electing a leader for a while,
         // but it may confirm one that the others elected.
         let before = grants.given.pop_if(|grant| grant.by == own);
@@ -100,9 +103,11 @@ impl Check {
             // A late round never shortens a grant.
             grant.round = round.max(before.round);
             if before.until > until {
-                (grant.epoch, grant.until) = (before.epoch, before.until);
+                grant.epoch = before.epoch;
+                grant.until = before.until;
             }
         }
+
         grants.given.push(grant);
         if let Some(Grant { ballot: held, .. }) = before {
             let follows = held.leader() == ballot.leader() && held <= ballot;
@@ -117,6 +122,7 @@ impl Check {
     fn require_free(&mut self, by: ReplicaId, ballot: Ballot, at: Time, what: &str) {
         let grants = &mut self.replica(by).grants;
         grants.expire(at);
+
         let forbids = |held: &Ballot| *held < ballot && held.leader() != ballot.leader();
         let why = match grants.given.iter().map(|grant| grant.ballot).find(forbids) {
             Some(held) => format!("while it grants {held} a lease"),

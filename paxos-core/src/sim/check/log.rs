@@ -65,6 +65,7 @@ impl Check {
         if known.proposed.contains(&slot) {
             return;
         }
+
         known.proposed.push(slot);
         let slots = known.proposed.clone();
         if slots.len() > 1 {
@@ -72,6 +73,7 @@ impl Check {
                 format!("a command is proposed in {slots:?}: {command:?}")
             });
         }
+
         known.payload = command.payload.clone();
         self.require(is_submitted(), Invariant::Validity, || {
             format!("{slot} holds a command that no client submitted: {command:?}")
@@ -90,10 +92,12 @@ impl Check {
     /// Checks the in-flight limits after a replica accepted new commands. The byte limit applies to
     /// new commands only, because a new leader proposes all adopted values whatever their size.
     pub fn admitted(&mut self, by: ReplicaId, status: &Status) {
-        let (bytes, bytes_max) = (status.bytes_in_flight, self.replica(by).window_bytes_max);
+        let bytes = status.bytes_in_flight;
+        let bytes_max = self.replica(by).window_bytes_max;
         self.require(bytes <= bytes_max, Invariant::WindowBound, || {
             format!("{by} accepts commands with {bytes} bytes in flight")
         });
+
         let slots_max = 2 * self.window() as usize;
         for flow in &status.flows {
             // A single message, such as a page of adopted values, may exceed the limit.
@@ -130,10 +134,12 @@ impl Check {
         self.require(slot == last.next(), Invariant::AppliedInOrder, || {
             format!("{by} applies {slot} after {last}")
         });
+
         let chosen = self.chosen(slot) == Some(value);
         self.require(chosen, Invariant::AppliedInOrder, || {
             format!("{by} applies a value in {slot} that is not chosen there")
         });
+
         let before = self.replica(by).state;
         // Reuse the hash if both the previous state and the value match.
         let known = self.slots.get(slot).and_then(|history| history.state);
@@ -142,6 +148,7 @@ impl Check {
         let replica = self.replica(by);
         replica.applied = slot;
         replica.state = state;
+
         let common = *(self.slots.entry(slot, Default::default).state).get_or_insert(state);
         self.require(common == state, Invariant::EqualState, || {
             format!("the state of {by} diverges after {slot}")
@@ -152,13 +159,15 @@ impl Check {
     pub fn observed(&mut self, by: ReplicaId, glance: &StatusSummary) {
         let window = self.window() as usize;
         let replica = self.replica(by);
-        let (before, durable) = (replica.committed, replica.durable_promised);
+        let before = replica.committed;
+        let durable = replica.durable_promised;
         let applied = replica.applied;
         replica.committed = glance.committed;
         self.known = self.known.max(glance.committed);
         self.require(glance.committed >= before, Invariant::CommittedPrefix, || {
             format!("the committed prefix of {by} shrinks from {before} to {}", glance.committed)
         });
+
         self.require_prefix(by, glance.committed, "reports");
         self.require(glance.applied <= applied, Invariant::AppliedInOrder, || {
             format!("{by} reports {} as applied, but delivered only {applied}", glance.applied)
@@ -166,14 +175,17 @@ impl Check {
         self.require(glance.promised >= durable, Invariant::PromiseMonotonic, || {
             format!("{by} reports promise {:?}, below the durable {durable:?}", glance.promised)
         });
+
         let slots = glance.slots_in_flight;
         self.require(slots <= window, Invariant::WindowBound, || {
             format!("{by} has {slots} slots in flight")
         });
+
         let votes = glance.votes_held;
         self.require(votes <= 2 * window, Invariant::WindowBound, || {
             format!("{by} holds {votes} votes, its window is {window}")
         });
+
         let waiting = glance.messages_waiting;
         self.require(waiting <= MESSAGES_WAITING_MAX, Invariant::WindowBound, || {
             format!("{waiting} messages of {by} wait for its disk")

@@ -65,6 +65,7 @@ impl Check {
         let Some(Value::Membership(next)) = self.chosen(slot) else {
             return;
         };
+
         let next = next.clone();
         let (from, newest) = &self.governs[self.governs.len() - 1];
         let follows = next.epoch() == newest.epoch().next() && next.window() == newest.window();
@@ -72,6 +73,7 @@ impl Check {
             self.voids += 1;
             return;
         }
+
         let from = slot.plus(self.window());
         let early = self.slots.range(from..).next().map(|(slot, _)| *slot);
         self.require(early.is_none(), Invariant::WindowBound, || {

@@ -264,6 +264,7 @@ impl Check {
         self.require(ballot.leader() == by, Invariant::BallotUnique, || {
             format!("{by} used ballot {ballot}")
         });
+
         let owner = *self.ballots.entry(ballot).or_insert(incarnation);
         self.require(owner == incarnation, Invariant::BallotUnique, || {
             format!("{by} used ballot {ballot} in incarnations {incarnation} and {owner}")
@@ -281,9 +282,11 @@ impl Check {
             });
             return false;
         }
+
         let is_new = history.proposed.iter().all(|(_, known)| known != value);
         history.proposed.push((ballot, value.clone()));
         self.check_valid(slot, value);
+
         if is_new {
             self.check_clock(slot, ballot, value);
         }
@@ -295,11 +298,14 @@ impl Check {
     /// maximum over all batches up to it.
     fn check_clock(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
         let Value::Batch(batch) = value else { return };
-        let (mut first, mut latest) = (Slot::ZERO, LogClock::default());
+        let mut first = Slot::ZERO;
+        let mut latest = LogClock::default();
         // Fast path: the whole chosen prefix counts.
         if self.chosen_prefix < slot && self.chosen_at.0 <= Some(ballot) {
-            (first, latest) = (self.chosen_prefix.next(), self.chosen_at.1);
+            first = self.chosen_prefix.next();
+            latest = self.chosen_at.1;
         }
+
         let before = self.slots.range(first..slot).filter_map(|(_, history)| {
             let known = history.chosen_at.is_some_and(|chosen_at| chosen_at <= ballot);
             match &history.chosen {
@@ -307,7 +313,9 @@ impl Check {
                 Some(Value::Batch(_) | Value::Noop | Value::Membership(_)) | None => None,
             }
         });
-        let (clock, latest) = (batch.clock(), latest.max(before.max().unwrap_or_default()));
+
+        let clock = batch.clock();
+        let latest = latest.max(before.max().unwrap_or_default());
         self.require(clock >= latest, Invariant::ClockMonotonic, || {
             format!("{ballot} stamps {slot} with {clock:?}, below the earlier chosen {latest:?}")
         });
@@ -333,20 +341,25 @@ impl Check {
         if self.is_wiped(by) {
             return;
         }
+
         let voter = index_of(by);
         let history = self.slots.entry(slot, SlotHistory::default);
         let known = history.votes.iter().position(|vote| vote.ballot == ballot);
         let index = known.unwrap_or_else(|| {
-            let (value, voters) = (value.clone(), VoterSet::EMPTY);
+            let value = value.clone();
+            let voters = VoterSet::EMPTY;
             history.votes.push(Vote { ballot, value, voters });
             history.votes.len() - 1
         });
         let vote = &mut history.votes[index];
         vote.voters.insert(voter);
-        let (same, voters) = (vote.value == *value, vote.voters);
+
+        let same = vote.value == *value;
+        let voters = vote.voters;
         self.require(same, Invariant::OneValuePerBallot, || {
             format!("{by} voted for another value at ballot {ballot} in {slot}")
         });
+
         if self.is_accept_quorum(slot, voters) {
             self.note_chosen(slot, ballot, value);
         }
@@ -361,9 +374,11 @@ impl Check {
             });
             return;
         }
+
         history.chosen = Some(value.clone());
         history.chosen_at = Some(ballot);
         self.fresh.push((slot, ballot));
+
         while let Some(next) = self.slots.get_mut(self.chosen_prefix.next())
             && let Some(chosen) = &next.chosen
         {
@@ -374,10 +389,12 @@ impl Check {
             self.chosen_prefix = self.chosen_prefix.next();
             self.extend_governs();
         }
+
         let Value::Batch(batch) = value else { return };
         for command in batch.commands() {
             let known = self.commands.of(command.client, command.request);
-            let (rejected, before) = (known.rejected, known.chosen.replace(slot));
+            let rejected = known.rejected;
+            let before = known.chosen.replace(slot);
             self.require(!rejected, Invariant::RejectedStaysOut, || {
                 format!("{slot} holds a command that was rejected: {command:?}")
             });

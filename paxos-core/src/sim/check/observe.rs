@@ -56,6 +56,7 @@ fn quorums_of(membership: &Membership) -> Option<Quorums> {
         }
         Quorums::weighted(weights, prepare, accept)
     };
+
     match membership.quorums().rule() {
         QuorumRule::Majority => Quorums::majority(all),
         QuorumRule::Counts { prepare, accept } => {
@@ -190,7 +191,9 @@ impl Observer {
             if let Write::Accepted { slot, ballot: voted, value: what } = write
                 && voted.leader() == id
             {
-                let (slot, value, ballot) = (slot.number(), value(what), ballot(*voted));
+                let slot = slot.number();
+                let value = value(what);
+                let ballot = ballot(*voted);
                 self.describe(what);
                 self.note_leader(id, *voted);
                 self.tell(&Event::Proposed { ballot, slot, value });
@@ -208,7 +211,9 @@ impl Observer {
                     Event::PromiseDurable { at, ballot: ballot(*promised) }
                 }
                 Write::Accepted { slot, ballot: voted, value: what } => {
-                    let (slot, value, ballot) = (slot.number(), value(what), ballot(*voted));
+                    let slot = slot.number();
+                    let value = value(what);
+                    let ballot = ballot(*voted);
                     Event::VoteDurable { at, slot, ballot, value }
                 }
                 Write::Chosen { slot, value: chosen } => {
@@ -257,12 +262,14 @@ impl Observer {
     pub(crate) fn started(&mut self, id: ReplicaId, recovered: &port::Recovered, applied: Slot) {
         let at = acceptor(id);
         let entry = |vote: &port::RecoveredVote| {
-            let (ballot, value) = (ballot(vote.ballot), value(&vote.value));
+            let ballot = ballot(vote.ballot);
+            let value = value(&vote.value);
             Entry { slot: vote.slot.number(), report: Report::Accepted { ballot, value } }
         };
         let mut entries: Vec<Entry> = recovered.votes.iter().map(entry).collect();
         let snapshot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
         let held = applied.max(snapshot);
+
         // Applied slots need no vote, but the log reports every slot above its recorded prefix.
         let told = held.min(recovered.committed);
         let needed = recovered.lost.iter().filter(|slot| **slot > told);
@@ -272,9 +279,11 @@ impl Observer {
             let up_to = recovered.promised.map_or(Ballot { round: 0, leader: at }, ballot);
             Entry { slot: slot.number(), report: Report::Unknown { up_to } }
         }));
+
         if !recovered.lost.is_empty() {
             self.damaged.insert(id);
         }
+
         if self.damaged.contains(&id) {
             // A vote may be lost while the chosen value of its slot survives.
             let voted = |at: Slot| recovered.votes.iter().any(|vote| vote.slot == at);
@@ -284,6 +293,7 @@ impl Observer {
                 report: Report::Chosen(value(chosen)),
             }));
         }
+
         entries.sort_unstable_by_key(|entry| entry.slot);
         let lives = recovered.peers.iter().map(|(peer, of)| (acceptor(*peer), life(*of)));
         let lives: Vec<(Acceptor, Incarnation)> = lives.collect();
@@ -292,6 +302,7 @@ impl Observer {
             // A snapshot may have become durable just before the crash, without being reported.
             self.kept(id, meta);
         }
+
         self.tell(&Event::Started {
             at,
             life: life(recovered.incarnation),
@@ -306,13 +317,17 @@ impl Observer {
                 epoch: u64::from(recovered.format.membership.epoch().number()),
             },
         });
+
         for EffectiveMembership { from, membership } in &recovered.governs {
-            let (from, membership) = (from.number(), fingerprint(membership));
+            let from = from.number();
+            let membership = fingerprint(membership);
             self.tell(&Event::GovernsDurable { at, from, membership });
         }
+
         for (slot, chosen) in &recovered.chosen {
             self.tell(&Event::ChosenDurable { at, slot: slot.number(), value: value(chosen) });
         }
+
         let place = self.place(id);
         place.committed = missing.unwrap_or(committed.max(applied.number()));
         place.pending.clear();
@@ -344,7 +359,8 @@ impl Observer {
 
     /// Reports a value delivered to a state machine.
     pub(crate) fn applied(&mut self, id: ReplicaId, slot: Slot, what: &CoreValue) {
-        let (slot, value) = (slot.number(), value(what));
+        let slot = slot.number();
+        let value = value(what);
         self.tell(&Event::Applied { at: acceptor(id), slot, value, state: None });
     }
 
@@ -377,6 +393,7 @@ impl Observer {
             | Body::Survey(_)
             | Body::Surveyed(_) => {}
         }
+
         self.with_message(message, |message, life| Event::Left {
             from: acceptor(from),
             life,
@@ -401,7 +418,8 @@ impl Observer {
         event: impl for<'a> FnOnce(Message<'a>, Incarnation) -> Event<'a>,
     ) {
         let life = life(message.origin.incarnation);
-        let (mut values, mut entries): (&[Value], &[Entry]) = (&[], &[]);
+        let mut values: &[Value] = &[];
+        let mut entries: &[Entry] = &[];
         match &message.body {
             Body::Accept(accept) => {
                 accept.values.iter().for_each(|value| self.describe(value));
@@ -427,6 +445,7 @@ impl Observer {
             | Body::Survey(_)
             | Body::Surveyed(_) => {}
         }
+
         let event = event(convert_message(&message.body, values, entries), life);
         tell(&mut self.monitor, &mut self.verdict, &event);
     }
@@ -475,7 +494,8 @@ fn convert_message<'a>(body: &Body, values: &'a [Value], entries: &'a [Entry]) -
             Message::Commit { ballot: ballot(m.ballot), committed: m.committed.number() }
         }
         Body::Heartbeat(m) => {
-            let (committed, held) = (m.committed.number(), m.held.number());
+            let committed = m.committed.number();
+            let held = m.held.number();
             Message::Heartbeat { committed, leader: m.leader.map(ballot), held }
         }
         Body::Fetch(_) => Message::Fetch,
@@ -524,7 +544,8 @@ fn ballot(ballot: CoreBallot) -> Ballot {
 
 fn life(incarnation: CoreIncarnation) -> Incarnation {
     let nonce = incarnation.nonce();
-    let (directory, start) = (u64::from(nonce >> 16), u64::from(nonce & 0xffff));
+    let directory = u64::from(nonce >> 16);
+    let start = u64::from(nonce & 0xffff);
     Incarnation { directory, boot: u64::from(incarnation.boot()), start }
 }
 
@@ -591,6 +612,7 @@ mod tests {
             replica: id,
             membership: Membership::voters_only(ids).unwrap(),
         };
+
         let mut recovered = port::Recovered::formatted(format, life);
         recovered.peers = ids.iter().map(|peer| (*peer, incarnation_of(*peer))).collect();
         recovered
@@ -618,13 +640,16 @@ mod tests {
         let mut observer = started();
         let sequence = writes_promise(&mut observer, LEADER);
         observer.attested(LEADER, sequence);
+
         let prepare = says(LEADER, Prepare { ballot: BALLOT, from: Slot::FIRST });
         observer.left(LEADER, None, &prepare);
         observer.delivered(LEADER, OTHER, &prepare);
+
         let sequence = writes_promise(&mut observer, OTHER);
         if proved {
             observer.attested(OTHER, sequence);
         }
+
         let promise = Promise {
             ballot: BALLOT,
             committed: Slot::ZERO,
@@ -632,6 +657,7 @@ mod tests {
             through: Slot::MAX,
             entries: Vec::new(),
         };
+
         let promise = says(OTHER, promise);
         observer.left(OTHER, Some(LEADER), &promise);
         observer.delivered(OTHER, LEADER, &promise);
@@ -651,6 +677,7 @@ mod tests {
         let mut observer = started();
         let _unproved = writes_promise(&mut observer, LEADER);
         observer.stopped(LEADER);
+
         let recovered = |observer: &mut Observer, promised| {
             let mut recovered = formatted(LEADER, incarnation_of(LEADER).following(0));
             recovered.promised = promised;
@@ -658,6 +685,7 @@ mod tests {
         };
         recovered(&mut observer, None);
         assert_eq!(observer.verdict(), None);
+
         // A durable write must be recovered even if its proof was reported after the crash.
         let mut observer = started();
         let sequence = writes_promise(&mut observer, LEADER);
@@ -685,6 +713,7 @@ mod tests {
                     values: vec![CoreValue::Noop],
                 },
             );
+
             for id in [LEADER, OTHER] {
                 observer.handed_out(id, &WriteBatch::new(origin(id), sequence, vec![vote.clone()]));
                 if id == LEADER {
@@ -693,9 +722,11 @@ mod tests {
                 }
                 observer.attested(id, sequence);
             }
+
             observer.stopped(OTHER);
             let mut recovered = formatted(OTHER, incarnation_of(OTHER).following(0));
-            (recovered.promised, recovered.lost) = (Some(BALLOT), lost.to_vec());
+            recovered.promised = Some(BALLOT);
+            recovered.lost = lost.to_vec();
             observer.started(OTHER, &recovered, Slot::FIRST);
             observer.verdict().map(|verdict| verdict.rule)
         };
@@ -706,10 +737,11 @@ mod tests {
     #[test]
     fn different_batches_have_different_digests() {
         let command = |client, request, payload: &'static [u8]| {
-            let (client, request) =
-                (crate::ids::ClientId::new(client), crate::ids::RequestNumber::new(request));
+            let client = crate::ids::ClientId::new(client);
+            let request = crate::ids::RequestNumber::new(request);
             Command::apply(client, request, bytes::Bytes::from_static(payload))
         };
+
         let one = command(1, 1, b"a");
         let digests = [
             digest_of(std::slice::from_ref(&one)),

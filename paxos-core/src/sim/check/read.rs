@@ -50,7 +50,8 @@ impl ReadKind {
 impl Check {
     /// Records that a replica accepted a read.
     pub fn read_asked(&mut self, by: ReplicaId, kind: ReadKind, ticket: ReadTicket) {
-        let (known, round) = (self.known, self.replica(by).rounds.next(kind));
+        let known = self.known;
+        let round = self.replica(by).rounds.next(kind);
         kind.of(self.replica(by)).push_back(Read { ticket, known, round });
     }
 
@@ -82,9 +83,11 @@ impl Check {
                 through.number()
             )
         });
+
         for Read { ticket, known, .. } in waiting {
             self.require(point >= known, Invariant::ReadsFresh, || {
-                let (kind, number) = (kind.words(), ticket.number());
+                let kind = kind.words();
+                let number = ticket.number();
                 format!("{kind} {number} of {by} at {point}; {known} was committed before it began")
             });
         }

@@ -76,7 +76,8 @@ impl Rounds {
     /// ones.
     fn turn_to(&mut self, ballot: Ballot) -> bool {
         if self.ballot < Some(ballot) {
-            (self.ballot, self.promised) = (Some(ballot), VoterSet::EMPTY);
+            self.ballot = Some(ballot);
+            self.promised = VoterSet::EMPTY;
             self.confirms.answered.clear();
         }
         self.ballot == Some(ballot)
@@ -94,6 +95,7 @@ impl Check {
         if round <= self.replica(by).rounds.confirms.asked {
             return;
         }
+
         let (from, membership) = self.span_of(committed.next());
         let knows = |index: &usize| self.replicas[*index].told().plus(self.window()) >= *from;
         let informed = (0..self.replicas.len()).filter(knows).collect();
@@ -105,7 +107,8 @@ impl Check {
 
     /// Records a message if it replies to a round or a campaign.
     pub(super) fn heard_answer(&mut self, by: ReplicaId, message: &Message) {
-        let (replica, from) = (self.replica(by), message.origin.replica);
+        let replica = self.replica(by);
+        let from = message.origin.replica;
         let rounds = &mut replica.rounds;
         if let Body::Promise(promise) = &message.body {
             if rounds.turn_to(promise.ballot) && promise.through == Slot::MAX {
@@ -160,10 +163,12 @@ impl Check {
     /// (rules R7 and R13).
     pub fn lease_is_granted(&mut self, by: ReplicaId, committed: Slot, until: Time) {
         let membership = self.governing(committed.next());
-        let (rounds, epoch) = (&self.replicas[index_of(by)].rounds, membership.epoch());
+        let rounds = &self.replicas[index_of(by)].rounds;
+        let epoch = membership.epoch();
         if rounds.lease == Some((epoch, until)) {
             return;
         }
+
         let is_quorum = |with: &dyn Fn(ReplicaId) -> bool| {
             membership
                 .quorums()
@@ -179,6 +184,7 @@ impl Check {
                     .is_some_and(|terms| until <= at.after(terms.leader_duration()))
                 && is_quorum(&granted)
         };
+
         let stands = is_quorum(&|_| false) || rounds.renewals.iter().flatten().any(grants);
         self.replica(by).rounds.lease = Some((epoch, until));
         self.require(stands, Invariant::ReadsFounded, || {

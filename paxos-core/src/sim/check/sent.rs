@@ -40,6 +40,7 @@ impl Check {
                 self.require(heartbeat.durable <= durable, Invariant::DurableBeforeSent, || {
                     format!("{by} wrongly reports durable votes up to {}", heartbeat.durable)
                 });
+
                 let replica = self.replica(by);
                 // A lost slot that is not applied does not count as held, whatever the recorded
                 // prefix (M6).
@@ -54,7 +55,8 @@ impl Check {
             Body::Survey(survey) => self.sent_survey(by, survey.round),
             Body::Surveyed(surveyed) => {
                 self.require_prefix(by, surveyed.committed, "announces");
-                let (voted, highest) = (self.replica(by).durable_vote, surveyed.highest);
+                let voted = self.replica(by).durable_vote;
+                let highest = surveyed.highest;
                 self.require(highest >= voted, Invariant::ReadsFresh, || {
                     format!("{by} reports {highest} as its highest slot, but voted in {voted}")
                 });
@@ -84,14 +86,17 @@ impl Check {
         let ballot = promise.ballot;
         self.require_promise(by, ballot, "Promise");
         self.require_prefix(by, promise.committed, "promises");
+
         let recorded = self.replica(by).began.0;
         self.require(promise.committed >= recorded, Invariant::PromiseComplete, || {
             format!("{by} promises {ballot} before restoring its recorded prefix to {recorded}")
         });
+
         // All peers refuse a wiped replica, so its promises do not count.
         if self.is_wiped(by) {
             return;
         }
+
         let index = index_of(by);
         for entry in &promise.entries {
             let slot = entry.slot;
@@ -106,6 +111,7 @@ impl Check {
                                 && vote.value == *value
                         })
                     });
+
                     self.require(durable, Invariant::DurableBeforeSent, || {
                         format!("{by} reports a vote at {at} in {slot} that is not on its disk")
                     });
@@ -114,6 +120,7 @@ impl Check {
                 SlotState::Unknown(_) => {}
             }
         }
+
         if let Some(slot) = self.unreported_vote(index, promise) {
             self.fail(Invariant::PromiseComplete, || {
                 format!("{by} promises {ballot} but omits its vote in {slot}")
@@ -127,6 +134,7 @@ impl Check {
         if from > promise.through {
             return None;
         }
+
         let mut entries = promise.entries.iter().peekable();
         for (slot, history) in self.slots.range(from..=promise.through) {
             let votes = history.votes.iter();
@@ -135,6 +143,7 @@ impl Check {
                 continue;
             };
             while entries.next_if(|entry| entry.slot < *slot).is_some() {}
+
             let told = entries.next_if(|entry| entry.slot == *slot);
             let holds = told.is_some_and(|entry| match &entry.state {
                 SlotState::Accepted(ballot, _) | SlotState::Unknown(ballot) => *ballot >= highest,
@@ -150,6 +159,7 @@ impl Check {
     fn sent_accept(&mut self, by: ReplicaId, accept: &Accept, committed: Slot) {
         self.use_ballot(accept.ballot, by);
         self.require_prefix(by, accept.committed, "announces");
+
         let limit = committed.plus(self.window());
         let mut slot = accept.first;
         for value in &accept.values {
@@ -180,6 +190,7 @@ impl Check {
                 } else {
                     replica.durable_promised
                 };
+
                 (promised >= Some(ballot)).then(|| {
                     let votes = self.slots.get(slot).map(|history| &history.votes);
                     let votes = votes.into_iter().flatten();
@@ -188,6 +199,7 @@ impl Check {
                 })
             })
             .collect();
+
         let permitted = |limit: Option<Ballot>| {
             let mut set = VoterSet::EMPTY;
             for (index, vote) in highest.iter().enumerate() {
@@ -197,6 +209,7 @@ impl Check {
             }
             quorums.is_prepare_quorum(set)
         };
+
         let chosen = self.chosen(slot) == Some(value);
         let votes = self.slots.get(slot).map(|history| &history.votes);
         let mut votes = votes.into_iter().flatten();
@@ -212,6 +225,7 @@ impl Check {
         if self.is_wiped(by) {
             return;
         }
+
         let index = index_of(by);
         let ballot = accepted.ballot;
         let mut slot = accepted.first;

@@ -29,6 +29,7 @@ impl Check {
         self.require(meta.slot <= applied, Invariant::SnapshotFirst, || {
             format!("{by} creates a snapshot of {} but applied only {applied}", meta.slot)
         });
+
         let governs = self.governs_above(meta.slot);
         self.require(meta.governs == governs, Invariant::SnapshotFirst, || {
             format!(
@@ -51,10 +52,12 @@ impl Check {
     pub fn snapshot_kept(&mut self, by: ReplicaId, meta: &SnapshotMeta) {
         self.require_prefix(by, meta.slot, "keeps a snapshot of");
         self.require_same_image(by, meta);
+
         let clock = self.clock_through(meta.slot);
         self.require(meta.clock == clock, Invariant::ClockMonotonic, || {
             format!("{by} keeps a snapshot of {} whose clock is not {clock:?}", meta.slot)
         });
+
         let replica = self.replica(by);
         replica.snapshot = replica.snapshot.max(meta.slot);
     }
@@ -68,18 +71,22 @@ impl Check {
     /// Checks that a recovered replica has its newest snapshot and a state that covers its trimmed
     /// slots.
     pub(super) fn check_snapshot(&mut self, by: ReplicaId, recovered: &Recovered, applied: Slot) {
-        let (found, kept) = (newest_of(recovered), self.replica(by).snapshot);
+        let found = newest_of(recovered);
+        let kept = self.replica(by).snapshot;
         // A damaged snapshot may fall back to the previous one if the log reaches back that far.
         let harms = &self.replica(by).harms;
         let may_differ = harms.contains(&FaultImpact::Damage) || harms.contains(&FaultImpact::Gap);
         self.require(found >= kept || may_differ, Invariant::RecoveryExact, || {
             format!("{by} kept a snapshot of {kept} and recovers {found}")
         });
+
         if let Some(meta) = &recovered.snapshot {
             self.require_prefix(by, found, "recovers a snapshot of");
             self.require_same_image(by, meta);
         }
-        let (trimmed, held) = (recovered.trimmed, found.max(applied));
+
+        let trimmed = recovered.trimmed;
+        let held = found.max(applied);
         self.require(trimmed <= held, Invariant::SnapshotFirst, || {
             format!("{by} has trimmed {trimmed} and recovers a state of {held}")
         });
@@ -98,8 +105,10 @@ impl Check {
         self.require_prefix(by, slot, "installs a snapshot of");
         let common = self.state_at(slot);
         let replica = self.replica(by);
-        let (applied, kept) = (replica.applied, replica.snapshot);
-        (replica.applied, replica.state) = (slot, state.unwrap_or(common));
+        let applied = replica.applied;
+        let kept = replica.snapshot;
+        replica.applied = slot;
+        replica.state = state.unwrap_or(common);
         self.require(slot > applied, Invariant::AppliedInOrder, || {
             format!("{by} installs a snapshot of {slot} after applying {applied}")
         });

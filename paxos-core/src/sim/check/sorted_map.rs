@@ -59,6 +59,7 @@ impl<K: Key, V> SortedMap<K, V> {
     fn find(&self, key: K) -> Result<usize, usize> {
         let len = self.0.len();
         let Some(last) = self.last_key().filter(|last| *last >= key) else { return Err(len) };
+
         // The position if every number from `key` on has exactly one entry.
         let guess = (len - 1).wrapping_sub((last.number() - key.number()) as usize);
         match self.0.get(guess) {
@@ -84,6 +85,7 @@ impl<K: Key, V> SortedMap<K, V> {
             Bound::Excluded(key) => through(key),
             Bound::Unbounded => 0,
         };
+
         let end = match keys.end_bound() {
             Bound::Included(key) => through(key),
             Bound::Excluded(key) => below(key),
@@ -156,19 +158,22 @@ mod tests {
     fn compare<K: Key + core::fmt::Debug>(draw: impl Fn(&mut Rng) -> K) {
         let mut rng = Rng::new(1);
         for _ in 0..100 {
-            let (mut ours, mut tree) = (SortedMap::default(), BTreeMap::new());
+            let mut ours = SortedMap::default();
+            let mut tree = BTreeMap::new();
             for value in 0..60 {
                 let [key, other] = [draw(&mut rng), draw(&mut rng)];
                 assert_eq!(ours.get(key), tree.get(&key));
                 assert_eq!(ours.get_mut(key), tree.get_mut(&key));
                 assert_eq!(ours.contains(key), tree.contains_key(&key));
                 assert_eq!(ours.last_key(), tree.keys().next_back().copied());
+
                 let bounds = |key| [Bound::Included(key), Bound::Excluded(key), Bound::Unbounded];
                 let keys = (*rng.pick(&bounds(key)), *rng.pick(&bounds(other)));
                 let within = tree.iter().filter(|(key, _)| keys.contains(*key));
                 let within: Vec<_> = within.map(|(key, value)| (*key, *value)).collect();
                 assert_eq!(ours.range(keys).as_slice(), within);
                 assert!(ours.values_mut(keys).map(|value| *value).eq(within.iter().map(|of| of.1)));
+
                 if rng.chance(500) {
                     assert_eq!(ours.entry(key, || value), tree.entry(key).or_insert(value));
                 } else {
@@ -176,6 +181,7 @@ mod tests {
                     tree.insert(key, value);
                 }
             }
+
             let backwards: SortedMap<_, _> = tree.clone().into_iter().rev().collect();
             assert!(backwards.iter().eq(ours.iter()));
             assert!(ours.iter().copied().eq(tree));

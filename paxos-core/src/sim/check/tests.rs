@@ -232,8 +232,10 @@ fn correct_history_has_no_violation() {
     world.check.applied(id(1), slot(1), &value(1));
     world.check.applied(id(1), slot(2), &value(2));
     world.check.applied(id(3), slot(1), &value(1));
+
     let b = ballot(2, 3);
     world.promise(&[3, 2], b);
+
     let entries = [1, 2].map(|n| PromiseEntry {
         slot: slot(n),
         state: SlotState::Accepted(ballot(1, 1), value(n)),
@@ -248,6 +250,7 @@ fn correct_history_has_no_violation() {
             entries: entries.to_vec(),
         },
     );
+
     world.accept(b, slot(1), &value(1));
     world.vote(3, slot(1), b, &value(1));
     world.assert_no_violation();
@@ -257,6 +260,7 @@ fn correct_history_has_no_violation() {
 fn two_values_chosen_in_one_slot_break_agreement() {
     let mut world = World::new();
     world.choose(1, slot(1));
+
     let b = ballot(2, 3);
     // Simulate replica 2 forgetting its vote by bypassing the check that forbids the proposal.
     world.check.slots.get_mut(slot(1)).unwrap().proposed.push((b, Value::Noop));
@@ -308,6 +312,7 @@ fn detects_ballot_used_by_two_incarnations() {
     let mut world = World::new();
     world.promise(&[1], ballot(1, 1));
     world.send(1, prepare(ballot(1, 1)));
+
     let recovered = Recovered { promised: Some(ballot(1, 1)), ..world.recovered(1, 2) };
     world.recover(1, &recovered);
     world.assert_no_violation();
@@ -385,7 +390,8 @@ fn detects_message_sent_before_write_is_durable() {
     world.accept(b, slot(1), &Value::Noop);
     let _unproved = world.write(2, vec![accepted_write(slot(1), b)]);
     world.assert_no_violation();
-    let (first, last) = (slot(1), slot(1));
+    let first = slot(1);
+    let last = slot(1);
     world.send(2, Accepted { ballot: b, first, last });
     world.assert_broken(Invariant::DurableBeforeSent);
 
@@ -419,6 +425,7 @@ fn detects_promise_that_omits_a_vote() {
     world.vote(2, slot(1), ballot(1, 1), &Value::Noop);
     world.promise(&[2], ballot(2, 3));
     world.assert_no_violation();
+
     let promise = Promise {
         ballot: ballot(2, 3),
         committed: Slot::ZERO,
@@ -451,7 +458,8 @@ fn detects_accept_that_ignores_highest_vote() {
 #[test]
 fn detects_committed_prefix_that_is_not_chosen() {
     let mut world = World::new();
-    let (ballot, committed) = (ballot(1, 1), slot(1));
+    let ballot = ballot(1, 1);
+    let committed = slot(1);
     world.send(1, Commit { ballot, committed });
     world.assert_broken(Invariant::CommittedPrefix);
 

@@ -76,9 +76,11 @@ impl Client {
             let count = self.together.min(self.waiting.len());
             return (self.waiting.drain(..count).collect(), false);
         }
+
         let drawn = rng.between(1, options.commands_max);
         let count = self.left.min(if is_late { drawn.max(LATE_COMMANDS) } else { drawn });
         self.left -= count;
+
         let command = |_| {
             self.last += 1;
             let size = rng.between(8, options.payload_max) as usize;
@@ -186,10 +188,13 @@ impl Cluster {
         if self.fleet.is_some() {
             return self.fleet_acts(index);
         }
+
         let now = self.now;
         let config = &self.options.config;
         let patience = (config.election_timeout + config.election_jitter) * 8;
-        let (core, chosen) = (self.core, self.check.chosen_prefix());
+        let core = self.core;
+        let chosen = self.check.chosen_prefix();
+
         // Core members must report the outcome of a chosen slot. Other commands time out as
         // unknown.
         let late = |attempt: &mut Attempt| {
@@ -197,10 +202,12 @@ impl Cluster {
                 && attempt.proposed.slot <= chosen;
             now.since(attempt.since) > patience && !owed
         };
+
         let client = &mut self.clients[index];
         for attempt in client.attempts.extract_if(.., late) {
             self.totals.unknown += attempt.commands.len() as u64;
         }
+
         self.trim();
         let client = &mut self.clients[index];
         let (commands, new) = client.next(&self.options, &mut self.rng, !self.under_faults);
@@ -209,12 +216,14 @@ impl Cluster {
             let at = self.clients[index].target(self.reached(), &mut self.rng);
             self.client_asks(index, at, commands, new);
         }
+
         if self.rng.chance(READS) {
             let at = self.clients[index].target(self.reached(), &mut self.rng);
             for _ in 0..self.rng.between(1, 3) {
                 self.read(at);
             }
         }
+
         if self.rng.chance(QUORUM_READS) {
             // Any replica can serve a quorum read.
             let at = any_of(self.reached(), &mut self.rng);
@@ -222,6 +231,7 @@ impl Cluster {
                 self.read_quorum(at);
             }
         }
+
         if !self.clients[index].is_done() {
             let pause_max = match self.options.temper {
                 _ if !self.under_faults => 40,

@@ -44,6 +44,7 @@ impl Cluster {
             | Due::Part(id, generation, _)
             | Due::Link(id, generation, ..) => (*id, Some(*generation)),
         };
+
         let node = self.node(id);
         if !node.is_up() || generation.is_some_and(|generation| generation != node.generation) {
             return;
@@ -51,6 +52,7 @@ impl Cluster {
         if node.paused_until > self.now {
             return self.queue(node.paused_until, due);
         }
+
         match due {
             Due::Deliver { from, packet, .. } => self.arrives(id, from, packet),
             Due::SnapshotMessage { from, message, .. } => self.snapshot_message(id, from, *message),
@@ -94,9 +96,11 @@ impl Cluster {
                 return;
             }
         }
+
         self.totals.delivered += 1;
         self.log_with(id, || Event::Received { from, packet: packet.clone() });
         self.deliver(id, from, &packet);
+
         if let Packet::Shared(envelope) = packet
             && Arc::strong_count(&envelope) == 1
         {
@@ -122,6 +126,7 @@ impl Cluster {
             let Some(replica) = process.and_then(Process::replica) else {
                 return;
             };
+
             match replica.poll_output() {
                 Output::Send { to, message } => self.send(id, to, message),
                 Output::Persist(batch) => self.persists(id, batch),
@@ -168,7 +173,8 @@ impl Cluster {
     fn notice_leadership(&mut self, id: ReplicaId) {
         let process = self.node_mut(id).process.as_mut();
         if let Some(replica) = process.and_then(Process::replica) {
-            let (reign, committed) = (replica.leader_ballot(), replica.committed());
+            let reign = replica.leader_ballot();
+            let committed = replica.committed();
             self.observe(|observer| observer.became(id, reign, committed));
         }
     }
@@ -176,8 +182,10 @@ impl Cluster {
     /// Reports a replica's status change to the coverage marks and the trace.
     fn notice(&mut self, id: ReplicaId, glance: &StatusSummary) {
         let node = self.node_mut(id);
-        let (before, apply_max) = (node.seen.replace(*glance), node.config.apply_slots_max);
+        let before = node.seen.replace(*glance);
+        let apply_max = node.config.apply_slots_max;
         self.coverage.observed(id, glance, self.options.window, apply_max);
+
         let StatusSummary { role, leader, committed, .. } = *glance;
         if before.is_none_or(|before| (before.role, before.leader) != (role, leader)) {
             self.log_with(id, || Event::Role { role, leader });
@@ -192,14 +200,17 @@ impl Cluster {
         let Node { process: Some(process), seen, .. } = self.node(id) else {
             return;
         };
+
         let glance = process.glance();
         let has_changed = seen.as_ref() != Some(&glance);
         self.check.observed(id, &glance);
+
         if glance.role == Role::Leader
             && let Some(until) = self.lease_of(id)
         {
             self.check.lease_is_granted(id, glance.committed, until);
         }
+
         if has_changed {
             self.notice(id, &glance);
         }
@@ -214,10 +225,12 @@ impl Cluster {
         {
             self.trigger_settled(id, process.reign().is_some());
         }
+
         let node = self.node_mut(id);
         if !node.is_up() {
             return;
         }
+
         let generation = node.generation;
         if node.busy == 0 && !node.jobs.is_empty() && !node.disk_held {
             node.busy = node.jobs.len();
@@ -227,6 +240,7 @@ impl Cluster {
             let delay = self.rng.duration(Duration::from_micros(10), delay_max) + slow;
             self.queue(self.now.after(delay), Due::Disk(id, generation));
         }
+
         let node = self.node(id);
         // A host runs its own state machine.
         let is_bare = matches!(node.process, Some(Process::Replica(_)));
@@ -244,11 +258,13 @@ impl Cluster {
         if node.wake_at == wake_at && node.armed.is_some_and(|at| at > now) {
             return;
         }
+
         node.wake_at = wake_at;
         let Some(local) = wake_at else {
             node.armed = None;
             return;
         };
+
         let at = node.clock.global(local).max(now);
         let generation = node.generation;
         if node.armed != Some(at) {
@@ -265,6 +281,7 @@ impl Cluster {
         } else if !matches!(halt, Halt::Refused { .. }) || !self.is_lost(id) {
             self.check.fail(Invariant::NoHalt, || format!("{id}: {halt}"));
         }
+
         self.totals.refusals += u64::from(matches!(halt, Halt::Refused { .. }));
         self.crash(id);
         self.node_mut(id).halted = Some(halt);
@@ -278,9 +295,11 @@ impl Cluster {
             Recipients::AllPeers => None,
         };
         self.check_sent(from, single, &message);
+
         if kind == Kind::Confirm && single.is_some() {
             self.coverage.hit(Mark::ConfirmRetried);
         }
+
         let packet = self.pack(message);
         match to {
             Recipients::One(peer) => self.post(from, peer, kind, packet),
@@ -292,6 +311,7 @@ impl Cluster {
                 }
             }
         }
+
         if self.fault_state.has_triggers() {
             self.trigger(from, Trigger::Sending(kind));
         }
@@ -305,16 +325,19 @@ impl Cluster {
             let decoded = codec::round_trip(&message, &mut self.buffer);
             let decoded = decoded.as_ref().expect("an encoded message must decode");
             assert_eq!(*decoded, message, "a message must survive the round trip");
+
             // A batch keeps the bytes it was decoded from, and equality ignores them.
             debug_assert_eq!(
                 codec::encode(decoded).concat(),
                 self.buffer,
                 "re-encoding must give the same bytes"
             );
+
             if self.trace.is_kept() {
                 return Packet::from_parts(Bytes::copy_from_slice(&self.buffer), message);
             }
         }
+
         let Some(mut envelope) = self.envelopes.pop() else {
             return Packet::Shared(Arc::new(message));
         };
@@ -328,16 +351,19 @@ impl Cluster {
             proposer.filter(|_| matches!(message.body, Body::Accept(_) | Body::Confirm(_)));
         let committed = proposer.map_or(Slot::ZERO, Process::committed);
         self.check.sent(from, message, committed);
+
         if let Body::Confirm(confirm) = &message.body {
             let at = self.node(from).clock.local(self.now);
             self.check.sent_confirm(from, confirm.round, committed, at);
         } else if let (Body::Surveyed(surveyed), Some(to)) = (&message.body, to) {
             self.check.answers(from, to, surveyed.asker);
         }
+
         if self.options.lease.is_some() {
             let at = self.node(from).clock.local(self.now);
             self.check.keeps_grant(from, message, at);
         }
+
         self.observe(|observer| observer.left(from, to, message));
         self.coverage.sent(from, message);
     }
@@ -346,6 +372,7 @@ impl Cluster {
         if self.keeps(from, to, kind, &packet) {
             return;
         }
+
         let values = || match packet.message() {
             Some(Message { body: Body::Accept(accept), .. }) => accept.values.len(),
             Some(Message { body: Body::Fetched(fetched), .. }) => fetched.values.len(),
@@ -353,9 +380,11 @@ impl Cluster {
         };
         let fate = self.network.fate_of(from, to, kind, values, self.now);
         self.totals.lost[kind.index()] += u64::from(fate == Fate::Lost);
+
         if kind == Kind::Promise && matches!(fate, Fate::Lost | Fate::Cut) {
             packet.message().into_iter().for_each(|message| self.coverage.lost(from, message));
         }
+
         self.totals.repeated[kind.index()] += u64::from(matches!(fate, Fate::Twice(..)));
         self.transmit(from, to, packet, fate);
     }
@@ -369,6 +398,7 @@ impl Cluster {
             Fate::Twice(delay, again) => (Delivery::Twice, Some(delay), Some(again)),
         };
         self.log_with(from, || Event::Sent { to, delivery, packet: packet.clone() });
+
         let mut arrive = |delay, packet| {
             self.queue(self.now.after(delay), Due::Deliver { from, to, packet });
         };
@@ -394,6 +424,7 @@ impl Cluster {
         while left > 0 && self.node(id).is_up() {
             let node = self.node_mut(id);
             let mut batches = Vec::with_capacity(left);
+
             // Like the host, persist all writes up to the next read in one call.
             while left > 0 {
                 match node.jobs.pop_front() {
@@ -416,10 +447,12 @@ impl Cluster {
                 }
                 left -= 1;
             }
+
             if !batches.is_empty() {
                 self.persist(id, batches);
             }
         }
+
         self.node_mut(id).busy = 0;
         self.go_on(id);
     }
@@ -433,15 +466,18 @@ impl Cluster {
         };
         let room = storage.room();
         self.trigger_written(id, &facts);
+
         if !self.node(id).is_up() {
             return;
         }
+
         if self.fleet.is_some() {
             for proof in &proofs {
                 self.proved(id, proof.through());
             }
             return self.turn(id, HostInput::Durable(proofs, room));
         }
+
         for proof in proofs {
             self.proved(id, proof.through());
             self.input(id, |replica, now| replica.handle_durable(proof, now));
@@ -454,10 +490,12 @@ impl Cluster {
         self.observe(|observer| observer.attested(id, through));
         self.compare_observers();
         self.log(id, &Event::Durable { through });
+
         let fresh = self.check.take_chosen();
         if !fresh.is_empty() {
             self.provision_newcomers();
         }
+
         for (slot, ballot) in fresh {
             if let Some(value) = self.check.chosen(slot).cloned() {
                 self.log(id, &Event::Chosen { slot, ballot, value });
@@ -473,9 +511,11 @@ impl Cluster {
         };
         self.check.loaded(id, range.from, &loaded.values);
         self.log(id, &Event::Loaded { values: loaded.values.len() });
+
         if self.fleet.is_some() {
             return self.turn(id, HostInput::Loaded(ticket, loaded));
         }
+
         self.input(id, |replica, now| {
             replica.handle_loaded(ticket, loaded, now);
         });
@@ -499,6 +539,7 @@ pub(crate) fn count_running(cluster: &mut Cluster) {
         cluster.totals.count(&counters);
         cluster.coverage.counted(&counters);
     }
+
     let (governing, void) = cluster.check.memberships();
     cluster.coverage.hit_times(Mark::MembershipGoverns, governing);
     cluster.coverage.hit_times(Mark::MembershipVoid, void);

@@ -63,12 +63,14 @@ impl<T> EventQueue<T> {
         });
         let ticket = Ticket::new(at, self.count, index);
         self.count += 1;
+
         let mut rank = self.tickets.len();
         self.tickets.push(ticket);
         while rank > 0 && self.tickets[rank - 1].at() <= at {
             self.tickets[rank] = self.tickets[rank - 1];
             rank -= 1;
         }
+
         self.tickets[rank] = ticket;
         index as usize
     }
@@ -97,20 +99,24 @@ mod tests {
 
     #[test]
     fn events_leave_in_time_then_insertion_order() {
-        let (at, mut event_queue) = (Time::from_nanos, EventQueue::new());
+        let at = Time::from_nanos;
+        let mut event_queue = EventQueue::new();
         for (time, name) in [(1, 'a'), (2, 'b'), (7, 'c'), (9, 'd')] {
             event_queue.put(at(time), name);
         }
+
         assert_eq!(event_queue.take(at(0)), None);
         assert_eq!(
             [event_queue.take(at(2)), event_queue.take(at(2))],
             [Some((at(1), 'a')), Some((at(2), 'b'))]
         );
+
         // These reuse the freed indices, the higher one first.
         event_queue.put(at(7), 'e');
         event_queue.put(at(7), 'f');
         event_queue.put(at(7), 'g');
         event_queue.shift(at(7), at(9), |name| "cf".contains(*name));
+
         let rest: String =
             core::iter::from_fn(|| event_queue.take(at(9))).map(|(_, name)| name).collect();
         assert_eq!(rest, "egcdf");

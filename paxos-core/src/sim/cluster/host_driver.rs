@@ -56,6 +56,7 @@ impl Cluster {
                 return self.input(id, |replica, now| replica.handle_message(from, message, now));
             }
         }
+
         let (channel, sealed) = match packet {
             Packet::Encoded(sealed) => (Channel::Core, sealed),
             Packet::Host(sealed) => (Channel::Host, sealed),
@@ -69,12 +70,14 @@ impl Cluster {
     pub(crate) fn turn(&mut self, id: ReplicaId, input: HostInput) {
         let now = self.now;
         let node = self.node_mut(id);
-        let (local, wall) = (node.clock.local(now), node.clock.wall(now));
+        let local = node.clock.local(now);
+        let wall = node.clock.wall(now);
         let Some(Process::Host(host)) = &mut node.process else {
             return;
         };
         let mut effects = Vec::with_capacity(8);
         host.turn(input, ClockReadings { now, local, wall }, &mut effects);
+
         let glance = host.glance();
         let mut leaving = None;
         // The status already reflects an installed snapshot, so report the install first.
@@ -85,6 +88,7 @@ impl Cluster {
             self.carry(id, effect, &mut leaving);
         }
         self.observe(|observer| observer.became(id, glance.leader_ballot(), glance.committed));
+
         // A full transport may drop an Accept. The proposal then shows only in the leader's own
         // vote, which comes after the Accepts of later slots, so report votes first.
         for effect in &effects {
@@ -93,6 +97,7 @@ impl Cluster {
                 self.observe(|observer| observer.proposes(id, batch));
             }
         }
+
         for effect in effects {
             // Discard the remaining effects of a host that has stopped.
             if !self.node(id).is_up() {
@@ -100,6 +105,7 @@ impl Cluster {
             }
             self.carry(id, effect, &mut leaving);
         }
+
         self.settle(id);
         self.settle_clients();
     }
@@ -110,6 +116,7 @@ impl Cluster {
                 if !leaving.as_ref().is_some_and(|last| last.is(&frame)) {
                     *leaving = Some(self.look_at(id, to, frame));
                 }
+
                 if let Some(Leaving { packet, kind, .. }) = leaving {
                     if let Some(kind) = kind {
                         self.post(id, to, *kind, packet.clone());
@@ -139,7 +146,8 @@ impl Cluster {
             Effect::SnapshotKept(meta) => self.kept(id, &meta),
             Effect::Installed(meta) => {
                 let node = self.node_mut(id);
-                (node.applied, node.applied_said) = (meta.slot, meta.slot);
+                node.applied = meta.slot;
+                node.applied_said = meta.slot;
                 self.installed(id, &meta, None);
             }
             Effect::WakeAt(local) => self.arm(id, local),
@@ -207,6 +215,7 @@ impl Cluster {
             };
             return Leaving { frame, packet, kind: None };
         }
+
         let packet = Packet::encoded(bytes);
         let message = packet.message().expect("it was just decoded");
         if let Body::Accept(accept) = &message.body {
@@ -216,6 +225,7 @@ impl Cluster {
                 slot = slot.next();
             }
         }
+
         self.check_sent(from, Some(to), message);
         let kind = Some(Kind::of(&message.body));
         Leaving { frame, packet, kind }
@@ -227,10 +237,12 @@ impl Cluster {
         let (Value::Batch(batch), Some(fleet)) = (value, &self.fleet) else {
             return;
         };
+
         let known = batch.commands().iter().all(|command| fleet.is_submitted(command));
         if known {
             self.observe(|observer| observer.witnessed(batch.commands()));
         }
+
         let Some(fleet) = &self.fleet else { return };
         for command in batch.commands() {
             self.check.witnessed(slot, command, || fleet.is_submitted(command));
@@ -248,8 +260,10 @@ impl Cluster {
 
     /// Runs one turn of a fleet client.
     pub(crate) fn fleet_acts(&mut self, client: usize) {
-        let (now, under_faults) = (self.now, self.under_faults);
+        let now = self.now;
+        let under_faults = self.under_faults;
         let Some(fleet) = &mut self.fleet else { return };
+
         let ClientAction { asked, again } = fleet.act(client, now, under_faults, &mut self.rng);
         if let Some(id) = asked {
             self.asked(id);

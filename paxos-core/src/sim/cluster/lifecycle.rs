@@ -25,18 +25,22 @@ impl Cluster {
         let Some(process) = node.process.take() else {
             return;
         };
+
         let unproved = node.unproved();
         node.snapshot_state = SnapshotState::default();
         self.observe(|observer| observer.stopped(id));
+
         let node = self.node_mut(id);
         let writes = unproved.iter().map(|batch| batch.writes().len()).sum();
         node.led = false;
+
         let counters = process.counters();
         self.totals.count(&counters);
         self.coverage.counted(&counters);
         self.totals.crashes += 1;
         self.totals.torn_tails += u64::from(writes > 0);
         self.log(id, &Event::Crashed { unproved: writes });
+
         let mut rng = self.rng.fork();
         let node = self.node_mut(id);
         match node.survivors {
@@ -49,6 +53,7 @@ impl Cluster {
                 node.storage.crash(Vec::new(), &mut rng);
             }
         }
+
         self.forget_attempts(id);
         // Drop the process before notifying its clients.
         drop(process);
@@ -73,9 +78,11 @@ impl Cluster {
         let before = self.node(id).paused_until;
         let until = self.now.after(duration).max(before);
         self.node_mut(id).paused_until = until;
+
         if before > self.now && until > before {
             self.wait_until(id, before, until);
         }
+
         self.totals.pauses += 1;
         self.log(id, &Event::Paused { until });
     }
@@ -85,9 +92,11 @@ impl Cluster {
         assert!(!self.node(id).is_up(), "cannot wipe a running replica: crash it first");
         let mut format = self.format.clone();
         format.replica = id;
+
         if id.number() > self.options.replicas {
             format.membership = (**self.check.newest()).clone();
         }
+
         let node = self.node_mut(id);
         node.storage = node.storage.blank(format);
         node.applied_durable = Slot::ZERO;
@@ -111,6 +120,7 @@ impl Cluster {
         if !self.options.trim || self.fleet.is_some() {
             return;
         }
+
         for id in self.ids() {
             let now = self.now;
             let node = self.node_mut(id);
@@ -144,6 +154,7 @@ impl Cluster {
                 self.coverage.hit(Mark::SnapshotRestored);
             }
         }
+
         self.node_mut(id).snapshot_state = SnapshotState::new(store, newest);
         Ok(applied.max(newest))
     }
@@ -160,6 +171,7 @@ impl Cluster {
             self.fault_state.down.insert(index_of(id));
             return true;
         }
+
         if is_copy {
             self.fault_state.copies.insert(index_of(id));
         }
@@ -169,22 +181,27 @@ impl Cluster {
     pub(crate) fn start(&mut self, id: ReplicaId) {
         let nonce = self.rng.bits() as u32;
         let seed = self.rng.bits();
-        let (now, machine) = (self.now, self.options.machine);
+        let now = self.now;
+        let machine = self.options.machine;
         if self.stays_down(id) {
             return;
         }
+
         let node = &mut self.nodes[usize::from(id.number()) - 1];
         let applied = match machine {
             Machine::Volatile => Slot::ZERO,
             Machine::Durable => {
-                let (low, high) = (node.applied_durable, node.applied_said);
+                let low = node.applied_durable;
+                let high = node.applied_said;
                 Slot::new(self.rng.between(low.number(), high.max(low).number()))
             }
         };
+
         let recovered = match node.storage.recover(nonce) {
             Ok(mut recovered) => recovered.pop().expect("storage holds one group"),
             Err(error) => return self.start_failed(id, &error),
         };
+
         if self.fault_state.has_triggers() && self.trigger_recovering(id) {
             return;
         }
@@ -192,19 +209,23 @@ impl Cluster {
             self.check.left_off(id);
             return self.leave_off(id);
         }
+
         let node = self.node_mut(id);
         let applied = match node.directory {
             Directory::Its => applied,
             Directory::OldCopy => applied.min(recovered.committed).max(recovered.trimmed),
         };
         node.directory = Directory::Its;
+
         let applied = match self.restore(id, &recovered, applied) {
             Ok(applied) => applied,
             Err(error) => return self.start_failed(id, &error),
         };
+
         let node = self.node_mut(id);
         let incarnation = recovered.incarnation;
         node.trimmed = recovered.trimmed;
+
         let bytes_max = node.config.window_bytes_max;
         self.totals.older_snapshots += u64::from(self.check.lacks_a_snapshot(id, &recovered));
         self.totals.damage_borne += u64::from(!recovered.lost.is_empty());
@@ -213,8 +234,10 @@ impl Cluster {
         self.check.start_lease_wait(id, self.node(id).clock.local(now));
         self.observe(|observer| observer.started(id, &recovered, applied));
         self.audit(id, &recovered);
+
         let node = &mut self.nodes[usize::from(id.number()) - 1];
-        let (local, wall) = (node.clock.local(now), node.clock.wall(now));
+        let local = node.clock.local(now);
+        let wall = node.clock.wall(now);
         let config = node.config.clone();
         node.process = Some(if let Some(fleet) = &mut self.fleet {
             let moment = ClockReadings { now, local, wall };
@@ -225,6 +248,7 @@ impl Cluster {
             let replica = replica.expect("recovered state is valid");
             Process::Replica(Box::new(replica))
         });
+
         node.begin(applied, now);
         self.log(id, &Event::Started { incarnation, applied });
         if self.fleet.is_some() {
@@ -248,7 +272,9 @@ mod tests {
         let mut script = Script::new(1);
         script.elect(1);
         script.propose(1, b"a").unwrap();
-        let (id, timeout) = (ReplicaId::new(1), script.election_timeout());
+
+        let id = ReplicaId::new(1);
+        let timeout = script.election_timeout();
         let committed = script.status(1).committed;
         let cluster = script.cluster();
         cluster.pause(id, timeout);
@@ -257,6 +283,7 @@ mod tests {
         cluster.run_for(timeout / 4);
         assert_eq!(cluster.status(id).unwrap().committed, committed, "it is paused");
         cluster.resume(id);
+
         let now = cluster.now();
         cluster.run_until(now);
         assert_eq!(cluster.status(id).unwrap().committed, committed.next());

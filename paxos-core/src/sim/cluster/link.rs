@@ -56,6 +56,7 @@ impl Cluster {
                 self.tend_link(*one, *other);
             }
         }
+
         let interval = self.options.config.heartbeat_interval / 2;
         let pause = interval.max(Duration::from_millis(1));
         self.queue(self.now.after(pause), Due::Links);
@@ -78,6 +79,7 @@ impl Cluster {
             }
             return;
         }
+
         if let (Some(incarnation), Some(other_incarnation), false) =
             (incarnations.0, incarnations.1, is_cut)
         {
@@ -87,6 +89,7 @@ impl Cluster {
             }
             return;
         }
+
         for (at, peer) in [(one, other), (other, one)] {
             if self.links.end(at, peer).is_some() && self.rng.chance(NOTICED) {
                 self.set_link(at, peer, None);
@@ -117,7 +120,8 @@ mod tests {
 
     #[test]
     fn stopped_process_loses_links_before_peers_notice() {
-        let (one, other) = (ReplicaId::new(1), ReplicaId::new(2));
+        let one = ReplicaId::new(1);
+        let other = ReplicaId::new(2);
         let mut links = Links::new(2);
         *links.end(one, other) = Some(Incarnation::new(1, 1));
         *links.end(other, one) = Some(Incarnation::new(1, 2));

@@ -190,12 +190,14 @@ impl Cluster {
             Some(terms) => membership.with_lease(terms),
             None => membership,
         };
+
         let format = Format {
             cluster: ClusterId::new(u128::from(options.seed) + 1),
             group: GroupId::new(1),
             replica: ReplicaId::new(1),
             membership: membership.clone(),
         };
+
         let node = |number| {
             let replica = ReplicaId::new(number);
             let storage = make(Format { replica, ..format.clone() });
@@ -205,6 +207,7 @@ impl Cluster {
             let own = options.configs.get(usize::from(number) - 1);
             Node::new(storage, own.unwrap_or(&options.config).clone(), clock)
         };
+
         let places = options.replicas + options.newcomers;
         let nodes = (1..=places).map(node).collect();
         Self {
@@ -284,7 +287,8 @@ impl Cluster {
     /// Checks that the checker and the monitor agree on the chosen prefix. The checker may be ahead
     /// after a directory was replaced, because the monitor ignores that directory's votes.
     pub(crate) fn compare_observers(&mut self) {
-        let (one, other) = (self.check.chosen_prefix(), self.observer.chosen_prefix());
+        let one = self.check.chosen_prefix();
+        let other = self.observer.chosen_prefix();
         let agree = one == other || one > other && self.observer.saw_replacement();
         if !agree && self.check.violation().is_none() {
             let detail = || {
@@ -390,10 +394,12 @@ impl Cluster {
         if self.check.violation().is_some() {
             return false;
         }
+
         let Some((at, due)) = self.event_queue.take(limit) else {
             self.now = self.now.max(limit);
             return false;
         };
+
         self.now = self.now.max(at);
         self.dispatch(due);
         true
@@ -436,20 +442,25 @@ impl Cluster {
         for command in commands {
             self.check.submitted(command);
         }
+
         let now = self.now;
         let node = self.node_mut(id);
         if node.paused_until > now {
             return None;
         }
+
         let clock = node.clock;
         let room = node.storage.room();
         let replica = node.process.as_mut()?.replica()?;
+
         // Like the host, refuse new commands while the disk is full.
         if room == DiskSpace::Full {
-            let (commands, reason) = (commands.to_vec(), NotProposed::Busy);
+            let commands = commands.to_vec();
+            let reason = NotProposed::Busy;
             self.log(id, &Event::NotProposed { reason });
             return Some(Err(ProposeError { commands, reason }));
         }
+
         let result = replica.propose(commands.to_vec(), clock.wall(now), clock.local(now));
         match &result {
             Ok(proposed) => {
@@ -462,6 +473,7 @@ impl Cluster {
             }
             Err(error) => self.log(id, &Event::NotProposed { reason: error.reason }),
         }
+
         self.drain(id);
         Some(result)
     }

@@ -67,6 +67,7 @@ impl Clock {
         if self.rate == 0 {
             return Time::from_nanos(u64::MAX);
         }
+
         let passed = match passed.checked_mul(1_000_000) {
             Some(scaled) => scaled.div_ceil(self.rate),
             None => (u128::from(passed) * 1_000_000).div_ceil(u128::from(self.rate)) as u64,
@@ -232,9 +233,11 @@ mod tests {
         assert_eq!(clock.local(at(9)), at(2));
         assert_eq!(clock.global(at(2)), at(2));
         assert_eq!(clock.global(at(3)), Time::from_nanos(u64::MAX));
+
         clock.set_rate(at(10), 500_000);
         assert_eq!(clock.local(at(12)), at(3));
         assert_eq!(clock.global(at(3)), at(12));
+
         let wall = clock.wall(at(12));
         clock.wall_offset = -3_600_000;
         assert!(clock.wall(at(12)) < wall);

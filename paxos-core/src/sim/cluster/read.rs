@@ -17,6 +17,7 @@ impl Cluster {
         if node.paused_until > now {
             return None;
         }
+
         let local = node.clock.local(now);
         let replica = node.process.as_mut().and_then(Process::replica)?;
         let before = replica.counters();
@@ -27,6 +28,7 @@ impl Cluster {
             self.check.read_asked(id, ReadKind::Led, ticket);
             self.log(id, &Event::ReadAsked { ticket: ticket.number() });
         }
+
         self.drain(id);
         if let Some(Process::Replica(replica)) = &self.node(id).process {
             let counters = replica.counters();
@@ -39,6 +41,7 @@ impl Cluster {
                 (moved, Mark::LeaseMoved),
                 (ran_out, Mark::LeaseRanOut),
             ];
+
             for (met, mark) in marks {
                 if met {
                     self.coverage.hit(mark);
@@ -53,11 +56,13 @@ impl Cluster {
         if waiting > 1 {
             self.coverage.hit(Mark::ReadsShared);
         }
+
         self.totals.reads_ready += waiting as u64;
         self.check.point_is_promised(id, point);
         if self.lease_of(id).is_none() {
             self.check.point_is_answered(id, ReadKind::Led, through, point);
         }
+
         self.check.reads_ready(id, ReadKind::Led, through, point);
         self.log(id, &Event::ReadsReady { through: through.number(), point });
     }
@@ -69,6 +74,7 @@ impl Cluster {
         if node.paused_until > now {
             return None;
         }
+
         let local = node.clock.local(now);
         let asked = node.process.as_mut().and_then(Process::replica)?.read_quorum(local);
         if let Ok(ticket) = asked {
@@ -76,6 +82,7 @@ impl Cluster {
             self.check.read_asked(id, ReadKind::Quorum, ticket);
             self.log(id, &Event::QuorumReadAsked { ticket: ticket.number() });
         }
+
         self.drain(id);
         Some(asked)
     }
@@ -92,6 +99,7 @@ impl Cluster {
                 self.coverage.hit(Mark::QuorumReadWaited);
             }
         }
+
         self.check.point_is_answered(id, ReadKind::Quorum, through, point);
         self.check.reads_ready(id, ReadKind::Quorum, through, point);
         self.log(id, &Event::QuorumReadsReady { through: through.number(), point });
@@ -107,6 +115,7 @@ impl Cluster {
             QuorumReadLoss::Unreached => Mark::QuorumReadUnreached,
             QuorumReadLoss::Unsettled { .. } => Mark::QuorumReadUnsettled,
         });
+
         let waiting = self.check.reads_waiting(id, ReadKind::Quorum, through);
         self.totals.quorum_reads_lost += waiting as u64;
         self.check.reads_lost(id, ReadKind::Quorum, through);
@@ -126,6 +135,7 @@ impl Cluster {
         if self.options.lease.is_none() {
             return;
         }
+
         for id in self.ids() {
             let process = self.node(id).process.as_ref();
             let Some((at, until)) = process.and_then(Process::lease) else {

@@ -33,6 +33,7 @@ impl Cluster {
         if !node.is_up() || node.paused_until > self.now || self.fleet.is_some() {
             return None;
         }
+
         let mut answer = None;
         self.input(id, |replica, now| answer = Some(replica.reconfigure(change, now)));
         if let Some(Ok(_)) = &answer {
@@ -52,6 +53,7 @@ impl Cluster {
             }
             return;
         }
+
         let process = self.node_mut(leader).process.as_mut();
         let Some(replica) = process.and_then(Process::replica) else { return };
         let membership = replica.membership().clone();
@@ -66,6 +68,7 @@ impl Cluster {
             Some(_) | None => draw_change(&membership, fresh, bits),
         };
         let Some(change) = change else { return };
+
         // The operator never removes a replica that is known to be needed.
         let next = membership.changed(change.clone());
         if next.is_ok_and(|next| self.tolerates(&next, None)) {
@@ -81,6 +84,7 @@ impl Cluster {
         if self.is_any_directory_replaced() {
             return;
         }
+
         let newest = self.check.newest().clone();
         for member in newest.members() {
             let id = member.id;
@@ -89,12 +93,14 @@ impl Cluster {
             {
                 continue;
             }
+
             let Format { cluster, group, .. } = self.format;
             let membership = (*newest).clone();
             let node = self.node_mut(id);
             node.storage = node.storage.blank(Format { cluster, group, replica: id, membership });
             self.provisioned.insert(index_of(id));
             self.remark(format!("{id} joins with {}", newest.epoch()));
+
             let soon = self.options.config.heartbeat_interval;
             let delay = self.rng.duration(core::time::Duration::ZERO, soon);
             self.restart_after(id, delay);

@@ -42,6 +42,7 @@ impl Image {
         let mut image = Vec::with_capacity(8 * (2 + words as usize));
         image.extend_from_slice(&state.to_le_bytes());
         image.extend_from_slice(&slot.number().to_le_bytes());
+
         let mut word = mix(state ^ slot.number());
         for _ in 0..words {
             word = mix(word);
@@ -193,10 +194,13 @@ impl Cluster {
         if !matches!(error, StorageError::Io { .. }) {
             return self.storage_failed(id, error);
         }
+
         self.check.storage_failed(id, &error, false);
         self.remark(format!("{id} gives an image up: {error}"));
+
         let snapshot_state = self.snapshot_state(id);
-        (snapshot_state.creating, snapshot_state.receiving) = (None, None);
+        snapshot_state.creating = None;
+        snapshot_state.receiving = None;
     }
 
     /// Abandons an incoming image once a committed snapshot of that slot or a later one exists
@@ -223,6 +227,7 @@ impl Cluster {
         let node = self.node_mut(id);
         let Some(replica) = node.process.as_mut().and_then(Process::replica) else { return };
         let Some(governs) = replica.memberships_above(slot) else { return };
+
         let SnapshotState { store: Some(store), newest, creating: None, .. } =
             &mut node.snapshot_state
         else {
@@ -231,14 +236,18 @@ impl Cluster {
         if slot <= *newest {
             return;
         }
+
         let image = Image::of(slot, state, scale);
         let mut hasher = ImageHasher::new();
         hasher.update(&image);
+
         let writer = match store.create(GROUP) {
             Ok(writer) => writer,
             Err(error) => return self.image_failed(id, error),
         };
-        let (bytes, digest) = (image.len() as u64, hasher.finish());
+
+        let bytes = image.len() as u64;
+        let digest = hasher.finish();
         let clock = self.check.clock_through(slot);
         let meta = SnapshotMeta { group: GROUP, slot, clock, governs, bytes, digest };
         self.check.snapshot_made(id, &meta);
@@ -290,6 +299,7 @@ impl Cluster {
                 return;
             }
         };
+
         match done {
             Ok(()) => {
                 self.snapshot_state(id).creating = Some(creating);
@@ -312,26 +322,31 @@ impl Cluster {
     /// Trims the log behind a snapshot that the replica knows of. Keeps a random tail, sometimes
     /// keeps the slots that connected peers lack, and sometimes removes older snapshots.
     fn trim_behind(&mut self, id: ReplicaId, made: Slot) {
-        let (tail, holds) = (self.rng.below(self.options.tail_max + 1), self.rng.chance(500));
+        let tail = self.rng.below(self.options.tail_max + 1);
+        let holds = self.rng.chance(500);
         let removes = self.rng.chance(500);
         let Some(glance) = self.glance(id) else { return };
         let node = self.node_mut(id);
         let mut through = made.min(glance.applied);
         through = Slot::new(through.number().saturating_sub(tail));
+
         let Some(replica) = node.process.as_mut().and_then(Process::replica) else { return };
         let lowest = replica.peer_prefixes().map(|(_, slot)| slot).min();
         let held_back = holds && lowest.is_some_and(|lowest| lowest < through);
         if held_back {
             through = lowest.unwrap_or(through);
         }
+
         // An older snapshot that was received but not installed is removed too.
         node.snapshot_state.receiving.take_if(|receiving| {
             removes && receiving.writer.is_none() && receiving.meta.slot < made
         });
+
         let store = node.snapshot_state.store.as_mut().filter(|_| removes);
         if let Some(Err(error)) = store.map(|store| store.remove_below(GROUP, made)) {
             return self.image_failed(id, error);
         }
+
         if held_back {
             self.coverage.hit(Mark::TrimHeldBack);
         }
@@ -354,12 +369,14 @@ impl Cluster {
         if through <= node.trimmed {
             return;
         }
+
         let trimmed = replica.trim(through);
         node.trimmed = through;
         if let Err(error) = trimmed {
             let detail = || format!("{id} refuses to trim {through}: {error}");
             self.check.fail(Invariant::SnapshotFirst, detail);
         }
+
         self.totals.trims += 1;
         self.drain(id);
     }
@@ -371,6 +388,7 @@ impl Cluster {
     pub(crate) fn snapshot_wanted(&mut self, id: ReplicaId, from: ReplicaId, above: Slot) {
         self.log(id, &Event::SnapshotWanted { from, above });
         self.observe(|observer| observer.wants(id, from));
+
         let SnapshotState { store: Some(store), receiving, .. } =
             &mut self.node_mut(id).snapshot_state
         else {
@@ -379,11 +397,14 @@ impl Cluster {
         if let Some(under_way) = receiving.as_mut().filter(|receiving| receiving.meta.slot > above)
         {
             let Some(writer) = &under_way.writer else { return };
-            let (held, before) = (writer.held(), under_way.seen);
+            let held = writer.held();
+            let before = under_way.seen;
             under_way.seen = held;
+
             if held > before {
                 return;
             }
+
             // Another peer may have the same image and can resume the transfer.
             let changed = core::mem::replace(&mut under_way.from, from) != from;
             if changed && held > 0 {
@@ -391,6 +412,7 @@ impl Cluster {
             }
             return self.read_on(id);
         }
+
         *receiving = None;
         match store.unfinished(GROUP) {
             Ok(Some(meta)) if meta.slot > above => self.begin_receiving(id, from, meta),
@@ -409,6 +431,7 @@ impl Cluster {
         if held > 0 {
             self.coverage.hit(Mark::SnapshotResumed);
         }
+
         self.snapshot_state(id).receiving =
             Some(Receiving { meta, from, seen: held, writer: Some(writer) });
         self.read_on(id);
@@ -421,7 +444,9 @@ impl Cluster {
         else {
             return;
         };
-        let (held, from) = (writer.held(), *from);
+
+        let held = writer.held();
+        let from = *from;
         if held < meta.bytes {
             let message = SnapshotMessage::Read(meta.slot, meta.digest, held);
             self.send_snapshot_message(id, from, message);
@@ -436,6 +461,7 @@ impl Cluster {
             Fate::Once(delay) => (delay, None),
             Fate::Twice(delay, again) => (delay, Some(again)),
         };
+
         let message = Box::new(message);
         if let Some(again) = again {
             let message = message.clone();
@@ -518,6 +544,7 @@ impl Cluster {
             let reader = store.open(meta)?;
             reader.map(|mut reader| reader.read_at(offset, len)).transpose()
         });
+
         match part {
             Ok(Some(bytes)) => self.send_snapshot_message(
                 id,
@@ -536,6 +563,7 @@ impl Cluster {
         else {
             return;
         };
+
         // Ignore duplicates and chunks of other images.
         if (meta.slot, meta.digest, writer.held()) != (slot, digest, offset) || bytes.is_empty() {
             return;
@@ -543,6 +571,7 @@ impl Cluster {
         if let Err(error) = writer.write(bytes) {
             return self.image_failed(id, error);
         }
+
         if !self.fails_now(id) {
             self.read_on(id);
         }
@@ -559,13 +588,16 @@ impl Cluster {
                 self.snapshot_state(id).receiving = Some(receiving);
                 return;
             }
+
             if let Err(error) = writer.finish(&receiving.meta) {
                 return self.image_failed(id, error);
             }
+
             self.kept(id, &receiving.meta);
             self.snapshot_state(id).receiving = Some(receiving);
             return self.do_soon(id, Task::Receive);
         }
+
         self.install(id, &receiving.meta);
     }
 
@@ -576,10 +608,12 @@ impl Cluster {
             Ok(state) => state,
             Err(error) => return self.image_failed(id, error),
         };
+
         let now = self.now;
         let node = self.node_mut(id);
         let local = node.clock.local(now);
         let Some(replica) = node.process.as_mut().and_then(Process::replica) else { return };
+
         let led = replica.role();
         let joined = replica.memberships_above(replica.committed()).is_none();
         if node.applying && replica.accepts_snapshot(meta).is_ok() {
@@ -587,6 +621,7 @@ impl Cluster {
             // wait in the outbox.
             replica.handle_applied(node.applied, local);
         }
+
         match replica.install(meta, local) {
             Ok(()) => {
                 let slot = meta.slot;
@@ -597,6 +632,7 @@ impl Cluster {
                 node.applied_durable = slot;
                 node.trimmed = slot;
                 self.installed(id, meta, Some(state));
+
                 if joined && knows {
                     self.coverage.hit(Mark::JoinedBySnapshot);
                 }

@@ -234,7 +234,8 @@ impl SimDisk {
     fn lose_value(&mut self, rng: &mut Rng) -> bool {
         let last = self.votes.keys().next_back().max(self.chosen.keys().next_back());
         let slot = Slot::new(last.map_or(0, |last| last.number()).saturating_sub(rng.below(4)));
-        let (vote, chosen) = (self.votes.remove(&slot), self.chosen.remove(&slot));
+        let vote = self.votes.remove(&slot);
+        let chosen = self.chosen.remove(&slot);
         (vote.is_some() || chosen.is_some()) && self.lost.insert(slot)
     }
 
@@ -250,11 +251,13 @@ impl Storage for SimDisk {
         if let Some((by, remembered)) = self.refused {
             return Err(StorageError::Refused { by, remembered });
         }
+
         let (start, incarnation) = match self.incarnation {
             None => (Start::First, Incarnation::first(nonce)),
             Some(last) => (Start::Again, last.following(nonce)),
         };
         self.incarnation = Some(incarnation);
+
         let above = self.committed.next();
         Ok(vec![Recovered {
             format: self.format.clone(),
@@ -285,6 +288,7 @@ impl Storage for SimDisk {
         if self.faults.poisoned {
             return Err(StorageError::Poisoned);
         }
+
         self.faults.hang = Duration::ZERO;
         if let Some(kept) = self.faults.writes_fail.take() {
             let writes = batches.iter().flat_map(WriteBatch::writes);
@@ -293,9 +297,11 @@ impl Storage for SimDisk {
             }
             return Err(self.fail("cannot write to the simulated disk"));
         }
+
         for write in batches.iter().flat_map(WriteBatch::writes) {
             self.write(write);
         }
+
         let mut proofs = Vec::with_capacity(batches.len());
         proofs.extend(batches.into_iter().map(WriteBatch::into_durable));
         Ok(proofs)
@@ -308,6 +314,7 @@ impl Storage for SimDisk {
         if core::mem::take(&mut self.faults.reads_fail) {
             return Err(self.fail("cannot read from the simulated disk"));
         }
+
         let mut values = Vec::new();
         let mut bytes = 0;
         let mut slot = range.from;
@@ -323,6 +330,7 @@ impl Storage for SimDisk {
             values.push(value.clone());
             slot = slot.next();
         }
+
         let trimmed = if self.lost.contains(&range.from) { range.from } else { self.trimmed };
         Ok(Loaded { values, trimmed })
     }
@@ -349,6 +357,7 @@ impl CrashStorage for SimDisk {
         for write in unproved.iter().flat_map(WriteBatch::writes).take(survivors) {
             self.write(write);
         }
+
         self.snapshot_store.crash(rng);
         let slow = self.faults.slow;
         self.faults = ActiveFaults { slow, ..ActiveFaults::default() };
@@ -416,6 +425,7 @@ mod tests {
             replica: ME,
             membership: Membership::voters_only([ME]).unwrap(),
         };
+
         let batches = Batches::new(Origin {
             cluster: format.cluster,
             group: format.group,
@@ -439,12 +449,15 @@ mod tests {
             assert_eq!(disk.recover(0).unwrap()[0].start, Start::First);
             let proofs = disk.persist(vec![batches.batch(vec![vote(1)])]).unwrap();
             assert_eq!(proofs[0].through().number(), 1);
+
             let unproved =
                 vec![batches.batch(vec![vote(2), vote(3)]), batches.batch(vec![vote(4), vote(5)])];
             disk.crash(unproved, &mut Rng::new(seed));
+
             let recovered = disk.recover(0).unwrap().remove(0);
             assert_eq!(recovered.start, Start::Again);
             assert_eq!(recovered.incarnation.boot(), 2);
+
             let slots: Vec<_> = recovered.votes.iter().map(|v| v.slot.number()).collect();
             let count = slots.len() as u64;
             assert_eq!(slots, (1..=count).collect::<Vec<_>>());
@@ -459,6 +472,7 @@ mod tests {
         let (mut disk, mut batches) = disk();
         let writes = [1, 2, 4].map(vote).to_vec();
         let _proofs = disk.persist(vec![batches.batch(writes)]).unwrap();
+
         let mut count = |from, through| {
             let range = LoadRange {
                 group: GroupId::new(1),
@@ -480,11 +494,14 @@ mod tests {
             let rng = &mut Rng::new(seed);
             disk.recover(0).unwrap();
             assert!(disk.inject(DiskFault::WriteError, rng));
+
             let failed = disk.persist(vec![batches.batch([1, 2, 3].map(vote).to_vec())]);
             assert!(matches!(failed, Err(StorageError::Io { .. })));
+
             let later = disk.persist(vec![batches.batch(vec![vote(4)])]);
             assert!(matches!(later, Err(StorageError::Poisoned)));
             disk.crash(vec![batches.batch(vec![vote(5)])], rng);
+
             let found = disk.recover(0).unwrap().remove(0).votes.len();
             kept[found] = true;
             assert!(disk.persist(vec![batches.batch(vec![vote(6)])]).is_ok());
@@ -497,11 +514,13 @@ mod tests {
         let (mut disk, mut batches) = disk();
         let rng = &mut Rng::new(1);
         let _proofs = disk.persist(vec![batches.batch(vec![vote(1)])]).unwrap();
-        let (from, group) = (Slot::FIRST, GroupId::new(1));
+        let from = Slot::FIRST;
+        let group = GroupId::new(1);
         let range = LoadRange { group, from, through: from, bytes_max: 0 };
         assert!(disk.inject(DiskFault::ReadError, rng));
         assert_eq!(disk.audit(range).unwrap().values.len(), 1);
         assert!(matches!(disk.load(range), Err(StorageError::Io { .. })));
+
         disk.crash(Vec::new(), rng);
         assert_eq!(disk.load(range).unwrap().values.len(), 1);
     }
@@ -514,6 +533,7 @@ mod tests {
         disk.inject(DiskFault::Slow(ms(5)), rng);
         disk.inject(DiskFault::Hang(ms(100)), rng);
         assert_eq!(disk.delay(), ms(105));
+
         let _proofs = disk.persist(vec![batches.batch(vec![vote(1)])]).unwrap();
         assert_eq!(disk.delay(), ms(5), "it hangs once");
         disk.calm();

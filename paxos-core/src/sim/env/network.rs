@@ -288,7 +288,8 @@ impl Network {
         per_value: Option<Duration>,
     ) {
         let overrides = self.overrides(from, to);
-        (overrides.per_value, overrides.free_at) = (per_value, [Time::ZERO; 2]);
+        overrides.per_value = per_value;
+        overrides.free_at = [Time::ZERO; 2];
     }
 
     /// Returns the number of values queued in the proposal lane of a bandwidth-limited link.
@@ -358,6 +359,7 @@ impl Network {
                 bits >> bit & 1 == 1
             }
         };
+
         let ids = || (1..=self.replicas as u16).map(ReplicaId::new);
         for (from, row) in ids().zip(&mut self.cuts) {
             for to in ids().filter(|to| *to != from && is_cut(from, *to)) {
@@ -401,13 +403,15 @@ impl Network {
         {
             return Fate::Cut;
         }
+
         let lose = due(&mut self.lose_after[kind.index()]);
         let mut held = self.queueing_delay(from, to, kind, values, now);
         for (_, delay) in self.delays.iter().filter(|(rule, _)| rule.covers(from, to, kind)) {
             held += nanos(*delay);
         }
+
         let repeat = |network: &mut Self| due(&mut network.repeat_after[kind.index()]);
-        self.passing((from, to), held, now, lose, repeat)
+        self.passing(from, to, held, now, lose, repeat)
     }
 
     /// Returns the delay in nanoseconds that the link's bandwidth limit adds.
@@ -427,6 +431,7 @@ impl Network {
         else {
             return 0;
         };
+
         let free_at = &mut free_at[usize::from(kind == Kind::Fetched)];
         *free_at = (*free_at).max(now).after(*per_value * values() as u32);
         free_at.nanos() - now.nanos()
@@ -437,14 +442,15 @@ impl Network {
         if self.is_blocked(from, to, now) {
             return Fate::Cut;
         }
-        self.passing((from, to), 0, now, false, |_| false)
+        self.passing(from, to, 0, now, false, |_| false)
     }
 
     /// Applies clogging and link quality to a message that is already delayed by `held`
     /// nanoseconds.
     fn passing(
         &mut self,
-        (from, to): (ReplicaId, ReplicaId),
+        from: ReplicaId,
+        to: ReplicaId,
         held: u64,
         now: Time,
         lose: bool,
@@ -457,10 +463,12 @@ impl Network {
         if lose || self.rng.chance(quality.loss) {
             return Fate::Lost;
         }
+
         let first = Duration::from_nanos(held + quality.delay(&mut self.rng));
         if repeat(self) || self.rng.chance(quality.duplication) {
             return Fate::Twice(first, Duration::from_nanos(held + quality.delay(&mut self.rng)));
         }
+
         match self.echo {
             Some((share, within)) if self.rng.chance(share) => {
                 Fate::Twice(first, self.rng.duration(first, first + within))
@@ -500,6 +508,7 @@ mod tests {
     fn links(shape: &Shape, replicas: usize) -> Vec<(u16, u16)> {
         let mut network = Network::new(replicas, Rng::new(0));
         network.shape(shape);
+
         let mut open = Vec::new();
         for a in 1..=replicas as u16 {
             for b in a + 1..=replicas as u16 {
@@ -515,15 +524,18 @@ mod tests {
     fn shapes_leave_exactly_the_links_of_their_definition() {
         let quorum_loss = Shape::QuorumLoss { hub: id(3) };
         assert_eq!(links(&quorum_loss, 5), [(1, 3), (2, 3), (3, 4), (3, 5)]);
+
         let constrained = Shape::Constrained { leader: id(1), hub: id(3) };
         assert_eq!(links(&constrained, 5), [(2, 3), (3, 4), (3, 5)]);
         assert_eq!(links(&Shape::Chained(id(1), id(2)), 3), [(1, 3), (2, 3)]);
         assert_eq!(links(&Shape::Isolate(id(2)), 3), [(1, 3)]);
         assert_eq!(links(&Shape::Split(vec![id(1)]), 3), [(2, 3)]);
+
         let bridge = [(1, 2), (1, 3), (1, 4), (1, 5), (2, 4), (3, 5)];
         assert_eq!(links(&Shape::Bridge(id(1)), 5), bridge);
         let row = Shape::Row([2, 1, 3, 5, 4].map(id).to_vec());
         assert_eq!(links(&row, 5), [(1, 2), (1, 3), (3, 5), (4, 5)]);
+
         let arms = Shape::Arms([(id(4), id(2)), (id(5), id(3))]);
         assert_eq!(links(&arms, 5), [(1, 2), (1, 3), (2, 3), (2, 4), (3, 5)]);
         assert_eq!(links(&Shape::Mute(id(1)), 3), [(2, 3)]);
@@ -536,6 +548,7 @@ mod tests {
         network.shape(&Shape::OneWay(id(1), id(2)));
         assert_eq!(network.fate(id(1), id(2), Kind::Commit, Time::ZERO), Fate::Cut);
         assert!(matches!(network.fate(id(2), id(1), Kind::Commit, Time::ZERO), Fate::Once(_)));
+
         let cut = |shape| {
             let mut network = Network::new(3, Rng::new(0));
             network.shape(&shape);
@@ -549,10 +562,12 @@ mod tests {
     fn forced_loss_and_duplicate_happen_once() {
         let mut network = Network::new(2, Rng::new(0));
         network.force(Kind::Accept, 1, 1);
+
         let mut fate = || network.fate(id(1), id(2), Kind::Accept, Time::ZERO);
         let fates: Vec<_> = (0..5).map(|_| fate()).collect();
         assert!(matches!(fates[0], Fate::Once(_)));
         assert_eq!(fates[1], Fate::Lost);
+
         let twice = fates.iter().filter(|f| matches!(f, Fate::Twice(..)));
         assert_eq!(twice.count(), 1);
     }
@@ -568,6 +583,7 @@ mod tests {
         network.clog_until(id(2), id(1), at(50));
         assert_eq!(network.fate(id(1), id(2), Kind::Accept, at(9)), Fate::Cut);
         assert!(matches!(network.fate(id(1), id(2), Kind::Accept, at(10)), Fate::Once(_)));
+
         let Fate::Once(delay) = network.fate(id(2), id(1), Kind::Accept, at(20)) else {
             panic!("a clogged link must not drop messages");
         };
@@ -589,16 +605,19 @@ mod tests {
         let mut network = Network::new(2, Rng::new(0));
         let ms = Duration::from_millis;
         network.set_time_per_value(id(1), id(2), Some(ms(100)));
+
         let mut took = |kind, values| match network.fate_of(id(1), id(2), kind, || values, at(0)) {
             Fate::Once(delay) => delay.as_millis() / 100,
             fate @ (Fate::Cut | Fate::Lost | Fate::Twice(..)) => {
                 panic!("the network is calm: {fate:?}")
             }
         };
+
         assert_eq!([took(Kind::Accept, 1), took(Kind::Accept, 3)], [1, 4]);
         assert_eq!([took(Kind::Fetched, 2), took(Kind::Heartbeat, 1)], [2, 0]);
         assert_eq!(network.backlog(id(1), id(2), at(50)), 3);
         assert_eq!(network.backlog(id(2), id(1), at(50)), 0);
+
         network.set_time_per_value(id(1), id(2), None);
         assert!(
             matches!(network.fate(id(1), id(2), Kind::Accept, at(0)), Fate::Once(d) if d < ms(9))
@@ -610,6 +629,7 @@ mod tests {
         let mut network = Network::new(3, Rng::new(0));
         let ms = Duration::from_millis;
         network.add_delay(Rule::all(Kind::Accepted), ms(900));
+
         let delay = |fate| match fate {
             Fate::Once(delay) => delay,
             Fate::Cut | Fate::Lost | Fate::Twice(..) => panic!("the network is calm: {fate:?}"),
@@ -617,18 +637,22 @@ mod tests {
         assert!(delay(network.fate(id(1), id(2), Kind::Accepted, at(0))) > ms(900));
         assert!(delay(network.fate(id(1), id(2), Kind::Accept, at(0))) < ms(900));
         network.clear_rules();
+
         let storm = LinkQuality { loss: 1000, ..LinkQuality::CALM };
         network.set_link_quality(id(1), id(3), Some(storm));
         assert_eq!(network.fate(id(1), id(3), Kind::Accept, at(0)), Fate::Lost);
         assert_ne!(network.fate(id(3), id(1), Kind::Accept, at(0)), Fate::Lost);
+
         network.set_quality(LinkQuality {
             stragglers: 1000,
             tail_max: ms(2000),
             ..LinkQuality::CALM
         });
+
         let delays: Vec<_> =
             (0..2000).map(|_| delay(network.fate(id(1), id(2), Kind::Accept, at(0)))).collect();
         assert_eq!(delays.iter().max(), Some(&ms(2000)));
+
         let late = delays.iter().filter(|delay| **delay > ms(100)).count();
         assert!((10..200).contains(&late), "{late} of 2000 are later than 100 ms");
     }

@@ -56,7 +56,8 @@ impl SimSnapshotStore {
         let mut images = self.images();
         images.generation += 1;
         if let Some(received) = &mut images.received {
-            let (synced, len) = (received.synced as u64, received.bytes.len() as u64);
+            let synced = received.synced as u64;
+            let len = received.bytes.len() as u64;
             received.bytes.truncate(rng.between(synced, len) as usize);
             received.synced = received.bytes.len();
         }
@@ -155,6 +156,7 @@ impl SnapshotWriter for Writer {
             own.extend_from_slice(bytes);
             return Ok(());
         }
+
         let mut images = self.snapshot_store.images();
         self.with(&mut images, |received| {
             received.bytes.extend_from_slice(bytes);
@@ -170,13 +172,16 @@ impl SnapshotWriter for Writer {
             Some(own) => own.clone(),
             None => self.with(&mut images, |received| core::mem::take(&mut received.bytes))?,
         };
+
         if self.own.is_none() {
             images.received = None;
         }
+
         if (bytes.len() as u64, digest_of(&bytes)) != (meta.bytes, meta.digest) {
             let what = format!("the image of {} is not what it was said to be", meta.slot);
             return Err(StorageError::Corrupt { what });
         }
+
         images.finished.retain(|(known, _)| known.slot != meta.slot);
         images.finished.push((meta.clone(), Bytes::from(bytes)));
         images.finished.sort_by_key(|(known, _)| known.slot);
@@ -235,12 +240,14 @@ mod tests {
             snapshot_store.crash(&mut Rng::new(seed));
             assert!(writer.write(&image[100..]).is_err(), "the writer predates the crash");
             assert_eq!(snapshot_store.unfinished(GROUP).unwrap().as_ref(), Some(&meta));
+
             let mut writer = snapshot_store.receive(&meta).unwrap();
             held.insert(writer.held());
             writer.write(&image[writer.held() as usize..]).unwrap();
             writer.finish(&meta).unwrap();
             snapshot_store.crash(&mut Rng::new(seed));
             assert_eq!(snapshot_store.newest().as_ref(), Some(&meta));
+
             let mut reader = snapshot_store.open(&meta).unwrap().unwrap();
             assert_eq!(reader.read_at(190, 20).unwrap().len(), 10);
         }
@@ -255,10 +262,12 @@ mod tests {
             writer.write(b"image").unwrap();
             writer.finish(&meta(slot, b"image")).unwrap();
         }
+
         let mut writer = snapshot_store.create(GROUP).unwrap();
         writer.write(b"imago").unwrap();
         let finished = writer.finish(&meta(9, b"image"));
         assert!(matches!(finished, Err(StorageError::Corrupt { .. })));
+
         let slots = |snapshot_store: &mut SimSnapshotStore| {
             snapshot_store
                 .list(GROUP)
@@ -267,12 +276,15 @@ mod tests {
                 .map(|meta| meta.slot.number())
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(slots(&mut snapshot_store), [3, 5]);
         snapshot_store.remove_below(GROUP, Slot::new(9)).unwrap();
         assert_eq!(slots(&mut snapshot_store), [5]);
+
         // Receiving another image discards the partial one.
         snapshot_store.receive(&meta(6, b"six")).unwrap().write(b"s").unwrap();
         assert_eq!(snapshot_store.receive(&meta(7, b"seven")).unwrap().held(), 0);
+
         // An unfinished local image is dropped with its writer.
         snapshot_store.create(GROUP).unwrap().write(b"ima").unwrap();
         assert_eq!(snapshot_store.create(GROUP).unwrap().held(), 0);

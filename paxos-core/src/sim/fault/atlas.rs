@@ -44,6 +44,7 @@ impl Atlas {
             let id = *rng.pick(&ids);
             atlas.passing(rng, id, end);
         }
+
         // Destructive faults are rare enough that most runs keep all replicas.
         if rng.chance(350) {
             let forgetful = rng.chance(400);
@@ -59,6 +60,7 @@ impl Atlas {
                 }
             }
         }
+
         // Peers must be able to repair a flipped bit, so flip bits only if no disk is destroyed.
         if atlas.spent.is_empty() && rng.chance(300) {
             for id in (1..=options.replicas).map(ReplicaId::new) {
@@ -67,6 +69,7 @@ impl Atlas {
                 }
             }
         }
+
         atlas.faults.sort_by_key(|(at, ..)| *at);
         atlas
     }
@@ -77,6 +80,7 @@ impl Atlas {
         let Ok(quorums) = QuorumSystem::new(replicas, options.quorums.clone()) else {
             return false;
         };
+
         let mut rest = VoterSet::EMPTY;
         for voter in 0..replicas {
             let other = ReplicaId::new(voter as u16 + 1);
@@ -146,6 +150,7 @@ mod tests {
                 let prepare = options.replicas + 1 - accept;
                 options.quorums = QuorumRule::Counts { prepare, accept };
             }
+
             let atlas = Atlas::draw(&mut rng, &options, end);
             let quorums =
                 QuorumSystem::new(usize::from(options.replicas), options.quorums.clone()).unwrap();
@@ -155,10 +160,12 @@ mod tests {
                 gone.insert(usize::from(id.number()) - 1);
                 rest = rest.without(gone);
             }
+
             if !atlas.spent.is_empty() {
                 assert!(quorums.is_prepare_quorum(rest), "seed {seed}");
                 assert!(quorums.is_accept_quorum(rest), "seed {seed}");
             }
+
             none += u64::from(atlas.spent.is_empty());
             let mut lies = BTreeSet::new();
             for (at, id, fault) in &atlas.faults {
@@ -171,6 +178,7 @@ mod tests {
             }
             assert!(lies.len() <= 1, "seed {seed}: damage or faked fsyncs");
         }
+
         assert_eq!(seen.len(), 14, "{seen:?}");
         assert!(none > 2000, "most runs destroy no disk: {none}");
     }

@@ -69,6 +69,7 @@ impl Cluster {
         if fault == DiskFault::RollBack {
             return self.roll_back(id);
         }
+
         let mut rng = if fault == DiskFault::Rot {
             // Use a separate generator. In-memory disks ignore this fault, so it must not shift
             // their runs' random numbers.
@@ -76,6 +77,7 @@ impl Cluster {
         } else {
             self.rng.fork()
         };
+
         if fault == DiskFault::Rot
             && let Some(slot) = self.node(id).storage.would_rot(rng.clone())
         {
@@ -84,14 +86,17 @@ impl Cluster {
             }
             self.fault_state.rotted.push(slot);
         }
+
         if !self.node_mut(id).storage.inject(fault, &mut rng) {
             return;
         }
+
         self.totals.disk_faults += 1;
         self.check.disk_fault_injected(id, fault.harm());
         if fault == DiskFault::Space {
             self.look_for_space(id);
         }
+
         if fault == DiskFault::Rot && id == RESTARTS_ON_ROT && self.node(id).is_up() {
             // Only a prompt restart loses votes that are still undecided. Just one replica does
             // this, so that each slot keeps a copy.
@@ -118,6 +123,7 @@ impl Cluster {
         if !self.node(id).is_up() || !self.is_known(id) || !self.asks_others(id) {
             return;
         }
+
         self.crash(id);
         let mut rng = self.rng.fork();
         let voted = self.check.durable_vote(id);
@@ -132,6 +138,7 @@ impl Cluster {
                 self.fault_state.down.insert(index_of(id));
             }
         }
+
         let down = self.rng.duration(AGAIN_MIN, AGAIN_MAX);
         self.restart_after(id, down);
     }
@@ -151,6 +158,7 @@ impl Cluster {
         let now = self.now;
         let node = self.node_mut(id);
         node.storage.calm();
+
         if node.busy > 0 {
             let generation = node.generation;
             self.queue(now, Due::Disk(id, generation));
@@ -201,7 +209,8 @@ impl Cluster {
 
     /// Reads the committed prefix of a freshly recovered log and passes it to the checker.
     pub(crate) fn audit(&mut self, id: ReplicaId, recovered: &Recovered) {
-        let (mut from, committed) = (recovered.trimmed.next(), recovered.committed);
+        let mut from = recovered.trimmed.next();
+        let committed = recovered.committed;
         let lost = recovered.lost.iter().copied().take_while(|slot| *slot <= committed);
         for lost in lost.chain([committed.next()]) {
             self.audit_run(id, recovered.format.group, from, lost.previous());
@@ -214,6 +223,7 @@ impl Cluster {
         if through < from {
             return;
         }
+
         let range = LoadRange { group, from, through, bytes_max: usize::MAX };
         match self.node_mut(id).storage.audit(range) {
             Ok(loaded) => self.check.audited(id, from, through, &loaded.values),
@@ -229,6 +239,7 @@ impl Cluster {
         let what = "its disk lied about a sync, and something acknowledged is gone".to_owned();
         self.remark(format!("{id} is left off: {what}"));
         self.totals.left_off += 1;
+
         let mut rng = self.rng.fork();
         let node = self.node_mut(id);
         node.failed = Some(Failure { what, is_final: true });

@@ -70,6 +70,7 @@ impl Cluster {
         if !keep {
             self.forget_held(wanted);
         }
+
         for (order, Held { from, to, packet, .. }) in due.iter().enumerate() {
             let at = self.now.after(Duration::from_micros(order as u64));
             self.queue(at, Due::Deliver { from: *from, to: *to, packet: packet.clone() });

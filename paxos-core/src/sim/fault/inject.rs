@@ -144,6 +144,7 @@ impl Cluster {
         if self.options.newcomers > 0 || !are_others_whole || !self.may_damage(id) {
             return;
         }
+
         self.crash(id);
         self.fault_state.rotten = true;
         self.inject_disk_fault(id, DiskFault::LostValue);
@@ -158,19 +159,23 @@ impl Cluster {
         if spared || !self.provisioned.contains(index_of(id)) {
             return;
         }
+
         // Peers must be able to repair a flipped bit, so never combine one with a lost disk.
         let is_any_lost = self.fault_state.is_any_lost();
         let is_loss = harm == FaultImpact::Loss;
         if is_loss && is_any_lost || costs && !is_loss && self.fault_state.rotten {
             return;
         }
+
         // Corrupt no further copy until known losses are repaired.
         if is_loss && self.check.does_any_lack(id) {
             return;
         }
+
         self.fault_state.rotten |= is_loss;
         let before = self.totals.disk_faults;
         self.inject_disk_fault(id, fault);
+
         if self.totals.disk_faults > before && costs && !is_loss {
             self.fault_state.damaged.insert(index_of(id));
         }
@@ -224,6 +229,7 @@ impl Cluster {
         if !self.fault_state.triggered.iter().any(|triggered| triggered.cue == cue) {
             return;
         }
+
         let leads = self.is_leading(id);
         let is_meant = |triggered: &&mut TriggeredFault| {
             let whom = match triggered.whom {
@@ -234,6 +240,7 @@ impl Cluster {
             };
             whom && triggered.cue == cue
         };
+
         let Some(triggered) = self.fault_state.triggered.iter_mut().find(is_meant) else {
             return;
         };
@@ -241,6 +248,7 @@ impl Cluster {
             triggered.after -= 1;
             return;
         }
+
         let blow = triggered.blow;
         triggered.times = triggered.times.saturating_sub(1);
         self.fault_state.triggered.retain(|triggered| triggered.times > 0);
@@ -257,6 +265,7 @@ impl Cluster {
                 self.trigger(id, Trigger::Leading);
             }
         }
+
         if !self
             .fault_state
             .triggered
@@ -265,6 +274,7 @@ impl Cluster {
         {
             return;
         }
+
         for fact in WriteKind::ALL {
             if self.node(id).is_writing(fact) {
                 self.trigger(id, Trigger::Writing(fact));
@@ -289,16 +299,20 @@ impl Cluster {
         let Some(index) = self.fault_state.triggered.iter().position(waits) else {
             return false;
         };
+
         let triggered = &mut self.fault_state.triggered[index];
         let blow = triggered.blow;
         triggered.times = triggered.times.saturating_sub(1);
         self.fault_state.triggered.retain(|triggered| triggered.times > 0);
+
         let FaultAction::Crash(down) = blow else {
             return false;
         };
+
         self.totals.ambushes_sprung += 1;
         self.totals.crashes += 1;
         self.log(id, &Event::Crashed { unproved: 0 });
+
         let mut rng = self.rng.fork();
         self.node_mut(id).storage.crash(Vec::new(), &mut rng);
         self.restart_after(id, down);
@@ -349,6 +363,7 @@ impl Cluster {
         if let Target::One(id) = whom {
             return self.node(id).is_up().then_some(id);
         }
+
         let leader = self.leader();
         let up = |id: &ReplicaId| self.node(*id).is_up();
         let fits = |id: &ReplicaId| match whom {
@@ -380,6 +395,7 @@ impl Cluster {
         node.clock.set_rate(now, u64::from(rate));
         // Its timer now fires at a different true time.
         node.armed = None;
+
         let wake_at = node.wake_at;
         if node.is_up() {
             self.arm(id, wake_at);
@@ -404,7 +420,8 @@ impl Cluster {
     pub(crate) fn asks_others(&self, id: ReplicaId) -> bool {
         let founders = &self.format.membership;
         let forgets = |other| other == id || self.is_wiped(other);
-        let (alone, quorums) = (founders.voters_where(forgets), founders.quorums());
+        let alone = founders.voters_where(forgets);
+        let quorums = founders.quorums();
         !quorums.is_prepare_quorum(alone) && !quorums.is_accept_quorum(alone)
     }
 
@@ -421,6 +438,7 @@ impl Cluster {
             without == Some(other)
                 || [wiped, damaged, doomed].iter().any(|set| set.contains(index_of(other)))
         };
+
         let lost = membership.voters_where(is_lost);
         let left = membership.all_voters().without(lost);
         let quorums = membership.quorums();

@@ -45,6 +45,7 @@ pub fn check<S: Specification>(
             objects.entry(specification.key(&operation.call)).or_default().push(index);
         }
     }
+
     let mut order = Vec::new();
     let mut steps = 0;
     for (key, members) in objects {
@@ -102,10 +103,12 @@ impl<T: Clone + Eq + Hash> Visited<T> {
         let mut hasher = DefaultHasher::new();
         bits.hash(&mut hasher);
         state.hash(&mut hasher);
+
         let bucket = self.buckets.entry(hasher.finish()).or_default();
         if bucket.iter().any(|(b, s)| b == bits && s == state) {
             return false;
         }
+
         bucket.push((bits.clone(), state.clone()));
         self.len += 1;
         true
@@ -153,8 +156,10 @@ impl<'a, S: Specification> Search<'a, S> {
                 moments.push((at, true, member));
             }
         }
+
         // At equal timestamps invocations sort first, which makes those operations concurrent.
         moments.sort_unstable();
+
         let last = moments.len();
         let mut entries =
             vec![Entry { member: 0, answer: None, invocation: false, previous: last, next: 0 }];
@@ -171,6 +176,7 @@ impl<'a, S: Specification> Search<'a, S> {
                 invocations[member] = at;
             }
         }
+
         let open = entries.iter().filter(|e| e.answer.is_some()).count();
         Self {
             specification,
@@ -211,8 +217,10 @@ impl<'a, S: Specification> Search<'a, S> {
                 at = if self.try_take(at) { self.entries[0].next } else { self.entries[at].next };
                 continue;
             }
+
             // A reply whose operation could not be linearized is a dead end.
             self.note_longest(at);
+
             let Some((entry, state)) = self.taken.pop() else { return End::Failed };
             self.put_back(entry, state);
             at = self.entries[entry].next;
@@ -225,10 +233,12 @@ impl<'a, S: Specification> Search<'a, S> {
         let member = self.entries[at].member;
         let Some(next) = self.step(&self.state, member) else { return false };
         self.linearized.flip(member);
+
         if !self.visited.insert(&self.linearized, &next) {
             self.linearized.flip(member);
             return false;
         }
+
         self.taken.push((at, std::mem::replace(&mut self.state, next)));
         self.unlink(at);
         if let Some(answer) = self.entries[at].answer {
@@ -249,13 +259,15 @@ impl<'a, S: Specification> Search<'a, S> {
     }
 
     fn unlink(&mut self, at: usize) {
-        let (previous, next) = (self.entries[at].previous, self.entries[at].next);
+        let previous = self.entries[at].previous;
+        let next = self.entries[at].next;
         self.entries[previous].next = next;
         self.entries[next].previous = previous;
     }
 
     fn relink(&mut self, at: usize) {
-        let (previous, next) = (self.entries[at].previous, self.entries[at].next);
+        let previous = self.entries[at].previous;
+        let next = self.entries[at].next;
         self.entries[previous].next = at;
         self.entries[next].previous = at;
     }
@@ -284,6 +296,7 @@ impl<'a, S: Specification> Search<'a, S> {
         let Outcome::Returned { at: deadline, .. } = self.operation(longest.stuck).outcome else {
             unreachable!("a search gets stuck only at an operation that returned")
         };
+
         let mut blocked = Vec::new();
         for member in 0..self.members.len() {
             let possible = self.operation(member).invoked <= deadline;
@@ -292,6 +305,7 @@ impl<'a, S: Specification> Search<'a, S> {
                 blocked.push(Blocked { operation: self.id(member), refused });
             }
         }
+
         Witness {
             key: format!("{key:?}"),
             prefix: longest.prefix.iter().map(|&member| self.id(member)).collect(),
@@ -305,6 +319,7 @@ impl<'a, S: Specification> Search<'a, S> {
     fn lines(&self, longest: &Longest<S::State>, blocked: &[Blocked]) -> Vec<String> {
         /// Number of trailing prefix operations to show.
         const SHOWN: usize = 12;
+
         let skipped = longest.prefix.len().saturating_sub(SHOWN);
         let mut lines = Vec::new();
         if skipped > 0 {
@@ -313,11 +328,13 @@ impl<'a, S: Specification> Search<'a, S> {
         for &member in &longest.prefix[skipped..] {
             lines.push(format!("then {}", self.line(self.members[member])));
         }
+
         lines.push(format!("state {:?}", longest.state));
         for Blocked { operation, refused } in blocked {
             let why = if *refused { "cannot follow" } else { "could follow, and fails later" };
             lines.push(format!("{why}: {}", self.line(operation.index())));
         }
+
         lines.push(format!("stuck at {}", self.line(self.members[longest.stuck])));
         lines
     }

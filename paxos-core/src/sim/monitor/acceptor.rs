@@ -58,10 +58,12 @@ impl Monitor {
             format!("{at} starts as {life:?} while it runs")
         })?;
         replica.life = Some(life);
+
         let Recovered { promised, committed, entries, lives, applied, .. } = *recovered;
         require(committed.max(applied) <= prefix, Rule::L2, Invariant::S13, || {
             format!("{at} recovers prefix {committed}, applied {applied}, of {prefix} chosen")
         })?;
+
         if let Some(newest) = replica.newest {
             if replica.replaced || newest.directory != life.directory {
                 // An old copy or another directory: its state is accurate but incomplete, so skip
@@ -74,6 +76,7 @@ impl Monitor {
                 format!("{at} starts as {life:?} after {newest:?}")
             })?;
         }
+
         replica.newest = Some(life);
         let disk = &replica.disk;
         require(promised >= disk.promised, Rule::A1, Invariant::S5, || {
@@ -82,6 +85,7 @@ impl Monitor {
         require(committed >= disk.committed, Rule::L2, Invariant::S13, || {
             format!("{at} recorded prefix {} and recovers {committed}", disk.committed)
         })?;
+
         for (peer, remembered) in disk.lives.iter() {
             let found = lives.iter().find(|(p, _)| *p == peer).map(|(_, life)| *life);
             let held = found.is_some_and(|l| l == *remembered || l.succeeds(*remembered));
@@ -89,6 +93,7 @@ impl Monitor {
                 format!("{at} recorded {remembered:?} of {peer} but recovers {found:?}")
             })?;
         }
+
         // Slots in a snapshot need no votes.
         let settled = committed.max(recovered.snapshot);
         self.votes_survived(at, settled, entries)?;
@@ -110,6 +115,7 @@ impl Monitor {
                 Some(Report::Unknown { up_to }) => up_to >= ballot,
                 None => false,
             };
+
             require(held, Rule::D2, Invariant::S7, || {
                 format!("{at} voted in slot {slot} at {ballot} and recovers {found:?}")
             })?;
@@ -139,16 +145,21 @@ impl Monitor {
                 Report::Unknown { .. } => {}
             }
         }
+
         let Recovered { promised, committed, lives, applied, snapshot, trimmed, epoch, .. } =
             *recovered;
         let disk = &mut self.replica(at).disk;
         let older = snapshot < disk.snapshot;
         disk.promised = disk.promised.max(promised);
-        (disk.committed, disk.snapshot, disk.epoch) = (committed, snapshot, epoch);
+        disk.committed = committed;
+        disk.snapshot = snapshot;
+        disk.epoch = epoch;
         disk.trimmed = disk.trimmed.max(trimmed);
+
         for (peer, life) in lives {
             *disk.lives.place(*peer) = Some(*life);
         }
+
         let lacks = disk.trimmed > applied.max(snapshot);
         // Rule X3.
         let lost = recovered.entries.iter().take_while(|entry| entry.slot <= committed);
@@ -162,6 +173,7 @@ impl Monitor {
             Report::Unknown { up_to } => Some((entry.slot, up_to)),
             Report::Accepted { .. } | Report::Chosen(_) => None,
         });
+
         let lost_votes = lost_votes.collect();
         self.replica(at).memory = Memory {
             // Slots in the state machine or a snapshot are committed, even if the log does not
@@ -174,6 +186,7 @@ impl Monitor {
             lacks: lacks.then_some(if older { Rule::N8 } else { Rule::N3 }),
             ..Memory::default()
         };
+
         require(applied >= snapshot, Rule::N3, Invariant::S17, || {
             format!("{at} begins after slot {applied}, and has a snapshot of {snapshot}")
         })
@@ -184,6 +197,7 @@ impl Monitor {
         if !replica.is_voter() {
             return Ok(());
         }
+
         let promised = replica.disk.promised;
         require(promised <= Some(ballot), Rule::A1, Invariant::S5, || {
             format!("{at} promised {promised:?} and writes a promise of {ballot}")
@@ -204,19 +218,23 @@ impl Monitor {
         if !replica.is_voter() {
             return Ok(());
         }
+
         let promised = replica.disk.promised;
         require(promised <= Some(ballot), Rule::A2, Invariant::S6, || {
             format!("{at} promised {promised:?} and votes in slot {slot} at {ballot}")
         })?;
+
         if replica.memory.lost_votes.get(&slot) == Some(&ballot) {
             // The lost vote had the same ballot and therefore the same value (A3).
             replica.memory.lost_votes.remove(&slot);
         }
+
         if let Some(held) = replica.disk.votes.get((slot, ballot)) {
             return require(*held == value, Rule::A3, Invariant::S4, || {
                 format!("{at} votes in slot {slot} at {ballot} for {value:?} after {held:?}")
             });
         }
+
         if ballot.leader != at {
             let committed = replica.memory.committed;
             let asked = replica.memory.heard.contains((slot, ballot));
@@ -227,6 +245,7 @@ impl Monitor {
                 format!("{at} votes in slot {slot} at {ballot} without an Accept")
             })?;
         }
+
         for (name, prefix) in
             [("known", replica.memory.committed), ("recorded", replica.disk.committed)]
         {
@@ -243,6 +262,7 @@ impl Monitor {
         if ballot.leader == at {
             self.propose(ballot, slot, value)?;
         }
+
         let proposal = self.campaigns.get_mut(&ballot).and_then(|c| c.proposals.get_mut(slot));
         let proposed = proposal.as_ref().map(|proposal| proposal.value);
         require(proposed.is_some(), Rule::A2, Invariant::S8, || {
@@ -251,14 +271,17 @@ impl Monitor {
         require(proposed == Some(value), Rule::A3, Invariant::S4, || {
             format!("{at} votes in slot {slot} at {ballot} for {value:?}, not {proposed:?}")
         })?;
+
         let mut chosen = false;
         if let Some(proposal) = proposal {
             proposal.voters.insert(at);
             chosen = self.memberships.governing(slot).membership.quorums.is_accept(proposal.voters);
         }
+
         let disk = &mut self.replica(at).disk;
         disk.votes.insert((slot, ballot), value);
         disk.promised = disk.promised.max(Some(ballot));
+
         if chosen {
             let first = *self.chosen.entry(slot, || value);
             require(first == value, Rule::Agreement, Invariant::S1, || {
@@ -279,6 +302,7 @@ impl Monitor {
         if !replica.is_voter() {
             return Ok(());
         }
+
         let before = replica.disk.lives.place(peer).replace(life);
         let newer = before.is_none_or(|before| life == before || life.succeeds(before));
         require(newer, Rule::Lives, Invariant::S19, || {
@@ -293,6 +317,7 @@ impl Monitor {
         require(to == Some(leader), Rule::Messages, Invariant::S19, || {
             format!("{at} answers {to:?} for {ballot}")
         })?;
+
         let asker = self.campaigns.get(&ballot).map(|campaign| campaign.life);
         let remembered = self.replica(at).disk.lives.get(leader).copied();
         let held = match (asker, remembered) {
@@ -320,6 +345,7 @@ impl Monitor {
             format!("{from} promises {ballot} without a Prepare")
         })?;
         self.remembers(from, to, ballot)?;
+
         let replica = self.replica(from);
         let recorded = replica.has_recorded_install();
         let installed = replica.memory.installed;
@@ -344,6 +370,7 @@ impl Monitor {
                 self.is_chosen(from, entry.slot, value)?;
             }
         }
+
         let disk = &self.replica(from).disk;
         for entry in entries {
             if let Report::Accepted { ballot: b, value } = entry.report {
@@ -353,15 +380,18 @@ impl Monitor {
                 })?;
             }
         }
+
         if after >= through {
             return Ok(());
         }
+
         for &(slot, b) in
             disk.votes.range((after + 1, Ballot::MIN)..=(through, Ballot::MAX)).map(|(k, _)| k)
         {
             if b >= ballot {
                 continue;
             }
+
             let named = entries.binary_search_by_key(&slot, |e| e.slot).ok().map(|i| entries[i]);
             let told = match named.map(|entry| entry.report) {
                 Some(Report::Accepted { ballot: named, .. }) => named >= b,
@@ -369,6 +399,7 @@ impl Monitor {
                 Some(Report::Chosen(_)) => true,
                 None => false,
             };
+
             require(told, Rule::A4, Invariant::S8, || {
                 format!("{from} voted in slot {slot} at {b} but reports {named:?} to {ballot}")
             })?;

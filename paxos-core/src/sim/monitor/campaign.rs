@@ -195,12 +195,14 @@ impl Campaign {
 
     /// Records a delivered page.
     pub(super) fn promised(&mut self, from: Acceptor, page: Page, entries: &[Entry]) {
-        let (first, leads) = (self.first, self.leadership.is_some());
+        let first = self.first;
+        let leads = self.leadership.is_some();
         let promiser = self.promisers.entry(from).or_default();
         if leads {
             let chosen = entries.iter().filter(|e| matches!(e.report, Report::Chosen(_)));
             self.told.extend(chosen.map(|entry| entry.slot));
         }
+
         if promiser.is_complete(if leads { page.first } else { first }) && promiser.is_heard() {
             // The promise is complete, so a retransmission adds nothing, not even a longer prefix
             // (Q2).
@@ -208,12 +210,14 @@ impl Campaign {
             promiser.add(Page { committed, ..page });
             return;
         }
+
         // The same holds for a page that is repeated before the promise is complete.
         let same = |known: &Page| (known.first, known.through) == (page.first, page.through);
         let is_repeated = promiser.is_heard() && promiser.pages.iter().any(same);
         let committed =
             if is_repeated { page.committed.min(promiser.committed()) } else { page.committed };
         promiser.add(Page { committed, ..page });
+
         for entry in entries {
             let report = promiser.reports.entry(entry.slot).or_insert(entry.report);
             // A later page may report a slot as chosen.
@@ -254,6 +258,7 @@ impl Campaign {
                 return false;
             }
         }
+
         if self.counts(ballot.leader) {
             let committed = own.memory.committed;
             let named = own.disk.last_slot_below(ballot).max(committed);
@@ -284,6 +289,7 @@ impl Campaign {
             };
             Some((witness, status))
         });
+
         let voted = || {
             let vote = own.disk.vote_below(slot, ballot);
             // The candidate's own lost votes are unknown, like those of any other acceptor.
@@ -294,6 +300,7 @@ impl Campaign {
                 Some(_) | None => vote.map(|(ballot, value)| Report::Accepted { ballot, value }),
             }
         };
+
         let learned = chosen.filter(|_| own.was_told(slot)).map(Report::Chosen);
         let report = learned.or_else(voted);
         let me = Witness { acceptor: ballot.leader, event: None, report };

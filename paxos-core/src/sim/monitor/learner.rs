@@ -67,13 +67,16 @@ impl Monitor {
         if !self.replica(at).is_voter() {
             return Ok(());
         }
+
         self.claims_prefix(at, committed)?;
         let before = self.replica(at).disk.committed;
         self.knows_memberships(at, before, committed)?;
+
         let disk = &mut self.replica(at).disk;
         require(committed >= disk.committed, Rule::L2, Invariant::S13, || {
             format!("{at} recorded prefix {} and records {committed}", disk.committed)
         })?;
+
         let after = std::mem::replace(&mut disk.committed, committed) + 1;
         for slot in after..=committed {
             let value = self.chosen(slot);
@@ -127,6 +130,7 @@ impl Monitor {
         require(!read || memory.trimmed >= memory.installed, Rule::N3, Invariant::S17, || {
             format!("{from} serves slot {first} from its log, although a snapshot replaced it")
         })?;
+
         for (slot, value) in (first..).zip(values) {
             self.is_chosen(from, slot, *value)?;
         }
@@ -154,6 +158,7 @@ impl Monitor {
         if ballot.leader != to || Some(campaign.life) != life {
             return;
         }
+
         for proposal in campaign.proposals.values_mut(first..=last.max(first)) {
             proposal.tally.insert(from);
         }
@@ -164,6 +169,7 @@ impl Monitor {
         require(through >= before, Rule::L2, Invariant::S13, || {
             format!("{at} goes back from prefix {before} to {through}")
         })?;
+
         // The monitor does not track the contents of copied directories. Once one exists, any
         // replica may have learned from it, so only check that the slot is chosen.
         let is_followed = self.replicas.iter().all(|(_, replica)| !replica.replaced);
@@ -173,6 +179,7 @@ impl Monitor {
             {
                 self.learned(at, slot, value);
             }
+
             let rule = if is_followed { self.missing_evidence(at, slot) } else { None };
             let chosen = self.chosen.contains(slot);
             require(chosen && rule.is_none(), rule.unwrap_or(Rule::L1), Invariant::S13, || {
@@ -180,6 +187,7 @@ impl Monitor {
                 format!("{at} commits slot {slot}, which {is}")
             })?;
         }
+
         let memory = &mut self.replica(at).memory;
         memory.committed = through;
         memory.known = memory.known.split_off(&(through + 1));
@@ -194,6 +202,7 @@ impl Monitor {
         else {
             return;
         };
+
         let mut slots: Vec<u64> =
             last.proposals.range(memory.committed + 1..).map(|(slot, _)| *slot).collect();
         slots.retain(|slot| self.missing_evidence(at, *slot).is_none());
@@ -207,16 +216,19 @@ impl Monitor {
         if replica.was_told(slot) {
             return None;
         }
+
         let quorums = &self.memberships.governing(slot).membership.quorums;
         let mut rule = Rule::L3;
         for ballot in replica.memory.leaderships.iter().rev() {
             let proposal = self.campaigns.get(ballot).and_then(|c| c.proposals.get(slot));
             let Some(proposal) = proposal else { continue };
             let durable = replica.disk.votes.contains((slot, *ballot));
-            let (tally, own) = (proposal.tally, proposal.tally.with(at));
+            let tally = proposal.tally;
+            let own = proposal.tally.with(at);
             if quorums.is_accept(if durable { own } else { tally }) {
                 return None;
             }
+
             rule = if quorums.is_accept(own) {
                 Rule::D4
             } else if tally.without(quorums.voters()).next().is_some() {
@@ -238,13 +250,15 @@ impl Monitor {
     ) -> StepResult {
         let chosen = self.chosen.get(slot).copied();
         let replica = self.replicas.of(at);
-        let (applied, committed) = (replica.memory.applied, replica.memory.committed);
+        let applied = replica.memory.applied;
+        let committed = replica.memory.committed;
         require(slot == applied + 1 && slot <= committed, Rule::L5, Invariant::S12, || {
             format!("{at} applies slot {slot} after {applied}, its prefix is {committed}")
         })?;
         require(chosen == Some(value), Rule::L5, Invariant::S12, || {
             format!("{at} applies {value:?} in slot {slot}, which is {chosen:?}")
         })?;
+
         if replica.is_voter() {
             // A prefix is recorded only after its values, so it implies that they are durable.
             let held = slot <= replica.disk.committed || replica.disk.holds(slot, value);
@@ -255,6 +269,7 @@ impl Monitor {
                 self.knows_memberships(at, slot - 1, slot)?;
             }
         }
+
         self.replica(at).memory.applied = slot;
         if let Some(state) = state {
             let first = *self.states.entry(slot, || state);

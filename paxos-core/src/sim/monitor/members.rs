@@ -97,7 +97,8 @@ impl MembershipHistory {
         let newest = self.newest(slot);
         let Some(next) = self.described.get(&digest) else { return };
         if slot >= newest.from && next.follows(&newest.membership) {
-            let (from, membership) = (slot + next.window, next.clone());
+            let from = slot + next.window;
+            let membership = next.clone();
             self.spans.push(MembershipSpan { chosen_in: slot, from, membership });
         }
     }
@@ -142,6 +143,7 @@ impl Monitor {
         require(votes, Rule::M8, Invariant::S18, || {
             format!("{at} campaigns with {ballot} and votes in no slot after {committed}")
         })?;
+
         let knows = self.memberships.newest(committed).membership.epoch >= own.disk.epoch;
         require(knows, Rule::M8, Invariant::S18, || {
             format!("{at} campaigns with {ballot} without knowing the membership after {committed}")
@@ -155,6 +157,7 @@ impl Monitor {
         else {
             return Ok(());
         };
+
         let committed = own.memory.committed;
         let newest = self.memberships.newest(committed);
         let Some(next) = self.memberships.described.get(&value.digest) else {
@@ -162,12 +165,15 @@ impl Monitor {
                 format!("{ballot} proposes in slot {slot} an undescribed membership")
             });
         };
-        let (old, new) = (newest.membership.epoch, next.epoch);
+
+        let old = newest.membership.epoch;
+        let new = next.epoch;
         let follows = slot >= newest.from && next.follows(&newest.membership);
         require(follows, Rule::M4, Invariant::S18, || {
             let from = newest.from;
             format!("{ballot} proposes epoch {new} in slot {slot}; {old} takes effect at {from}")
         })?;
+
         let is_change = |value: Value| value.kind == Kind::Membership;
         let mut open = campaign.proposals.range(committed + 1..);
         let other = open.find(|(at, proposal)| *at != slot && is_change(proposal.value));
@@ -177,6 +183,7 @@ impl Monitor {
         require(self.is_settled(newest), Rule::M4, Invariant::S10, || {
             format!("{ballot} proposes epoch {new} while epochs before {old} are needed")
         })?;
+
         let known = own.disk.committed;
         for joiner in next.quorums.voters().without(newest.membership.quorums.voters()) {
             let disk = self.replicas.get(joiner).map_or(0, |of| of.disk.on_record());
@@ -194,6 +201,7 @@ impl Monitor {
         if !self.replica(at).is_voter() {
             return Ok(());
         }
+
         let mut all = self.memberships.spans.iter();
         let holds = all.any(|of| of.from == from && of.membership.digest == digest);
         require(holds, Rule::M1, Invariant::S18, || {
@@ -243,6 +251,7 @@ impl Monitor {
                 "{at} claims that epoch {epoch} takes effect at {from}; its prefix is {committed}"
             )
         })?;
+
         let last = all.iter().rposition(|of| to.is_some_and(|to| of.membership.contains(to)));
         let over = last.zip(named).is_some_and(|(last, named)| {
             last < named && all.get(last + 1).is_some_and(|next| self.is_settled(next))

@@ -324,9 +324,11 @@ impl Monitor {
         let sender = self.replica(from);
         let own = sender.life == Some(life);
         require(own, Rule::Lives, Invariant::S19, || format!("{from} sends as {life:?}"))?;
+
         if !sender.is_voter() {
             return Ok(false);
         }
+
         let lacks = sender.memory.lacks;
         require(lacks.is_none(), lacks.unwrap_or(Rule::N3), Invariant::S17, || {
             format!("{from} runs without the slots it trimmed")
@@ -344,6 +346,7 @@ impl Monitor {
         if !self.check_sender(from, life)? {
             return Ok(());
         }
+
         match *message {
             Message::Prepare { ballot, from: first } => self.left_prepare(from, ballot, first),
             Message::Promise { ballot, committed, from: first, through, entries } => {
@@ -425,7 +428,8 @@ impl Monitor {
     ) {
         let event = self.events;
         let sender = self.replica(from);
-        let (votes, is_newest) = (sender.is_voting_incarnation(life), sender.newest == Some(life));
+        let votes = sender.is_voting_incarnation(life);
+        let is_newest = sender.newest == Some(life);
         let receiver = self.replica(to);
         let remembered = receiver.disk.lives.get(from).copied();
         let heard = remembered == Some(life);
@@ -433,6 +437,7 @@ impl Monitor {
         if receiver.life.is_none() || !processed {
             return;
         }
+
         match *message {
             Message::Prepare { ballot, .. } => {
                 receiver.memory.asked.insert(ballot);

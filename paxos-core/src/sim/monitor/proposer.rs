@@ -41,6 +41,7 @@ impl Leadership {
             if !is_known && !is_own {
                 return;
             }
+
             // The clocks of its own proposals are already included.
             if let Some(Value { kind: Kind::Batch { clock }, .. }) =
                 chosen(next).filter(|_| !is_own || own.must_know(next))
@@ -62,12 +63,15 @@ impl Monitor {
         require(ballot.leader == from, Rule::Messages, Invariant::S19, || {
             format!("{from} sends a Prepare of {ballot}")
         })?;
+
         let replica = self.replica(from);
-        let (promised, committed) = (replica.disk.promised, replica.memory.committed);
+        let promised = replica.disk.promised;
+        let committed = replica.memory.committed;
         let life = replica.life.unwrap_or(Incarnation { directory: 0, boot: 0, start: 0 });
         require(promised >= Some(ballot), Rule::D3, Invariant::S11, || {
             format!("{from} sends a Prepare of {ballot}, its disk holds {promised:?}")
         })?;
+
         if let Some(campaign) = self.campaigns.get_mut(&ballot) {
             // A leader asks new voters only for the slots in which they vote.
             if campaign.leadership.is_none() {
@@ -77,6 +81,7 @@ impl Monitor {
                 format!("{from} uses {ballot} as {life:?} after {:?}", campaign.life)
             });
         }
+
         require(first <= committed + 1, Rule::P1, Invariant::S8, || {
             format!("{from} asks from {first} on, its prefix is {committed}")
         })?;
@@ -94,13 +99,15 @@ impl Monitor {
         page: Page,
         entries: &[Entry],
     ) {
-        let (life, committed) = (self.replica(to).life, self.replica(to).memory.committed);
+        let life = self.replica(to).life;
+        let committed = self.replica(to).memory.committed;
         // The candidate may drop a promise from a replica that it does not know as a voter yet
         // (M3).
         let votes =
             self.memberships.open(committed).any(|open| open.membership.quorums.votes(from));
         let page = Page { heard: page.heard && votes, ..page };
         let Some(campaign) = self.campaigns.get_mut(&ballot) else { return };
+
         if ballot.leader == to && Some(campaign.life) == life {
             campaign.promised(from, page, entries);
         }
@@ -110,10 +117,12 @@ impl Monitor {
         require(ballot.leader == at, Rule::Messages, Invariant::S19, || {
             format!("{at} leads {ballot}")
         })?;
+
         if !self.campaigns.contains_key(&ballot) {
             let committed = self.replica(at).memory.committed;
             self.may_campaign(at, ballot, committed)?;
         }
+
         self.recall_counted(at);
         let own = self.replicas.of(at);
         let life = own.life.unwrap_or(Incarnation { directory: 0, boot: 0, start: 0 });
@@ -121,20 +130,24 @@ impl Monitor {
         require(promised <= Some(ballot), Rule::P7, Invariant::S6, || {
             format!("{at} leads {ballot} and promised {promised:?}")
         })?;
+
         let committed = own.memory.committed;
         let fresh = Campaign::new(life, committed + 1);
         let campaign = self.campaigns.entry(ballot).or_insert(fresh);
         require(campaign.life == life, Rule::D3, Invariant::S3, || {
             format!("{at} leads {ballot} as {life:?}, {:?} campaigned", campaign.life)
         })?;
+
         let Membership { epoch, quorums, .. } =
             &self.memberships.governing(committed + 1).membership;
-        let (mut counted, mut partial) = (Set::default(), Set::default());
+        let mut counted = Set::default();
+        let mut partial = Set::default();
         let mut base = committed;
         let learned = own.memory.known.last().copied().unwrap_or(0);
         let recorded = own.disk.chosen.last_key().unwrap_or(0);
         let mut named = own.disk.last_slot_below(ballot).max(learned).max(recorded);
         let mut repeated = false;
+
         // The leader may use or ignore promises from non-voters.
         for (acceptor, promiser) in campaign.promisers.iter().filter(|(a, _)| quorums.votes(**a)) {
             partial.insert(*acceptor);
@@ -145,9 +158,11 @@ impl Monitor {
                 repeated |= promiser.pages.iter().filter(|p| p.through.is_none()).count() > 1;
             }
         }
+
         if promised == Some(ballot) {
             counted.insert(at);
         }
+
         let rule = if quorums.is_prepare(counted.with(at)) {
             Rule::D4
         } else if quorums.is_prepare(partial.with(at)) || !repeated {
@@ -155,9 +170,11 @@ impl Monitor {
         } else {
             Rule::Q2
         };
+
         require(quorums.is_prepare(counted), rule, Invariant::S8, || {
             format!("{at} leads {ballot} with the promises of {counted:?}, its own {promised:?}")
         })?;
+
         let clock = base.checked_sub(1).and_then(|i| self.clocks.get(i as usize)).copied();
         campaign.leadership = Some(Leadership {
             counted,
@@ -199,6 +216,7 @@ impl Monitor {
                 format!("{ballot} proposes {value:?} in slot {slot} after {before:?}")
             });
         }
+
         let own = self.replicas.of(ballot.leader);
         let quorums = &self.memberships.governing(slot).membership.quorums;
         let leaves = slot > leadership.base || {
@@ -210,6 +228,7 @@ impl Monitor {
             format!("{ballot} proposes in slot {slot}, prefix {} was reported", leadership.base)
         })?;
         leadership.learn(slot, campaign, own, |slot| self.chosen.get(slot).copied());
+
         // An incomplete promise does not count towards the quorum, but the leader may adopt its
         // values.
         let adopted = || {
@@ -219,6 +238,7 @@ impl Monitor {
                 Some(Report::Unknown { .. }) | None => false,
             })
         };
+
         let new = slot > leadership.named && !adopted();
         if own.memory.known.contains(&slot) {
             let chosen = self.chosen.get(slot);
@@ -226,9 +246,11 @@ impl Monitor {
                 format!("{ballot} proposes {value:?} in slot {slot}, knowing {chosen:?} chosen")
             })?;
         }
+
         self.is_in_turn(ballot, slot)?;
         self.is_safe(ballot, slot, value)?;
         self.is_valid(ballot, slot, value)?;
+
         if let (true, Kind::Batch { clock }) = (new, value.kind) {
             require(leadership.knows + 1 >= slot, Rule::V1, Invariant::S14, || {
                 format!("{ballot} stamps slot {slot} and knows values up to {}", leadership.knows)
@@ -237,14 +259,17 @@ impl Monitor {
                 format!("{ballot} stamps slot {slot} with {clock} after {}", leadership.clock)
             })?;
         }
+
         if new && value.kind == Kind::Membership {
             self.may_change(ballot, slot, value)?;
         }
         if let Kind::Batch { clock } = value.kind {
             leadership.clock = leadership.clock.max(clock);
         }
+
         if let Some(campaign) = self.campaigns.get_mut(&ballot) {
-            let (voters, tally) = (Set::default(), Set::default());
+            let voters = Set::default();
+            let tally = Set::default();
             campaign.proposals.insert(slot, Proposal { value, voters, tally });
             campaign.leadership = Some(leadership);
         }
@@ -258,6 +283,7 @@ impl Monitor {
         require(slot <= committed.saturating_add(self.window), Rule::M2, Invariant::S18, || {
             format!("{ballot} proposes in slot {slot} and has committed {committed}")
         })?;
+
         let last = self.campaigns.get(&ballot).and_then(|c| c.proposals.last_key());
         require(last < Some(slot), Rule::M2, Invariant::S8, || {
             format!("{ballot} proposes in slot {slot} after slot {last:?}")
@@ -272,18 +298,22 @@ impl Monitor {
         else {
             return Ok(());
         };
+
         let Membership { epoch, quorums, .. } = &self.memberships.governing(slot).membership;
         let named = campaign.leadership.map_or(0, |leadership| leadership.named);
-        let (mut counted, mut covering) = (Set::default(), Set::default());
+        let mut counted = Set::default();
+        let mut covering = Set::default();
         let mut damaged = Set::default();
         let witnesses = || campaign.witnesses(ballot, slot, own, self.chosen(slot));
         let bound_of_all = witnesses()
             .fold(None, |bound, (told, _)| Constraint::max(bound, told.acceptor, told.report));
         let mut bound = None;
+
         for (Witness { acceptor, report, .. }, status) in witnesses() {
             if status == PromiseStatus::Partial {
                 continue;
             }
+
             damaged.insert(acceptor);
             if bound_of_all.is_some_and(|bound| bound.outweighs(report))
                 || !matches!(report, Some(Report::Unknown { .. }))
@@ -295,6 +325,7 @@ impl Monitor {
                 }
             }
         }
+
         let rule = if quorums.is_prepare(damaged) {
             Rule::P5
         } else if campaign.leadership.is_some_and(|leadership| leadership.epoch != *epoch) {
@@ -302,9 +333,11 @@ impl Monitor {
         } else {
             Rule::P1
         };
+
         require(quorums.is_prepare(covering), rule, Invariant::S8, || {
             format!("{ballot} proposes in slot {slot} of epoch {epoch}, only {covering:?} promised")
         })?;
+
         let dictated = |bound: Option<Constraint>| bound.is_some_and(|bound| bound.value == value);
         let fills = slot > named || value.kind == Kind::Noop;
         let free = bound.is_none() && fills;
@@ -315,6 +348,7 @@ impl Monitor {
         if self.is_permitted(ballot, slot, value) {
             return Ok(());
         }
+
         if let Some(Constraint { by, ballot: highest, value: dictated }) = bound.or(bound_of_all) {
             return require(false, Rule::P2, Invariant::S8, || {
                 format!(
@@ -322,6 +356,7 @@ impl Monitor {
                 )
             });
         }
+
         let rule = if matches!(value.kind, Kind::Batch { .. }) { Rule::P4 } else { Rule::P2 };
         require(fills, rule, Invariant::S8, || {
             format!("{ballot} proposes {value:?} in slot {slot}, slot {named} was reported")
@@ -337,10 +372,12 @@ impl Monitor {
         else {
             return false;
         };
+
         let chosen = self.chosen(slot);
         if campaign.was_told(slot) && chosen == Some(value) {
             return true;
         }
+
         let chosen = chosen.filter(|_| own.must_know(slot));
         let quorums = &self.memberships.governing(slot).membership.quorums;
         let permits = |limit: Option<Ballot>| {
@@ -353,6 +390,7 @@ impl Monitor {
                     // The others must form a quorum without it (P5).
                     Some(Report::Unknown { .. }) => continue,
                 };
+
                 let heard =
                     campaign.promisers.get(&witness.acceptor).is_none_or(Promiser::is_heard);
                 if fits {
@@ -363,11 +401,13 @@ impl Monitor {
             }
             quorums.is_prepare(set)
         };
+
         let named = |of: &PromiseSummary| of.named < slot && of.committed < slot;
         let fresh = || campaign.whole(named, ballot, slot, own, quorums);
         if permits(None) && (value.kind == Kind::Noop || fresh()) {
             return true;
         }
+
         campaign.witnesses(ballot, slot, own, chosen).any(|(witness, _)| match witness.report {
             Some(Report::Accepted { ballot: limit, value: v }) => {
                 v == value && permits(Some(limit))
@@ -382,6 +422,7 @@ impl Monitor {
         if !matches!(value.kind, Kind::Batch { .. }) {
             return Ok(());
         }
+
         let batch = self.batches.entry(value.digest).or_default();
         require(batch.submitted > 0, Rule::Validity, Invariant::S2, || {
             format!("{ballot} proposes {value:?} in slot {slot}, which was never submitted")
@@ -397,19 +438,24 @@ impl Monitor {
         require(ballot.leader == from, Rule::Messages, Invariant::S19, || {
             format!("{from} sends for {ballot}")
         })?;
+
         let replica = self.replica(from);
-        let (promised, life) = (replica.disk.promised, replica.life);
+        let promised = replica.disk.promised;
+        let life = replica.life;
         require(promised <= Some(ballot), Rule::P7, Invariant::S6, || {
             format!("{from} sends for {ballot} and promised {promised:?}")
         })?;
+
         let Some(campaign) = self.campaigns.get(&ballot).filter(|c| c.leadership.is_some()) else {
             return require(false, Rule::P1, Invariant::S8, || {
                 format!("{from} sends for {ballot} without leading")
             });
         };
+
         require(Some(campaign.life) == life, Rule::D3, Invariant::S3, || {
             format!("{from} sends for {ballot}, which {:?} won", campaign.life)
         })?;
+
         let rule = campaign.overruled.map_or(Rule::P8, |(rule, _)| rule);
         require(campaign.overruled.is_none(), rule, Invariant::S13, || {
             format!("{from} sends for {ballot}, overruled in slot {:?}", campaign.overruled)
@@ -430,6 +476,7 @@ impl Monitor {
         require(last <= limit, Rule::Q3, Invariant::S22, || {
             format!("{from} proposes up to slot {last}, its limit is {limit}")
         })?;
+
         for (slot, value) in (first..).zip(values) {
             self.propose(ballot, slot, *value)?;
         }
@@ -472,6 +519,7 @@ impl Monitor {
         else {
             return Ok(());
         };
+
         let after = std::mem::replace(&mut leadership.settled, committed) + 1;
         for (slot, proposal) in campaign.proposals.range(after..=committed) {
             let chosen = self.chosen.get(*slot);

@@ -64,6 +64,7 @@ impl Quorums {
         if weights.len() > 64 || !reachable {
             return None;
         }
+
         // Thresholds that sum to more than the total always intersect. Otherwise look for a subset
         // that reaches one threshold and leaves enough for the other.
         let apart = |weight: u64| weight >= prepare && total - weight >= accept;

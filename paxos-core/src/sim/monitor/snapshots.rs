@@ -19,9 +19,11 @@ impl Replica {
 impl Monitor {
     pub(super) fn trimmed(&mut self, at: Acceptor, through: u64) -> StepResult {
         let replica = self.replica(at);
-        let (snapshot, voter) = (replica.disk.snapshot, replica.is_voter());
+        let snapshot = replica.disk.snapshot;
+        let voter = replica.is_voter();
         let memory = &mut replica.memory;
-        let (applied, before) = (memory.applied, memory.trimmed);
+        let applied = memory.applied;
+        let before = memory.trimmed;
         require(through <= applied && through >= before, Rule::L5, Invariant::S17, || {
             format!("{at} trims up to {through}; it applied {applied} and trimmed {before}")
         })?;
@@ -44,18 +46,22 @@ impl Monitor {
         require(slot <= prefix, Rule::N2, Invariant::S17, || {
             format!("{at} keeps a snapshot of {slot}, beyond the chosen prefix {prefix}")
         })?;
+
         let first = *self.images.entry(slot).or_insert(image);
         require(first == image, Rule::N2, Invariant::S12, || {
             format!("{at} has image {image:x} of slot {slot}, another had {first:x}")
         })?;
+
         let highest = slot.checked_sub(1).map_or(0, |before| self.clocks[before as usize]);
         require(clock == highest, Rule::N7, Invariant::S14, || {
             format!("{at} keeps a snapshot of {slot} with clock {clock}, a batch had {highest}")
         })?;
+
         let wanted = self.memberships.known_after(slot);
         require(governs == wanted, Rule::M1, Invariant::S18, || {
             format!("{at} records memberships {governs:x?} after {slot}, not {wanted:x?}")
         })?;
+
         let replica = self.replica(at);
         if replica.is_voter() {
             replica.disk.snapshot = slot.max(replica.disk.snapshot);
@@ -65,7 +71,8 @@ impl Monitor {
 
     pub(super) fn snapshot_wanted(&mut self, at: Acceptor, from: Acceptor) -> StepResult {
         let memory = &self.replica(at).memory;
-        let (committed, begins) = (memory.committed, memory.trims.get(&from).map(|said| said.1));
+        let committed = memory.committed;
+        let begins = memory.trims.get(&from).map(|said| said.1);
         require(begins > Some(committed), Rule::N6, Invariant::S17, || {
             format!(
                 "{at} needs the slots after {committed} and asks {from}, which trimmed {begins:?}"
@@ -82,8 +89,11 @@ impl Monitor {
             format!("{at} installs a snapshot of {slot} and has committed {before}")
         })?;
         self.skip_proposals(at, before, slot);
+
         let memory = &mut self.replica(at).memory;
-        (memory.committed, memory.applied, memory.installed) = (slot, slot, slot);
+        memory.committed = slot;
+        memory.applied = slot;
+        memory.installed = slot;
         memory.known = memory.known.split_off(&(slot + 1));
         Ok(())
     }

@@ -60,6 +60,7 @@ impl<'a> Diagram<'a> {
         let mut canvas = Canvas::new(&rows, &lines, self.replicas);
         canvas.heading(&self.title);
         canvas.lines();
+
         // Draw arrows first so that marks and labels cover them.
         for index in 0..rows.events.len() {
             canvas.ways(index);

@@ -144,6 +144,7 @@ impl Totals {
         self.crashes += other.crashes;
         self.pauses += other.pauses;
         self.partitions += other.partitions;
+
         self.torn_tails += other.torn_tails;
         self.values_adopted += other.values_adopted;
         self.gaps_filled += other.gaps_filled;
@@ -153,6 +154,7 @@ impl Totals {
         self.loads += other.loads;
         self.reads += other.reads;
         self.reads_ready += other.reads_ready;
+
         self.reads_lost += other.reads_lost;
         self.quorum_reads += other.quorum_reads;
         self.quorum_reads_ready += other.quorum_reads_ready;
@@ -162,6 +164,7 @@ impl Totals {
         self.older_snapshots += other.older_snapshots;
         self.installs += other.installs;
         self.changes += other.changes;
+
         self.removals += other.removals;
         self.stranded += other.stranded;
         self.ambushes_sprung += other.ambushes_sprung;
@@ -173,6 +176,7 @@ impl Totals {
         self.damage_borne += other.damage_borne;
         self.left_off += other.left_off;
         self.delivered += other.delivered;
+
         for kind in FaultKind::ALL {
             self.faults[kind.index()] += other.faults[kind.index()];
         }
@@ -182,6 +186,7 @@ impl Totals {
         for (name, count) in &other.met {
             *self.met.entry(name).or_default() += count;
         }
+
         for kind in Kind::ALL {
             self.lost[kind.index()] += other.lost[kind.index()];
             self.repeated[kind.index()] += other.repeated[kind.index()];
@@ -253,6 +258,7 @@ impl Totals {
         let seldom = ["damage named", "damage borne", "left off", "clusters stranded", older];
         let is_of_logs = |name| seldom.contains(&name);
         let rows = self.rows().into_iter().filter(|row| row.1 == 0 && !is_of_logs(row.0));
+
         // Whole nodes trim and change membership internally, and their reads are checked through
         // client replies.
         let hosted = !self.endings.is_empty();
@@ -262,6 +268,7 @@ impl Totals {
         let mut missing: Vec<String> = rows.map(|row| row.0.to_owned()).collect();
         let endings = self.endings.iter().filter(|ending| *ending.1 == 0);
         missing.extend(endings.map(|(name, _)| format!("requests that end as {name}")));
+
         // With whole nodes, voters and observers swap roles but no member is removed.
         for kind in Kind::ALL.into_iter().filter(|kind| !hosted || *kind != Kind::Removed) {
             if self.lost[kind.index()] == 0 {
@@ -271,6 +278,7 @@ impl Totals {
                 missing.push(format!("{kind} repeated"));
             }
         }
+
         let kinds = FaultKind::ALL.into_iter();
         let kinds = kinds.filter(|kind| !hosted || *kind != FaultKind::Change);
         let absent = kinds.filter(|kind| self.faults[kind.index()] == 0);
@@ -288,14 +296,17 @@ impl fmt::Display for Totals {
             let name = format!("fault {kind}");
             writeln!(f, "{name:>24} {:>12}", self.faults[kind.index()])?;
         }
+
         for (name, count) in &self.endings {
             writeln!(f, "{name:>24} {count:>12}")?;
         }
         for (name, count) in &self.met {
             writeln!(f, "{name:>52} {count:>12}")?;
         }
+
         for kind in Kind::ALL {
-            let (lost, repeated) = (self.lost[kind.index()], self.repeated[kind.index()]);
+            let lost = self.lost[kind.index()];
+            let repeated = self.repeated[kind.index()];
             let name = format!("{kind} lost, repeated");
             writeln!(f, "{name:>24} {lost:>12} {repeated:>12}")?;
         }
@@ -311,9 +322,11 @@ mod tests {
     fn zero_total_is_missing_and_totals_add_up() {
         let mut totals = Totals { crashes: 2, ..Totals::default() };
         totals.lost[Kind::Fetch.index()] = 3;
+
         let other = totals.clone();
         totals.add(&other);
         assert_eq!((totals.crashes, totals.lost[Kind::Fetch.index()]), (4, 6));
+
         let missing = totals.missing();
         assert!(missing.contains(&"torn tails".to_owned()));
         assert!(missing.contains(&"Fetch repeated".to_owned()));

@@ -80,9 +80,11 @@ impl Trace {
         if let Some(digest) = &mut self.digest {
             (at, replica, event).hash(digest);
         }
+
         if self.capacity == 0 {
             return;
         }
+
         if self.ring.len() == self.capacity {
             self.ring.pop_front();
         }

@@ -110,6 +110,7 @@ impl Scenario {
         let mut plan = PlanBuilder { options, rng, timeout, length, faults: Vec::new() };
         plan.background_loss();
         self.write(&mut plan);
+
         let end = Time::ZERO.after(length);
         let faults = plan.faults.into_iter().map(|(at, fault)| (at.min(end), fault));
         (faults.collect(), end)
@@ -233,6 +234,7 @@ impl PlanBuilder<'_> {
             FaultAction::Cut(Side::Out, cut)
         };
         self.triggered(Target::Leader, Trigger::Leading, 5, blow);
+
         if self.rng.chance(300) {
             self.triggered(Target::Leader, Trigger::Sending(Kind::Accept), few, crash);
         }
@@ -263,6 +265,7 @@ impl PlanBuilder<'_> {
             _ => Rule::all(kind),
         };
         self.push(at, Fault::Drop(rule));
+
         let until = at.after(self.timeouts(low, high));
         self.push(until, Fault::Pass);
     }
@@ -277,7 +280,8 @@ impl PlanBuilder<'_> {
     /// Deposes the leader `times` times, by a crash, a pause or a cut.
     fn unseat(&mut self, times: u32) {
         for _ in 0..times {
-            let (at, time) = (self.when(8), self.timeouts(3, 25));
+            let at = self.when(8);
+            let time = self.timeouts(3, 25);
             let side = self.side();
             let fault = match self.rng.below(3) {
                 0 => Fault::Crash(Target::Leader, time),
@@ -297,8 +301,10 @@ impl PlanBuilder<'_> {
             Trigger::Sending(Kind::Accept),
             Trigger::Hearing(Kind::Accepted),
         ];
+
         for _ in 0..self.rng.between(1, 3) {
-            let (phase, side) = (*self.rng.pick(&phases), self.side());
+            let phase = *self.rng.pick(&phases);
+            let side = self.side();
             let time = self.timeouts(5, 30);
             let blow = match self.rng.below(4) {
                 0 => FaultAction::CutAllButOne(time),
@@ -329,11 +335,14 @@ impl PlanBuilder<'_> {
             let rule = Rule { from: Some(other), ..Rule::all(Kind::Prepare) };
             self.push(Time::ZERO, Fault::Drop(rule));
         }
+
         let late = self.timeouts(10, 40);
         let from = self.when(2);
         self.push(from, Fault::Delay(Rule::all(Kind::Accepted), late));
+
         for _ in 0..self.rng.between(2, 5) {
-            let (at, time) = (self.when(7), self.timeouts(5, 15));
+            let at = self.when(7);
+            let time = self.timeouts(5, 15);
             let side = self.side();
             self.push(at, Fault::Sever(Target::One(leader), side, time));
         }
@@ -365,31 +374,39 @@ impl PlanBuilder<'_> {
 
     fn dies_at_recovery(&mut self) {
         for _ in 0..self.rng.between(1, 3) {
-            let (id, at) = (self.any(), self.when(7));
+            let id = self.any();
+            let at = self.when(7);
             let times = self.rng.between(1, 5) as u32;
             let blow = FaultAction::Crash(log_uniform(
                 self.rng,
                 Duration::from_millis(5),
                 self.timeout / 2,
             ));
-            let (whom, cue) = (Target::One(id), Trigger::Recovering);
+
+            let whom = Target::One(id);
+            let cue = Trigger::Recovering;
             self.push(at, Fault::Ambush(TriggeredFault { whom, cue, after: 0, times, blow }));
+
             let down = self.timeouts(0, 5);
             self.push(at, Fault::Crash(whom, down));
         }
     }
 
     fn laggard_leads(&mut self) {
-        let (id, at) = (self.any(), self.when(2));
+        let id = self.any();
+        let at = self.when(2);
         let away = self.length / 2;
         self.push(at, Fault::Sever(Target::One(id), Side::Both, away));
+
         let back = at.after(away);
         for other in (1..=self.options.replicas).map(ReplicaId::new).filter(|other| *other != id) {
             let rule = Rule { from: Some(other), ..Rule::all(Kind::Prepare) };
             self.push(back, Fault::Drop(rule));
         }
+
         let down = self.timeouts(5, 30);
         self.push(back, Fault::Crash(Target::Leader, down));
+
         let fetching = Trigger::Hearing(Kind::Fetched);
         if self.rng.chance(500) {
             let crash = self.crash();
@@ -402,7 +419,8 @@ impl PlanBuilder<'_> {
 
     fn duel(&mut self) {
         let delay_max = self.timeout / self.rng.between(3, 8) as u32;
-        let (delay_min, tail_max) = (delay_max / 2, self.timeout * 2);
+        let delay_min = delay_max / 2;
+        let tail_max = self.timeout * 2;
         let quality =
             LinkQuality { delay_min, delay_max, stragglers: 50, tail_max, loss: 0, duplication: 0 };
         self.push(Time::ZERO, Fault::Weather(quality));
@@ -413,7 +431,8 @@ impl PlanBuilder<'_> {
         let all = self.rng.chance(700);
         for id in (1..=self.options.replicas).map(ReplicaId::new) {
             if all || self.rng.chance(500) {
-                let (at, full) = (self.when(5), self.timeouts(10, 50));
+                let at = self.when(5);
+                let full = self.timeouts(10, 50);
                 self.push(at, Fault::Disk(id, DiskFault::Full));
                 self.push(at.after(full), Fault::Disk(id, DiskFault::Space));
             }
@@ -430,8 +449,10 @@ impl PlanBuilder<'_> {
             Trigger::Writing(WriteKind::Promised),
             Trigger::Leading,
         ];
+
         for _ in 0..self.rng.between(0, 2) {
-            let (phase, side) = (*self.rng.pick(&phases), self.side());
+            let phase = *self.rng.pick(&phases);
+            let side = self.side();
             let time = self.timeouts(3, 25);
             let crash = self.crash();
             let blow = match self.rng.below(4) {
@@ -442,6 +463,7 @@ impl PlanBuilder<'_> {
             };
             self.triggered(Target::Any, phase, 2, blow);
         }
+
         match self.rng.below(4) {
             0 => self.lose(Kind::Transfer, 5, 40),
             1 => {
@@ -451,6 +473,7 @@ impl PlanBuilder<'_> {
             2 => self.lose(Kind::Accepted, 5, 20),
             _ => {}
         }
+
         let step = self.timeouts(2, 15);
         let mut at = self.when(3);
         while at < Time::ZERO.after(self.length) {
@@ -474,6 +497,7 @@ impl PlanBuilder<'_> {
         {
             return self.unseat(3);
         }
+
         self.push(Time::ZERO, Fault::Weather(LinkQuality::CALM));
         let old = self.any();
         let step = |by| ReplicaId::new((old.number() - 1 + by) % replicas + 1);
@@ -481,17 +505,21 @@ impl PlanBuilder<'_> {
         let (behind, abreast) = others.split_at(others.len() / 2);
         let copied = self.when(2);
         self.push(copied, Fault::Crash(Target::One(old), Duration::from_millis(5)));
+
         let votes = copied.after(self.timeouts(5, 15));
         for to in behind {
             for kind in [Kind::Accept, Kind::Fetched] {
                 self.push(votes, Fault::Drop(Rule { to: Some(*to), ..Rule::all(kind) }));
             }
         }
+
         let quiet = votes.after(self.timeouts(5, 20));
         self.push(quiet, Fault::Drop(Rule::all(Kind::Accept)));
+
         let dies = quiet.after(self.timeouts(8, 12));
         let away = self.timeouts(20, 50);
         self.push(dies, Fault::Pass);
+
         for id in abreast {
             self.push(dies, Fault::Sever(Target::One(*id), Side::Both, away));
         }
@@ -500,7 +528,8 @@ impl PlanBuilder<'_> {
 
     fn half_deaf_leader(&mut self) {
         for _ in 0..self.rng.between(2, 4) {
-            let (at, time) = (self.when(8), self.timeouts(10, 40));
+            let at = self.when(8);
+            let time = self.timeouts(10, 40);
             let side = *self.rng.pick(&[Side::In, Side::Out]);
             self.push(at, Fault::Sever(Target::Leader, side, time));
         }
@@ -508,7 +537,8 @@ impl PlanBuilder<'_> {
 
     fn clocks(&mut self) {
         for id in (1..=self.options.replicas).map(ReplicaId::new) {
-            let (at, still) = (self.when(6), self.timeouts(5, 40));
+            let at = self.when(6);
+            let still = self.timeouts(5, 40);
             match self.rng.below(3) {
                 0 => {
                     self.push(at, Fault::ClockRate(id, self.options.clock_rate(0)));

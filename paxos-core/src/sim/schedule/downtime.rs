@@ -153,14 +153,18 @@ fn course(
     if let Some(fleet) = &mut cluster.fleet {
         fleet.reach(&everybody);
     }
+
     begin(cluster, &mut prober);
     before_cut(cluster);
+
     let leader = cluster.leader().filter(|_| cluster.violation().is_none())?;
     case.preset.apply(cluster, leader, |cluster, duration| {
         prober.ask_for(cluster, duration);
     });
+
     let cut = cluster.now;
-    let (before, election_timeout) = (won(cluster), cluster.options.election_timeout());
+    let before = won(cluster);
+    let election_timeout = cluster.options.election_timeout();
     let (down, settled) = settle(cluster, &mut prober, cut)?;
     let slowest = stay(cluster, &mut prober, settled)?;
     let elections = won(cluster) - before;
@@ -180,12 +184,14 @@ fn begin(cluster: &mut Cluster, prober: &mut Prober) {
         };
         cluster.ids().all(|id| follows(id) == Some(true)).then_some(leader)
     };
+
     while is_agreed(cluster).is_none() {
         if cluster.now > limit || cluster.violation().is_some() {
             return cluster.no_progress("no initial leader");
         }
         prober.ask_for(cluster, PAUSE);
     }
+
     let phase = cluster.rng.duration(Duration::ZERO, timeout);
     prober.ask_for(cluster, phase);
 }
@@ -194,8 +200,11 @@ fn begin(cluster: &mut Cluster, prober: &mut Prober) {
 /// first one submitted after the last campaign.
 fn settle(cluster: &mut Cluster, prober: &mut Prober, cut: Time) -> Option<(Time, Time)> {
     let limit = cut.after(cluster.options.election_timeout() * SERVE_WITHIN);
-    let (mut known, mut since) = (campaigns(cluster), cut);
-    let (mut down, mut settled) = (None, None);
+    let mut known = campaigns(cluster);
+    let mut since = cut;
+    let mut down = None;
+    let mut settled = None;
+
     while cluster.now < limit && cluster.violation().is_none() {
         prober.ask_for(cluster, PAUSE);
         if campaigns(cluster) != known {
@@ -203,6 +212,7 @@ fn settle(cluster: &mut Cluster, prober: &mut Prober, cut: Time) -> Option<(Time
             since = cluster.now;
             settled = None;
         }
+
         let newest = prober.newest_served(cluster);
         if newest >= Some(cut) {
             down = down.or(Some(cluster.now));
@@ -211,6 +221,7 @@ fn settle(cluster: &mut Cluster, prober: &mut Prober, cut: Time) -> Option<(Time
             settled = settled.or(Some(cluster.now));
         }
     }
+
     if down.is_none() || settled.is_none() {
         let what = if down.is_none() { "no new command" } else { "no stable leader" };
         cluster.no_progress(&format!("{what} within {SERVE_WITHIN} election timeouts of the cut"));
@@ -226,9 +237,11 @@ fn stay(cluster: &mut Cluster, prober: &mut Prober, settled: Time) -> Option<Dur
     while cluster.now < settled.after(timeout * STAY) && cluster.violation().is_none() {
         let asked = cluster.now;
         prober.ask(cluster);
+
         let is_served = |cluster: &mut Cluster| prober.newest_served(cluster) >= Some(asked);
         let served = cluster.run_until_done(timeout, is_served);
         slowest = slowest.max(cluster.now.since(asked));
+
         if !served {
             cluster.no_progress("a command takes longer than an election timeout");
         } else if campaigns(cluster) != before {
@@ -281,6 +294,7 @@ impl Prober {
             if cluster.glance(id).is_none_or(|glance| glance.role != Role::Leader) {
                 continue;
             }
+
             self.requests += 1;
             let request = RequestNumber::new(self.requests);
             let command = Command::apply(PROBE, request, Bytes::from_static(b"probe"));
@@ -295,6 +309,7 @@ impl Prober {
         if let Some(fleet) = &cluster.fleet {
             return fleet.newest_served();
         }
+
         let newest = &mut self.newest;
         self.open.retain(|(asked, id, slot, request)| {
             let knows = cluster.glance(*id).is_some_and(|glance| glance.committed >= *slot);

@@ -75,6 +75,7 @@ impl GroupMonitor {
         let count = effects.iter().take_while(is_snapshot).count();
         effects.drain(..count).for_each(|effect| self.effect(id, &effect));
         self.0.became(id, status.leader_ballot(), status.committed);
+
         for effect in effects {
             let Effect::Persist(batch) = effect else { continue };
             for write in batch.writes() {
@@ -137,7 +138,9 @@ impl Cluster {
     pub fn heal_all(&mut self) {
         self.network.calm();
         self.fault_state.disarm();
-        (self.fault_state.down, self.core) = (VoterSet::EMPTY, None);
+        self.fault_state.down = VoterSet::EMPTY;
+        self.core = None;
+
         for id in self.ids() {
             let rate = self.node(id).clock.rate.clamp(CLOCKS.0, CLOCKS.1);
             self.set_clock_rate(id, self.options.clock_rate(rate));

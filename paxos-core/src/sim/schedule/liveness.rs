@@ -100,6 +100,7 @@ pub(crate) fn demand_progress(cluster: &mut Cluster) {
         cluster.totals.stranded += 1;
         return cluster.remark("too many disks are lost".to_owned());
     }
+
     let since = cluster.now;
     let steps = [serves_again, resolves, converges, outwaits_stale_connectivity, stays_idle];
     for step in steps {
@@ -116,9 +117,11 @@ impl Cluster {
         let members = self.draw_core();
         self.network.calm();
         self.fault_state.disarm();
+
         let quick = self.options.config.heartbeat_interval / 8;
         self.options.disk_delay_max = self.options.disk_delay_max.min(quick);
         self.options.apply_delay_max = self.options.apply_delay_max.min(quick);
+
         let mut timeout = Duration::ZERO;
         for id in self.ids().filter(|id| members.contains(index_of(*id))) {
             let rate = self.node(id).clock.rate.clamp(CLOCKS.0, CLOCKS.1);
@@ -132,11 +135,13 @@ impl Cluster {
             timeout = timeout.max(Duration::from_nanos(nanos as u64));
             self.restart(id);
         }
+
         self.core = Some(members);
         let ids: Vec<ReplicaId> = ids_of(members).collect();
         if let Some(fleet) = &mut self.fleet {
             fleet.reach(&ids);
         }
+
         self.remark(format!("the core is {ids:?}"));
         for id in self.ids() {
             if !members.contains(index_of(id)) {
@@ -155,6 +160,7 @@ impl Cluster {
             left.retain(|id| self.node(*id).halted.is_none());
             left.extend(ids_of(self.unprovisioned()));
         }
+
         let mut core = VoterSet::EMPTY;
         // A joining member may be promoted at any moment, and is needed from then on.
         for membership in self.check.needed() {
@@ -162,6 +168,7 @@ impl Cluster {
                 core.insert(index_of(joining.id));
             }
         }
+
         left.retain(|id| !core.contains(index_of(*id)));
         let everybody = self.rng.chance(250);
         let spare = self.rng.below(3);
@@ -170,6 +177,7 @@ impl Cluster {
         for id in self.ids().filter(|id| self.may_lack(*id)) {
             lacking.insert(index_of(id));
         }
+
         while !left.is_empty() {
             if self.may_serve(core.without(lacking)) && !everybody {
                 if more == 0 {
@@ -180,6 +188,7 @@ impl Cluster {
             let index = self.rng.below(left.len() as u64) as usize;
             core.insert(index_of(left.swap_remove(index)));
         }
+
         let mut forgotten = VoterSet::EMPTY;
         for id in ids_of(core).filter(|id| self.is_forgotten(*id, core)) {
             forgotten.insert(index_of(id));
@@ -257,6 +266,7 @@ impl Cluster {
             self.remark(format!("{id} lost its disk, and is heard"));
             return;
         }
+
         let fault = if self.options.newcomers > 0 {
             // An intermittently reachable replica could be promoted to voter and become needed.
             OutsiderFault::Down
@@ -264,6 +274,7 @@ impl Cluster {
             *self.rng.pick(&OUTSIDER_FAULTS)
         };
         self.remark(format!("{id} stays outside: {fault:?}"));
+
         match fault {
             OutsiderFault::Remote => {
                 self.resume(id);
@@ -314,6 +325,7 @@ impl Cluster {
             let index = self.rng.below(left.len() as u64) as usize;
             severed.insert(index_of(left.swap_remove(index)));
         }
+
         for other in self.ids().filter(|other| *other != id) {
             let choice = self.rng.below(if severed.contains(index_of(other)) { 3 } else { 7 });
             match choice {
@@ -399,6 +411,7 @@ impl Cluster {
         if status.messages_waiting > 0 {
             return Some("messages that wait for its disk");
         }
+
         let is_reached = |peer| self.core.is_none_or(|core| core.contains(index_of(peer)));
         if status.flows.iter().any(|flow| flow.slots > 0 && is_reached(flow.peer)) {
             return Some("unacknowledged proposals");
@@ -411,6 +424,7 @@ impl Cluster {
         let Some(status) = self.status(id) else {
             return Some("it is down");
         };
+
         let prefix = self.check.chosen_prefix();
         let window = self.format.membership.window() as usize;
         let leftovers = [
@@ -436,32 +450,39 @@ impl Cluster {
 fn serves_again(cluster: &mut Cluster, core: Core, since: Time) {
     let before = cluster.check.last_slot();
     let pause = cluster.options.config.heartbeat_interval / 2;
-    let (mut next, mut request) = (cluster.now, 0);
+    let mut next = cluster.now;
+    let mut request = 0;
     let mut asked: Vec<(ReplicaId, Slot, RequestNumber)> = Vec::new();
+
     let served = cluster.run_until_done(core.timeout * SERVE_WITHIN, |cluster| {
         let newest = cluster.fleet.as_ref().and_then(|fleet| fleet.newest_served());
         if newest >= Some(since) {
             return true;
         }
+
         let knows = |id| cluster.process(id).is_some_and(|it| it.committed() > before);
         if cluster.fleet.is_none() && cluster.leader_in(core).is_some_and(knows) {
             return true;
         }
+
         for (id, slot, number) in &asked {
             if cluster.check.slot_of(PROBE, *number) == Some(*slot) {
                 let glance = cluster.glance(*id);
                 return glance.is_some_and(|glance| glance.committed >= *slot);
             }
         }
+
         if cluster.now < next {
             return false;
         }
+
         if let Some(id) = cluster.leader_in(core) {
             next = cluster.now.after(pause);
             if cluster.fleet.is_some() {
                 cluster.fleet_probes(id);
                 return false;
             }
+
             request += 1;
             let number = RequestNumber::new(request);
             let command = Command::apply(PROBE, number, Bytes::from_static(b"probe"));
@@ -471,6 +492,7 @@ fn serves_again(cluster: &mut Cluster, core: Core, since: Time) {
         }
         false
     });
+
     if !served {
         let timeouts = SERVE_WITHIN;
         cluster.no_progress(&format!("no new command chosen within {timeouts} election timeouts"));
@@ -491,6 +513,7 @@ fn resolves(cluster: &mut Cluster, core: Core, since: Time) {
         let asks = |id| cluster.serving(core).any(|serving| serving == id);
         cluster.clients.iter().all(|client| !client.waits_since(since, asks))
     });
+
     if !resolved {
         let timeouts = RESOLVE_WITHIN;
         cluster.no_progress(&format!("requests unresolved after {timeouts} election timeouts"));
@@ -506,16 +529,20 @@ fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
     let poll = Duration::from_millis(5);
     let mut next = Time::ZERO;
     let mut leader = (None, cluster.now);
+
     let done = cluster.run_until_done(core.timeout * timeouts, |cluster| {
         if cluster.now < next {
             return false;
         }
+
         next = cluster.now.after(poll);
+
         // Messages from the fault phase can still depose a leader for one timeout.
         let agreed = agreed_leader(cluster, core);
         if agreed != leader.0 {
             leader = (agreed, cluster.now);
         }
+
         let settled = cluster.now.since(leader.1) > core.timeout;
         agreed.is_some()
             && settled
@@ -524,6 +551,7 @@ fn converges(cluster: &mut Cluster, core: Core, _since: Time) {
             && cluster.is_changed(core)
             && cluster.ids().all(|id| cluster.is_harmless(id, core))
     });
+
     if !done {
         let open = cluster.open_clients();
         let agreed = agreed_leader(cluster, core).map(|ballot| ballot.to_string());
@@ -582,9 +610,11 @@ fn stays_idle(cluster: &mut Cluster, core: Core, since: Time) {
     let mut excuses = outside.filter(|id| cluster.promised(*id) > ballot).count();
     let rest = core.timeout * draw_idle(cluster.options.seed);
     let begin = cluster.now;
+
     loop {
         let before = agreed_leader(cluster, core);
         cluster.run_for(rest);
+
         // A leadership transfer may be in progress right now.
         let settled = |cluster: &mut Cluster| agreed_leader(cluster, core).is_some();
         let _ = cluster.run_until_done(core.timeout * SERVE_WITHIN, settled);
@@ -592,21 +622,25 @@ fn stays_idle(cluster: &mut Cluster, core: Core, since: Time) {
         if before == after {
             break;
         }
+
         // Each such transfer raises the priority, so the loop ends.
         if let (Some(before), Some(after)) = (before, after)
             && cluster.priority_of(before) < cluster.priority_of(after)
         {
             continue;
         }
+
         if excuses == 0 {
             return cluster.no_progress(&format!("no stable leader: {before:?}, then {after:?}"));
         }
+
         excuses -= 1;
         converges(cluster, core, since);
         if cluster.violation().is_some() {
             return;
         }
     }
+
     let mut busy: Vec<ReplicaId> = cluster.serving(core).collect();
     // A short idle phase does not shorten the time allowed to finish.
     let left = (core.timeout * IDLE).saturating_sub(cluster.now.since(begin)) + core.timeout;
@@ -631,6 +665,7 @@ mod tests {
         for seed in 0..8000 {
             stays_idle[draw_idle(seed) as usize] += 1;
         }
+
         assert!((320..480).contains(&stays_idle[IDLE as usize]), "{stays_idle:?}");
         assert!(
             stays_idle[1..=SHORT_IDLE as usize].iter().all(|count| *count > 2000),

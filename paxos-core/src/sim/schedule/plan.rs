@@ -125,9 +125,11 @@ impl Plan {
             let (faults, end) = storm::draw_faults(&options, &mut rng);
             return Self { options, faults, forced: Vec::new(), end, doomed: Vec::new(), profile };
         }
+
         if profile == Profile::Directed {
             return Self::for_scenario(seed, limits, Scenario::of(seed, &mut rng));
         }
+
         let options = draw_options(seed, limits, &mut rng);
         let options = with_newcomers(options, limits);
         // One run in ten is longer, so that long pauses end within it.
@@ -138,15 +140,18 @@ impl Plan {
         } else {
             portfolio::draw_swarm(&options, end, &mut rng)
         };
+
         let atlas = Atlas::draw(&mut rng.fork(), &with_all_places(&options), end);
         let disks = atlas.faults.into_iter();
         faults.extend(disks.map(|(at, id, fault)| (at, Fault::Disk(id, fault))));
+
         let mut doomed = atlas.spent;
         if options.newcomers > 0 {
             // The disks that must stay intact depend on the future voters, which are not known yet.
             doomed.clear();
             faults.extend(draw_changes(&options, end));
         }
+
         let forced = |kind| (kind, rng.below(6) as u32, rng.below(6) as u32);
         let forced = Kind::ALL.into_iter().map(forced).collect();
         Self { options, faults: in_order(faults), forced, end, doomed, profile }
@@ -172,10 +177,13 @@ impl Plan {
         if scenario == Scenario::OldCopyElects {
             // Disable snapshots: a crash during one could make a peer forget the state that it
             // needs to reject the old copy of the directory.
-            (options.lives_apart, options.trim) = (true, false);
+            options.lives_apart = true;
+            options.trim = false;
         }
+
         let (faults, end) = scenario.draw(&options, &mut rng);
-        let (faults, forced) = (in_order(faults), Vec::new());
+        let faults = in_order(faults);
+        let forced = Vec::new();
         Self { options, faults, forced, end, doomed: Vec::new(), profile: Profile::Directed }
     }
 }
@@ -188,6 +196,7 @@ fn with_newcomers(options: Options, limits: &Limits) -> Options {
     if !changes {
         return options;
     }
+
     // A change fills a whole window with slots to apply, so keep the window small.
     let window = options.window.min(16);
     Options { newcomers: rng.between(1, 6) as u16, window, ..options }
@@ -268,6 +277,7 @@ mod tests {
                     seen[FaultKind::of(&fault).index()] += 1;
                 }
             }
+
             for kind in FaultKind::ALL {
                 // Only directed runs and storms target specific message kinds.
                 let aimed = matches!(kind, FaultKind::Drop | FaultKind::Delay | FaultKind::Pass);
@@ -275,6 +285,7 @@ mod tests {
                     kind,
                     FaultKind::Cut | FaultKind::Heal | FaultKind::Clog | FaultKind::Link
                 );
+
                 let stormy =
                     matches!(kind, FaultKind::Campaign | FaultKind::Echo | FaultKind::LoseRecord);
                 let expected = match profile {

@@ -104,9 +104,11 @@ struct Draw<'a> {
 pub(crate) fn draw_uniform(options: &Options, end: Time, rng: &mut Rng) -> Vec<(Time, Fault)> {
     let mut draw = Draw::new(options, end, rng);
     draw.quality_at(Time::ZERO);
+
     let crash = *draw.rng.pick(&[Feature::Crash, Feature::CrashAtWrite]);
     draw.add(crash);
     draw.add(Feature::Partition);
+
     let weights = Feature::ALL.map(Feature::weight);
     for _ in 0..draw.rng.between(2, 8) {
         let feature = Feature::ALL[weighted(&weights, draw.rng)];
@@ -124,6 +126,7 @@ pub(crate) fn draw_swarm(options: &Options, end: Time, rng: &mut Rng) -> Vec<(Ti
     if draw.rng.chance(500) {
         draw.quality_at(Time::ZERO);
     }
+
     let weights: [u64; Feature::ALL.len()] = swarm_weights(draw.rng);
     for _ in 0..draw.rng.between(2, 16) {
         let feature = Feature::ALL[weighted(&weights, draw.rng)];
@@ -165,6 +168,7 @@ pub(crate) fn log_uniform(rng: &mut Rng, low: Duration, high: Duration) -> Durat
         most = (most * 2).min(high);
         orders.push(most);
     }
+
     let most = *rng.pick(&orders);
     rng.duration(low, most)
 }
@@ -215,10 +219,12 @@ impl<'a> Draw<'a> {
         if feature.needs_peers() && self.options.replicas < 2 {
             return;
         }
+
         let at = self.when();
         match feature {
             Feature::Crash => {
-                let (whom, down) = (self.whom(), log_uniform(self.rng, ms(5), ms(900)));
+                let whom = self.whom();
+                let down = log_uniform(self.rng, ms(5), ms(900));
                 self.push(at, Fault::Crash(whom, down));
             }
             Feature::CrashAtWrite => self.crash_at_write(at),
@@ -228,7 +234,8 @@ impl<'a> Draw<'a> {
                 self.push(at, Fault::CrashAll(within));
             }
             Feature::Pause => {
-                let (whom, pause) = (self.whom(), log_uniform(self.rng, ms(20), ms(10_000)));
+                let whom = self.whom();
+                let pause = log_uniform(self.rng, ms(20), ms(10_000));
                 self.push(at, Fault::Pause(whom, pause));
             }
             Feature::Partition => {
@@ -239,45 +246,56 @@ impl<'a> Draw<'a> {
             }
             Feature::HalfDeaf => {
                 let side = *self.rng.pick(&[Side::In, Side::Out, Side::Both]);
-                let (whom, time) = (self.whom(), log_uniform(self.rng, ms(50), ms(3000)));
+                let whom = self.whom();
+                let time = log_uniform(self.rng, ms(50), ms(3000));
                 self.push(at, Fault::Sever(whom, side, time));
             }
             Feature::Clog => {
-                let ((from, to), time) = (self.two(), log_uniform(self.rng, ms(50), ms(5000)));
+                let (from, to) = self.two();
+                let time = log_uniform(self.rng, ms(50), ms(5000));
                 self.push(at, Fault::Clog(from, to, time));
             }
             Feature::Swizzle => self.swizzle(at),
             Feature::Flap => self.flap(at),
             Feature::Weather => self.quality_at(at),
             Feature::Link => {
-                let ((from, to), quality) = (self.two(), draw_link_quality(self.rng));
+                let (from, to) = self.two();
+                let quality = draw_link_quality(self.rng);
                 self.push(at, Fault::Link(from, to, quality));
             }
             Feature::ClockRate => {
-                let (id, rate) = (self.one(), self.rng.between(800_000, 1_250_000));
+                let id = self.one();
+                let rate = self.rng.between(800_000, 1_250_000);
                 self.push(at, Fault::ClockRate(id, self.options.clock_rate(rate)));
             }
-            Feature::Freeze => {
-                let (id, still) = (self.one(), log_uniform(self.rng, ms(50), ms(3000)));
-                self.push(at, Fault::ClockRate(id, self.options.clock_rate(0)));
-                self.push(at.after(still), Fault::ClockRate(id, 1_000_000));
-            }
+            Feature::Freeze => self.freeze(at),
             Feature::WallClock => {
-                let (id, hour) = (self.one(), 3_600_000);
+                let id = self.one();
+                let hour = 3_600_000;
                 let millis = self.rng.between(0, 2 * hour).cast_signed() - hour.cast_signed();
                 self.push(at, Fault::WallClock(id, millis));
             }
             Feature::Wipe => {
-                let (whom, down) = (self.whom(), log_uniform(self.rng, ms(5), ms(900)));
+                let whom = self.whom();
+                let down = log_uniform(self.rng, ms(5), ms(900));
                 self.push(at, Fault::Wipe(whom, down));
             }
             Feature::Transfer => self.transfer(at),
         }
     }
 
+    /// Stops one replica's clock for a while.
+    fn freeze(&mut self, at: Time) {
+        let id = self.one();
+        let still = log_uniform(self.rng, ms(50), ms(3000));
+        self.push(at, Fault::ClockRate(id, self.options.clock_rate(0)));
+        self.push(at.after(still), Fault::ClockRate(id, 1_000_000));
+    }
+
     /// Adds one or more leadership transfer requests, to a fixed target or to random ones.
     fn transfer(&mut self, at: Time) {
-        let (one, same) = (self.one(), self.rng.chance(300));
+        let one = self.one();
+        let same = self.rng.chance(300);
         let step = log_uniform(self.rng, ms(5), ms(600));
         let mut from = at;
         for _ in 0..self.rng.between(1, 6) {
@@ -293,7 +311,8 @@ impl<'a> Draw<'a> {
         let cue =
             if self.rng.chance(700) { Trigger::Writing(fact) } else { Trigger::Written(fact) };
         let blow = FaultAction::Crash(log_uniform(self.rng, ms(5), ms(900)));
-        let (after, times) = (self.rng.below(4) as u32, self.rng.between(1, 2) as u32);
+        let after = self.rng.below(4) as u32;
+        let times = self.rng.between(1, 2) as u32;
         let whom = self.whom();
         self.push(at, Fault::Ambush(TriggeredFault { whom, cue, after, times, blow }));
     }
@@ -308,6 +327,7 @@ impl<'a> Draw<'a> {
             blow: FaultAction::Crash(log_uniform(self.rng, ms(5), ms(100))),
         };
         self.push(at, Fault::Ambush(triggered));
+
         let down = log_uniform(self.rng, ms(5), ms(100));
         self.push(at, Fault::Crash(Target::One(id), down));
     }
@@ -316,7 +336,8 @@ impl<'a> Draw<'a> {
     fn swizzle(&mut self, at: Time) {
         let step = log_uniform(self.rng, ms(5), ms(100));
         let longest = log_uniform(self.rng, ms(50), ms(2000));
-        let (mut from, share) = (at, self.rng.between(200, 800) as u32);
+        let mut from = at;
+        let share = self.rng.between(200, 800) as u32;
         let victims: Vec<_> = self.ids().filter(|_| self.rng.chance(share)).collect();
         for id in victims {
             for other in self.ids().filter(|other| *other != id) {
@@ -331,8 +352,8 @@ impl<'a> Draw<'a> {
     /// Cuts and restores a link repeatedly.
     fn flap(&mut self, at: Time) {
         let (one, other) = self.two();
-        let (cut, open) =
-            (log_uniform(self.rng, ms(10), ms(600)), log_uniform(self.rng, ms(10), ms(600)));
+        let cut = log_uniform(self.rng, ms(10), ms(600));
+        let open = log_uniform(self.rng, ms(10), ms(600));
         let both = self.rng.chance(500);
         let mut from = at;
         for _ in 0..self.rng.between(2, 10) {
@@ -399,6 +420,7 @@ mod tests {
                         Fault::Ambush(TriggeredFault { blow: FaultAction::Crash(_), .. })
                     )
             };
+
             assert!(has(crash), "seed {seed}");
             let cut = has(|fault| matches!(fault, Fault::Cut(_)));
             assert_eq!(cut, plan.options.replicas > 1, "seed {seed}");
@@ -409,7 +431,8 @@ mod tests {
     fn a_swarm_leaves_features_out_and_prefers_some_replicas() {
         let options = Options::new(1, 5);
         let end = Time::from_nanos(3_000_000_000);
-        let (mut without_pause, mut lopsided) = (0, 0);
+        let mut without_pause = 0;
+        let mut lopsided = 0;
         for seed in 0..1000 {
             let faults = draw_swarm(&options, end, &mut Rng::new(seed));
             let pauses = faults.iter().filter(|(_, fault)| matches!(fault, Fault::Pause(..)));
@@ -422,6 +445,7 @@ mod tests {
             }
             lopsided += usize::from(struck.iter().max() >= Some(&4));
         }
+
         assert!((400..950).contains(&without_pause), "{without_pause} of 1000 without a pause");
         assert!(lopsided > 20, "{lopsided} of 1000 mostly target one replica");
     }

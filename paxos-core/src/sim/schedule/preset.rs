@@ -101,6 +101,7 @@ impl Preset {
         let mut draw =
             |cluster: &mut Cluster| left.swap_remove(cluster.rng.below(left.len() as u64) as usize);
         let other = draw(cluster);
+
         let shape = match self {
             Self::QuorumLoss => Shape::QuorumLoss { hub: other },
             Self::Constrained => {

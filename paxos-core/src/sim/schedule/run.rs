@@ -138,6 +138,7 @@ pub(crate) fn run_course(mut cluster: Cluster, course: impl FnOnce(&mut Cluster)
         count_running(&mut cluster);
         cluster.count_fleet();
     }
+
     cluster.totals.seeds = 1;
     Outcome {
         seed: cluster.options.seed,
@@ -153,6 +154,7 @@ fn course(cluster: &mut Cluster, plan: &Plan, limits: &Limits) {
     for client in 0..hosted.unwrap_or_default() {
         cluster.queue(Time::ZERO, Due::Client(client));
     }
+
     let bare = if hosted.is_some() { 0 } else { limits.clients };
     for number in 0..bare {
         let share = limits.commands / limits.clients;
@@ -160,12 +162,14 @@ fn course(cluster: &mut Cluster, plan: &Plan, limits: &Limits) {
         cluster.clients.push(Client::new(number + 1, share + first));
         cluster.queue(Time::ZERO, Due::Client(number as usize));
     }
+
     for (kind, lose_after, repeat_after) in &plan.forced {
         cluster.network.force(*kind, *lose_after, *repeat_after);
     }
     for id in &plan.doomed {
         cluster.fault_state.doomed.insert(index_of(*id));
     }
+
     cluster.under_faults = true;
     for (at, fault) in &plan.faults {
         cluster.run_until(*at);
@@ -175,11 +179,13 @@ fn course(cluster: &mut Cluster, plan: &Plan, limits: &Limits) {
         }
         cluster.inject(fault);
     }
+
     cluster.run_until(plan.end);
     cluster.under_faults = false;
     if cluster.violation().is_none() {
         demand_progress(cluster);
     }
+
     if let Some(fleet) = &mut cluster.fleet
         && let Err(wrong) = fleet.verdict(true)
     {

@@ -36,6 +36,7 @@ pub(crate) fn draw_options(seed: u64, limits: &Limits, rng: &mut Rng) -> Options
             config.priority = Priority::new(rng.below(3) as u8);
         }
     }
+
     let (commands_max, payload_max) =
         if rng.chance(700) { (3, 31) } else { (rng.between(1, 12), rng.between(8, 300)) };
     Options {
@@ -79,7 +80,8 @@ fn harmonic(config: &Config, replicas: u16) -> Vec<Config> {
 /// arithmetic.
 fn draw_replicas(limits: &Limits, rng: &mut Rng) -> u16 {
     let usual = [3, 3, 3, 3, 3, 5, 5, 5, 4, 2, 1, 6, 7, 9, 8];
-    let (low, high) = (limits.replicas_min, limits.replicas_max);
+    let low = limits.replicas_min;
+    let high = limits.replicas_max;
     let drawn = *rng.pick(&usual);
     if (low..=high).contains(&drawn) {
         drawn
@@ -122,6 +124,7 @@ fn draw_sets(replicas: u16, rng: &mut Rng) -> QuorumRule {
         let rows = *rng.pick(&shapes);
         return QuorumRule::grid(rows, all / rows).expect("at most nine replicas fit");
     }
+
     let draw = |rng: &mut Rng| (0..all).filter(|_| rng.chance(450)).collect::<VoterSet>();
     let mut drawn: Vec<VoterSet> = (0..rng.between(1, 4)).map(|_| draw(rng)).collect();
     for voter in 0..all {
@@ -130,6 +133,7 @@ fn draw_sets(replicas: u16, rng: &mut Rng) -> QuorumRule {
             drawn[at].insert(voter);
         }
     }
+
     let accept = smallest(drawn.into_iter().filter(|set| !set.is_empty()).collect());
     let subset = |bits: u32| (0..all).filter(|voter| bits >> voter & 1 == 1).collect::<VoterSet>();
     let meets_all = |set: &VoterSet| accept.iter().all(|other| set.meets(*other));
@@ -158,6 +162,7 @@ fn draw_config(rng: &mut Rng) -> Config {
         if rng.chance(500) { rng.between(low, high) as usize } else { usual }
     };
     let usual = Config::default();
+
     Config {
         heartbeat_interval: heartbeat,
         election_timeout,
@@ -185,25 +190,35 @@ mod tests {
     #[test]
     fn drawn_options_are_valid_and_cover_every_size() {
         let limits = Limits::default();
-        let (mut sizes, mut weights, mut counts, mut sets) = ([0; 10], 0, 0, 0);
-        let (mut harmonic, mut preferred) = (0, 0);
+        let mut sizes = [0; 10];
+        let mut weights = 0;
+        let mut counts = 0;
+        let mut sets = 0;
+        let mut harmonic = 0;
+        let mut preferred = 0;
+
         for seed in 0..2000 {
             let options = draw_options(seed, &limits, &mut Rng::new(seed));
             assert_eq!(options.config.check(), Ok(()), "seed {seed}");
+
             let voters: Vec<_> =
                 (1..=options.replicas).map(|id| Member::new(ReplicaId::new(id))).collect();
             let rule = options.quorums.clone();
             let built = Membership::new(Epoch::FIRST, voters, Vec::new(), rule, options.window);
             assert!(built.is_ok(), "seed {seed}: {built:?}");
+
             sizes[usize::from(options.replicas)] += 1;
             weights += usize::from(matches!(options.quorums, QuorumRule::Weights { .. }));
             counts += usize::from(matches!(options.quorums, QuorumRule::Counts { .. }));
             sets += usize::from(matches!(options.quorums, QuorumRule::Sets { .. }));
-            let (tuned, base) = (&options.configs, &options.config);
+
+            let tuned = &options.configs;
+            let base = &options.config;
             harmonic +=
                 usize::from(tuned.iter().any(|c| c.election_timeout > base.election_timeout));
             preferred += usize::from(tuned.iter().any(|c| c.priority > base.priority));
         }
+
         assert_eq!(sizes[0], 0);
         assert!(sizes[1..].iter().all(|count| *count > 50), "{sizes:?}");
         assert!(weights > 100 && counts > 100 && harmonic > 100 && preferred > 100);

@@ -92,14 +92,17 @@ pub(crate) fn draw_faults(options: &Options, rng: &mut Rng) -> (Vec<(Time, Fault
     // If membership changes are enabled, always include them.
     weights[Burst::Change as usize] = u64::from(options.newcomers.min(1)) * 32;
     weights[Burst::Campaign as usize] += 2;
+
     let gap = log_uniform(rng, ms(20), ms(160));
     let mut storm = Storm { options, rng, at: Time::ZERO, faults: Vec::new() };
     storm.begin();
+
     while storm.at < end {
         let burst = BURSTS[weighted(&weights, storm.rng)];
         storm.add_burst(burst);
         storm.wait(ms(1), gap);
     }
+
     // Drop membership changes if they are disabled. Faults past the end are moved to it, so each
     // burst completes.
     let faults = storm
@@ -134,8 +137,8 @@ impl Storm<'_> {
         let loss = *self.rng.pick(&[0, 0, 100, 300]);
         self.push(Fault::Weather(LinkQuality { loss, ..LinkQuality::CALM }));
         if self.rng.chance(600) {
-            let (share, within) =
-                (self.rng.between(50, 400), log_uniform(self.rng, ms(50), ms(800)));
+            let share = self.rng.between(50, 400);
+            let within = log_uniform(self.rng, ms(50), ms(800));
             self.push(Fault::Echo(share as u32, within));
         }
         self.push(Fault::Campaign(Target::Any));
@@ -197,6 +200,7 @@ impl Storm<'_> {
         self.push(Fault::ClockRate(leader, self.options.clock_rate(300_000)));
         self.wait(ms(1), ms(40));
         self.push(Fault::Campaign(Target::Follower));
+
         let dark = log_uniform(self.rng, ms(50), ms(800));
         self.wait(dark, dark);
         self.push(Fault::ClockRate(leader, 1_000_000));

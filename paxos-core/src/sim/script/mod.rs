@@ -103,8 +103,10 @@ impl Script {
         for other in (1..=self.cluster.options().replicas).filter(|other| *other != id) {
             self.drop_kind(Kind::Prepare, Some(other), None);
         }
+
         self.expect_leader_among(12, |leader| leader == id);
         self.drop_nothing();
+
         // Wait until all replicas know the leader.
         self.expect("the others follow", 4, |cluster| {
             let ids = cluster.ids();
@@ -139,10 +141,12 @@ impl Script {
         let Ok(Proposed { slot, .. }) = proposed else {
             self.fail(&format!("refused by replica {at}: {proposed:?}"));
         };
+
         self.expect("the command is committed", timeouts, |cluster| {
             let status = cluster.status(ReplicaId::new(at));
             status.is_some_and(|status| status.committed >= slot)
         });
+
         if self.payloads(slot) != [payload] {
             self.fail(&format!("a different value was chosen in {slot}"));
         }

@@ -71,6 +71,7 @@ pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
     let mut transcript = String::new();
     let mut in_transcript = false;
     let mut in_commands = false;
+
     // An extra empty line ends the last block.
     for (index, line) in script.lines().chain([""]).enumerate() {
         let line = line.trim_end();
@@ -80,7 +81,8 @@ pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
                 told.push_str(if transcript.is_empty() { "ok\n" } else { &transcript });
                 transcript.clear();
             }
-            (in_commands, in_transcript) = (false, false);
+            in_commands = false;
+            in_transcript = false;
             told.push('\n');
         } else if line == "----" {
             in_transcript = true;
@@ -94,6 +96,7 @@ pub fn play_on(script: &str, make: Make<'_>) -> Result<String, PlayError> {
             }
         }
     }
+
     // Remove the extra empty line.
     told.pop();
     while told.ends_with("\n\n") {

@@ -228,6 +228,7 @@ fn check<T: Testbed + 'static>(
         Rule::Space => cases::space(&mut testbeds),
         Rule::Snapshots => images::snapshots(&mut testbeds),
     };
+
     match checked.map_err(|what| Broken { rule, what })? {
         Checked::Yes => passed.kept.push(rule),
         Checked::No => passed.unchecked.push(rule),

@@ -52,7 +52,8 @@ pub(crate) struct Args {
 
 impl Args {
     pub(crate) fn slots(&self) -> Option<RangeInclusive<Slot>> {
-        let (from, through) = (self.from.map(Slot::new), self.through.map(Slot::new));
+        let from = self.from.map(Slot::new);
+        let through = self.through.map(Slot::new);
         from.or(through).map(|_| from.unwrap_or(Slot::FIRST)..=through.unwrap_or(Slot::MAX))
     }
 }
@@ -63,6 +64,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Args,
     if let Some(first) = arguments.get_mut(1).filter(|first| *first == "help") {
         first.insert_str(0, "--");
     }
+
     let args = Args::try_parse_from(arguments)?;
     if args.slots().is_some() && args.verb != Verb::Export {
         let message = "--from and --through apply only to export";
@@ -93,6 +95,7 @@ mod tests {
         let examples = examples.lines().map_while(|line| line.trim().strip_prefix("paxos-wal "));
         let examples: Vec<_> = examples.collect();
         assert_eq!(examples.len(), 5);
+
         for example in examples {
             let line = example.split(" >").next().unwrap_or(example);
             assert!(parsed(line).is_ok(), "{example}");

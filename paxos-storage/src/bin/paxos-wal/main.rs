@@ -29,6 +29,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
     };
+
     let dir = directory::data(&args.dir);
     let done = match args.verb {
         Verb::Inspect => inspect(&dir, &args),
@@ -61,17 +62,20 @@ fn explain(dir: &Path, error: &StorageError, verb: Verb) -> String {
              `paxosctl status` (it verified its log at startup)"
         );
     }
+
     if let StorageError::NotFormatted { .. } = error {
         return format!(
             "{dir} is not a data directory: it has no META; check that its disk is mounted"
         );
     }
+
     if let StorageError::Io { what, source } = error
         && source.kind() == ErrorKind::PermissionDenied
     {
         let what = what.split(" (").next().unwrap_or(what);
         return format!("{what}: {source}: run this as the user that the replica runs as");
     }
+
     match verb {
         Verb::Inspect if matches!(error, StorageError::Corrupt { .. }) => {
             format!("{error}; `paxos-wal verify {dir}` lists all the damage")
@@ -97,6 +101,7 @@ fn verify(dir: &Path, args: &Args) -> Result<ExitCode, StorageError> {
     } else {
         print(&found);
     }
+
     let refused = match found.start {
         Ok(()) | Err(StorageError::Corrupt { .. }) => false,
         Err(_) => true,
@@ -117,10 +122,12 @@ fn export(dir: &Path, args: &Args) -> Result<ExitCode, StorageError> {
         // Stop once the pipe is closed.
         if written.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
+
     let _written = written.and_then(|()| out.flush());
     if listing.damaged == 0 {
         return Ok(ExitCode::SUCCESS);
     }
+
     let text = format!(
         "damaged locations: {}; `paxos-wal verify {}` explains them",
         listing.damaged,

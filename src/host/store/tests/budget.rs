@@ -55,6 +55,7 @@ async fn start(fs: &SimFs, replica: u16, network: &MemoryNetwork) -> (Host, [Nod
     let host = builder.options(HostOptions { log_bytes, ..HostOptions::default() }).open().await;
     let host = host.unwrap();
     host.create(id(2), format.membership).await.unwrap();
+
     let start = async |group| host.group(id(group)).start(Counter::default()).await.unwrap();
     let nodes = [start(1).await, start(2).await];
     (host, nodes)
@@ -84,11 +85,14 @@ async fn quiescent_and_busy_groups_trim_until_the_log_fits_its_budget() {
     let [idle, busy] = hosts[0].1.each_ref().map(Node::client);
     assert_eq!(idle.execute(String::new()).await.unwrap(), 1);
     until("quiescence", || hosts.iter().all(|(host, _)| host.status()[0].is_quiescent)).await;
+
     for count in 1..=60 {
         assert_eq!(busy.execute("x".repeat(20_000)).await.unwrap(), count);
     }
+
     until("the budget", || disks.iter().all(|fs| segments(fs) <= BUDGET_SEGMENTS)).await;
     join_all(hosts.iter().map(|(host, _)| host.shutdown())).await;
+
     let hosts = start_all().await;
     for (node, count) in hosts[0].1.iter().zip([2, 61]) {
         assert_eq!(node.client().execute(String::new()).await.unwrap(), count);

@@ -72,12 +72,14 @@ async fn start(network: &MemoryNetwork, replica: u16, held: &Held) -> (Host, Vec
     let host = Host::builder().storage(storage).transport(network.transport(replica));
     let host = host.open().await.unwrap();
     host.set_hosts(format(1).membership.voters());
+
     let options = NodeOptions {
         snapshot_slots: 1,
         trim_tail_slots: 0,
         request_timeout: PATIENCE,
         ..NodeOptions::default()
     };
+
     let start = async |group| {
         host.create(id(group), format(group).membership).await?;
         host.group(id(group)).options(options.clone()).start(held.clone()).await
@@ -97,7 +99,9 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_beyond_the_limit_wait_to_make_and_to_receive_snapshots() {
-    let (network, making, receiving) = (MemoryNetwork::new(), Held::new(), Held::new());
+    let network = MemoryNetwork::new();
+    let making = Held::new();
+    let receiving = Held::new();
     let free = Held { is_free: watch::Sender::new(true), ..Held::new() };
     let (first, second) = futures::join!(start(&network, 1, &making), start(&network, 2, &free));
     let write = async |node: &Node<Held>| node.client().execute(()).await;

@@ -21,6 +21,7 @@ impl Making {
     fn start(store: &Store, group: u64, image: SnapshotStream) -> Self {
         let mut storage = MemoryStorage::formatted(format(group));
         storage.recover(1).unwrap();
+
         let (done, events) = mpsc::unbounded_channel();
         let mut init = SnapshotInit::default();
         let end = store.start_snapshots(storage.snapshots().unwrap(), id(group), done, &mut init);
@@ -56,6 +57,7 @@ async fn waiting_blocking_and_panicking_images_do_not_stall_another_group() {
         };
         Making::start(&store, group, stream::once(piece).boxed())
     };
+
     let mut waiting: Vec<_> = (10..14).map(waits).collect();
     let (unblock, blocked) = std_mpsc::channel::<()>();
     let blocks = stream::once(async move { Ok(blocked.recv().map(|()| Bytes::new()).unwrap()) });
@@ -63,14 +65,17 @@ async fn waiting_blocking_and_panicking_images_do_not_stall_another_group() {
     let mut panicking = Making::start(&store, 2, stream::poll_fn(|_| panic!("no image")).boxed());
     let event = next(&mut panicking.events).await;
     assert!(matches!(event, WorkerEvent::Failed(StopReason::Panicked(_))), "{event:?}");
+
     let mut healthy = Making::start(&store, 3, pieces(8, 100_000));
     assert_eq!(healthy.made().await, 800_000);
     drop(healthy.init);
     drop(timeout(PATIENCE, healthy.end).await.unwrap());
     wake.send_replace(true);
+
     for group in &mut waiting {
         assert_eq!(group.made().await, 4);
     }
+
     unblock.send(()).unwrap();
     assert_eq!(blocking.made().await, 0);
     store.close().await;
@@ -86,6 +91,7 @@ async fn images_of_all_groups_share_the_write_rate() {
     for mut group in (1..=10).map(start).collect::<Vec<_>>() {
         assert_eq!(group.made().await, 64 << 10);
     }
+
     // Each thread's last burst need not have been paid for.
     assert!(begin.elapsed() >= Duration::from_millis(500), "{:?}", begin.elapsed());
 }

@@ -90,16 +90,21 @@ impl Catalog {
         if self.hosts_epoch != Some(epoch) {
             return Vec::new();
         }
+
         let moving = self.groups.values().filter(|entry| entry.is_moving()).count();
         let mut loads: Vec<_> = self.loads.iter().map(|(host, load)| (*load, *host)).collect();
-        let (mut leaders, mut moves) = (Leaders::of(self), Vec::<Move>::new());
+        let mut leaders = Leaders::of(self);
+        let mut moves = Vec::<Move>::new();
+
         while moving + moves.len() < moving_max {
             loads.sort_unstable();
             let pairs =
                 (0..loads.len()).flat_map(|to| (to..loads.len()).rev().map(move |from| (from, to)));
             let mut uneven = pairs.filter(|(from, to)| loads[*from].0 > loads[*to].0 + 1);
+
             let found = uneven.find_map(|(from, to)| {
-                let (source, destination) = (loads[from].1, loads[to].1);
+                let source = loads[from].1;
+                let destination = loads[to].1;
                 let movable = self.entries().filter(|(group, entry)| {
                     entry.target.contains(&source)
                         && !entry.target.contains(&destination)
@@ -107,6 +112,7 @@ impl Catalog {
                         && !entry.is_moving()
                         && moves.iter().all(|(planned, ..)| planned != group)
                 });
+
                 // A group cannot return to a host, so one that has left the fewest goes first.
                 let (group, entry) = movable.min_by_key(|(group, entry)| {
                     let left = entry.left.iter().filter(|host| self.loads.contains_key(host));
@@ -115,6 +121,7 @@ impl Catalog {
                 Some((entry, (group, source, destination), from, to))
             });
             let Some((entry, planned, from, to)) = found else { break };
+
             loads[from].0 -= 1;
             loads[to].0 += 1;
             leaders.record(entry, planned);

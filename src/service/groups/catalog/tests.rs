@@ -31,7 +31,8 @@ impl Catalog {
     }
 
     fn add(&mut self, group: u64, kind: &str) -> Result<(), GroupError> {
-        let (group, kind) = (GroupId::new(group), kind.to_owned());
+        let group = GroupId::new(group);
+        let kind = kind.to_owned();
         self.run(Command::Create { group, kind, replicas: 3, avoid: Vec::new() })
     }
 
@@ -62,10 +63,12 @@ fn create_and_retire_are_idempotent_and_a_retired_id_is_refused() {
     catalog.add(1, "a").unwrap();
     assert_eq!(catalog.changes_after(2).count(), 0);
     assert!(catalog.add(1, "b").unwrap_err().to_string().contains("exists with the kind \"a\""));
+
     for group in [1, 1, 9] {
         catalog.run(Command::Retire(GroupId::new(group))).unwrap();
         assert_eq!(catalog.add(group, "a"), Err(GroupError::Retired(GroupId::new(group))));
     }
+
     let changes: Vec<_> = catalog.changes_after(0).map(|(at, of)| (at, of.number())).collect();
     assert_eq!(changes, [(2, 2), (3, 1), (4, 9)]);
     for refused in [catalog.add(0, "a"), catalog.run(Command::Retire(GroupId::default()))] {
@@ -80,7 +83,9 @@ fn groups_go_to_the_least_loaded_hosts_that_are_up() {
     catalog.hosts(2, &[1, 2, 3, 4, 5, 6]);
     (101..=105).for_each(|group| catalog.add(group, "a").unwrap());
     assert_eq!(catalog.load_list(), [62, 62, 62, 62, 62, 5]);
-    let (group, kind) = (GroupId::new(200), "a".to_owned());
+
+    let group = GroupId::new(200);
+    let kind = "a".to_owned();
     catalog
         .run(Command::Create { group, kind, replicas: 3, avoid: [1, 2, 6].map(id).into() })
         .unwrap();
@@ -94,9 +99,11 @@ fn replacement_takes_over_all_replicas_and_a_removal_spreads_them() {
     catalog.hosts(4, &[1, 2, 3, 5, 6]);
     assert_eq!(catalog.load_list(), [30, 30, 30, 0, 30]);
     assert_eq!(catalog.changes_after(40).count(), 30);
+
     catalog.hosts(3, &[1]);
     catalog.hosts(5, &[1, 2, 3, 5]);
     assert_eq!(catalog.load_list(), [30; 4]);
+
     catalog.hosts(6, &[1, 2]);
     assert_eq!(catalog.load_list(), [40; 2]);
     catalog.hosts(7, &[1, 2, 7]);
@@ -108,18 +115,21 @@ fn replica_is_obsolete_only_after_a_report_and_its_host_never_returns() {
     let mut catalog = Catalog::of(&[1, 2, 3], 1);
     catalog.hosts(2, &[1, 2, 3, 4]);
     assert!(!catalog.is_obsolete(ONE, id(4)), "it may have joined since");
+
     let first = catalog.entry(ONE).unwrap().membership.clone();
     let joined = first.changed(Change::Replace { old: id(3), new: Member::new(id(4)) }).unwrap();
     let promoted = joined.promoted(joined.joining()[0]).unwrap();
     for _ in 0..2 {
         catalog.shift(Some(3), Some(4)).unwrap();
     }
+
     for (membership, is_done) in [(&joined, false), (&promoted, true), (&joined, true)] {
         catalog.run(Command::Report { group: ONE, membership: membership.clone() }).unwrap();
         assert_eq!(catalog.is_obsolete(ONE, id(3)), is_done);
         assert_eq!(catalog.entry(ONE).unwrap().placement(ONE).is_moving, !is_done);
         assert!(!catalog.is_obsolete(ONE, id(4)) && !catalog.is_obsolete(GroupId::new(2), id(3)));
     }
+
     assert!(catalog.shift(Some(4), Some(3)).unwrap_err().to_string().contains("cannot rejoin"));
     catalog.hosts(3, &[1, 2, 3]);
     assert_eq!(catalog.target(), [1, 2]);
@@ -131,10 +141,12 @@ fn invalid_move_changes_nothing() {
     let mut catalog = Catalog::of(&[1], 1);
     catalog.hosts(2, &[1, 2, 3]);
     assert_eq!(catalog.target(), [1, 2, 3]);
+
     catalog.shift(Some(3), None).unwrap();
     catalog.hosts(3, &[1, 2, 3, 4]);
     assert_eq!(catalog.target(), [1, 2]);
     catalog.shift(Some(2), None).unwrap();
+
     for (from, to, expected) in [
         (Some(1), None, "last voter"),
         (Some(2), Some(3), "not a voter"),
@@ -152,6 +164,7 @@ fn rebalancing_spreads_the_replicas_and_the_preferred_leaders() {
         let mut catalog = Catalog::of(&[1, 2, 3], groups);
         catalog.hosts(2, &(1..=hosts).collect::<Vec<_>>());
         assert_eq!(catalog.plan_moves(Epoch::new(3), 4), [], "the hosts have changed since");
+
         for _ in 0..groups {
             for (group, old, new) in catalog.plan_moves(Epoch::new(2), 4) {
                 catalog.run(Command::Move { group, from: Some(old), to: Some(new) }).unwrap();
@@ -161,11 +174,14 @@ fn rebalancing_spreads_the_replicas_and_the_preferred_leaders() {
                 catalog.run(Command::Report { group, membership }).unwrap();
             }
         }
+
         let led_by = |host| {
             let leaders = catalog.entries().map(|(at, of)| plan::preferred_leader(at, &of.target));
             leaders.filter(|leader| *leader == Some(id(host))).count() as u64
         };
-        let (loads, leaders) = (catalog.load_list(), (1..=hosts).map(led_by).collect::<Vec<_>>());
+
+        let loads = catalog.load_list();
+        let leaders = (1..=hosts).map(led_by).collect::<Vec<_>>();
         // Within a tenth of an equal share, rounded up.
         let is_even = |led: &u64| {
             led.abs_diff(groups / u64::from(hosts)) <= groups.div_ceil(u64::from(hosts) * 10)

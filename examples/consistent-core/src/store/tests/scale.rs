@@ -15,7 +15,8 @@ fn put_of(key: Bytes, len: usize, lease: LeaseId) -> Op {
 }
 
 fn page(span: Span, at: Option<Revision>, limit: usize) -> Range {
-    let (created, modified) = (Within::default(), Within::default());
+    let created = Within::default();
+    let modified = Within::default();
     Range { span, at, limit: Some(limit), sort: None, wanted: Wanted::Entries, created, modified }
 }
 
@@ -35,6 +36,7 @@ fn wide_command() -> impl Strategy<Value = Command> {
         let put = |n| put_of(numbered(first + n * step), 1, LeaseId::NONE);
         Command::Txn(all((0..count).map(put).collect()))
     });
+
     let delete = |span| Op::Delete(Delete { span, previous: Previous::Unwanted });
     prop_oneof![
         5 => puts,
@@ -52,7 +54,8 @@ proptest! {
         commands in vec(wide_command(), 1..40),
         pages in vec((wide_span(), option::of(revision()), 1..20_usize), 6),
     ) {
-        let (mut store, mut naive) = (Store::default(), Naive::new());
+        let mut store = Store::default();
+        let mut naive = Naive::new();
         for command in &commands {
             // A clone makes the command copy the nodes that it changes.
             let _clone = store.clone();
@@ -82,14 +85,17 @@ fn best(mut action: impl FnMut()) -> u128 {
 
 #[test]
 fn update_costs_no_more_with_many_versions_or_many_keys_on_its_lease() {
-    let (mut store, lease) = (Store::default(), LeaseId(1));
+    let mut store = Store::default();
+    let lease = LeaseId(1);
     store.execute(&Command::Grant { id: lease, ttl: 60 });
+
     // Kubernetes reads the key in the other branch.
     let update = |store: &mut Store, lease| {
         let otherwise = vec![Op::Range(page(Span::One("hot".into()), None, 1))];
         let then = vec![put_of("hot".into(), 1, lease)];
         store.execute(&Command::Txn(Txn { then, otherwise, ..Txn::default() }));
     };
+
     let cost = |store: &mut Store| {
         best(|| [lease, LeaseId::NONE].into_iter().for_each(|id| update(store, id)))
     };
@@ -98,6 +104,7 @@ fn update_costs_no_more_with_many_versions_or_many_keys_on_its_lease() {
         update(&mut store, lease);
         run(&mut store, put_of(numbered(number), 1, lease));
     }
+
     let used = cost(&mut store);
     assert!(used < 10 * fresh, "{used} ns against {fresh} ns");
 }
@@ -112,7 +119,9 @@ fn page_costs_no_more_when_many_keys_follow_it() {
         run(&mut store, put_of("later".into(), 1, LeaseId::NONE));
         best(|| drop(store.read(&first)))
     };
-    let (few, many) = (cost(200), cost(20_000));
+
+    let few = cost(200);
+    let many = cost(20_000);
     assert!(many < 5 * few, "{many} ns against {few} ns");
 }
 
@@ -122,6 +131,7 @@ fn size_counts_history_until_it_is_compacted_and_freed() {
     (0..40).for_each(|_| drop(run(&mut store, put_of("k".into(), 1000, LeaseId::NONE))));
     run(&mut store, delete("k", ""));
     assert!(store.db_bytes() > 40_000);
+
     store.execute(&Command::Trim(store.revision()));
     assert!(store.has_garbage());
     store.sweep();
@@ -134,6 +144,7 @@ fn refused_write_restores_leases_and_size() {
     store.execute(&Command::Grant { id: LeaseId(1), ttl: 60 });
     run(&mut store, put_of("a".into(), 1, LeaseId(1)));
     run(&mut store, put_of("big".into(), WRITE_BYTES_MAX / 8, LeaseId(1)));
+
     let state =
         |store: &Store| (store.digest(), store.db_bytes(), store.lease(LeaseId(1)).cloned());
     let before = state(&store);
@@ -147,12 +158,15 @@ fn refused_write_restores_leases_and_size() {
 fn alarm_survives_a_snapshot_and_leaves_no_trace_when_cleared() {
     let mut store = Store::default();
     run(&mut store, put("a"));
+
     let before = (store.digest(), bytes_of(&store));
     let alarm = |value| Command::SetAttribute { name: format!("{NO_SPACE}1"), value };
     store.execute(&alarm(Some(Bytes::new())));
+
     let digest = store.digest();
     let mut store = restored(&bytes_of(&store), 7);
     assert!(store.digest() == digest && digest != before.0);
+
     let full = Reply::Refused(Refusal::NoSpace);
     assert_eq!(run(&mut store, Op::Txn(put("b").into())), full);
     assert_eq!(store.execute(&Command::Grant { id: LeaseId(1), ttl: 5 }), full);
@@ -171,6 +185,7 @@ fn imported_store_keeps_revisions_and_leases() {
         version: 3,
         lease: LeaseId(lease),
     };
+
     let import =
         |entries: &[_]| Store::imported(Revision(90), [(LeaseId(7), 60)], entries.to_vec());
     let entries = [entry("a", 8, 0), entry("b", 89, 7)];
@@ -179,6 +194,7 @@ fn imported_store_keeps_revisions_and_leases() {
     assert!(store.history.entries(&Span::From("a".into())).eq(&entries));
     assert_eq!(store.execute(&Command::Revoke(LeaseId(7))), Reply::Plain(Revision(91)));
     assert_eq!(store.size().0, 1);
+
     for bad in [entry("a", 8, 0), entry("c", 90, 0), entry("c", 8, 1), entry("", 8, 0)] {
         assert!(import(&[entry("a", 8, 0), bad]).is_err());
     }
@@ -190,6 +206,7 @@ fn read_limit_counts_the_overhead_of_each_entry() {
     store.execute(&Command::Txn(all((0..100)
         .map(|n| put_of(numbered(n), 0, LeaseId::NONE))
         .collect())));
+
     let txn = all(vec![Op::Range(page(Span::From(Bytes::new()), None, 100)); 10]);
     let read = |mut limit| store.read_branches(&store.choose(&txn).unwrap(), &mut limit).map(drop);
     // The keys of the 1,000 entries have 6,000 bytes.

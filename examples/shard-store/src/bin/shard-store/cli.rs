@@ -115,6 +115,7 @@ impl RunOptions {
     pub(crate) fn settings(&self, allowance: Allowance) -> Result<Settings, SettingsError> {
         let mut settings = Settings::default();
         settings.network = allowance.transport_limits();
+
         let mut settings = settings.with_env()?;
         settings.dir = self.dir.clone().or(settings.dir);
         settings.listen = self.listen.clone().or(settings.listen);

@@ -49,6 +49,7 @@ pub(crate) fn parse(database: Database, arguments: &mut [Bytes]) -> Result<Reque
         let ops = vec![Op { key: call.key(&call.arguments[0])?, action }];
         return Ok(Request::Data(Data { ops, shape }));
     }
+
     match call.other()? {
         Some(request) => Ok(request),
         None => builtin::parse("shard-store", name, arguments).map(Request::Builtin),
@@ -136,6 +137,7 @@ impl<'a> Call<'a> {
             let ops = self.keys()?.into_iter().map(|key| Op { key, action: action.clone() });
             Ok::<_, String>(Request::Data(Data { ops: ops.collect(), shape }))
         };
+
         let bare = |request| self.exactly::<0>().map(|_| request);
         Ok(Some(match self.name {
             b"MGET" => on_each(Action::Get, Shape::Strings)?,
@@ -171,7 +173,8 @@ pub(crate) fn integer(argument: &[u8]) -> Result<i64, String> {
 }
 
 fn set(value: &Bytes, options: &[Bytes]) -> Result<(Action, Shape), String> {
-    let (mut condition, mut returns_old) = (Condition::Always, false);
+    let mut condition = Condition::Always;
+    let mut returns_old = false;
     for option in options {
         match (uppercase(option, &mut [0; NAME_MAX]), condition) {
             (b"NX", Condition::Always | Condition::IfAbsent) => condition = Condition::IfAbsent,
@@ -188,6 +191,7 @@ fn set(value: &Bytes, options: &[Bytes]) -> Result<(Action, Shape), String> {
             _ => return Err(SYNTAX_ERROR.into()),
         }
     }
+
     Ok(if returns_old {
         (Action::GetSet(value.clone(), condition), Shape::Plain)
     } else {

@@ -32,7 +32,8 @@ const PARTIAL_FILE: &str = "partial";
 
 /// Opens the hosts, and returns them with the text to print when they are ready.
 pub(crate) async fn open(options: &DemoOptions) -> Result<(Vec<Host>, String), String> {
-    let (data, allowance) = (&options.data, Allowance::claim(HOSTS.into(), CONNECTIONS_MAX)?);
+    let data = &options.data;
+    let allowance = Allowance::claim(HOSTS.into(), CONNECTIONS_MAX)?;
     let base = base_port(data, options.base_port)?;
     let address = |ports: u16, host: u16| format!("127.0.0.1:{}", base + ports + host);
     // A port that is taken must fail the start before the directory remembers it.
@@ -51,22 +52,27 @@ pub(crate) async fn open(options: &DemoOptions) -> Result<(Vec<Host>, String), S
         .parse()
         .map_err(|error| format!("{}: {error}", data.join(SECRET_FILE).display()))?;
 
-    let (mut hosts, mut banner) = (Vec::new(), String::new());
+    let mut hosts = Vec::new();
+    let mut banner = String::new();
     for (host, clients, status) in listeners {
         let peers = (1..=HOSTS).map(|peer| address(PEER_PORTS, peer));
         let dir = data.join(host.to_string());
         let mut settings =
             Settings::new(&dir, peers, secret.clone()).listen(address(PEER_PORTS, host));
         settings.network = allowance.transport_limits();
+
         let hosted = Hosted::open(settings, Options::new(CLOCK_BOUND)).await;
         let hosted = hosted.map_err(|error| error.to_string())?;
         hosts.push(Host { hosted, clients, status: Some(status), clients_max: allowance.clients });
-        let (clients, status) = (address(CLIENT_PORTS, host), address(STATUS_PORTS, host));
+
+        let clients = address(CLIENT_PORTS, host);
+        let status = address(STATUS_PORTS, host);
         let dir = dir.display();
         writeln!(banner, "clients on {clients}, status page on http://{status}/, data in {dir}")
             .expect("writing to a string does not fail");
     }
-    let (first, last) = (base + 1, base + HOSTS);
+    let first = base + 1;
+    let last = base + HOSTS;
     let banner = format!(
         "{banner}\ntry, in another shell:\n  \
          redis-cli -p {first} mset alice 100 bob 0\n  \
@@ -93,6 +99,7 @@ fn base_port(data: &Path, given: Option<u16>) -> Result<u16, String> {
         }
         return Ok(given.unwrap_or(BASE_PORT_DEFAULT));
     };
+
     let stored = text.trim().parse().ok().filter(|port| *port <= u16::MAX - PEER_PORTS - HOSTS);
     let stored: u16 = stored.ok_or_else(|| format!("{} holds no base port", file.display()))?;
     if given.is_some_and(|given| given != stored) {
@@ -102,6 +109,7 @@ fn base_port(data: &Path, given: Option<u16>) -> Result<u16, String> {
             data.display()
         ));
     }
+
     Ok(stored)
 }
 
@@ -114,13 +122,15 @@ fn read(file: &Path) -> Result<Option<String>, String> {
 
 /// Returns the text of a file. If that is missing, first creates it durably with `initial`.
 fn keep(data: &Path, name: &str, initial: &str) -> Result<String, String> {
-    let (file, partial) = (data.join(name), data.join(PARTIAL_FILE));
+    let file = data.join(name);
+    let partial = data.join(PARTIAL_FILE);
     if let Some(text) = read(&file)? {
         return Ok(text);
     }
     if data.join("1").exists() {
         return Err(format!("{} is missing: restore it from a copy", file.display()));
     }
+
     let create = || {
         fs::create_dir_all(data)?;
         let mut options = OpenOptions::new();

@@ -6,14 +6,19 @@ pub(crate) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
     let mut star = None;
     loop {
         if let [b'*', rest @ ..] = pattern {
-            (pattern, star) = (rest, Some((rest, name)));
+            pattern = rest;
+            star = Some((rest, name));
             continue;
         }
+
         let [byte, after @ ..] = name else { return pattern.is_empty() };
         if let Some(rest) = match_byte(pattern, *byte) {
-            (pattern, name) = (rest, after);
+            pattern = rest;
+            name = after;
         } else if let Some((rest, [_, untaken @ ..])) = star {
-            (pattern, name, star) = (rest, untaken, Some((rest, untaken)));
+            pattern = rest;
+            name = untaken;
+            star = Some((rest, untaken));
         } else {
             return false;
         }

@@ -100,6 +100,7 @@ impl Handler for StoreHandler {
             }
             command::parse(self.database, arguments)
         });
+
         let next =
             matches!(request, Ok(Request::Builtin(Builtin::Close(_)))).then_some(Next::Close);
         let step = request.and_then(|request| self.step(request)).unwrap_or_else(|error| {
@@ -216,11 +217,13 @@ impl StoreHandler {
                 return Ok(Step::Unwatch);
             }
             Request::Builtin(Builtin::Reset) => {
-                (self.transaction, self.database) = (None, Database::default());
+                self.transaction = None;
+                self.database = Database::default();
                 return Ok(Step::Reset);
             }
             Request::Builtin(Builtin::Close(reply)) => return Ok(Step::ready(reply)),
         };
+
         Ok(match &mut self.transaction {
             Some(transaction) if is_open => Step::ready(transaction.push(command)),
             Some(_) | None => Step::Command(command),
@@ -234,7 +237,9 @@ impl StoreHandler {
 
     /// Returns the number of commands in the next batch, which is at least one, and its operations.
     fn next_batch(&self, commands_max: usize) -> (usize, Vec<Op>) {
-        let (mut commands, mut ops, mut bytes) = (0, Vec::new(), 0);
+        let mut commands = 0;
+        let mut ops = Vec::new();
+        let mut bytes = 0;
         for step in self.plan.iter().take(commands_max) {
             let Step::Command(command) = step else { break };
             if let Command::Data(data) = command {
@@ -261,6 +266,7 @@ impl StoreHandler {
                 let why = "an earlier command of this pipeline failed";
                 break (commands, Err(Failure::Busy(why.into()).to_string()));
             }
+
             match self.gateway.hosted.store().execute(&mut self.session, ops).await {
                 Err(StoreError::TooLarge) if commands > 1 => batches.commands_max = commands / 2,
                 Err(error) => {
@@ -274,6 +280,7 @@ impl StoreHandler {
                 }
             }
         };
+
         for _ in 0..commands {
             let Some(Step::Command(command)) = self.plan.pop_front() else {
                 unreachable!("a batch consists of commands");
@@ -297,6 +304,7 @@ impl StoreHandler {
         if mem::take(&mut self.has_failed_watch) {
             transaction.abort();
         }
+
         let (commands, _reservation) = match transaction.finish() {
             Ok(queued) => queued,
             Err(error) => {
@@ -304,12 +312,14 @@ impl StoreHandler {
                 return connection.write(Reply::Error(error)).await;
             }
         };
+
         let mut ops = Vec::new();
         for command in &commands {
             if let Command::Data(data) = command {
                 ops.extend_from_slice(&data.ops);
             }
         }
+
         let outcomes = match self.gateway.hosted.store().exec(&mut self.session, ops).await {
             Ok(outcomes) => outcomes,
             Err(StoreError::Conflict) => return connection.write(Reply::NilArray).await,
@@ -317,6 +327,7 @@ impl StoreHandler {
         };
         connection.hold(outcomes.iter().map(Outcome::bytes).sum()).await?;
         connection.begin_array(commands.len());
+
         let mut outcomes = outcomes.into_iter();
         for command in commands {
             let reply = self.reply(connection, command, &mut outcomes);

@@ -45,11 +45,14 @@ pub(crate) async fn run(
     banner: &str,
     signal: impl Future<Output = &'static str>,
 ) -> Result<(), String> {
-    let (budget, (closing, closed)) = (Budget::new(BUFFERS_BYTES_MAX), watch::channel(false));
-    let (mut all, mut servers) = (Vec::new(), Vec::new());
+    let budget = Budget::new(BUFFERS_BYTES_MAX);
+    let (closing, closed) = watch::channel(false);
+    let mut all = Vec::new();
+    let mut servers = Vec::new();
     for Host { hosted, clients, status, clients_max } in hosts {
         let shared = Shared::new(Arc::clone(&budget), BUFFERS_BYTES_MAX, clients_max);
-        let (server, cursors) = (Arc::clone(&shared), Cursors::new());
+        let server = Arc::clone(&shared);
+        let cursors = Cursors::new();
         let gateway = Arc::new(Gateway { hosted: hosted.clone(), server, cursors });
         let handler = move || StoreHandler::new(Arc::clone(&gateway));
         servers.push(tokio::spawn(server::serve(clients, handler, shared, closed.clone())));
@@ -58,16 +61,19 @@ pub(crate) async fn run(
         }
         all.push(hosted);
     }
+
     let stopped = async {
         if try_join_all(all.iter().map(Hosted::ready)).await.is_ok() {
             say(banner);
         }
         select_all(all.iter().map(|hosted| Box::pin(hosted.service().stopped()))).await;
     };
+
     tokio::select! {
         name = signal => say(format_args!("shard-store: {name}, stopping")),
         () = stopped => {}
     }
+
     let again = interrupted()?;
     let stopping = async {
         closing.send_replace(true);
@@ -77,6 +83,7 @@ pub(crate) async fn run(
         let ended = join_all(all.iter().map(|hosted| hosted.service().shutdown())).await;
         ended.into_iter().collect::<Result<(), _>>()
     };
+
     tokio::select! {
         ended = stopping => ended.map_err(|error| format!("a host stopped by itself: {error}"))?,
         name = again => return Err(format!("{name} again: exiting without a clean shutdown")),

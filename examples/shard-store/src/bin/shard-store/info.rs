@@ -47,7 +47,8 @@ fn stats(section: Section, Gateway { server, .. }: &Gateway) -> Section {
 
 fn sharding(section: Section, Gateway { hosted, .. }: &Gateway) -> Section {
     let overview = hosted.overview();
-    let (hosts, shards) = (&overview.hosts, &overview.shards);
+    let hosts = &overview.hosts;
+    let shards = &overview.shards;
     let own = hosts.iter().find(|host| Some(host.id) == overview.own);
     let one_line = |text: &str| text.replace(['\r', '\n'], " ");
     let usages = || shards.iter().filter_map(|shard| shard.usage);
@@ -58,6 +59,7 @@ fn sharding(section: Section, Gateway { hosted, .. }: &Gateway) -> Section {
     } else {
         health.to_string()
     };
+
     section
         .line("host_id", overview.own.unwrap_or(0))
         .line("health", one_line(&health))

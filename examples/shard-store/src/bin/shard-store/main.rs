@@ -44,6 +44,7 @@ fn main() -> ExitCode {
         }
         Err(error) => Err((error, ExitCode::from(EXIT_USAGE))),
     };
+
     let (Ok(code) | Err(code)) = ended.map(|()| ExitCode::SUCCESS).map_err(|(error, code)| {
         console::error_line(&format!("shard-store: {}", error.replace('\n', " ")));
         code
@@ -56,6 +57,7 @@ fn start(cli: Cli) -> Result<(), String> {
     // The elections of all shards on three hosts would bury the demo's instructions.
     let level = if cli.mode.is_some() { Level::INFO } else { Level::WARN };
     resp_server::log::start("shard_store", "SHARD_STORE_LOG", level)?;
+
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| format!("cannot start the async runtime: {error}"))?;
     runtime.block_on(async {
@@ -77,13 +79,16 @@ async fn open(options: RunOptions) -> Result<(Vec<Host>, String), String> {
         Some(address) => Some(host::bind(address, "the status page", "--status").await?),
         None => None,
     };
+
     let hosted = Hosted::open(settings, options.store_options()).await;
     let hosted = hosted.map_err(|error| error.to_string())?;
     let (clients, address) = listen(&dir, options.clients).await?;
     say(format_args!("clients on {address}, data in {}", dir.display()));
+
     if let Some(address) = &options.status {
         say(format_args!("status page on http://{address}/"));
     }
+
     let host = Host { hosted, clients, status, clients_max: allowance.clients };
     Ok((vec![host], "shard-store: ready".to_owned()))
 }

@@ -37,9 +37,11 @@ impl Shape {
             Self::Strings => return Reply::Array(outcomes.map(string_or_nil).collect()),
             Self::Plain | Self::Stored | Self::Item | Self::Items | Self::Type | Self::Expiry => {}
         }
+
         // Only `MSET` has more than one outcome, and they are all the same.
         let outcome = outcomes.next().expect("a command has an operation");
         outcomes.for_each(drop);
+
         match (self, outcome) {
             (Self::Stored, Outcome::Integer(0)) => Reply::Nil,
             (Self::Stored, Outcome::Integer(_)) => Reply::OK,

@@ -156,7 +156,8 @@ fn parse_scan(call: Call<'_>) -> Result<Scan, String> {
     let ([cursor], options) = call.at_least()?;
     let cursor = str::from_utf8(cursor).ok().and_then(|cursor| cursor.parse().ok());
     let cursor = cursor.ok_or("ERR invalid cursor")?;
-    let (mut count, mut filter) = (COUNT_DEFAULT, Filter::default());
+    let mut count = COUNT_DEFAULT;
+    let mut filter = Filter::default();
     for option in options.chunks(2) {
         match (uppercase(&option[0], &mut [0; NAME_MAX]), option.get(1)) {
             (b"COUNT", Some(value)) => count = positive(value)?.min(PAGE_KEYS),
@@ -243,12 +244,14 @@ impl Pages<'_> {
 
     /// Returns a page of database 1 and the next cursor, which this host remembers.
     async fn in_order(&mut self, cursor: u64, count: usize) -> Result<(Vec<Entry>, u64), String> {
-        let (cursors, mut span) = (&self.gateway.cursors, Database::Ordered.span());
+        let cursors = &self.gateway.cursors;
+        let mut span = Database::Ordered.span();
         if cursor != 0 {
             span.start = cursors.get(cursor).ok_or(
                 "ERR invalid cursor: it has expired or is another host's; restart the scan at 0",
             )?;
         }
+
         self.rest = Some(span);
         let entries = self.next(count, &Action::Kind).await?.unwrap_or_default();
         Ok((entries, self.rest.take().map_or(0, |rest| cursors.add(rest.start))))

@@ -26,6 +26,7 @@ fn detects_storage_error_that_no_fault_explains() {
     };
     failing(Some(FaultImpact::Passing), &io_error()).assert_no_violation();
     failing(Some(FaultImpact::Damage), &corrupt()).assert_no_violation();
+
     for (harm, error) in [
         (None, io_error()),
         (None, corrupt()),
@@ -47,6 +48,7 @@ fn detects_log_that_returns_wrong_or_too_few_values() {
     world.assert_no_violation();
     world.check.audited(id(1), slot(1), slot(2), &[value(1)]);
     world.assert_broken(Invariant::ChosenStable);
+
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.loaded(id(1), slot(1), &[value(7)]);
@@ -76,13 +78,16 @@ fn detects_unexplained_loss_and_loss_of_last_copy() {
         for replica in struck {
             world.check.disk_fault_injected(id(*replica), FaultImpact::Loss);
         }
+
         for loser in losers {
             let mut recovered = world.recovered(*loser, 2);
-            (recovered.promised, recovered.lost) = (Some(ballot(1, 1)), vec![slot(1)]);
+            recovered.promised = Some(ballot(1, 1));
+            recovered.lost = vec![slot(1)];
             world.recover(*loser, &recovered);
         }
         world
     };
+
     lose(&[1], &[1]).assert_no_violation();
     lose(&[], &[1]).assert_broken(Invariant::DamageNamed);
     lose(&[1, 2], &[1, 2]).assert_broken(Invariant::ChosenStable);
@@ -96,6 +101,7 @@ fn detects_each_kind_of_write_dropped_by_recovery() {
         Write::Trimmed(Slot::ZERO.next()),
         Write::Refused { by: id(3), remembered: Incarnation::new(9, 9) },
     ];
+
     for fact in facts {
         let mut world = World::new();
         world.choose(1, slot(1));
@@ -108,8 +114,10 @@ fn detects_each_kind_of_write_dropped_by_recovery() {
         world.recover(3, &recovered);
         world.assert_broken(Invariant::RecoveryExact);
     }
+
     let mut world = World::new();
     world.choose_value(1, slot(1), &value_at(1, 50));
+
     let mut recovered = world.recovered(1, 2);
     recovered.promised = Some(ballot(1, 1));
     recovered.votes =
@@ -123,6 +131,7 @@ fn detects_each_kind_of_write_dropped_by_recovery() {
 fn forgets_requires_faked_fsync_and_lost_data() {
     let mut world = World::new();
     world.choose(1, slot(1));
+
     let empty = world.recovered(1, 2);
     let whole = Recovered {
         promised: Some(ballot(1, 1)),
@@ -130,13 +139,16 @@ fn forgets_requires_faked_fsync_and_lost_data() {
         ..empty.clone()
     };
     assert!(!world.check.forgets(id(1), &empty), "it never faked an fsync");
+
     world.check.disk_fault_injected(id(1), FaultImpact::Amnesia);
     assert!(world.check.forgets(id(1), &empty));
     assert!(!world.check.forgets(id(1), &whole));
+
     let older = Recovered { incarnation: Incarnation::new(1, 5), ..whole.clone() };
     assert!(world.check.forgets(id(1), &older), "its incarnation record is lost");
     world.recover(1, &whole);
     assert!(!world.check.forgets(id(1), &empty), "it faked no fsync since");
+
     world.assert_no_violation();
     world.check.left_off(id(1));
     world.assert_no_violation();
@@ -151,11 +163,13 @@ fn votes_of_rolled_back_directory_do_not_count() {
         let incarnation = Incarnation::new(1, 0);
         world.write_durably(peer, Write::Peer { peer: id(2), incarnation });
     }
+
     assert!([1, 3].into_iter().all(|peer| world.check.remembers(id(peer), id(2))));
     let b = ballot(1, 1);
     world.promise(&[1, 2], b);
     world.submit(1, slot(1), b);
     world.check.rolled_back(id(2));
+
     let recovered = world.recovered(2, 1);
     world.recover(2, &recovered);
     world.accept(b, slot(1), &value(1));
@@ -163,6 +177,7 @@ fn votes_of_rolled_back_directory_do_not_count() {
     world.vote(2, slot(1), b, &value(1));
     world.assert_no_violation();
     assert_eq!(world.check.chosen(slot(1)), None, "one vote does not choose");
+
     world.vote(3, slot(1), b, &value(1));
     assert_eq!(world.check.chosen(slot(1)), Some(&value(1)));
     world.assert_no_violation();
@@ -175,9 +190,11 @@ fn lost_vote_is_not_required_after_value_is_repaired() {
     let mut world = World::new();
     world.choose(1, slot(1));
     world.check.disk_fault_injected(id(2), FaultImpact::Loss);
+
     let promised = world.check.durable_promised(id(2));
     let damaged = Recovered { promised, lost: vec![slot(1)], ..world.recovered(2, 2) };
     world.recover(2, &damaged);
+
     let repaired =
         Recovered { promised, chosen: vec![(slot(1), value(1))], ..world.recovered(2, 3) };
     world.recover(2, &repaired);

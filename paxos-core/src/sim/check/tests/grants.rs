@@ -74,25 +74,30 @@ fn detects_violated_lease_grant() {
             world.say(2, promise(ballot(3, 3)), at);
         },
     ];
+
     for breach in breaches {
         let mut world = granted();
         breach(&mut world, 1399);
         world.assert_broken(Invariant::GrantsKept);
+
         // The grant expires.
         let mut world = granted();
         breach(&mut world, 1400);
         world.assert_no_violation();
+
         // The holder may release it, but releasing an earlier round is not enough.
         let mut world = granted();
         world.hear(2, 1, heartbeat(6));
         world.hear(2, 1, heartbeat(7));
         breach(&mut world, 1399);
         world.assert_no_violation();
+
         let mut world = granted();
         world.hear(2, 1, heartbeat(6));
         breach(&mut world, 1399);
         world.assert_broken(Invariant::GrantsKept);
     }
+
     let mut world = granted();
     world.say(2, Confirmed { ballot: HELD, round: 8 }, 1300);
     world.say(2, promise(ballot(3, 1)), 1301);
@@ -120,10 +125,12 @@ fn restart_under_shorter_lease_terms_ends_old_grant() {
         let mut world = members::changed(world, &Arc::new(next));
         world.check.replica(id(2)).committed = slot(256);
         world.say(2, Confirmed { ballot: HELD, round: 8 }, 1100);
+
         if starts {
             world.check.replica(id(2)).began.0 = slot(256);
             world.check.start_lease_wait(id(2), Time::ZERO.after(Duration::from_millis(1150)));
         }
+
         world.say(2, promise(RIVAL), 1300);
         if starts {
             world.assert_no_violation();

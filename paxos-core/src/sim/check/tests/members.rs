@@ -24,6 +24,7 @@ pub(super) fn changed(mut world: World, next: &Arc<Membership>) -> World {
         world.vote(1, at, b, &value);
         world.vote(2, at, b, &value);
     }
+
     world.assert_no_violation();
     assert_eq!(world.check.chosen_prefix(), slot(256));
     world
@@ -37,11 +38,13 @@ fn votes_count_by_the_membership_of_their_slot() {
     let at = slot(257);
     assert_eq!(world.check.governing(slot(256)).epoch(), Epoch::FIRST);
     assert_eq!(world.check.governing(at).epoch(), Epoch::new(2));
+
     world.promise(&[3], b);
     world.accept_at(b, at, &Value::Noop, slot(256));
     world.vote(1, at, b, &Value::Noop);
     world.vote(2, at, b, &Value::Noop);
     assert_eq!(world.check.chosen(at), None, "replica 2 does not vote there");
+
     world.vote(3, at, b, &Value::Noop);
     assert_eq!(world.check.chosen(at), Some(&Value::Noop));
     world.assert_no_violation();
@@ -80,10 +83,12 @@ fn detects_removal_of_needed_replica() {
     early.write_durably(1, Write::Committed(slot(256)));
     early.check.removed(id(2), Epoch::new(2));
     early.assert_broken(Invariant::NoHalt);
+
     let mut member = world(&next);
     for number in [1, 3] {
         member.write_durably(number, Write::Committed(slot(256)));
     }
+
     member.check.removed(id(2), Epoch::new(2));
     member.assert_no_violation();
     member.check.removed(id(3), Epoch::new(2));
@@ -109,12 +114,14 @@ fn void_membership_is_counted_and_has_no_effect() {
     let mut world = World::new();
     let b = ballot(1, 1);
     world.promise(&[1, 2], b);
+
     for (number, value) in [(1, &next), (2, &with(Change::Remove(id(3))))] {
         let value = Value::Membership(value.clone());
         world.accept_at(b, slot(number), &value, slot(number - 1));
         world.vote(1, slot(number), b, &value);
         world.vote(2, slot(number), b, &value);
     }
+
     world.assert_no_violation();
     assert_eq!(world.check.memberships(), (1, 1));
     assert_eq!(world.check.newest(), &next);

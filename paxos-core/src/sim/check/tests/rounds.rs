@@ -32,6 +32,7 @@ fn detects_read_index_without_fresh_round() {
         world.check.point_is_answered(id(1), ReadKind::Led, read, Slot::ZERO);
         world.assert_founded(stands);
     }
+
     for (boot, round, stands) in [(1, 2, true), (1, 1, false), (0, 2, false)] {
         let mut world = World::new();
         world.send(1, Survey { round: 1 });
@@ -72,7 +73,8 @@ fn detects_overlong_or_ungranted_lease() {
 
 #[test]
 fn detects_message_from_refused_incarnation() {
-    let (mut world, incarnation) = (World::new(), Incarnation::new(1, 0));
+    let mut world = World::new();
+    let incarnation = Incarnation::new(1, 0);
     world.write_durably(1, Write::Peer { peer: id(2), incarnation });
     world.hear(1, 2, Refused { refused: incarnation, remembered: Incarnation::new(2, 0) });
     world.assert_no_violation();

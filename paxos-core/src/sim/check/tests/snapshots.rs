@@ -42,6 +42,7 @@ fn detects_snapshot_of_unapplied_or_unchosen_slot() {
     let mut early = world();
     early.check.snapshot_made(id(1), &meta(3));
     early.assert_broken(Invariant::SnapshotFirst);
+
     let mut world = world();
     world.check.snapshot_kept(id(2), &meta(3));
     world.assert_no_violation();
@@ -64,6 +65,7 @@ fn detects_differing_images_of_one_slot() {
         world.check.snapshot_kept(id(3), &other);
         world.assert_broken(Invariant::SnapshotFirst);
     }
+
     let mut world = World::new();
     world.choose_value(1, slot(1), &value_at(1, 50));
     world.check.snapshot_kept(id(2), &meta(1));
@@ -106,6 +108,7 @@ fn detects_recovery_without_snapshot_or_trimmed_slots() {
         world.recover(3, &recovered);
         world
     };
+
     recover(Some(2), 2).assert_no_violation();
     recover(Some(1), 0).assert_broken(Invariant::RecoveryExact);
     recover(None, 0).assert_broken(Invariant::RecoveryExact);
@@ -122,6 +125,7 @@ fn snapshot_replaces_votes_in_its_slots() {
     world.check.replica(id(2)).held = DurableState::default();
     world.check.require_stable("a test");
     world.assert_no_violation();
+
     let mut recovered = world.recovered(1, 2);
     recovered.promised = Some(ballot(1, 1));
     recovered.snapshot = Some(meta(3));
@@ -137,7 +141,9 @@ fn lost_trim_is_allowed_only_after_lost_write() {
         world.check.snapshot_kept(id(1), &meta(3));
         world.write_durably(1, Write::Trimmed(slot(2)));
         world.check.disk_fault_injected(id(1), harm);
-        let (promised, committed, snapshot) = (Some(ballot(1, 1)), slot(3), Some(meta(3)));
+        let promised = Some(ballot(1, 1));
+        let committed = slot(3);
+        let snapshot = Some(meta(3));
         world.recover(1, &Recovered { promised, committed, snapshot, ..world.recovered(1, 2) });
         world
     };

@@ -93,25 +93,30 @@ impl<'a> Canvas<'a> {
 
     /// Draws the frame, title, legend, replica labels and time scale.
     pub(super) fn heading(&mut self, title: &str) {
-        let (width, height) = (self.width(), self.rows.bottom + 60);
+        let width = self.width();
+        let height = self.rows.bottom + 60;
         self.put(&format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
              viewBox=\"0 0 {width} {height}\" font-family=\"Inter, Helvetica, Arial, sans-serif\">"
         ));
         self.put(legend::STYLE);
         self.put(&format!("<rect width=\"{width}\" height=\"{height}\" fill=\"#ffffff\"/>"));
+
         let first = self.rows.events.first().map_or(0, |placed| placed.number + 1);
         let last = self.rows.events.last().map_or(0, |placed| placed.number + 1);
         self.put(&format!("<text class=\"title\" x=\"24\" y=\"38\">{}</text>", escape(title)));
+
         let total = self.rows.total;
         self.put(&format!(
             "<text class=\"sub\" x=\"24\" y=\"58\">events {first} to {last} of {total}; time runs \
              down, not to scale; hover over an event for details</text>"
         ));
+
         let colours: Vec<(String, String)> = (self.lines.ballots.iter())
             .map(|ballot| (ballot.to_string(), self.lines.colour(Some(*ballot))))
             .collect();
         legend::draw(&mut self.out, &colours);
+
         for id in self.ids() {
             let x = Self::x(id);
             for y in [TOP - 26, self.rows.bottom + 40] {
@@ -139,14 +144,18 @@ impl<'a> Canvas<'a> {
             if placed.is_quiet || !is_new || placed.y < free {
                 continue;
             }
+
             let seconds = at.since(Time::ZERO).as_secs_f64();
-            let (y, x) = (placed.y + 3, LEFT - 34);
+            let y = placed.y + 3;
+            let x = LEFT - 34;
             let _ = writeln!(
                 self.out,
                 "<text class=\"time\" x=\"{x}\" y=\"{y}\">{seconds:.4} s</text>"
             );
-            (told, free) = (Some(at), placed.y + 12);
+            told = Some(at);
+            free = placed.y + 12;
         }
+
         for (y, passed) in &self.rows.gaps {
             let width = self.width() - 24;
             let passed = passed.as_secs_f64();
@@ -163,7 +172,8 @@ impl<'a> Canvas<'a> {
     /// Draws the replicas' lines.
     pub(super) fn lines(&mut self) {
         for Span { id, from, to, is } in &self.lines.states {
-            let (x, height) = (Self::x(*id), to - from);
+            let x = Self::x(*id);
+            let height = to - from;
             let text = match is {
                 State::Down => {
                     format!(
@@ -198,6 +208,7 @@ impl<'a> Canvas<'a> {
             };
             self.put(&text);
         }
+
         for Span { id, from, to, .. } in &self.lines.pauses {
             let x = Self::x(*id) - 7;
             let height = to - from;
@@ -205,13 +216,15 @@ impl<'a> Canvas<'a> {
                 "<rect class=\"pause\" x=\"{x}\" y=\"{from}\" width=\"14\" height=\"{height}\"/>"
             ));
         }
+
         for Span { id, from, to, is } in &self.lines.writes {
             let class = match is {
                 Writing::Proved => "write",
                 Writing::Lost => "write lost",
                 Writing::Open => "write open",
             };
-            let (x, height) = (Self::x(*id) - 16, (to - from).max(3));
+            let x = Self::x(*id) - 16;
+            let height = (to - from).max(3);
             self.put(&format!(
                 "<rect class=\"{class}\" x=\"{x}\" y=\"{from}\" width=\"4\" height=\"{height}\"/>"
             ));
@@ -234,7 +247,8 @@ impl<'a> Canvas<'a> {
     }
 
     fn note(&self, placed: &Placed<'_>) -> String {
-        let (y, width) = (placed.y, self.width() - 24);
+        let y = placed.y;
+        let width = self.width() - 24;
         let words = escape(&placed.record.event.to_string());
         format!(
             "<line class=\"note\" x1=\"{LEFT}\" x2=\"{width}\" y1=\"{y}\" y2=\"{y}\"/>\
@@ -244,11 +258,13 @@ impl<'a> Canvas<'a> {
     }
 
     fn mark(&self, placed: &Placed<'_>, id: ReplicaId) -> String {
-        let (x, y) = (Self::x(id), placed.y);
+        let x = Self::x(id);
+        let y = placed.y;
         let dot = |class: &str, radius: i64| {
             format!("<circle class=\"{class}\" cx=\"{x}\" cy=\"{y}\" r=\"{radius}\"/>")
         };
         let words = |class: &str| label(x, y, class, &placed.record.event.to_string());
+
         match &placed.record.event {
             Event::Sent { .. } => self.sent(placed, x),
             Event::Received { .. } => self.received(placed, x),
@@ -333,7 +349,10 @@ impl<'a> Canvas<'a> {
         else {
             return;
         };
-        let (x, y, goal) = (Self::x(id), placed.y, Self::x(*to));
+
+        let x = Self::x(id);
+        let y = placed.y;
+        let goal = Self::x(*to);
         let ballot = placed.message.and_then(|message| ballot_of(&message.body));
         let colour = self.lines.colour(ballot);
         let mut text = String::new();
@@ -348,9 +367,11 @@ impl<'a> Canvas<'a> {
                 goal + side
             );
         }
+
         if placed.others.is_empty() {
             text.push_str(&unarrived(x, y, goal, *delivery, &colour));
         }
+
         let title = escape(&placed.record.to_string());
         let class = if placed.is_quiet { "quiet" } else { "event" };
         self.put(&format!("<g class=\"{class}\"><title>{title}</title>{text}</g>"));
@@ -362,6 +383,7 @@ impl<'a> Canvas<'a> {
         if placed.is_copy || placed.is_quiet {
             return String::new();
         }
+
         let words = placed.record.event.packet().map_or(String::new(), ToString::to_string);
         // The sender's prefix appears only in the tooltip.
         let words = words.split("; committed").next().unwrap_or_default();
@@ -377,14 +399,17 @@ impl<'a> Canvas<'a> {
             Event::Received { from, .. } => Self::x(from),
             _ => x,
         };
+
         let back = if from < x { -8 } else { 8 };
-        let (low, high) = (y - 4, y + 1);
+        let low = y - 4;
+        let high = y + 1;
         let mut text = format!(
             "<path fill=\"{colour}\" d=\"M{x} {y} L{} {low} L{} {}Z\"/>",
             x + back,
             x + back,
             high + 1
         );
+
         if placed.others.is_empty() {
             // It was sent before the window.
             let start = x + back * 6;
@@ -412,6 +437,7 @@ fn unarrived(x: i64, y: i64, goal: i64, delivery: Delivery, colour: &str) -> Str
     let way = format!(
         "<line class=\"way short\" stroke=\"{colour}\" x1=\"{x}\" y1=\"{y}\" x2=\"{end}\" y2=\"{low}\"/>"
     );
+
     let mark = match delivery {
         Delivery::Lost | Delivery::Full => cross(end, low, 4, "lost"),
         Delivery::Cut => format!(
@@ -454,7 +480,10 @@ fn pill(x: i64, y: i64, colour: &str, words: &str) -> String {
 }
 
 fn cross(x: i64, y: i64, size: i64, class: &str) -> String {
-    let (left, right, low, high) = (x - size, x + size, y - size, y + size);
+    let left = x - size;
+    let right = x + size;
+    let low = y - size;
+    let high = y + size;
     format!(
         "<path class=\"{class}\" d=\"M{left} {low} L{right} {high} M{right} {low} L{left} {high}\"/>"
     )
@@ -465,7 +494,10 @@ fn square(x: i64, y: i64, class: &str) -> String {
 }
 
 fn diamond(x: i64, y: i64, colour: &str) -> String {
-    let (left, right, low, high) = (x - 6, x + 6, y - 6, y + 6);
+    let left = x - 6;
+    let right = x + 6;
+    let low = y - 6;
+    let high = y + 6;
     format!(
         "<path class=\"diamond\" fill=\"{colour}\" d=\"M{x} {low} L{right} {y} L{x} {high} L{left} {y}Z\"/>"
     )

@@ -85,6 +85,7 @@ pub(super) fn draw(out: &mut String, ballots: &[(String, String)]) {
         );
         x += 34 + meaning.len() as i64 * 6;
     }
+
     let _ = writeln!(out, "<text class=\"key\" x=\"24\" y=\"124\">ballots</text>");
     let mut x = 84;
     for (ballot, colour) in ballots {
@@ -92,6 +93,7 @@ pub(super) fn draw(out: &mut String, ballots: &[(String, String)]) {
             let _ = writeln!(out, "<text class=\"key\" x=\"{x}\" y=\"124\">and more</text>");
             break;
         }
+
         let width = ballot.len() as i64 * 7 + 16;
         let _ = writeln!(
             out,

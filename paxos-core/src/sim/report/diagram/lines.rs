@@ -64,7 +64,8 @@ impl Course {
         let span = Span { id: self.id, from: self.since, to: y, is: self.state };
         let ended = self.state != state && y > self.since;
         if self.state != state {
-            (self.state, self.since) = (state, y);
+            self.state = state;
+            self.since = y;
         }
         ended.then_some(span)
     }
@@ -78,6 +79,7 @@ impl Lines {
             writes: Vec::new(),
             ballots: Vec::new(),
         };
+
         let mut courses: Vec<Course> = (1..=replicas)
             .map(|number| Course {
                 id: ReplicaId::new(number),
@@ -86,6 +88,7 @@ impl Lines {
                 writing: Vec::new(),
             })
             .collect();
+
         let mut ballots = BTreeSet::new();
         for (index, record) in trace.records().enumerate() {
             let shown = index.checked_sub(rows.before).map(|index| rows.events[index].y);
@@ -97,6 +100,7 @@ impl Lines {
                 ballots.extend(super::draw::ballot_of(&message.body));
             }
         }
+
         let bottom = rows.bottom + 20;
         for course in &mut courses {
             let Course { id, state, since, .. } = *course;
@@ -105,12 +109,14 @@ impl Lines {
                 lines.writes.push(Span { id, from, to: bottom, is: Writing::Open });
             }
         }
+
         for span in &lines.states {
             match span.is {
                 State::Leads(ballot) | State::Follows(Some(ballot)) => _ = ballots.insert(ballot),
                 State::Down | State::Follows(None) | State::Campaigns => {}
             }
         }
+
         lines.ballots = ballots.into_iter().collect();
         lines
     }
@@ -171,7 +177,8 @@ fn hue(index: u64) -> String {
 
 /// Converts HSL (degrees and percentages) to `#rrggbb`, which every viewer supports.
 fn rgb(hue: u64, saturation: u64, light: u64) -> String {
-    let (light, saturation) = (light as i64, saturation as i64);
+    let light = light as i64;
+    let saturation = saturation as i64;
     let chroma = (100 - (2 * light - 100).abs()) * saturation / 100;
     let part = |shift: u64| {
         let index = ((hue + shift) % 360) as i64;

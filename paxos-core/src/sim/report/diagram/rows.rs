@@ -68,6 +68,7 @@ impl<'a> Rows<'a> {
             }
             before -= 1;
         }
+
         let first = trace.events() - count as u64 + before as u64;
         let mut rows = Self {
             events: Vec::with_capacity(count - before),
@@ -76,9 +77,11 @@ impl<'a> Rows<'a> {
             bottom: TOP,
             total: trace.events(),
         };
+
         for (index, record) in trace.records().skip(before).enumerate() {
             rows.push(first + index as u64, record);
         }
+
         rows.join();
         rows
     }
@@ -94,6 +97,7 @@ impl<'a> Rows<'a> {
                 && (last.record.at, last.record.replica) == (record.at, record.replica)
                 && last.message == message
         });
+
         if !is_copy {
             let passed = last.map_or(Duration::ZERO, |last| record.at.since(last.record.at));
             if passed > GAP && !is_quiet {
@@ -102,7 +106,9 @@ impl<'a> Rows<'a> {
             }
             self.bottom += if is_quiet { QUIET_STEP } else { STEP };
         }
-        let (y, others) = (self.bottom, Vec::new());
+
+        let y = self.bottom;
+        let others = Vec::new();
         self.events.push(Placed { record, message, number, y, is_quiet, others, is_copy });
     }
 

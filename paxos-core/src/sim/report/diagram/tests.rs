@@ -10,7 +10,8 @@ use crate::trace::{Event, Packet};
 
 /// Returns the names of all elements, asserting that the text is well-formed.
 fn elements(text: &str) -> Vec<String> {
-    let (mut open, mut all) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut all = Vec::new();
     let mut rest = text;
     while let Some(start) = rest.find('<') {
         let words = &rest[..start];
@@ -19,10 +20,12 @@ fn elements(text: &str) -> Vec<String> {
             let entity = part.split(';').next().unwrap();
             assert!(["amp", "lt", "gt", "quot"].contains(&entity), "&{part}");
         }
+
         let end = start + rest[start..].find('>').unwrap_or_else(|| panic!("unclosed {rest:.80}"));
         let tag = &rest[start + 1..end];
         assert_eq!(tag.matches('"').count() % 2, 0, "quotes of <{tag}>");
         assert!(!tag.contains('<'), "<{tag}>");
+
         if let Some(name) = tag.strip_prefix('/') {
             assert_eq!(open.pop().as_deref(), Some(name), "the end of <{name}>");
         } else {
@@ -34,6 +37,7 @@ fn elements(text: &str) -> Vec<String> {
         }
         rest = &rest[end + 1..];
     }
+
     assert_eq!(open, Vec::<String>::new(), "never closed");
     all
 }
@@ -67,8 +71,10 @@ fn every_event_is_drawn_once_in_well_formed_svg() {
         let svg = Diagram::new(&trace, replicas, "a <seed> & its \"run\"").svg();
         let names: BTreeSet<String> = elements(&svg).into_iter().collect();
         assert!(names.contains("svg") && names.contains("title"), "{names:?}");
+
         let all: Vec<u64> = (0..trace.events()).collect();
         assert_eq!(numbers(&svg), all, "seed {seed}");
+
         // Each event has a tooltip with its text.
         let titles: BTreeSet<&str> = svg.split("<title>").skip(1).map(until_its_end).collect();
         for record in trace.records() {
@@ -87,6 +93,7 @@ fn the_last_events_are_counted_without_heartbeats_and_timers() {
     let telling = drawn.iter().filter(|number| !is_quiet(records[**number as usize])).count();
     assert_eq!(telling, 50);
     assert_eq!(drawn.last(), Some(&(trace.events() - 1)));
+
     let whole = Diagram::new(&trace, replicas, "seed 7").html();
     assert!(whole.starts_with("<!doctype html>"), "{whole:.100}");
     elements(whole.trim_start_matches("<!doctype html>"));
@@ -97,10 +104,12 @@ fn diagram_is_ordered_by_time_and_deterministic() {
     let (trace, replicas) = trace(3);
     let rows = super::rows::Rows::new(&trace, usize::MAX);
     assert!(rows.events.windows(2).all(|pair| pair[0].y <= pair[1].y));
+
     let arrived: Vec<_> =
         rows.events.iter().filter(|p| matches!(p.record.event, Event::Received { .. })).collect();
     assert!(!arrived.is_empty());
     assert!(arrived.iter().all(|placed| placed.others.len() == 1), "each arrival has its start");
+
     let diagram = Diagram::new(&trace, replicas, "seed 3");
     assert_eq!(diagram.svg(), diagram.svg());
 }

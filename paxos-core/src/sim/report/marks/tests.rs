@@ -8,6 +8,7 @@ fn hit_mark_is_not_missing_and_counts_add_up() {
     assert_eq!(marks.missing().count(), Mark::ALL.len());
     marks.hit(Mark::TwoLeaders);
     marks.hit_times(Mark::StaleLife, 3);
+
     let other = marks.clone();
     marks.add(&other);
     assert_eq!((marks.count(Mark::TwoLeaders), marks.count(Mark::StaleLife)), (2, 6));

@@ -111,6 +111,7 @@ impl MarkDetector {
         if promise.committed >= promise.from {
             self.marks.hit(Mark::PromiseAhead);
         }
+
         let mut entries = promise.entries.iter();
         if entries.any(|entry| matches!(entry.state, SlotState::Chosen(_))) {
             self.marks.hit(Mark::PromiseChosen);
@@ -118,6 +119,7 @@ impl MarkDetector {
         if promise.entries.iter().any(|entry| matches!(entry.state, SlotState::Unknown(_))) {
             self.marks.hit(Mark::DoubtTold);
         }
+
         if self.lost.remove(&(from, promise.ballot, promise.from)) {
             self.marks.hit(Mark::PromiseRetried);
         }
@@ -134,6 +136,7 @@ impl MarkDetector {
         if accept.values.len() > 1 {
             self.marks.hit(Mark::AcceptOfSeveral);
         }
+
         let mut slot = accept.first;
         for value in &accept.values {
             self.propose(slot, accept.ballot, value);
@@ -146,22 +149,27 @@ impl MarkDetector {
         if slot <= self.chosen_prefix {
             return;
         }
+
         let before = self.proposed.entry(slot).or_default();
         if before.iter().any(|(known, _)| *known == ballot) {
             return;
         }
+
         let lower = || before.iter().filter(|(known, _)| *known < ballot);
         let source = lower().filter(|(_, known)| known == value).map(|(known, _)| *known).max();
         let rivals = lower().any(|(_, known)| known != value);
         before.push((ballot, value.clone()));
+
         let ballots = before.len();
         if ballots >= 3 {
             self.marks.hit(Mark::ThirdBallot);
         }
+
         let Some(source) = source else { return };
         if rivals {
             self.marks.hit(Mark::AdoptedAmongSeveral);
         }
+
         let sources = self.sources.entry(ballot).or_default();
         if sources.insert(source) && sources.len() == 2 {
             self.marks.hit(Mark::AdoptedFromSeveral);
@@ -176,12 +184,15 @@ impl MarkDetector {
         window: u32,
         apply_max: u32,
     ) {
-        let (role, in_flight) = (glance.role, glance.slots_in_flight);
+        let role = glance.role;
+        let in_flight = glance.slots_in_flight;
         let seen = self.seen(id);
-        let (before, flew) = (seen.role.replace(role), seen.in_flight);
+        let before = seen.role.replace(role);
+        let flew = seen.in_flight;
         seen.in_flight = in_flight;
         seen.window_is_full = in_flight >= window as usize;
         seen.applied = glance.applied;
+
         match (before, role) {
             (Some(Role::Leader), Role::Follower | Role::Candidate) if flew > 0 => {
                 self.marks.hit(Mark::DeposedInFlight);
@@ -195,6 +206,7 @@ impl MarkDetector {
             }
             _ => {}
         }
+
         if glance.slots_being_applied >= apply_max as usize {
             self.marks.hit(Mark::ApplyFull);
         }
@@ -256,6 +268,7 @@ impl MarkDetector {
         if *value == Value::Noop {
             self.marks.hit(Mark::NoopChosen);
         }
+
         self.chosen.insert(slot);
         if slot > self.chosen_prefix.next() {
             self.marks.hit(Mark::ChosenOutOfOrder);

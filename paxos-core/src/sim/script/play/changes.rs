@@ -17,7 +17,8 @@ impl Player {
     pub(super) fn change(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {
         let usage = "usage: change 1 add 4, observe 4, remove 2, replace 2 4, set 1 4 5";
         let [at, what, whom @ ..] = words else { return Err(usage.to_owned()) };
-        let (at, ids) = (self.id(at)?, self.ids(whom)?);
+        let at = self.id(at)?;
+        let ids = self.ids(whom)?;
         let change = match (*what, &ids[..]) {
             ("add", [id]) => Change::AddVoter(member(*id)),
             ("observe", [id]) => Change::AddObserver(member(*id)),
@@ -30,6 +31,7 @@ impl Player {
             },
             _ => return Err(usage.to_owned()),
         };
+
         let answer = self.cluster()?.change(at, change);
         let answer = answer.ok_or_else(|| format!("r{} does not answer", at.number()))?;
         let at = at.number();

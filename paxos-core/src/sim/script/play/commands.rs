@@ -114,6 +114,7 @@ fn options(words: &[&str]) -> Result<Options, String> {
     options.disk_delay_max = Duration::from_micros(10);
     options.apply_delay_max = Duration::ZERO;
     options.trace_capacity = Some(usize::MAX);
+
     let mut order: Vec<u16> = (1..=2 * replicas + 4).collect();
     let mut priorities = Vec::new();
     for setting in settings {
@@ -150,6 +151,7 @@ fn options(words: &[&str]) -> Result<Options, String> {
             _ => return Err(format!("unknown cluster setting `{setting}`")),
         }
     }
+
     let mut priorities = priorities.into_iter();
     let index = |id: u16| order.iter().position(|other| *other == id).unwrap_or_default();
     let own = |id| Config {
@@ -179,6 +181,7 @@ impl Player {
             self.cluster = Some(cluster);
             return Ok(());
         }
+
         let done = match *verb {
             "propose" => self.propose(rest),
             "run" => self.run(rest),
@@ -201,10 +204,12 @@ impl Player {
             _ => Err(format!("unknown command `{verb}`")),
         };
         done?;
+
         let cluster = self.cluster.as_mut().ok_or("a script must begin with `cluster`")?;
         if let Some(violation) = cluster.violation() {
             return Err(format!("{violation}\n{}", last(cluster)));
         }
+
         let mut happened = String::new();
         self.transcriber.tell(cluster, &mut happened);
         out.push_str(&happened);
@@ -216,7 +221,9 @@ impl Player {
         let ([at] | [at, "quorum"]) = words else {
             return Err("usage: read 1, read 1 quorum".to_owned());
         };
-        let (id, by_quorum) = (self.id(at)?, words.len() == 2);
+
+        let id = self.id(at)?;
+        let by_quorum = words.len() == 2;
         let cluster = self.cluster()?;
         let answer = if by_quorum { cluster.read_quorum(id) } else { cluster.read(id) };
         if let Err(error) = answer.ok_or_else(|| format!("{at} does not answer"))? {
@@ -241,9 +248,11 @@ impl Player {
                 None => payload.as_bytes().to_vec(),
             };
             self.requests += 1;
+
             let request = RequestNumber::new(self.requests);
             commands.push(Command::apply(CLIENT, request, Bytes::from(bytes)));
         }
+
         let answer = self.cluster()?.propose(id, &commands);
         answer.map(|_| ()).ok_or_else(|| format!("{at} does not answer"))
     }
@@ -253,7 +262,8 @@ impl Player {
         let [at, to] = self.ids(words)?[..] else { return Err("usage: transfer 1 2".to_owned()) };
         let answer = self.cluster()?.transfer(at, to);
         let answer = answer.ok_or_else(|| format!("r{} does not answer", at.number()))?;
-        let (at, to) = (at.number(), to.number());
+        let at = at.number();
+        let to = to.number();
         let _ = match answer {
             Ok(()) => writeln!(out, "r{at} makes way for r{to}"),
             Err(error) => writeln!(out, "r{at} does not make way for r{to}: {error}"),
@@ -297,10 +307,12 @@ impl Player {
             "taking" => Await::Taking(self.ids(rest)?),
             _ => return Err(format!("unknown condition `{what}`")),
         };
+
         let cluster = self.cluster()?;
         if cluster.run_until_done(AWAIT_TIMEOUT, |cluster| awaited.holds(cluster)) {
             return Ok(());
         }
+
         let violation = cluster.violation().map(ToString::to_string).unwrap_or_default();
         Err(format!("timed out waiting for: {}\n{violation}\n{}", words.join(" "), last(cluster)))
     }
@@ -311,6 +323,7 @@ impl Player {
         let [word] = words else { return Err("`elect` needs one replica".to_owned()) };
         let id = self.id(word)?;
         self.run_until(&["leader", word])?;
+
         let cluster = self.cluster()?;
         let up: Vec<ReplicaId> = cluster.ids().filter(|id| cluster.status(*id).is_some()).collect();
         let ids = core::iter::once(id).chain(up.into_iter().filter(|other| *other != id));
@@ -318,6 +331,7 @@ impl Player {
         if !cluster.run_until_done(AWAIT_TIMEOUT, |cluster| follow.holds(cluster)) {
             return Err(format!("timed out waiting for: follow {word}\n{}", last(cluster)));
         }
+
         cluster.run_for(ms(5));
         let mut unseen = String::new();
         if let Some(cluster) = &self.cluster {
@@ -333,6 +347,7 @@ impl Player {
             words.iter().copied().filter(|word| !["->", "|"].contains(word)).collect();
         let ids = self.ids(&plain)?;
         let network = self.cluster()?.network();
+
         match (verb, ids.as_slice()) {
             ("heal", []) => network.heal(),
             ("isolate", ids) => ids.iter().for_each(|id| network.shape(&Shape::Isolate(*id))),
@@ -385,6 +400,7 @@ impl Player {
             }
             return Ok(());
         }
+
         if words == ["nothing"] {
             match verb {
                 "hold" => self.cluster()?.hold_no_more(),
@@ -393,6 +409,7 @@ impl Player {
             }
             return Ok(());
         }
+
         let filter = self.filter(words)?;
         let cluster = self.cluster()?;
         let count = match verb {
@@ -415,6 +432,7 @@ impl Player {
         if count == 0 {
             return Err(format!("no held message matches {words:?}"));
         }
+
         let (verb, messages) = match verb {
             "release" => ("arrived", if count == 1 { "message" } else { "messages" }),
             _ => ("lost", if count == 1 { "message" } else { "messages" }),
@@ -432,10 +450,12 @@ impl Player {
             }
             return Ok(());
         }
+
         let (word, rest) =
             words.split_first().ok_or_else(|| format!("`{verb}` needs a replica"))?;
         let id = self.id(word)?;
         let cluster = self.cluster()?;
+
         match (verb, rest) {
             ("crash", []) => cluster.crash_leaving(id, Survivors::Nothing),
             ("crash", ["leaving", "everything"]) => {
@@ -462,10 +482,12 @@ impl Player {
             [word, "has", "space"] => (word, DiskFault::Space),
             _ => return Err("usage: disk 1 fails to sync, rots, is full, has space".to_owned()),
         };
+
         let id = self.id(word)?;
         let cluster = self.cluster()?;
         let before = cluster.totals.disk_faults;
         cluster.inject_disk_fault(id, fault);
+
         let struck = cluster.totals.disk_faults > before;
         struck
             .then_some(())
@@ -498,9 +520,11 @@ impl Player {
         let check = self.cluster()?.check();
         let last = check.chosen_last();
         out.push_str("log:");
+
         if last == Slot::ZERO {
             out.push_str(" nothing is chosen");
         }
+
         let mut slot = Slot::ZERO;
         while slot < last {
             slot = slot.next();
@@ -510,6 +534,7 @@ impl Player {
                 None => _ = write!(out, " {} open{end}", slot.number()),
             }
         }
+
         out.push('\n');
         Ok(())
     }
@@ -544,6 +569,7 @@ fn describe(cluster: &Cluster, id: ReplicaId) -> String {
             None => "down".to_owned(),
         };
     };
+
     let Status { role, leader, promised, committed, applied, .. } = status;
     let mut text = match (role, leader) {
         (Role::Leader, Some(ballot)) => format!("leads at {ballot}"),
@@ -551,9 +577,11 @@ fn describe(cluster: &Cluster, id: ReplicaId) -> String {
         (_, Some(ballot)) => format!("follows {ballot}"),
         (Role::Leader | Role::Follower | Role::Observer, None) => "follows nobody".to_owned(),
     };
+
     if let Some(ballot) = promised {
         let _ = write!(text, ", promised {ballot}");
     }
+
     let _ = write!(text, ", committed {}, applied {}", committed.number(), applied.number());
     for (count, what) in [
         (status.trimmed.number() as usize, "trimmed"),
@@ -564,6 +592,7 @@ fn describe(cluster: &Cluster, id: ReplicaId) -> String {
             let _ = write!(text, ", {what} {count}");
         }
     }
+
     if status.repairing.is_some() {
         text.push_str(", repairs its log");
     }

@@ -71,6 +71,7 @@ impl Transcriber {
     pub(super) fn tell(&mut self, cluster: &Cluster, out: &mut String) {
         let fresh = cluster.trace().events() - self.told;
         self.told = cluster.trace().events();
+
         let records = cluster.trace().records();
         let skipped = records.len().saturating_sub(fresh as usize);
         let mut line: Option<Line> = None;
@@ -90,11 +91,13 @@ impl Transcriber {
                 }
                 continue;
             }
+
             if let Event::Sent { to, delivery, packet } = &record.event {
                 let Some(message) = packet.message() else { continue };
                 if self.hidden.contains(&Kind::of(&message.body)) {
                     continue;
                 }
+
                 follow(followers.take(), out);
                 let words = packet.to_string();
                 let to = receiver(*to, *delivery);
@@ -119,6 +122,7 @@ impl Transcriber {
                 let _ = writeln!(out, "r{} {words}", id.number());
             }
         }
+
         end(line, out);
         follow(followers, out);
     }

@@ -28,17 +28,20 @@ pub(super) fn incarnations(make_testbed: MakeTestbed<'_>) -> Outcome {
     let mut last: Option<Incarnation> = None;
     for start in 1..=5_u32 {
         let opened = OpenStorage::begin(&mut *testbed)?;
-        let (told, now) = (opened.recovered.start, opened.recovered.incarnation);
+        let told = opened.recovered.start;
+        let now = opened.recovered.incarnation;
         let due = if last.is_none() { Start::First } else { Start::Again };
         if told != due {
             return Err(format!("start {start} was reported as {told:?}, expected {due:?}"));
         }
+
         if now.boot() != start || last.is_some_and(|last| !now.succeeds(last)) {
             return Err(format!(
                 "start {start} is incarnation {now} after {last:?}: peers would see \
                  the same incarnation or another replica"
             ));
         }
+
         last = Some(now);
         if start % 2 == 0 {
             testbed.crash(u64::from(start));
@@ -76,6 +79,7 @@ pub(super) fn memory(make_testbed: MakeTestbed<'_>) -> Outcome {
         for writes in &history[..count] {
             opened.write(writes.clone())?;
         }
+
         let when = if seed == 0 {
             drop(opened);
             "after a clean shutdown"
@@ -84,12 +88,14 @@ pub(super) fn memory(make_testbed: MakeTestbed<'_>) -> Outcome {
             drop(opened);
             "after a power failure"
         };
+
         let written = history[..count].concat();
         let opened = OpenStorage::begin(&mut *testbed)?;
         compare(&opened, &written, &format!("{when} and call {count}"))?;
         // Recovered state must itself be durable.
         testbed.crash(seed);
         drop(opened);
+
         let opened = OpenStorage::begin(&mut *testbed)?;
         compare(&opened, &written, "after two power failures")?;
     }
@@ -109,12 +115,15 @@ fn compare_loads(opened: &mut OpenStorage, writes: &[Write], last: u64) -> Resul
         for through in from..=last + 2 {
             for bytes_max in [0, 100, 5000, usize::MAX] {
                 let range = range(from, through, bytes_max);
-                let (found, due) = (opened.load(range)?, expected_load(writes, range));
+                let found = opened.load(range)?;
+                let due = expected_load(writes, range);
                 let asked = format!("of slots {from} to {through}, at most {bytes_max} bytes");
                 if found.trimmed != due.trimmed {
-                    let (found, due) = (found.trimmed, due.trimmed);
+                    let found = found.trimmed;
+                    let due = due.trimmed;
                     return Err(format!("a load reports {found} as trimmed, expected {due}"));
                 }
+
                 if found.values.len() != due.values.len() {
                     let trimmed = due.trimmed.number();
                     let gone = if from <= trimmed && !found.values.is_empty() {
@@ -128,6 +137,7 @@ fn compare_loads(opened: &mut OpenStorage, writes: &[Write], last: u64) -> Resul
                         slots_of(&due, from)
                     ));
                 }
+
                 if let Some(at) =
                     (0..due.values.len()).find(|at| found.values[*at] != due.values[*at])
                 {
@@ -151,6 +161,7 @@ fn committed() -> Vec<Write> {
         .map(|slot| vote(slot, 1, value(slot, slot as usize * 60)))
         .collect();
     writes.push(vote(6, 2, value(60, 10)));
+
     let chosen = |slot, seed| Write::Chosen { slot: Slot::new(slot), value: value(seed, 99) };
     writes.extend([chosen(4, 40), chosen(7, 70), Write::Committed(Slot::new(10))]);
     writes
@@ -172,16 +183,20 @@ pub(super) fn trims(make_testbed: MakeTestbed<'_>) -> Outcome {
     let mut writes = committed();
     writes.push(Write::Promised(ballot(8)));
     writes.push(vote(12, 8, value(12, 12)));
+
     for (trim, seed) in [1, 5, 9, 10].into_iter().zip(0..) {
         let mut testbed = make_testbed();
         let mut opened = OpenStorage::begin(&mut *testbed)?;
         opened.write(writes.clone())?;
+
         let trimmed = Write::Trimmed(Slot::new(trim));
         opened.write(vec![trimmed.clone()])?;
+
         let all = [&writes[..], &[trimmed]].concat();
         compare_loads(&mut opened, &all, 10)?;
         testbed.crash(seed);
         drop(opened);
+
         let mut opened = OpenStorage::begin(&mut *testbed)?;
         compare(&opened, &all, &format!("after slots up to {trim} were trimmed"))?;
         compare_loads(&mut opened, &all, 10)?;
@@ -213,9 +228,11 @@ pub(super) fn power(make_testbed: MakeTestbed<'_>) -> Outcome {
         for writes in &history[..call] {
             opened.write(writes.clone())?;
         }
+
         if !testbed.cut_power_after(cut) {
             return Ok(Checked::No);
         }
+
         let mut proved = history[..call].concat().len();
         let mut given = proved;
         for writes in &history[call..] {
@@ -225,12 +242,15 @@ pub(super) fn power(make_testbed: MakeTestbed<'_>) -> Outcome {
             }
             proved = given;
         }
+
         let seed = cut * 31 + call as u64;
         testbed.crash(seed);
         drop(opened);
+
         let all = history.concat();
         // An interrupted recovery returns nothing and must lose nothing.
         testbed.cut_power_after(seed % CUTS);
+
         let cut_short = OpenStorage::try_begin(&mut *testbed).ok();
         let when = format!("the power failed {cut} changes after call {call}");
         if let Some(opened) = &cut_short {
@@ -238,8 +258,10 @@ pub(super) fn power(make_testbed: MakeTestbed<'_>) -> Outcome {
             proved = surviving_prefix(opened, &all[..given], proved)
                 .map_err(|what| format!("{when}: {what}"))?;
         }
+
         testbed.crash(seed + 1);
         drop(cut_short);
+
         let opened = OpenStorage::begin(&mut *testbed).map_err(|what| format!("{when}: {what}"))?;
         surviving_prefix(&opened, &all[..given], proved)
             .map_err(|what| format!("{when}: {what}"))?;
@@ -255,12 +277,14 @@ pub(super) fn failure(make_testbed: MakeTestbed<'_>) -> Outcome {
         let mut opened = OpenStorage::begin(&mut *testbed)?;
         let all: Vec<_> = (1..=4).map(|slot| vote(slot, slot, value(slot, 40))).collect();
         opened.write(vec![all[0].clone()])?;
+
         if !testbed.fail_once() {
             return Ok(Checked::No);
         }
         if opened.try_write(vec![all[1].clone()]).is_ok() {
             return Err("a write was reported durable although the device failed".to_owned());
         }
+
         for write in &all[2..] {
             if opened.try_write(vec![write.clone()]).is_ok() {
                 return Err(
@@ -268,6 +292,7 @@ pub(super) fn failure(make_testbed: MakeTestbed<'_>) -> Outcome {
                 );
             }
         }
+
         testbed.crash(seed);
         drop(opened);
         let opened = OpenStorage::begin(&mut *testbed)?;
@@ -279,10 +304,12 @@ pub(super) fn failure(make_testbed: MakeTestbed<'_>) -> Outcome {
 pub(super) fn refusal(make_testbed: MakeTestbed<'_>) -> Outcome {
     let mut testbed = make_testbed();
     let mut opened = OpenStorage::begin(&mut *testbed)?;
-    let (by, remembered) = (ReplicaId::new(3), Incarnation::new(8, 8));
+    let by = ReplicaId::new(3);
+    let remembered = Incarnation::new(8, 8);
     opened.write(vec![Write::Refused { by, remembered }])?;
     testbed.crash(3);
     drop(opened);
+
     for start in 1..=2 {
         match OpenStorage::try_begin(&mut *testbed) {
             Err(StorageError::Refused { by: who, remembered: what })
@@ -303,6 +330,7 @@ pub(super) fn sizes(make_testbed: MakeTestbed<'_>) -> Outcome {
     let mut opened = OpenStorage::begin(&mut *testbed)?;
     let large = vec![vote(1, 1, value(1, 3 << 20)), vote(2, 1, value(2, 1 << 20))];
     opened.write(large.clone())?;
+
     let many: Vec<_> = (3..700).map(|slot| vote(slot, 1, value(slot, 20))).collect();
     let batches = many.iter().map(|write| opened.batches.batch(vec![write.clone()])).collect();
     let proofs = opened.storage.persist(batches);
@@ -314,6 +342,7 @@ pub(super) fn sizes(make_testbed: MakeTestbed<'_>) -> Outcome {
             proofs.len()
         ));
     }
+
     testbed.crash(5);
     drop(opened);
     compare(&OpenStorage::begin(&mut *testbed)?, &[large, many].concat(), "after large calls")?;
@@ -326,7 +355,10 @@ pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
     if !testbed.fill() {
         return Ok(Checked::No);
     }
-    let (mut writes, mut slot, large) = (Vec::new(), 0, value(1, 8192));
+
+    let mut writes = Vec::new();
+    let mut slot = 0;
+    let large = value(1, 8192);
     while opened.storage.room() == DiskSpace::Ample {
         slot += 1;
         if slot > VOTES_MAX {
@@ -338,12 +370,14 @@ pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
             |error| format!("a write failed before the storage reported a full disk: {error}");
         opened.try_write(last).map_err(failed)?;
     }
+
     for write in [Write::Promised(ballot(7)), vote(slot + 1, 7, value(1, 100))] {
         writes.push(write.clone());
         let failed =
             |error| format!("a full storage must accept promises and in-flight votes: {error}");
         opened.try_write(vec![write]).map_err(failed)?;
     }
+
     testbed.make_space();
     let looked = (0..100).any(|_| {
         let looked = opened.storage.persist(Vec::new()).is_ok();
@@ -352,6 +386,7 @@ pub(super) fn space(make_testbed: MakeTestbed<'_>) -> Outcome {
     if !looked {
         return Err("space was freed, but an empty call of persist does not notice".to_owned());
     }
+
     testbed.crash(1);
     drop(opened);
     compare(&OpenStorage::begin(&mut *testbed)?, &writes, "after the device was full")?;

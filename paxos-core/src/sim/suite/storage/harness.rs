@@ -163,13 +163,16 @@ pub(super) fn difference(found: &Recovered, expected: &Recovered) -> Option<Stri
     if found.format != expected.format {
         return Some("the recovered format differs from the written one".to_owned());
     }
+
     if found.promised != expected.promised {
         let word = |ballot: Option<Ballot>| {
             ballot.map_or("no ballot".to_owned(), |ballot| format!("ballot {ballot}"))
         };
-        let (found, expected) = (word(found.promised), word(expected.promised));
+        let found = word(found.promised);
+        let expected = word(expected.promised);
         return Some(format!("the recovered promise has {found}, expected {expected}"));
     }
+
     for (what, found, expected) in [
         ("committed", found.committed, expected.committed),
         ("trimmed", found.trimmed, expected.trimmed),
@@ -178,8 +181,10 @@ pub(super) fn difference(found: &Recovered, expected: &Recovered) -> Option<Stri
             return Some(format!("{what} is {found}, expected {expected}"));
         }
     }
+
     for vote in &expected.votes {
-        let (slot, ballot) = (vote.slot, vote.ballot);
+        let slot = vote.slot;
+        let ballot = vote.ballot;
         match found.votes.iter().find(|found| found.slot == slot) {
             None => return Some(format!("the vote for {slot} at ballot {ballot} is missing")),
             Some(found) if found != vote => {
@@ -191,11 +196,13 @@ pub(super) fn difference(found: &Recovered, expected: &Recovered) -> Option<Stri
             Some(_) => {}
         }
     }
+
     for (slot, value) in &expected.chosen {
         if !found.chosen.contains(&(*slot, value.clone())) {
             return Some(format!("the chosen value of {slot} is missing or wrong"));
         }
     }
+
     let extra = found.votes.iter().map(|vote| vote.slot).chain(found.chosen.iter().map(|c| c.0));
     if (found.votes.len(), found.chosen.len()) != (expected.votes.len(), expected.chosen.len()) {
         let slots: Vec<_> = extra.map(|slot| slot.number().to_string()).collect();
@@ -204,16 +211,20 @@ pub(super) fn difference(found: &Recovered, expected: &Recovered) -> Option<Stri
     if found.votes != expected.votes || found.chosen != expected.chosen {
         return Some("votes and chosen values are not in the order of their slots".to_owned());
     }
+
     if found.clock != expected.clock {
-        let (found, expected) = (found.clock.millis(), expected.clock.millis());
+        let found = found.clock.millis();
+        let expected = expected.clock.millis();
         return Some(format!("the clock is {found}, but the highest batch clock is {expected}"));
     }
+
     if found.peers != expected.peers {
         return Some(format!(
             "the peers' incarnations are {:?}, expected {:?}",
             found.peers, expected.peers
         ));
     }
+
     if in_force(found) != in_force(expected) {
         return Some("the recovered memberships differ from the written ones".to_owned());
     }

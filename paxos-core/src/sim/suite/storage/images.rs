@@ -40,10 +40,12 @@ fn make(store: &mut Store, slot: u64, bytes: &[u8]) -> Result<SnapshotMeta, Stri
     for piece in bytes.chunks(1000) {
         writer.write(piece).map_err(failed("writing an image"))?;
     }
+
     let meta = meta(slot, bytes);
     if writer.image() != (meta.bytes, meta.digest) {
         return Err("a writer reports the wrong length or digest for its image".to_owned());
     }
+
     writer.finish(&meta).map_err(failed("finishing an image"))?;
     Ok(meta)
 }
@@ -53,6 +55,7 @@ fn read(store: &mut Store, meta: &SnapshotMeta) -> Result<Option<Vec<u8>>, Strin
     let Some(mut reader) = store.open(meta).map_err(failed("opening an image"))? else {
         return Ok(None);
     };
+
     let mut bytes = Vec::new();
     loop {
         let piece = reader.read_at(bytes.len() as u64, 777).map_err(failed("reading an image"))?;
@@ -68,10 +71,12 @@ fn listed(store: &mut Store, due: &[&SnapshotMeta], when: &str) -> Result<(), St
     if found.iter().eq(due.iter().copied()) {
         return Ok(());
     }
+
     let slots = |metas: &mut dyn Iterator<Item = &SnapshotMeta>| {
         metas.map(|meta| meta.slot.number().to_string()).collect::<Vec<_>>().join(", ")
     };
-    let (found, due) = (slots(&mut found.iter()), slots(&mut due.iter().copied()));
+    let found = slots(&mut found.iter());
+    let due = slots(&mut due.iter().copied());
     Err(format!("{when}, the snapshots of slots [{found}] are listed, expected [{due}]"))
 }
 
@@ -80,7 +85,8 @@ pub(super) fn snapshots(make_testbed: MakeTestbed<'_>) -> Result<Checked, String
         let mut testbed = make_testbed();
         let mut opened = OpenStorage::begin(&mut *testbed)?;
         let Some(mut store) = opened.storage.snapshots() else { return Ok(Checked::No) };
-        let (first, second) = (image(1, 10_000), image(2, 70_001));
+        let first = image(1, 10_000);
+        let second = image(2, 70_001);
         let older = make(&mut store, 10, &first)?;
         let newer = make(&mut store, 20, &second)?;
         listed(&mut store, &[&older, &newer], "after two were made")?;

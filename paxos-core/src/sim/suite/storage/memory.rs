@@ -127,6 +127,7 @@ impl Storage for Handle {
             }
             None => disk.persist(batches),
         })?;
+
         let mut shared = self.testbed.shared();
         shared.told = shared.is_full.then_some(DiskSpace::Full);
         Ok(proofs)

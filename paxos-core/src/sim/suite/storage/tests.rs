@@ -52,8 +52,10 @@ struct Faulty {
 
 impl Testbed for Faulty {
     fn open(&mut self, format: &Format) -> Result<Box<dyn Storage>, StorageError> {
-        let (inner, fault) = (self.testbed.open(format)?, self.fault);
-        let (held, votes) = (Vec::new(), BTreeMap::new());
+        let inner = self.testbed.open(format)?;
+        let fault = self.fault;
+        let held = Vec::new();
+        let votes = BTreeMap::new();
         Ok(Box::new(FaultyStorage { inner, fault, held, votes, was_full: false }))
     }
 
@@ -135,6 +137,7 @@ impl Storage for FaultyStorage {
                 self.votes.insert(*slot, value.clone());
             }
         }
+
         let copies: Vec<_> = batches.iter().map(|batch| self.copy(batch)).collect();
         let written = if self.fault == Fault::SyncSkipped {
             self.flush()?;
@@ -143,11 +146,13 @@ impl Storage for FaultyStorage {
         } else {
             self.inner.persist(copies).map(drop)
         };
+
         match self.fault {
             Fault::ErrorSwallowed => {}
             Fault::GoesOnAfterError if matches!(written, Err(StorageError::Poisoned)) => {}
             _ => written?,
         }
+
         self.was_full |= self.inner.room() == DiskSpace::Full;
         let mut proofs: Vec<_> = batches.into_iter().map(WriteBatch::into_durable).collect();
         match self.fault {
@@ -162,6 +167,7 @@ impl Storage for FaultyStorage {
         if self.fault == Fault::BytesIgnored {
             return self.inner.load(LoadRange { bytes_max: usize::MAX, ..range });
         }
+
         let mut loaded = self.inner.load(range)?;
         match self.fault {
             Fault::VoteOverChosen => {
@@ -324,6 +330,7 @@ fn unsupported_rules_are_reported_as_unchecked() {
             self.0.crash(seed);
         }
     }
+
     let passed = run(|| Plain(MemoryTestbed::default())).unwrap();
     assert_eq!(passed.unchecked, [Rule::Power, Rule::Failure, Rule::Space]);
     assert!(passed.to_string().contains("not checked: a full device"), "{passed}");

@@ -15,6 +15,7 @@ use quinn::{
 };
 use socket2::SockRef;
 
+use crate::congestion::ShortQueues;
 use crate::error::QuicError;
 use crate::limits::Limits;
 
@@ -88,11 +89,15 @@ pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<Transpo
     ack.max_ack_delay(Some(limits.ack_delay_max)).ack_eliciting_threshold(VarInt::from_u32(2));
     let idle =
         limits.idle_timeout.try_into().expect("the timeout was checked to be at most an hour");
+    // A full log lane must leave credit for heartbeats, and quinn returns credit in eighths.
+    let stream_window = limits.stream_window.min(limits.connection_window / 4 * 3);
+
     let mut config = TransportConfig::default();
     config
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .max_concurrent_uni_streams(VarInt::from_u32(4))
-        .stream_receive_window(VarInt::from_u32(limits.stream_window))
+        .congestion_controller_factory(Arc::new(ShortQueues))
+        .stream_receive_window(VarInt::from_u32(stream_window))
         .receive_window(VarInt::from_u32(limits.connection_window))
         .send_window(u64::from(limits.connection_window))
         .send_fairness(true)
@@ -118,7 +123,7 @@ pub(crate) fn transport_config(limits: &Limits, purpose: Purpose) -> Arc<Transpo
         config
             .stream_receive_window(VarInt::from_u32(window))
             .receive_window(VarInt::from_u32(window))
-            .send_window(u64::from(limits.stream_window));
+            .send_window(u64::from(window));
     }
     Arc::new(config)
 }

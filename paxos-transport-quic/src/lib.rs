@@ -40,6 +40,7 @@ mod certificate;
 mod client;
 mod closable;
 mod close;
+mod congestion;
 mod connection;
 mod control;
 mod credentials;

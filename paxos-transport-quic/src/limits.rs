@@ -27,8 +27,9 @@ pub struct Limits {
     /// The most received bytes per peer and lane that wait for the host. Above it, the lane is not
     /// read and flow control applies backpressure to the peer. Default 4 MiB.
     pub receive_bytes_max: usize,
-    /// The flow control window of one stream, which limits how long a full lane delays the others
-    /// on its connection. Default 1 MiB.
+    /// The flow control window of one stream, and so the most that it carries per round trip. At
+    /// most three quarters of `connection_window` are used, so that a full lane blocks no other.
+    /// Default 3 MiB.
     pub stream_window: u32,
     /// The flow control window of one connection. Default 4 MiB.
     pub connection_window: u32,
@@ -75,7 +76,7 @@ impl Default for Limits {
             bulk_bytes_max: 8 << 20,
             lane_frames_max: 65_536,
             receive_bytes_max: 4 << 20,
-            stream_window: 1 << 20,
+            stream_window: 3 << 20,
             connection_window: 4 << 20,
             handshake_timeout: Duration::from_secs(2),
             handshakes_max: 64,
@@ -124,7 +125,7 @@ impl Limits {
     /// Scales the queues and windows down proportionally until [`Limits::bytes_max`] for `peers` is
     /// at most `bytes`.
     ///
-    /// Each peer has a separate share, so a slow one does not affect the others. Below about half a
+    /// Each peer has a separate share, so a slow one does not affect the others. Below a quarter
     /// MiB per peer at the defaults, creating the transport fails with [`QuicError::Limits`].
     ///
     /// ```
@@ -143,7 +144,7 @@ impl Limits {
             log_bytes_max: share(self.log_bytes_max),
             bulk_bytes_max: share(self.bulk_bytes_max),
             receive_bytes_max: share(self.receive_bytes_max),
-            stream_window: share(self.stream_window as usize) as u32,
+            stream_window: share(self.stream_window.min(self.connection_window) as usize) as u32,
             connection_window: share(self.connection_window as usize) as u32,
             ..self
         }
@@ -151,6 +152,10 @@ impl Limits {
 
     /// Checks that every limit is in range. Creating a transport does this too.
     pub fn check(&self) -> Result<(), QuicError> {
+        // Lowering only `connection_window` to 1 MiB has always been valid.
+        let is_default = self.stream_window == Self::default().stream_window;
+        let connection_window_min = if is_default { 1 << 20 } else { self.stream_window };
+
         let rules = [
             (
                 (1 << 10..=1 << 30).contains(&self.frame_bytes_max),
@@ -163,7 +168,7 @@ impl Limits {
             (self.lane_frames_max > 0, "lane_frames_max must be above zero"),
             (self.receive_bytes_max > 0, "receive_bytes_max must be above zero"),
             (
-                self.stream_window >= 16 << 10 && self.connection_window >= self.stream_window,
+                self.stream_window >= 16 << 10 && self.connection_window >= connection_window_min,
                 "stream_window must be at least 16 KiB, and connection_window at least that",
             ),
             (

@@ -256,7 +256,17 @@ async fn slow_receiver_applies_backpressure_with_limited_memory() {
 /// deposed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_log_lane_does_not_delay_control() {
-    let (mut one, mut other) = pair(&tight()).await;
+    control_passes_a_full_log_lane(&tight()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_log_lane_leaves_part_of_the_connection_window() {
+    control_passes_a_full_log_lane(&Limits { connection_window: 16 << 10, ..tight() }).await;
+    Limits { connection_window: 1 << 20, ..Limits::default() }.check().unwrap();
+}
+
+async fn control_passes_a_full_log_lane(limits: &Limits) {
+    let (mut one, mut other) = pair(limits).await;
     let mut queued = 0;
     let mut full_since = None;
     while full_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(100)) {

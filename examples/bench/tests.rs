@@ -106,3 +106,13 @@ async fn transports_share_one_table() {
     assert_eq!(crate::table::table(&report).columns()[0].cells, ["quic", "tcp"]);
     assert!(report.rows.iter().all(|row| row.measurement.writes.is_some()));
 }
+
+/// On one thread, the size of a batch does not depend on how threads are scheduled.
+#[tokio::test]
+async fn light_writer_leaves_a_busy_node_150_commands_per_slot() {
+    let report = run("--app bytes --payload 256 --light-writer 2 --seconds 2 --warm-up 1").await;
+    let [_, busy, light] = &report.rows[..] else { panic!("the scenario has three rows") };
+
+    assert!(light.measurement.writes.is_some());
+    assert!(busy.measurement.costs.unwrap().commands_per_batch >= 150.0);
+}

@@ -110,7 +110,7 @@ async fn transports_share_one_table() {
 /// On one thread, the size of a batch does not depend on how threads are scheduled.
 #[tokio::test]
 async fn light_writer_leaves_a_busy_node_150_commands_per_slot() {
-    let report = run("--app bytes --payload 256 --light-writer 2 --seconds 2 --warm-up 1").await;
+    let report = run("--app bytes --payload 256 --light-writer 10 --seconds 2").await;
     let [_, busy, light] = &report.rows[..] else { panic!("the scenario has three rows") };
 
     assert!(light.measurement.writes.is_some());

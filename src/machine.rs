@@ -142,6 +142,15 @@ pub trait StateMachine: Send + Sync + 'static {
         Slot::ZERO
     }
 
+    /// Returns whether a crash erases every effect of [`StateMachine::apply`]. Called once at
+    /// startup. The default is false; an [`crate::App`] is in memory.
+    ///
+    /// If so, a leader with a slow disk applies and answers a command as soon as a quorum of the
+    /// other replicas has stored it. Otherwise it also waits for its own log.
+    fn is_in_memory(&self) -> bool {
+        false
+    }
+
     /// Reports that the slots up to `through` held no further command for this machine. A machine
     /// that persists [`StateMachine::applied`] may record it.
     fn skipped(&mut self, _through: Slot) {}

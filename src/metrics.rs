@@ -144,6 +144,8 @@ meters! {
         batches_proposed,
         /// Commands passed to the state machine.
         commands_applied,
+        /// Slots applied as leader before they were durable in the local log.
+        slots_applied_early,
         /// Duplicate commands in the log that were skipped.
         commands_repeated,
         /// Duplicate commands answered from the reply cache.

@@ -85,6 +85,10 @@ impl StateMachine for Machine {
         replies
     }
 
+    fn is_in_memory(&self) -> bool {
+        true
+    }
+
     async fn query(&self, reads: Vec<Read>) -> Executed<Read> {
         self.store.execute_reads(reads)
     }

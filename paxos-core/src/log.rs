@@ -153,6 +153,11 @@ impl Log {
         self.find(slot).map(|chosen| &chosen.value)
     }
 
+    /// Returns a value in memory that is not durable yet.
+    pub(crate) fn get_unwritten(&self, slot: Slot, proved: WriteSequence) -> Option<&Value> {
+        self.find(slot).filter(|chosen| chosen.written > proved).map(|chosen| &chosen.value)
+    }
+
     fn find(&self, slot: Slot) -> Option<&Chosen> {
         if slot < self.first {
             return None;

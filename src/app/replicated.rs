@@ -36,6 +36,8 @@ pub struct Replicated<A> {
     /// The highest clock of any applied batch.
     clock: LogClock,
     level: u32,
+    /// The level of the host's program, if this is its catalog.
+    host_level: Option<u32>,
     queries: QueryHandler<A>,
     drop_fields: Vec<String>,
 }
@@ -47,9 +49,15 @@ impl<A: App> Replicated<A> {
             state: Arc::new(RwLock::new(state)),
             clock: LogClock::default(),
             level: 0,
+            host_level: None,
             queries: QueryHandler::new(),
             drop_fields: Vec::new(),
         }
+    }
+
+    /// Makes this the catalog of a host whose program supports `level`.
+    pub(crate) fn for_host(self, level: u32) -> Self {
+        Self { host_level: Some(level), ..self }
     }
 
     /// Lets a snapshot be restored without these fields, as [`crate::Settings::drop_fields`] does.
@@ -122,7 +130,12 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     fn level(&self) -> u32 {
-        self.state().level()
+        self.host_level.unwrap_or_else(|| self.state().level())
+    }
+
+    fn is_in_memory(&self) -> bool {
+        // A host creates and deletes files as its catalog changes.
+        self.host_level.is_none()
     }
 
     fn level_of(command: &A::Command) -> u32 {

@@ -21,6 +21,11 @@ pub(crate) struct Pages(BTreeMap<LoadTicket, PageRequest>);
 impl<W: Waiter> Driver<W> {
     /// Answers a page request from memory, or starts a read from storage.
     pub(super) fn serve_page(&mut self, request: PageRequest, now: Time) {
+        if self.early.is_ahead(request.from) {
+            self.early.pages.retain(|waiting| !waiting.answer.is_closed());
+            return self.early.pages.push(request);
+        }
+
         let page = match self.replica.read_log(request.from, self.shared.applied()) {
             LogPage::Values(values) => Ok(values),
             // The stream waits until the slot is applied, then asks again.

@@ -14,6 +14,7 @@ mod clock_watch;
 mod commit_delay;
 mod dispatch;
 mod divergence;
+mod early_apply;
 mod heartbeats;
 mod history;
 mod inputs;
@@ -142,6 +143,7 @@ pub(crate) struct Driver<W> {
     failover: Failover,
     disk: WriteTracker,
     disk_space: DiskSpace,
+    early: early_apply::EarlyApply,
     stop: Option<StopReason>,
     /// Slots proposed here and not yet committed.
     rounds: VecDeque<Round>,

@@ -65,6 +65,7 @@ impl<W: Waiter> Driver<W> {
                 }
                 Output::Idle { wake_at } => {
                     self.timer.wake_at = wake_at;
+                    self.settle_early_values(now);
                     if self.intake.jobs.is_empty() {
                         break;
                     }
@@ -80,6 +81,7 @@ impl<W: Waiter> Driver<W> {
 
         // A proposal is no longer in flight once committed, even if it is not yet applied.
         let has_ended_rounds = self.end_rounds(self.replica.committed(), now);
+        self.add_early_values(&mut values);
         let has_delivered = self.deliver(values);
         self.refresh_leader(now) || has_delivered || has_ended_rounds
     }

@@ -150,6 +150,10 @@ impl<W: Waiter> Driver<W> {
         self.end_snapshot_turn(now);
 
         match result {
+            // Rule D8.
+            ImageResult::Image(ref head, _) if self.early.is_ahead(head.slot) => {
+                self.early.image = Some(Box::new(result));
+            }
             ImageResult::Image(head, image) => {
                 let slot = head.slot;
                 let clock = head.clock;

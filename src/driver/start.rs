@@ -14,6 +14,7 @@ use crate::driver::approval::Approvals;
 use crate::driver::clock_watch::ClockWatch;
 use crate::driver::commit_delay::CommitDelay;
 use crate::driver::divergence::Comparison;
+use crate::driver::early_apply::EarlyApply;
 use crate::driver::heartbeats::Heartbeats;
 use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
@@ -122,6 +123,7 @@ impl<W: Waiter> Driver<W> {
             releases: Releases::default(),
             disk: WriteTracker::default(),
             disk_space: DiskSpace::Ample,
+            early: EarlyApply::default(),
             stop: None,
             rounds: VecDeque::new(),
             intake: Intake::new(snapshot_slot),

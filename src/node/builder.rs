@@ -422,6 +422,7 @@ pub(crate) fn assemble<M: StateMachine>(
     let (requests_tx, requests) = mpsc::unbounded_channel();
     let (apply_tx, apply_rx) = apply_queue();
     let log_codec = log_codec::checked(&codec, &shared);
+    let is_in_memory = machine.is_in_memory() && machine.applied() == Slot::ZERO;
     let mut applier = Applier::new(
         machine,
         session_state,
@@ -451,7 +452,10 @@ pub(crate) fn assemble<M: StateMachine>(
         worker_events: events_rx,
         apply_tx,
     };
-    let driver = Driver::new(parts, now);
+    let mut driver = Driver::new(parts, now);
+    if is_in_memory {
+        driver.enable_early_apply();
+    }
     Ok(Parts { node, driver, applier, shared })
 }
 

@@ -83,6 +83,10 @@ impl<M: StateMachine> StateMachine for Watched<M> {
         self.ledger.raised(self.id, &self.machine);
     }
 
+    fn is_in_memory(&self) -> bool {
+        self.machine.is_in_memory()
+    }
+
     fn applied(&self) -> Slot {
         self.machine.applied()
     }

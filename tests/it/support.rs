@@ -50,6 +50,8 @@ pub(crate) struct Kept {
     pub(crate) slots: Mutex<Vec<Slot>>,
     /// Slots of the snapshots restored so far.
     pub(crate) restored: Mutex<Vec<Slot>>,
+    /// Declares that the state does not outlive the node.
+    pub(crate) in_memory: AtomicBool,
     /// Disables snapshot support.
     pub(crate) mute: AtomicBool,
     /// Makes the state diverge without affecting any reply.
@@ -94,6 +96,10 @@ impl StateMachine for Marks {
         self.kept.applied.store(number, Ordering::SeqCst);
         self.kept.counts.lock().unwrap().clone_from(&self.counts);
         replies
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.kept.in_memory.load(Ordering::SeqCst)
     }
 
     async fn query(&self, name: u64) -> u64 {

@@ -76,6 +76,10 @@ impl StateMachine for Store {
         batch.commands.into_iter().map(change).collect()
     }
 
+    fn is_in_memory(&self) -> bool {
+        true
+    }
+
     async fn query(&self, key: u8) -> u64 {
         self.0.get(&key).copied().unwrap_or_default()
     }

@@ -145,6 +145,10 @@ impl StateMachine for Machine {
         command.level()
     }
 
+    fn is_in_memory(&self) -> bool {
+        true
+    }
+
     async fn query(&self, query: Query) -> Answer {
         let mut store = self.store();
         match query {

@@ -21,6 +21,10 @@ impl StateMachine for Counter {
         (first..self.0).collect()
     }
 
+    fn is_in_memory(&self) -> bool {
+        true
+    }
+
     async fn query(&self, (): ()) -> u64 {
         self.0
     }

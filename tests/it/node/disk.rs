@@ -5,7 +5,9 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use paxos::core::durable::{Durable, Write, WriteBatch};
-use paxos::core::port::{Blocking, DiskSpace, LoadRange, Loaded, Recovered, Storage, StorageError};
+use paxos::core::port::{
+    Blocking, DiskSpace, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
+};
 use paxos::storage::MemoryStorage;
 use paxos::{
     ClientError, Config, Delivery, MemoryNetwork, Node, Rejection, StopReason, Uncertainty,
@@ -61,6 +63,10 @@ impl Storage for Device {
 
     fn room(&self) -> DiskSpace {
         if self.hand.full.load(Ordering::SeqCst) { DiskSpace::Full } else { DiskSpace::Ample }
+    }
+
+    fn snapshots(&mut self) -> Option<Box<dyn SnapshotStore>> {
+        self.inner.snapshots()
     }
 
     fn blocking(&self) -> Blocking {
@@ -282,4 +288,62 @@ async fn full_or_stalled_disk_makes_a_follower_unready_and_the_others_needed() {
 
     hands[follower].full.store(false, Ordering::SeqCst);
     until("the recovery", || are_healthy() && other.probes().report().can_stop).await;
+}
+
+/// Rule D8.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_in_memory_answers_before_its_fsync_but_stores_nothing_ahead_of_it() {
+    const WINDOW: u32 = 8;
+    let network = MemoryNetwork::new();
+    let hands: [Arc<Hand>; 3] = Default::default();
+    let mut nodes = Vec::new();
+    for (place, hand) in hands.iter().enumerate() {
+        let machine = Marks::default();
+        machine.kept.in_memory.store(true, Ordering::SeqCst);
+        let builder = Node::builder()
+            .storage(Device { inner: storage(place, 3), hand: Arc::clone(hand) })
+            .transport(network.transport(id(place)))
+            .config(Config { disk_stall: PATIENCE, apply_slots_max: WINDOW, ..Config::default() });
+        nodes.push(builder.start(machine).await.unwrap());
+    }
+    assert_eq!(mark(&nodes[0].client(), 0).await, Ok(1));
+    let place = nodes.iter().position(|node| node.watch().borrow().is_leader).unwrap();
+    let leader = &nodes[place];
+    let client = leader.client();
+    assert_eq!(mark(&client, 0).await, Ok(2));
+    let durable = soon("a snapshot", leader.snapshot()).await.unwrap().slot;
+
+    hands[place].wedge(true);
+    for count in 1..=u64::from(WINDOW) {
+        assert_eq!(mark(&client, 1).await, Ok(count));
+    }
+    assert_eq!(marked(&client, 1).await, u64::from(WINDOW));
+    assert!(leader.metrics().slots_applied_early >= u64::from(WINDOW));
+
+    let pause = Duration::from_millis(200);
+    let mut stream = leader.applied_from(durable.next());
+    let mut streamed = Box::pin(stream.next());
+    let mut snapshot = Box::pin(leader.snapshot());
+    let mut beyond_window = Box::pin(mark(&client, 2));
+    assert!(tokio::time::timeout(pause, &mut snapshot).await.is_err());
+    assert!(tokio::time::timeout(pause, &mut streamed).await.is_err());
+    assert!(tokio::time::timeout(pause, &mut beyond_window).await.is_err());
+
+    hands[place].wedge(false);
+    assert!(soon("the snapshot", snapshot).await.unwrap().slot > durable);
+    assert_eq!(soon("the stream", streamed).await.unwrap().slot(), durable.next());
+    assert_eq!(beyond_window.await, Ok(1));
+    assert_eq!(marked(&client, 1).await, u64::from(WINDOW), "each command is applied once");
+
+    // One follower is no quorum.
+    let stalled = [&hands[place], &hands[(place + 1) % 3]];
+    for hand in stalled {
+        hand.wedge(true);
+    }
+    let mut command = Box::pin(mark(&client, 3));
+    assert!(tokio::time::timeout(pause, &mut command).await.is_err());
+    for hand in stalled {
+        hand.wedge(false);
+    }
+    assert_eq!(command.await, Ok(1));
 }

@@ -291,6 +291,14 @@ impl HostService {
         self.state.node().map(Running::membership)
     }
 
+    /// Returns the level of group 0, as far as this host has applied its log. Every host supports it.
+    ///
+    /// A new cluster starts at the [`Kinds::level`] that all its founders support. After an
+    /// upgrade, `paxosctl raise` raises it, and a release with a lower one no longer starts.
+    pub fn level(&self) -> u32 {
+        self.state.node().map_or(0, |node| node.shared().level().machine)
+    }
+
     /// Removes a host from the cluster. It stops, and its replicas are rebuilt on the others in the
     /// background.
     ///

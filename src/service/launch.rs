@@ -79,7 +79,7 @@ impl Launch {
 
         let started = match self.main {
             Some(main) => main.start(&host, settings, has_catalog).await,
-            None => start_catalog(&host).await,
+            None => start_catalog(&host, self.kinds.level).await,
         };
         match started {
             Ok((running, zero)) => {
@@ -94,10 +94,13 @@ impl Launch {
     }
 }
 
-async fn start_catalog(host: &Host) -> Result<(Running, GroupZero), HostError> {
-    let machine = Replicated::new(Catalog::default());
+async fn start_catalog(host: &Host, level: u32) -> Result<(Running, GroupZero), HostError> {
+    let machine = Replicated::new(Catalog::default()).for_host(level);
     let catalog = machine.shared_state();
     let node = host.group(GroupId::default()).codec(Cbor).start(machine).await?;
+    if node.status().replica.incarnation.boot() == 1 {
+        first_level::raise(&node);
+    }
 
     let log = Box::new(DedicatedLog::new(&node));
     let zero = GroupZero { shared: node.shared(), main: None, catalog, log };

@@ -62,6 +62,24 @@ pub trait Environment: Send + Sync + 'static {
         query: &Query,
     ) -> impl Future<Output = Result<Reply, Failure>> + Send;
 
+    /// Asks a replica that has applied every command that any replica had applied before the call.
+    fn query_current(
+        &self,
+        group: GroupId,
+        query: Query,
+    ) -> impl Future<Output = Result<Reply, Failure>> + Send {
+        async move {
+            drop(query);
+            Err(Failure::rejected(format!("{group} offers no current reads")))
+        }
+    }
+
+    /// Returns whether [`Environment::query_current`] works, and no gateway of a release without
+    /// it serves any more. Rule K10.
+    fn allows_current_reads(&self) -> bool {
+        false
+    }
+
     /// Applies `command`, if any, to the metadata group, and returns some replica's map.
     fn map(
         &self,

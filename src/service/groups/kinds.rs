@@ -88,6 +88,7 @@ fn executor<M: StateMachine>(kinds: &Kinds, node: &dyn AnyNode) -> Box<dyn Execu
 #[must_use = "pass it to `open_host`"]
 pub struct Kinds {
     by_name: BTreeMap<String, Kind>,
+    pub(in crate::service) level: u32,
     /// The [`QueryHandler`] of each type of app.
     query_handlers: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
     /// The [`QueryCodec`] of each type of state machine that serves queries.
@@ -104,6 +105,13 @@ impl Kinds {
     /// Creates an empty set of kinds.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Sets the highest level that this release of a program of [`crate::open_host`] supports, for
+    /// changes that need every host upgraded. See [`crate::HostService::level`]. A program with a
+    /// main group declares it in [`App::level`] instead.
+    pub fn level(self, level: u32) -> Self {
+        Self { level, ..self }
     }
 
     /// Registers a kind that runs an [`App`]. [`crate::HostService::group`] returns its groups.

@@ -47,6 +47,10 @@ impl StateMachine for Machine {
         batch.commands.into_iter().map(|command| shard.apply(command)).collect()
     }
 
+    fn is_in_memory(&self) -> bool {
+        true
+    }
+
     async fn query(&self, query: Query) -> Reply {
         self.state().query(&query)
     }

@@ -28,6 +28,8 @@ use crate::store::Store;
 
 const MAP_KIND: &str = "shard-map";
 const SHARD_KIND: &str = "shard";
+/// The cluster's level from which a read of one shard needs no command. Rule K10.
+const CURRENT_READS: u32 = 1;
 /// How often a host tries to create the map, and compares clocks and publishes its load.
 const CREATE_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -75,6 +77,7 @@ impl Hosted {
         let machines = Machines::default();
         let registry = machines.clone();
         let kinds = Kinds::new()
+            .level(CURRENT_READS)
             .app(MAP_KIND, |_| ShardMap::default())
             .queries::<ShardMap, WholeMap>()
             .internal(MAP_KIND)

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::clock::Clock;
 use super::machine::{Machine, Machines};
 use super::previous_release::NOT_ROUTED;
-use super::{MAP_KIND, SHARD_KIND};
+use super::{CURRENT_READS, MAP_KIND, SHARD_KIND};
 use crate::environment::{Environment, Failure};
 use crate::shard::{Command, Query, Reply, Shard};
 use crate::store::lock;
@@ -40,6 +40,8 @@ pub(super) enum Request {
     Query(GroupId, Query),
     Map(Option<MapCommand>),
     Clock,
+    /// Replaces `Clock` at level 1, so that a gateway of the previous release cannot start to serve.
+    RaisedClock,
 }
 
 /// Asks for a replica's copy of the map.
@@ -141,8 +143,10 @@ impl Network {
 
     /// Returns this host's reading, another's, and this host's again.
     pub(super) async fn read_clock(&self, host: ReplicaId) -> Result<[Interval; 3], Failure> {
+        let request =
+            if self.allows_current_reads() { Request::RaisedClock } else { Request::Clock };
         let before = self.clock.now();
-        let (earliest, latest) = self.call(host, encode(&Request::Clock), CLOCK_TIMEOUT).await?;
+        let (earliest, latest) = self.call(host, encode(&request), CLOCK_TIMEOUT).await?;
         Ok([before, Interval { earliest, latest }, self.clock.now()])
     }
 
@@ -154,7 +158,10 @@ impl Network {
             }
             Ok(Request::Query(group, query)) => encode(&self.query_for_old_host(group, &query)),
             Ok(Request::Map(command)) => encode(&self.map_for_old_host(command).await),
-            Ok(Request::Clock) => {
+            Ok(Request::Clock) if self.allows_current_reads() => {
+                encode(&Err::<(), _>(Failure::rejected("the cluster's level has been raised")))
+            }
+            Ok(Request::Clock | Request::RaisedClock) => {
                 let now = self.clock.now();
                 encode(&Ok::<(Timestamp, Timestamp), Failure>((now.earliest, now.latest)))
             }
@@ -252,6 +259,15 @@ impl Environment for Network {
             }
             outcome => outcome.map_err(failure),
         }
+    }
+
+    async fn query_current(&self, group: GroupId, query: Query) -> Result<Reply, Failure> {
+        let shard = self.shard(group).await?;
+        shard.query_with(Consistency::Linearizable, query).await.map_err(failure)
+    }
+
+    fn allows_current_reads(&self) -> bool {
+        self.service.level() >= CURRENT_READS
     }
 
     async fn map(&self, command: Option<MapCommand>) -> Result<ShardMap, Failure> {

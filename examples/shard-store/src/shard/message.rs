@@ -116,6 +116,10 @@ pub enum Query {
     Unlocked(Key),
     /// Returns the keys that an attempt has locked here.
     LockedBy(AttemptId),
+    /// Runs reading operations on the newest values, which are the snapshot at the shard's clock.
+    Newest(Vec<Op>),
+    /// Returns no outcomes, and a time up to which all of the shard's versions have committed.
+    Settled,
 }
 
 /// The result of a command or a query.

@@ -27,6 +27,8 @@ impl Shard {
     pub fn query(&self, query: &Query) -> Reply {
         let reply = match query {
             Query::Read(at, ops) => self.read(*at, ops),
+            Query::Newest(ops) => self.read(self.header.clock.last(), ops),
+            Query::Settled => self.settled().map(|at| Reply::Outcomes(Vec::new(), at)),
             Query::Scan(at, span, limit, action) => self.scan(*at, span, *limit, action),
             Query::Unlocked(key) => match self.locks.get(key).filter(|_| self.owns(key)) {
                 Some(lock) => Err(Refusal::Locked(key.clone(), lock.holder.clone())),
@@ -38,6 +40,15 @@ impl Shard {
             }
         };
         reply.unwrap_or_else(Reply::Refused)
+    }
+
+    fn settled(&self) -> Result<Timestamp, Refusal> {
+        // Until it has its span, a shard may still import locks below its clock.
+        self.header.span.as_ref().ok_or(Refusal::WrongShard)?;
+
+        // A pending write commits above its lock.
+        let pending = self.locks.values().filter(|lock| lock.patch.is_some());
+        Ok(pending.map(|lock| lock.at).fold(self.header.clock.last(), Timestamp::min))
     }
 
     fn check_time(&self, at: Timestamp) -> Result<(), Refusal> {

@@ -5,6 +5,7 @@
 mod advance;
 mod read;
 mod recovery;
+mod snapshot;
 mod write;
 
 use core::fmt;
@@ -166,8 +167,7 @@ impl<E: Environment> Store<E> {
         self.run(session, Part { ops, watched }).await
     }
 
-    /// Watches keys for writes after now. It needs no shard: the session's later reads see every
-    /// write up to this time.
+    /// Watches keys for writes after now. Later reads see every write to them up to this time.
     pub async fn watch(&self, session: &mut Session, keys: Vec<Key>) -> Result<(), StoreError> {
         if session.watched_bytes + keys.iter().map(watch_bytes).sum::<usize>()
             > TRANSACTION_BYTES_MAX
@@ -175,10 +175,9 @@ impl<E: Environment> Store<E> {
             return Err(StoreError::TooLarge);
         }
         let floor = session.floor;
-        let work = async {
-            let since = self.retry(|_| async { Ok(self.now()?.latest.max(floor)) }).await?;
-            Ok((since, since))
-        };
+        let ops = keys.iter().map(|key| Op { key: key.clone(), action: Action::Kind });
+        let whole = Part { ops: ops.collect(), watched: Vec::new() };
+        let work = self.retry(|backoff| self.try_watch(&whole, floor, backoff));
         let since = self.answer(session, StoreError::Unavailable, work).await?;
         for key in keys {
             let bytes = watch_bytes(&key);

@@ -1,4 +1,4 @@
-//! Reads of a snapshot that spans shards.
+//! Reads: of one shard's newest values, or of a snapshot that spans shards.
 
 use core::time::Duration;
 
@@ -7,7 +7,8 @@ use paxos::GroupId;
 use paxos::placement::Span;
 use paxos::time::Timestamp;
 
-use super::{Backoff, Page, Setback, Store, place};
+use super::snapshot::{Seen, newest};
+use super::{Backoff, Page, Routed, Setback, Store, place};
 use crate::environment::Environment;
 use crate::error::StoreError;
 use crate::op::{Action, Outcome};
@@ -26,20 +27,79 @@ impl<E: Environment> Store<E> {
         backoff: Backoff,
     ) -> Result<(Vec<Outcome>, Timestamp), Setback> {
         let now = self.now()?.latest;
-        let excess = Duration::from_micros(now.micros() % STALE_STEP.as_micros() as u64);
+        let parts = self.route(whole)?;
         // The older snapshot may be gone, as after a split.
-        let at = floor.max(if is_stale && !backoff.is_retry { now.before(excess) } else { now });
-        let reads = self.route(whole)?.into_iter().map(|(group, part, positions)| async move {
-            let reply = self.read_shard(group, &Query::Read(at, part.ops), at, backoff).await?;
-            Ok((reply, positions))
-        });
-        let (mut all, mut revealed) = (vec![Outcome::Nil; whole.ops.len()], Timestamp::ZERO);
-        for (reply, positions) in try_join_all(reads.collect::<Vec<_>>()).await? {
-            let Reply::Outcomes(outcomes, written) = reply else { return Err(unexpected(&reply)) };
-            place(&mut all, &positions, outcomes);
-            revealed = revealed.max(written);
+        let is_stale = is_stale && !backoff.is_retry;
+
+        if let [(group, part, _)] = &parts[..]
+            && !is_stale
+            && let Some(found) = self.read_current(*group, part).await?
+        {
+            return Ok(found);
         }
-        Ok((all, revealed))
+
+        let read = |at| self.read_parts(&parts, at, backoff);
+        if !is_stale && whole.ops.len() > 1 {
+            let groups: Vec<_> = parts.iter().map(|(group, ..)| *group).collect();
+            return Box::pin(self.read_snapshot(&groups, floor, backoff, read)).await;
+        }
+
+        let excess = Duration::from_micros(now.micros() % STALE_STEP.as_micros() as u64);
+        let (all, seen) = read(floor.max(if is_stale { now.before(excess) } else { now })).await?;
+        Ok((all, newest(&seen)))
+    }
+
+    /// Reads one shard without a command. Returns `None` if the read needs a timestamp. Rule K7.
+    async fn read_current(
+        &self,
+        group: GroupId,
+        part: &Part,
+    ) -> Result<Option<(Vec<Outcome>, Timestamp)>, Setback> {
+        let env = &self.0.env;
+        if !env.allows_current_reads() {
+            return Ok(None);
+        }
+
+        match env.query_current(group, Query::Newest(part.ops.clone())).await {
+            Ok(Reply::Outcomes(outcomes, written)) => Ok(Some((outcomes, written))),
+            // With a timestamp it waits only for earlier locks, so a busy key cannot starve it.
+            Ok(Reply::Refused(Refusal::Locked(..))) => Ok(None),
+            Ok(reply) => Err(unexpected(&reply)),
+            Err(failure) => Err(Setback::retry(failure)),
+        }
+    }
+
+    /// Returns the time of a watch, once its keys can get no more versions up to then. Rule K9.
+    pub(super) async fn try_watch(
+        &self,
+        whole: &Part,
+        floor: Timestamp,
+        backoff: Backoff,
+    ) -> Result<(Timestamp, Timestamp), Setback> {
+        let since = self.now()?.latest.max(floor);
+        self.read_parts(&self.route(whole)?, since, backoff).await?;
+        Ok((since, since))
+    }
+
+    async fn read_parts(
+        &self,
+        parts: &[Routed],
+        at: Timestamp,
+        backoff: Backoff,
+    ) -> Result<(Vec<Outcome>, Seen), Setback> {
+        let reads = parts.iter().map(|(group, part, _)| async move {
+            self.read_shard(*group, &Query::Read(at, part.ops.clone()), at, backoff).await
+        });
+        let replies = try_join_all(reads.collect::<Vec<_>>()).await?;
+
+        let mut all = vec![Outcome::Nil; parts.iter().map(|(_, part, _)| part.ops.len()).sum()];
+        let mut seen = Seen::new();
+        for ((group, _, positions), reply) in parts.iter().zip(replies) {
+            let Reply::Outcomes(outcomes, written) = reply else { return Err(unexpected(&reply)) };
+            place(&mut all, positions, outcomes);
+            seen.push((*group, written));
+        }
+        Ok((all, seen))
     }
 
     pub(super) async fn try_scan(
@@ -48,7 +108,25 @@ impl<E: Environment> Store<E> {
         floor: Timestamp,
         backoff: Backoff,
     ) -> Result<(Page, Timestamp), Setback> {
-        let (at, mut revealed) = (self.now()?.latest.max(floor), Timestamp::ZERO);
+        let overlaps = |owned: &Span| owned.contains(&span.start) || span.contains(&owned.start);
+        let groups: Vec<_> = (self.map().shards())
+            .filter_map(|(group, owned)| overlaps(&owned).then_some(group))
+            .take(SCAN_SHARDS_MAX)
+            .collect();
+
+        let read = |at| self.read_page(span, limit, action, at, backoff);
+        self.read_snapshot(&groups, floor, backoff, read).await
+    }
+
+    async fn read_page(
+        &self,
+        span: &Span,
+        limit: usize,
+        action: &Action,
+        at: Timestamp,
+        backoff: Backoff,
+    ) -> Result<(Page, Seen), Setback> {
+        let mut seen = Seen::new();
         let next = Some(span.start.clone()).filter(|start| span.contains(start));
         let mut page = Page { entries: Vec::new(), next };
         for _ in 0..SCAN_SHARDS_MAX {
@@ -58,12 +136,13 @@ impl<E: Environment> Store<E> {
             let reply = self.read_shard(group, &query, at, backoff).await?;
             let Reply::Page(entries, next, written) = reply else { return Err(unexpected(&reply)) };
             page.entries.extend(entries);
-            (page.next, revealed) = (next, revealed.max(written));
+            page.next = next;
+            seen.push((group, written));
             if page.next.as_ref().is_some_and(|next| self.owner(next).ok() == Some(group)) {
                 break;
             }
         }
-        Ok((page, revealed))
+        Ok((page, seen))
     }
 
     /// Asks a replica until its snapshot at `at` is final.

@@ -118,3 +118,32 @@ fn mistakes_get_an_error_and_create_nothing() {
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "{arguments}");
     }
 }
+
+#[test]
+fn get_sees_the_writes_of_other_hosts_and_needs_no_command() {
+    const READS: u64 = 200;
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let base = free_base_port();
+    let mut hosts: Vec<_> = (1..=3).map(|host| start_host(dir.path(), base, host, 3)).collect();
+    hosts.iter_mut().for_each(wait_until_ready);
+    let mut clients = [1, 2, 3].map(|host| connect(base + host));
+    let commands = || {
+        let metrics = get(base + 11, "/metrics");
+        let line = metrics.lines().find(|line| line.starts_with("paxos_commands_applied"));
+        line.unwrap().rsplit(' ').next().unwrap().parse::<u64>().unwrap()
+    };
+
+    let at_start = commands();
+    for value in 0..9 {
+        assert_eq!(retry(&mut clients[value % 3], &format!("SET a {value}")), "OK");
+        assert_eq!(retry(&mut clients[(value + 1) % 3], "GET a"), format!("'{value}'"));
+    }
+    let before = wait_for("the count", || Some(commands()).filter(|now| *now >= at_start + 9));
+
+    for _ in 0..READS {
+        assert_eq!(retry(&mut clients[0], "GET a"), "'8'");
+    }
+    // Garbage collection and the catalog may add a few.
+    assert!(commands() - before < READS / 4);
+}

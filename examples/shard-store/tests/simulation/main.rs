@@ -2,6 +2,7 @@
 //!
 //! `SEEDS` sets the number of seeds and `FIRST_SEED` the first one.
 
+mod current_reads;
 mod executor;
 mod workload;
 mod world;
@@ -44,6 +45,9 @@ impl Run {
         world.fault_rate = *rng.pick(&[0, 3, 10, 40]);
         world.latency = Duration::from_millis(*rng.pick(&[2, 10, 40]));
         let pace = world.latency.max(bound);
+        if seed.is_multiple_of(3) {
+            world.raised_at = [0, 100, 300].map(|paces| SECOND + pace * paces);
+        }
         let world = Arc::new(Mutex::new(world));
         let host = |id| Host { id, executor: executor.clone(), world: Arc::clone(&world) };
         let boundaries = key::even_boundaries(rng.between(1, 3) as u16);
@@ -60,6 +64,17 @@ impl Run {
             error_max: bound.as_micros() as u64 * skew,
             rng,
         }
+    }
+
+    /// Starts a cluster of 16 shards without faults or clients.
+    fn quiet() -> Self {
+        let mut run = Self::new(0, 0);
+        *run.hosts[0].world() = World::new(run.rng.fork(), Duration::from_millis(1));
+        run.layout = Layout { boundaries: key::even_boundaries(16), split_bytes: usize::MAX };
+        run.faults_end = Duration::ZERO;
+        run.stores = (0..HOSTS).map(|id| run.start(id)).collect();
+        run.run_for(SECOND * 5);
+        run
     }
 
     fn client(&mut self, store: &Store<Host>) -> Client {
@@ -164,6 +179,7 @@ fn setting(name: &str, default: u64) -> u64 {
 fn simulate(skew: u64, isolation: Isolation, seeds: u64) -> usize {
     let first = setting("FIRST_SEED", 0);
     let (mut not_strict, mut commits, mut unknown, mut transfers, mut shards) = (0, 0, 0, 0, 0);
+    let mut current_reads = 0;
     for seed in first..first + setting("SEEDS", seeds) {
         let mut run = Run::new(seed, skew);
         let recovered = run.run();
@@ -179,14 +195,16 @@ fn simulate(skew: u64, isolation: Isolation, seeds: u64) -> usize {
         let count = |outcome| history.appends.iter().filter(|of| of.outcome == outcome).count();
         commits += count(Outcome::Committed);
         unknown += count(Outcome::Unknown);
+        current_reads += run.hosts[0].world().current_reads;
         transfers += history.transfers;
         shards += run.stores[0].map().shards().count();
     }
     println!(
         "skew {skew}: {commits} list transactions committed, {unknown} unknown, {transfers} \
-         transfers, {shards} shards, {not_strict} seeds not strictly serializable"
+         transfers, {current_reads} current reads, {shards} shards, {not_strict} seeds not \
+         strictly serializable"
     );
-    assert!(commits > 0 && transfers > 0, "the clients did nothing");
+    assert!(commits > 0 && transfers > 0 && current_reads > 0, "the clients did nothing");
     not_strict
 }
 
@@ -205,15 +223,10 @@ fn lock_that_arrives_long_after_its_gateway_gave_up_is_released() {
     assert_eq!(Run::new(6544, 1).run(), Ok(()));
 }
 
-/// The schedule of docs/sharding.md in which a plain read is wrong. Random seeds rarely reach it.
+/// The schedule of docs/sharding.md that needs rule K8. Random seeds rarely reach it.
 #[test]
 fn get_that_misses_a_delayed_write_orders_it_after_a_slow_snapshot() {
-    let mut run = Run::new(0, 0);
-    *run.hosts[0].world() = World::new(run.rng.fork(), Duration::from_millis(1));
-    run.layout = Layout { boundaries: key::even_boundaries(16), split_bytes: usize::MAX };
-    run.faults_end = Duration::ZERO;
-    run.stores = (0..HOSTS).map(|id| run.start(id)).collect();
-    run.run_for(SECOND * 5);
+    let mut run = Run::quiet();
     run.hosts[0].world().slowness = [SECOND / 2, SECOND, Duration::ZERO];
     let write_w = (0, &[(0, true)][..]);
     let snapshot = (1, &[(0, false), (1, false)][..]);

@@ -25,7 +25,7 @@ const EPOCH: Timestamp = Timestamp::from_micros(1_000_000_000);
 
 #[derive(Default)]
 pub(crate) struct Group {
-    log: Vec<Command>,
+    pub(crate) log: Vec<Command>,
     /// The state after the whole log.
     pub(crate) newest: Shard,
     /// Each host's replica, and the number of commands that it has applied.
@@ -62,6 +62,9 @@ pub(crate) struct World {
     pub(crate) slowness: [Duration; HOSTS],
     /// The time at which the last delayed command arrives, or the last pause ends.
     pub(crate) disturbed_until: Duration,
+    /// The time at which each host learns that current reads are allowed.
+    pub(crate) raised_at: [Duration; HOSTS],
+    pub(crate) current_reads: usize,
 }
 
 impl World {
@@ -79,6 +82,8 @@ impl World {
             latency: Duration::from_millis(1),
             slowness: [Duration::ZERO; HOSTS],
             disturbed_until: Duration::ZERO,
+            raised_at: [Duration::ZERO; HOSTS],
+            current_reads: 0,
         }
     }
 
@@ -220,6 +225,20 @@ impl Environment for Host {
         let host = (self.id + usize::from(is_remote)) % HOSTS;
         let reply = self.world().replica(host, group).map(|shard| shard.query(query));
         reply.ok_or_else(|| Failure::rejected("no such group"))
+    }
+
+    async fn query_current(&self, id: GroupId, query: Query) -> Result<Reply, Failure> {
+        // The oldest state that a linearizable read may see.
+        let index = self.world().groups.get(&id).map(|group| group.log.len());
+        let index = self.replicate(move |_| index).await?;
+
+        let mut world = self.world();
+        world.current_reads += 1;
+        Ok(world.groups.get_mut(&id).expect("it has a log").catch_up(self.id, index).query(&query))
+    }
+
+    fn allows_current_reads(&self) -> bool {
+        self.elapsed() >= self.world().raised_at[self.id]
     }
 
     async fn map(&self, command: Option<MapCommand>) -> Result<ShardMap, Failure> {

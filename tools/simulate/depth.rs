@@ -37,8 +37,8 @@ impl Depth {
     pub(crate) fn run(self, seed: u64, limits: &Limits) -> Outcome {
         match self {
             Self::Core => run_seed(seed, limits),
-            Self::Node => store::simulation().run_seed(seed, limits),
-            Self::Host => store::simulation().run_seed_on_hosts(seed, limits),
+            Self::Node => store::simulation(seed).run_seed(seed, limits),
+            Self::Host => store::simulation(seed).run_seed_on_hosts(seed, limits),
             Self::Log => run_seed_on(seed, limits, |format| Box::new(SimWal::new(format))),
         }
     }
@@ -50,8 +50,8 @@ impl Depth {
                 run_preset_on(seed, case, limits, |format| Box::new(SimDisk::new(format)))
             }
             Self::Log => run_preset_on(seed, case, limits, |format| Box::new(SimWal::new(format))),
-            Self::Node => store::simulation().run_preset(seed, case, limits),
-            Self::Host => store::simulation().run_preset_on_hosts(seed, case, limits),
+            Self::Node => store::simulation(seed).run_preset(seed, case, limits),
+            Self::Host => store::simulation(seed).run_preset_on_hosts(seed, case, limits),
         }
     }
 

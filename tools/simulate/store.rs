@@ -57,8 +57,10 @@ pub(crate) struct Padded {
 }
 
 /// The store. A key that was never written holds zero.
-#[derive(Default)]
-pub(crate) struct Store(BTreeMap<u8, u64>);
+pub(crate) struct Store {
+    values: BTreeMap<u8, u64>,
+    is_in_memory: bool,
+}
 
 #[async_trait]
 impl StateMachine for Store {
@@ -69,7 +71,7 @@ impl StateMachine for Store {
 
     async fn apply(&mut self, batch: Batch<Padded>) -> Vec<u64> {
         let change = |Padded { change, .. }| {
-            let held = self.0.entry(change.key()).or_default();
+            let held = self.values.entry(change.key()).or_default();
             let after = change.after(*held);
             std::mem::replace(held, after)
         };
@@ -77,20 +79,20 @@ impl StateMachine for Store {
     }
 
     fn is_in_memory(&self) -> bool {
-        true
+        self.is_in_memory
     }
 
     async fn query(&self, key: u8) -> u64 {
-        self.0.get(&key).copied().unwrap_or_default()
+        self.values.get(&key).copied().unwrap_or_default()
     }
 
     fn digest(&self) -> Option<StateDigest> {
-        Some(StateDigest(u128::from(digest_of(&self.0))))
+        Some(StateDigest(u128::from(digest_of(&self.values))))
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         let pairs =
-            self.0.clone().into_iter().map(|(key, value)| {
+            self.values.clone().into_iter().map(|(key, value)| {
                 Ok(Bytes::from([&[key][..], &value.to_le_bytes()[..]].concat()))
             });
         Ok(stream::iter(pairs).boxed())
@@ -101,10 +103,10 @@ impl StateMachine for Store {
         while let Some(piece) = from.next().await {
             image.extend_from_slice(&piece.map_err(SnapshotError::Io)?);
         }
-        self.0.clear();
+        self.values.clear();
         for pair in image.chunks_exact(PAIR_LEN) {
             let value = pair[1..].try_into().expect("a value has eight bytes");
-            self.0.insert(pair[0], u64::from_le_bytes(value));
+            self.values.insert(pair[0], u64::from_le_bytes(value));
         }
         Ok(())
     }
@@ -157,9 +159,11 @@ fn draw(rng: &mut Rng) -> Question<Padded, u8> {
     Question::Command(Padded { change, padding: Bytes::from(vec![0; length]) })
 }
 
-/// Returns a simulation of nodes that run the store.
-pub(crate) fn simulation() -> Simulation<Store> {
-    Simulation::new(Store::default, draw)
-        .digest(|store| digest_of(&store.0))
+/// Returns a simulation of nodes that run the store. In seeds that end in 2 or 9, leaders apply
+/// commands before their own fsync (rule D8).
+pub(crate) fn simulation(seed: u64) -> Simulation<Store> {
+    let is_in_memory = matches!(seed % 10, 2 | 9);
+    Simulation::new(move || Store { values: BTreeMap::new(), is_in_memory }, draw)
+        .digest(|store| digest_of(&store.values))
         .linearizable(StoreSpec)
 }

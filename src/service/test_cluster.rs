@@ -2,7 +2,8 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -23,6 +24,7 @@ use crate::settings::{AdminSocket, Secret, Settings};
 
 /// Generous, because other tests may be loading the machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const PORT_ATTEMPTS: usize = 20;
 const POLL_PAUSE: Duration = Duration::from_millis(1);
 
 /// A cluster for tests (feature `sim`): nodes of [`open`] with real logs in a temporary directory,
@@ -88,7 +90,7 @@ impl TestCluster {
         let mut nodes = Vec::new();
         for _ in 0..size {
             let no_port = |error| ServiceError::directory(&root, format!("no free port: {error}"));
-            let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).map_err(no_port)?;
+            let socket = reserve_port().map_err(no_port)?;
             peers.push(socket.local_addr().map_err(no_port)?.to_string());
             nodes.push(TestNode { reservation: Some(socket), shutdown: None });
         }
@@ -214,6 +216,12 @@ impl TestCluster {
         });
         try_join_all(created).await.map(drop)
     }
+}
+
+/// Reserves a UDP port whose number is free for TCP too, as the settings may choose either.
+fn reserve_port() -> io::Result<UdpSocket> {
+    let attempt = || UdpSocket::bind(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?);
+    (1..PORT_ATTEMPTS).find_map(|_| attempt().ok()).map_or_else(attempt, Ok)
 }
 
 fn founder(

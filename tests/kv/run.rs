@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -15,6 +16,7 @@ use testkit::{PATIENCE, Process, wait_for};
 
 use crate::client::{Answer, Client};
 use crate::cluster::{binary, free_base_port};
+use crate::faults::Writer;
 use crate::paxosctl::{ask, complaint, done, json, text};
 
 const SECRET: &str = "5f1c0e9a7b3d48c2a6e0f49d1b7c83e52d90a4f6c1b8e37d05a9f2c64e8b1d73";
@@ -60,13 +62,18 @@ impl Site {
         })
     }
 
-    fn start_with(&self, node: u16, secret: &str) -> Process {
+    fn command(&self, node: u16, secret: &str) -> Command {
         let mut kv = testkit::command(binary());
         kv.args(["run", "--listen", &self.peer(node), "--dir"]).arg(self.dir(node));
         kv.args(["--clients", &format!("127.0.0.1:{}", self.base + node)]);
         kv.args(["--status", &self.status(node)]);
         kv.args(["--peers", &[1, 2, 3].map(|peer| self.peer(peer)).join(",")]);
-        Process::spawn(kv.env("PAXOS_SECRET", secret).env("KV_LOG", "debug"))
+        kv.env("PAXOS_SECRET", secret).env("KV_LOG", "debug");
+        kv
+    }
+
+    fn start_with(&self, node: u16, secret: &str) -> Process {
+        Process::spawn(&mut self.command(node, secret))
     }
 
     fn start(&self, node: u16) -> Process {
@@ -292,4 +299,42 @@ fn one_name_with_a_record_per_node_gives_one_cluster() {
     site.wait_for_voters(1, &[1, 2, 3]);
     site.wait_for_answer(1, "SET shared 1", &Answer::ok());
     site.wait_for_answer(3, "GET shared", &Answer::bulk("1"));
+}
+
+#[test]
+fn cluster_founds_and_heals_without_udp_and_switches_its_transport_under_load() {
+    let site = Site::new();
+    let start = |node, transport| {
+        Process::spawn(site.command(node, SECRET).env("PAXOS_TRANSPORT", transport))
+    };
+    let udp_ports = [1, 2, 3].map(|node| UdpSocket::bind(site.peer(node)).unwrap());
+    let mut nodes = [1, 2, 3].map(|node| start(node, "tcp"));
+    site.wait_for_voters(1, &[1, 2, 3]);
+    let writer = Writer::start("w", (1..=3).map(|node| site.base + node).collect());
+    writer.wait_for_more(10);
+
+    nodes[0].kill();
+    fs::remove_dir_all(site.dir(1)).unwrap();
+    nodes[0] = start(1, "tcp");
+    site.wait_for_voters(1, &[2, 3, 4]);
+    for socket in udp_ports {
+        socket.set_nonblocking(true).unwrap();
+        socket.recv(&mut [0]).expect_err("no datagram was sent");
+    }
+
+    for transport in ["quic", "tcp"] {
+        for (process, node) in nodes.iter_mut().zip(1..) {
+            assert!(process.terminate().success());
+            *process = start(node, transport);
+            site.wait_for_http(node, "GET /readyz HTTP/1.1", 200);
+            assert_eq!(TcpStream::connect(site.peer(node)).is_ok(), transport == "tcp");
+            writer.wait_for_more(10);
+        }
+    }
+
+    let acknowledged: Vec<_> = writer.stop().into_keys().collect();
+    for keys in acknowledged.chunks(100) {
+        let count = Answer::Integer(keys.len().try_into().unwrap());
+        site.wait_for_answer(1, &format!("EXISTS {}", keys.join(" ")), &count);
+    }
 }

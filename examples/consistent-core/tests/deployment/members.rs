@@ -1,6 +1,7 @@
 //! Growing, shrinking and repairing a cluster, and the access control of its ports.
 
 use std::fs;
+use std::net::UdpSocket;
 
 use testkit::Process;
 
@@ -112,4 +113,21 @@ fn clients_need_a_certificate_and_new_certificates_need_no_restart() {
     wait_for_sample("\ncore_certificate_expiry_timestamp_seconds 67090118400\n");
     wait_for_sample("\npaxos_certificate_expiry_timestamp_seconds 67090118400\n");
     until("the new certificates work", || cluster.ctl(0, "put new certificates"));
+}
+
+#[test]
+#[ignore = "external: needs etcdctl"]
+fn members_found_a_cluster_and_heal_a_wiped_one_without_udp() {
+    let mut cluster = Cluster::new();
+    let address = |at| cluster.peer_url(at).replace("https://", "");
+    let _udp_ports = [0, 1, 2].map(|at| UdpSocket::bind(address(at)).unwrap());
+    cluster.variables.push(("PAXOS_TRANSPORT", "tcp"));
+    cluster.start_all();
+    until("the cluster takes a write", || cluster.ctl(0, "put key first"));
+
+    // It lists only itself, so the others must reach it before it founds a cluster.
+    cluster.wipe(0);
+    cluster.start(0, 1, "new");
+    cluster.wait_for_voters(3);
+    assert_eq!(cluster.ctl(0, "get key --consistency=s").unwrap(), "key\nfirst\n");
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 
 use resp_client::Client;
@@ -71,6 +71,31 @@ fn without_a_majority_writes_get_errors_and_nothing_acknowledged_is_lost() {
     assert_eq!(retry(&mut client, "MGET alice bob"), "['90' '10']");
     let written = retry(&mut client, "EXISTS a b");
     assert!(written == ":0" || (written == ":2" && reply.error_word() == "UNKNOWN"), "{written}");
+}
+
+#[test]
+fn hosts_found_a_cluster_and_heal_a_wiped_one_without_udp() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let base = free_base_port();
+    let _udp_ports = [21, 22, 23].map(|port| UdpSocket::bind(("127.0.0.1", base + port)).unwrap());
+    let start = |host| {
+        Process::spawn(host_command(dir.path(), base, host, 3).env("PAXOS_TRANSPORT", "tcp"))
+    };
+
+    let mut hosts = [1, 2, 3].map(start);
+    hosts.iter_mut().for_each(wait_until_ready);
+    assert_eq!(retry(&mut connect(base + 1), "MSET alice 90 bob 10"), "OK");
+
+    hosts[0].kill();
+    fs::remove_dir_all(dir.path().join("1")).unwrap();
+    hosts[0] = start(1);
+    wait_until_ready(&mut hosts[0]);
+    wait_for("readiness", || get(base + 11, "/readyz").starts_with("HTTP/1.0 200").then_some(()));
+
+    // Every quorum now needs the rebuilt replicas.
+    hosts[1].kill();
+    assert_eq!(retry(&mut connect(base + 1), "MGET alice bob"), "['90' '10']");
 }
 
 #[test]

@@ -100,7 +100,7 @@ impl<M: StateMachine> Builder<M> {
     /// Lets this node, as the leader, announce a commit up to `limit` later, so that the next
     /// proposal carries the news. The default is zero: commits are announced at once.
     ///
-    /// A limit of about 0.5 ms saves a third of the messages of one client that writes back to
+    /// A limit of about 0.5 ms saves the Commit messages of one client that writes back to
     /// back. Followers then apply those writes up to `limit` later, which delays their watches and
     /// their `AtLeast` and `Stale` reads. Forwarded commands and linearizable reads do not wait.
     pub fn commit_delay(mut self, limit: Duration) -> Self {

@@ -266,6 +266,7 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, 
     {
         arguments[at] = "--help".into();
     }
+
     let invocation = match usage::parse(arguments)? {
         Parsed::Print(text) => Invocation::Print(text),
         Parsed::Run(Cli { command, demo }) => command.unwrap_or(Invocation::Demo(demo)),
@@ -276,6 +277,7 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invocation, 
     {
         return Err(format!("replica ids above {REPLICAS_MAX} need --clients and --listen"));
     }
+
     Ok(invocation)
 }
 

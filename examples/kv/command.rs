@@ -134,6 +134,7 @@ fn read(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String> 
     let exactly = |count: usize| wrong_number_unless(given == count, name);
     let at_least = |count: usize| wrong_number_unless(given >= count, name);
     let mut exists = || exactly(2).and_then(|()| keys(arguments)).map(Read::Exists);
+
     let (read, shape) = match name {
         b"TYPE" => (exists()?, Shape::Type),
         b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME" => (exists()?, Shape::Expiry),
@@ -173,6 +174,7 @@ fn write(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String>
     let given = arguments.len();
     let exactly = |count: usize| wrong_number_unless(given == count, name);
     let at_least = |count: usize| wrong_number_unless(given >= count, name);
+
     let write = match name {
         b"SET" => {
             at_least(3)?;
@@ -293,6 +295,7 @@ fn info_sections(names: &[Bytes]) -> Vec<InfoSection> {
     if names.is_empty() {
         return vec![InfoSection::All];
     }
+
     let mut sections = Vec::new();
     for name in names {
         let section = match uppercase(name, &mut [0; NAME_MAX]) {
@@ -306,6 +309,7 @@ fn info_sections(names: &[Bytes]) -> Vec<InfoSection> {
             b"KEYSPACE" => InfoSection::Keyspace,
             _ => continue,
         };
+
         if !sections.contains(&section) {
             sections.push(section);
         }

@@ -90,10 +90,12 @@ pub(crate) fn load(dir: &Path) -> Result<Settings, String> {
     if bytes > FILE_BYTES_MAX {
         return Err(format!("{} is too large for a config", path.display()));
     }
+
     let text = fs::read_to_string(&path).map_err(failed)?;
     if text.trim().is_empty() {
         return Err(format!("{} is empty: restore it", path.display()));
     }
+
     parse(&text, dir).map_err(|(span, what)| {
         let line = span.map(|span| 1 + text[..span.start].matches('\n').count());
         match line {
@@ -107,6 +109,7 @@ fn unreadable(dir: &Path, path: &Path, error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::InvalidData {
         return format!("{} is not a text file: restore it", path.display());
     }
+
     let action = if error.kind() != io::ErrorKind::NotFound {
         String::new()
     } else if dir.join("1").join(FILE).exists() {
@@ -125,6 +128,7 @@ fn parse(text: &str, dir: &Path) -> Result<Settings, Invalid> {
         let message = if is_toml { message } else { format!("not valid TOML: {message}") };
         (error.span(), message)
     })?;
+
     let cluster = file.cluster.get_ref();
     let cluster = match u128::from_str_radix(cluster, 16) {
         Ok(bits) if cluster.len() == 32 => ClusterId::new(bits),
@@ -132,16 +136,20 @@ fn parse(text: &str, dir: &Path) -> Result<Settings, Invalid> {
     };
     check_address(&file.clients, "clients")?;
     check_address(&file.listen, "listen")?;
+
     let epoch = match &file.epoch {
         None => Epoch::FIRST,
         Some(number) if *number.get_ref() > 0 => Epoch::new(*number.get_ref()),
         Some(number) => return Err(invalid(number, "epoch must be at least 1")),
     };
-    let (mut voters, mut observers) = (Vec::new(), Vec::new());
+
+    let mut voters = Vec::new();
+    let mut observers = Vec::new();
     for one in file.member.get_ref() {
         let members = if one.observes { &mut observers } else { &mut voters };
         members.push(member(one)?);
     }
+
     let membership =
         Membership::new(epoch, voters, observers, QuorumRule::Majority, WINDOW_DEFAULT)
             .map_err(|error| (Some(file.member.span()), error.to_string()))?;
@@ -152,10 +160,12 @@ fn parse(text: &str, dir: &Path) -> Result<Settings, Invalid> {
         }
         Some(millis) => return Err(invalid(millis, "lease_ms must be 200 to 500")),
     };
+
     let replica = ReplicaId::new(*file.replica.get_ref());
     if !membership.contains(replica) {
         return Err(invalid(&file.replica, "replica is not among the members"));
     }
+
     Ok(Settings {
         format: Format { cluster, group: GroupId::new(0), replica, membership },
         clients: file.clients.into_inner(),
@@ -192,6 +202,7 @@ fn member(member: &FileMember) -> Result<Member, Invalid> {
     if member.id == 0 {
         return Err(invalid(&member.address, "a member's id must be at least 1"));
     }
+
     Ok(Member {
         id: ReplicaId::new(member.id),
         addresses: vec![member.address.get_ref().clone()],
@@ -208,6 +219,7 @@ fn check_address(address: &Spanned<String>, name: &str) -> Result<(), Invalid> {
     if address.get_ref().contains(char::is_control) {
         return Err(invalid(address, &format!("{name} contains a control character")));
     }
+
     let parts = address.get_ref().rsplit_once(':');
     match parts.map(|(host, port)| (host, port.parse::<u16>())) {
         Some((host, Ok(_))) if !host.is_empty() => Ok(()),
@@ -243,6 +255,7 @@ impl Settings {
             clients = self.clients,
             listen = self.listen,
         );
+
         if let Some(lease) = self.format.membership.lease() {
             write!(
                 text,
@@ -253,6 +266,7 @@ impl Settings {
             )
             .expect("writing to a string does not fail");
         }
+
         push_members(&mut text, &self.format.membership);
         text
     }
@@ -278,6 +292,7 @@ fn push_members(text: &mut String, membership: &Membership) {
         )
         .expect("writing to a string does not fail");
     }
+
     for member in membership.members() {
         // A stored address may hold any character; none may break out of the string.
         let address =
@@ -288,6 +303,7 @@ fn push_members(text: &mut String, membership: &Membership) {
             member.id.number()
         )
         .expect("writing to a string does not fail");
+
         text.extend(member.keys.first().map(format_pin));
         text.push_str("\"\n");
         if membership.voter_index(member.id).is_none() {

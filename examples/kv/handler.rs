@@ -88,22 +88,26 @@ impl<B: Backend> Handler for MapHandler<B> {
                     continue;
                 }
             };
+
             let has_outcome = matches!(reply, Deferred::Outcome(_));
             if has_outcome && outcomes.len() == 0 && failure.is_none() {
                 match mem::take(&mut group).execute(&self.backend).await {
                     Ok((first, rest)) => {
                         connection.hold(first.iter().map(Outcome::bytes).sum()).await?;
-                        (outcomes, group) = (first.into_iter(), rest);
+                        outcomes = first.into_iter();
+                        group = rest;
                     }
                     Err(error) => failure = Some(error.to_string()),
                 }
             }
+
             let reply = match &failure {
                 Some(failure) if has_outcome => Reply::Error(failure.clone()),
                 _ => self.resolve(&mut connection.session, reply, &mut outcomes),
             };
             connection.write(reply).await?;
         }
+
         self.plan = plan;
         Ok(())
     }
@@ -163,6 +167,7 @@ impl<B: Backend> MapHandler<B> {
         };
         connection.hold(outcomes.prefetched_bytes).await?;
         connection.begin_array(replies.len());
+
         for reply in replies {
             let reply = self.resolve(&mut connection.session, reply, &mut outcomes);
             connection.write(reply).await?;

@@ -28,6 +28,7 @@ pub fn write(map: Map, writes: u64) -> impl Iterator<Item = Bytes> + Send {
     head.put_slice(&MAGIC);
     head.put_u64_le(writes);
     head.put_u64_le(map.len() as u64);
+
     let mut entries = map.into_entries();
     let pieces = std::iter::from_fn(move || {
         let mut piece = BytesMut::new();
@@ -70,17 +71,21 @@ impl Reader {
             }
             self.head = Some((self.rest.get_u64_le(), self.rest.get_u64_le()));
         }
+
         while self.head.is_some()
             && let Some(head) = self.rest.first_chunk::<ENTRY_HEAD_LEN>()
         {
             let length = |at: usize| {
                 u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]) as usize
             };
-            let (key, value) = (length(0), length(4));
+            let key = length(0);
+            let value = length(4);
             if self.rest.len() < ENTRY_HEAD_LEN + key + value {
                 break;
             }
+
             self.rest.advance(ENTRY_HEAD_LEN);
+
             // Copy, so that a long-lived entry does not keep its whole chunk alive.
             let key = Bytes::copy_from_slice(&self.rest.split_to(key));
             let value = Bytes::copy_from_slice(&self.rest.split_to(value));

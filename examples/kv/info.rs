@@ -117,13 +117,15 @@ fn stats(metrics: &Metrics, shared: &Shared) -> String {
 }
 
 fn paxos(status: &NodeStatus, summary: &Summary) -> String {
-    let (replica, compared) = (&status.replica, &status.comparison);
+    let replica = &status.replica;
+    let compared = &status.comparison;
     let ballot = |ballot: Option<paxos::core::ballot::Ballot>| {
         ballot.map_or_else(|| "none".into(), |ballot| ballot.to_string())
     };
     let leader = replica.leader.map_or(0, |ballot| ballot.leader().number());
     let peers: Vec<_> =
         replica.connected_peers.iter().map(|peer| peer.number().to_string()).collect();
+
     Section::new("Paxos")
         .line("replica_id", replica.replica.number())
         .line("role", replica.role)
@@ -151,6 +153,7 @@ fn snapshots(status: &SnapshotStatus, metrics: &Metrics) -> String {
         .iter()
         .map(|to| format!("{}:{}/{}", to.to.number(), to.sent_bytes, to.bytes))
         .collect();
+
     let receiving = status.receiving.map_or_else(String::new, |from| {
         format!("{}:{}/{}", from.from.number(), from.held_bytes, from.bytes)
     });

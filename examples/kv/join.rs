@@ -38,12 +38,14 @@ pub(crate) fn join(options: &JoinOptions) -> Result<JoinInstructions, String> {
     if is_remote && options.listen.is_none() {
         return Err("--of names a file, so the cluster is remote: pass --listen HOST:PORT with this replica's peer address".to_owned());
     }
+
     let listen = listen(options);
     let staged = stage(dir)?;
     let report = members(of)?;
     let known = membership(&report)?;
     let pin = lay_out(options, &report, &known, staged.path())?;
     staged.commit().map_err(|error| cannot("create", dir, &error))?;
+
     let pin = format_pin(&pin);
     let verb = replaces.map_or("add".to_owned(), |old| format!("replace --old {}", old.number()));
     let command = format!(
@@ -63,13 +65,15 @@ fn lay_out(
 ) -> Result<KeyPin, String> {
     let JoinOptions { replica, base_port, clients, replaces, .. } = options;
     let own = clients_of(replica.number(), *base_port);
-    let (clients, listen) = (clients.as_deref().unwrap_or(&own), listen(options));
+    let clients = clients.as_deref().unwrap_or(&own);
+    let listen = listen(options);
     let pin = generate_key(home)?;
     if known.contains(*replica) || known.former().iter().any(|left| left.id == *replica) {
         return Err(format!(
             "{replica} is a member, or was one: choose an id that this cluster has never used"
         ));
     }
+
     let member = Member { id: *replica, addresses: vec![listen.clone()], keys: vec![pin] };
     // The directory stores the membership that the `paxosctl` command will produce.
     let change = match *replaces {
@@ -77,7 +81,9 @@ fn lay_out(
         None => Change::AddVoter(member),
     };
     let membership = known.changed(change).map_err(|error| error.to_string())?;
-    let (cluster, group, replica) = (report.cluster, report.group, *replica);
+    let cluster = report.cluster;
+    let group = report.group;
+    let replica = *replica;
     let format = Format { cluster, group, replica, membership };
     write_home(home, format, clients, &listen)?;
     Ok(pin)
@@ -108,6 +114,7 @@ fn members(of: &Path) -> Result<MembersReport, String> {
             format!("{} is not the output of `paxosctl members --json`: {error}", of.display())
         });
     }
+
     let answers: Vec<_> = sockets(of)?.iter().map(|socket| ask(socket)).collect();
     let reports = answers.iter().filter_map(|answer| answer.as_ref().ok());
     let newest = reports.max_by_key(|report| (report.epoch, report.leader == Some(report.replica)));
@@ -124,10 +131,12 @@ fn sockets(of: &Path) -> Result<Vec<PathBuf>, String> {
     if of.join(SOCKET).exists() {
         return Ok(vec![of.join(SOCKET)]);
     }
+
     let entries = fs::read_dir(of).map_err(|error| cannot("read", of, &error))?;
     let homes = entries.filter_map(Result::ok).map(|entry| entry.path().join(SOCKET));
     let mut found: Vec<PathBuf> = homes.filter(|socket| socket.exists()).collect();
     found.sort();
+
     if found.is_empty() {
         return Err(format!(
             "{} holds no {SOCKET}: pass a running replica's directory, its socket, or a file with the output of \
@@ -143,6 +152,7 @@ fn ask(socket: &Path) -> Result<MembersReport, String> {
     let mut stream = UnixStream::connect(socket).map_err(lost)?;
     stream.set_read_timeout(Some(ANSWER_MAX)).map_err(lost)?;
     stream.write_all(Request::Members.to_line().as_bytes()).map_err(lost)?;
+
     let mut line = Vec::new();
     BufReader::new(stream).read_until(b'\n', &mut line).map_err(lost)?;
     match Answer::from_line(&line) {

@@ -99,6 +99,7 @@ impl Map {
         if !self.contains(key) {
             return None;
         }
+
         let table = self.table(key);
         let at = find(table, key).ok()?;
         let entry = table.remove(at);

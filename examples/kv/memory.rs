@@ -32,6 +32,7 @@ pub(crate) fn bound_besides_data(replicas: usize, members: usize) -> usize {
         + 2 * (wal_options().segment_bytes as usize + BATCH_BYTES_MAX)
         + Limits::default().bytes_max(members.saturating_sub(1))
         + CONNECTIONS_MAX * CONNECTION_BYTES;
+
     // A request exists as received bytes, as operations, and encoded.
     let clients = 3 * BUFFERS_BYTES_MAX;
     // Add a quarter for allocator fragmentation.

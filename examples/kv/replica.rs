@@ -96,6 +96,7 @@ impl Prepared {
             let action = ": restore it from a backup, or leave this replica off";
             format!("{error}{}", if missing { action } else { "" })
         })?;
+
         let log =
             WalOptions { recycled_bytes_max: settings.snapshots.every_mib << 20, ..wal_options() };
         let wal =
@@ -103,6 +104,7 @@ impl Prepared {
         let listener = TcpListener::bind(&settings.clients)
             .await
             .map_err(|error| client_port_error(&settings, &error))?;
+
         let peers = if let [dialled, others @ ..] = &settings.carriers[..] {
             let options = QuicOptions::new(&settings.format, identity).listen(&settings.listen);
             let options =
@@ -128,7 +130,8 @@ impl Prepared {
     ) -> Result<Replica, String> {
         let published = Published::default();
         let snapshots = self.settings.snapshots;
-        let (log_bytes, rate) = (snapshots.every_mib << 20, snapshots.mib_per_second << 20);
+        let log_bytes = snapshots.every_mib << 20;
+        let rate = snapshots.mib_per_second << 20;
         let mut options = NodeOptions {
             snapshot_log_bytes: log_bytes,
             trim_reserve_bytes: log_bytes,
@@ -137,11 +140,13 @@ impl Prepared {
             snapshot_receive_bytes_per_second: rate,
             ..node_options()
         };
+
         if let Some(path) = &self.settings.trace_out {
             let file = TraceFile::create(path);
             let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
             options.trace = Some(Arc::new(file));
         }
+
         let builder = match self.peers {
             Peers::Memory(transport) => Node::builder().transport(transport),
             Peers::Sockets(transport) => Node::builder().transport(*transport),
@@ -153,6 +158,7 @@ impl Prepared {
             .start(Machine::new(published.clone()))
             .await
             .map_err(|error| error.to_string())?;
+
         let admin = admin::open(&node, &self.settings).await?;
         let node = Arc::new(node);
         let shared = Shared::new(budget, memory_bound, clients_max);
@@ -163,6 +169,7 @@ impl Prepared {
             published,
             shared: Arc::clone(&shared),
         };
+
         let (closing, closed) = watch::channel(false);
         Ok(Replica {
             settings: self.settings,
@@ -176,7 +183,8 @@ impl Prepared {
 
 /// Formats the error for a client port that cannot be bound.
 fn client_port_error(settings: &Settings, error: &io::Error) -> String {
-    let (clients, file) = (&settings.clients, settings.file.display());
+    let clients = &settings.clients;
+    let file = settings.file.display();
     let why = if error.kind() == io::ErrorKind::AddrInUse {
         format!("the port is in use: stop the process that uses it, or change `clients` in {file}")
     } else {
@@ -191,7 +199,8 @@ fn client_port_error(settings: &Settings, error: &io::Error) -> String {
     reason = "errors that the library adds later use its own message"
 )]
 fn transport_error(settings: &Settings, error: &QuicError) -> String {
-    let (key, file) = (settings.key.display(), settings.file.display());
+    let key = settings.key.display();
+    let file = settings.file.display();
     match error {
         QuicError::OwnKey { .. } => {
             format!("{error}: restore this replica's own {key}, or its `pin` in {file}")

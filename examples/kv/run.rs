@@ -29,7 +29,8 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     let signal = interrupted()?;
     let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
     let settings = settings(&options, allowance).map_err(|error| error.to_string())?;
-    let (dir, members) = (settings.dir.clone().unwrap_or_default(), settings.peers.len().max(3));
+    let dir = settings.dir.clone().unwrap_or_default();
+    let members = settings.peers.len().max(3);
     let status = match &options.status {
         Some(address) => Some(TcpListener::bind(address).await.map_err(|error| {
             format!("cannot listen for probes on {address}: {error}; choose another with --status")
@@ -48,7 +49,8 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
 
     let bound = memory::bound_besides_data(1, members);
     let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients);
-    let (consistency, (closing, closed)) = (options.run.reads, watch::channel(false));
+    let consistency = options.run.reads;
+    let (closing, closed) = watch::channel(false);
     let backend =
         ServiceBackend { node: node.clone(), consistency, published, shared: Arc::clone(&shared) };
     let server = tokio::spawn(handler::serve(listener, backend, shared, closed));
@@ -80,10 +82,12 @@ fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, pax
     settings.network = allowance.transport_limits();
     settings.node = replica::node_options();
     settings.wal = replica::wal_options();
+
     let log_bytes = options.run.snapshot_mib << 20;
     settings.node.snapshot_log_bytes = log_bytes;
     settings.node.trim_reserve_bytes = log_bytes;
     settings.wal.recycled_bytes_max = log_bytes;
+
     let mut settings = settings.with_env()?;
     settings.dir = options.dir.clone().or(settings.dir);
     settings.listen = options.listen.clone().or(settings.listen);
@@ -116,6 +120,7 @@ impl Backend for ServiceBackend {
         let Some(node) = self.node.node() else {
             return info::without_replica(section, &self.node.health(), &self.shared);
         };
+
         info::text(
             section,
             &node.status(),

@@ -93,6 +93,7 @@ fn probe(id: u16, base_port: u16) -> Result<(), String> {
     };
     let clients = clients_of(id, base_port);
     TcpListener::bind(&clients).map_err(|error| refused("clients", &clients, &error))?;
+
     let peers = listen_of(id, base_port);
     UdpSocket::bind(&peers).map_err(|error| refused("peers", &peers, &error))?;
     Ok(())
@@ -105,6 +106,7 @@ fn lay_out(dir: &Path, plan: Plan<'_>) -> Result<(), String> {
     for (id, host) in (1..).zip(hosts) {
         let home = dir.join(id.to_string());
         private::create_dir(&home).map_err(|error| cannot("create", &home, &error))?;
+
         let pin = generate_key(&home)?;
         // The keys are random, so a cluster id derived from their hashes is unique.
         let half = pin.first_chunk().expect("a pin has 32 bytes");
@@ -115,6 +117,7 @@ fn lay_out(dir: &Path, plan: Plan<'_>) -> Result<(), String> {
             keys: vec![pin],
         });
     }
+
     let membership = config::membership(members).map_err(|error| error.to_string())?;
     let membership = config::with_lease(membership, lease);
     for (id, host) in (1..).zip(hosts) {
@@ -125,6 +128,7 @@ fn lay_out(dir: &Path, plan: Plan<'_>) -> Result<(), String> {
             replica: ReplicaId::new(id),
             membership: membership.clone(),
         };
+
         let listen = format!("{host}:{}", peers_port(id, base_port));
         let mut wal = write_home(&home, format, &clients_of(id, base_port), &listen)?;
         if let Some(backup) = from {
@@ -154,6 +158,7 @@ pub(crate) fn write_home(
         trace_out: None,
         admin: None,
     };
+
     let text = settings.text(DATA_DIR, KEY_FILE);
     private::create_file(&settings.file)
         .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
@@ -176,11 +181,13 @@ pub(crate) fn adopt(dir: &Path) -> Result<Settings, String> {
             settings.format.replica
         ));
     }
+
     let named = |path: &Path| {
         let within = path.strip_prefix(dir).unwrap_or(path);
         let text = within.to_str().map(ToOwned::to_owned);
         text.ok_or_else(|| format!("{} is not UTF-8", path.display()))
     };
+
     let text = Settings { format: format.clone(), ..settings.clone() };
     let text = text.text(&named(&settings.data)?, &named(&settings.key)?);
     replace_file(dir, &settings.file, &text)
@@ -190,16 +197,19 @@ pub(crate) fn adopt(dir: &Path) -> Result<Settings, String> {
 
 /// Replaces a file in `dir` atomically, keeping its owner and mode.
 fn replace_file(dir: &Path, path: &Path, text: &str) -> io::Result<()> {
-    let (old, unfinished) = (fs::metadata(path)?, path.with_extension("toml.unfinished"));
+    let old = fs::metadata(path)?;
+    let unfinished = path.with_extension("toml.unfinished");
     if fs::symlink_metadata(&unfinished).is_ok() {
         fs::remove_file(&unfinished)?;
     }
+
     let mut file = private::create_file(&unfinished)?;
     match fchown(&file, Some(old.uid()), Some(old.gid())) {
         // Only root can give a file away. The mode still applies.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
         changed => changed?,
     }
+
     file.set_permissions(fs::Permissions::from_mode(old.mode() & 0o777))?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;

@@ -224,6 +224,7 @@ impl Store {
         let Some(sum) = present.checked_add(delta) else {
             return Outcome::Refused(Refusal::Overflow);
         };
+
         self.put(key, Bytes::from(sum.to_string()));
         Outcome::Integer(sum)
     }
@@ -234,6 +235,7 @@ impl Store {
         if bytes > VALUE_BYTES_MAX {
             return Outcome::Refused(Refusal::ValueTooLarge);
         }
+
         let mut whole = Vec::with_capacity(bytes);
         whole.extend_from_slice(&present);
         whole.extend_from_slice(tail);
@@ -245,6 +247,7 @@ impl Store {
     fn put(&mut self, key: &Bytes, value: Bytes) -> Option<Bytes> {
         self.digest = self.digest.wrapping_add(digest::entry(key, &value));
         self.bytes += value.len() as u64;
+
         let key_bytes = key.len() as u64;
         let old = self.values.insert(key, value);
         if let Some(old) = &old {

@@ -290,7 +290,7 @@ impl Handler {
 
     async fn snapshot(&self) -> Answer {
         let started = self.now();
-        match control::make(&self.shared).await {
+        match control::make_snapshot(&self.shared).await {
             Ok(info) => {
                 let took = self.now().since(started);
                 Answer::Snapshot(SnapshotReport::of(self.place.replica, &info, took))

@@ -74,7 +74,8 @@ impl Query<Store> for Get {
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn format(replica: u16, membership: Membership) -> Format {
-    let (cluster, group) = (ClusterId::new(7), GroupId::default());
+    let cluster = ClusterId::new(7);
+    let group = GroupId::default();
     Format { cluster, group, replica: ReplicaId::new(replica), membership }
 }
 
@@ -155,14 +156,15 @@ async fn panic_in_a_read_rejects_only_that_read() {
 
 #[tokio::test]
 async fn remote_client_gets_self_describing_replies_and_answers() {
-    let (key, client_key) = (Identity::generate().unwrap(), Identity::generate().unwrap());
+    let key = Identity::generate().unwrap();
+    let client_key = Identity::generate().unwrap();
     let mut member = Member { keys: vec![key.pin()], ..Member::new(ReplicaId::new(1)) };
     let format = format(1, Membership::majority(vec![member.clone()]).unwrap());
     let port = ListenOptions::new(&format, key, ClientKeys::Pinned(vec![client_key.pin()]));
     let listener = QuicListener::new(port.listen("127.0.0.1:0")).unwrap();
     member.addresses.push(listener.local_addr().unwrap().to_string());
-    let (options, machine) =
-        (RemoteOptions::new(format.cluster), Replicated::new(Store::default()));
+    let options = RemoteOptions::new(format.cluster);
+    let machine = Replicated::new(Store::default());
     let queries = machine.queries();
     let node = start(&MemoryNetwork::new(), format, machine).await;
     let _serving = node.serve(listener, ServeOptions::default()).unwrap();
@@ -223,6 +225,7 @@ async fn time_never_goes_back_even_after_a_restore() {
     assert_eq!(apply(&mut chain, 258, 1).await, (later, 0));
     chain.raised(2);
     assert_eq!(apply(&mut chain, 100, 0).await, (later, 2));
+
     let image = image(&chain).await.unwrap();
     assert_eq!(image, b"PAXOSAPP\x01\0\x02\x01\0\0\0\0\0\0\xdaSome\xf6");
     assert_eq!(apply(&mut restore(&image).await.unwrap(), 100, 0).await.0, later);
@@ -233,9 +236,11 @@ async fn deep_state_restores_or_fails_when_the_snapshot_is_made() {
     let mut chain = Replicated::new(Chain::default());
     // Each link is two levels.
     apply(&mut chain, 0, 2000).await;
+
     let deep = image(&chain).await.unwrap();
     assert_eq!(image(&restore(&deep).await.unwrap()).await.unwrap(), deep);
     apply(&mut chain, 0, 2001).await;
+
     let error = image(&chain).await.unwrap_err().to_string();
     assert!(error.contains("nested too deeply"), "{error}");
 }
@@ -248,6 +253,7 @@ async fn foreign_newer_or_truncated_image_is_refused() {
         (b"PAXOSAPP\x02\0\0\0\0\0\0\0\0\0\xf6", "has version 2"),
         (b"PAXOSAPP\x01\0\0\0\0\0\0\0\0\0\xdaSome", "end before"),
     ];
+
     for (image, words) in cases {
         let error = restore(image).await.unwrap_err().to_string();
         assert!(error.contains(words), "{error}");

@@ -60,7 +60,7 @@ pub(crate) async fn export(
         return Err(BackupError::Exists { path: file });
     }
 
-    control::make(shared).await.map_err(BackupError::Snapshot)?;
+    control::make_snapshot(shared).await.map_err(BackupError::Snapshot)?;
     let mut snapshot = control::open_snapshot(shared).await.map_err(BackupError::Snapshot)?;
     let Place { cluster, group, replica } = place;
     let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };

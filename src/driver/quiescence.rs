@@ -258,7 +258,7 @@ impl<W: Waiter> Driver<W> {
 
         match frame {
             SwitchFrame::Offer(offer) => {
-                agreement.on_offer((origin, offer), self.replica.newest_heartbeat(from), own);
+                agreement.on_offer(origin, offer, self.replica.newest_heartbeat(from), own);
             }
             SwitchFrame::Absent { epoch, sequence } => agreement.on_absent(epoch, sequence, own),
             // The switch handles these.

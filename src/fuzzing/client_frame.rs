@@ -29,16 +29,19 @@ pub fn run(data: &[u8]) {
     let expected = reading(stream, frame_max);
     assert_eq!(assembled([stream], frame_max), expected, "in one piece");
     assert_eq!(assembled(stream.chunks(step), frame_max), expected, "in pieces of {step}");
+
     for body in expected.0 {
         let Ok(frame) = wire::decode(body.clone()) else {
             continue;
         };
         let mut again = BytesMut::new();
         wire::encode(&mut again, &frame);
+
         let encoded = again.freeze().slice(LENGTH_BYTES..);
         assert_eq!(wire::decode(encoded.clone()).as_ref(), Ok(&frame), "round trip");
         let shorter = wire::decode(encoded.slice(..encoded.len() - 1));
         assert_ne!(shorter.as_ref(), Ok(&frame), "a truncated frame must decode differently");
+
         let longer = wire::decode(Bytes::from([&encoded[..], &[0]].concat()));
         if matches!(frame, Frame::Hello(_) | Frame::Welcome(_)) {
             assert_eq!(longer, Ok(frame), "a later version may extend a handshake frame");
@@ -87,17 +90,22 @@ pub fn seeds() -> Seeds {
         let timeout = Duration::from_millis(1500);
         Frame::Request(Request { number, timeout, group: None, operation })
     };
+
     let name = SessionRequest {
         session: SessionId::new(0x5e55),
         request: RequestNumber::new(9),
         acknowledged_below: RequestNumber::new(4),
     };
-    let (cluster, group) = (ClusterId::new(0xc1), GroupId::new(0));
+
+    let cluster = ClusterId::new(0xc1);
+    let group = GroupId::new(0);
     let payload = Bytes::from_static(b"payload");
     let both = Payload::new(Bytes::from_static(b"\x01\0\0\0a\0\0\0\0"), true);
-    let (slot, lag_max) = (Slot::new(12), Duration::from_millis(250));
+    let slot = Slot::new(12);
+    let lag_max = Duration::from_millis(250);
     let read = |number, how| request(number, Operation::Read(how, payload.clone()));
     let answer = |number, outcome| Frame::Answer(Answer { number, outcome });
+
     let welcome = wire::Welcome {
         cluster,
         group,
@@ -108,6 +116,7 @@ pub fn seeds() -> Seeds {
         can_close: false,
         can_route: false,
     };
+
     let words = Rejection::Answer("no such key".into());
     let level = Rejection::Level { needed: 7, raised: 6 };
     let frames = [
@@ -137,6 +146,7 @@ pub fn seeds() -> Seeds {
         ("goodbye", Frame::Goodbye),
         ("close", request(9, Operation::Close(name.session))),
     ];
+
     let stream = |frames: &[Frame]| {
         let mut out = BytesMut::from(&[0, 8, 7][..]);
         for frame in frames {
@@ -144,6 +154,7 @@ pub fn seeds() -> Seeds {
         }
         out.to_vec()
     };
+
     let all: Vec<_> = frames.iter().map(|(_, frame)| frame.clone()).collect();
     let one = |(name, frame): (&str, Frame)| (name.to_owned(), stream(&[frame]));
     frames.into_iter().map(one).chain([("stream".to_owned(), stream(&all))]).collect()
@@ -152,7 +163,8 @@ pub fn seeds() -> Seeds {
 /// Panics unless the corpus holds a frame of each kind.
 pub fn assert_complete(corpus: &[(String, Vec<u8>)]) {
     let bodies = corpus.iter().cloned().flat_map(|(_, input)| {
-        let (mut assembler, mut rest) = (Assembler::new(1 << 16), &input[3..]);
+        let mut assembler = Assembler::new(1 << 16);
+        let mut rest = &input[3..];
         std::iter::from_fn(|| assembler.next(&mut rest).ok().flatten()).collect::<Vec<_>>()
     });
     let kinds: BTreeSet<_> = bodies

@@ -98,13 +98,15 @@ impl HostBuilder {
         let coarse_clock = CoarseClock::start();
         let clock: Arc<dyn Clock> = Arc::new(coarse_clock);
         let meters = Arc::new(Meters::new());
-        let (time, counted) = (Arc::clone(&clock), Arc::clone(&meters));
+        let time = Arc::clone(&clock);
+        let counted = Arc::clone(&meters);
         let store = Store::open(storage, time, counted, &node_options, options.log_bytes).await?;
         let (_, replica, incarnation) = store.identity();
         if let Err(error) = check_transport(transport.as_ref(), replica, &config) {
             store.close().await;
             return Err(error.into());
         }
+
         tracing::info!(%replica, life = %incarnation, groups = store.groups().len(), "opened a host");
         let time = Arc::clone(&clock);
         let switch = Switch::start(transport, incarnation, time, options.for_switch(&config));

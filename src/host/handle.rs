@@ -119,6 +119,7 @@ async fn supervise(
     if !matches!(reason, StopReason::Shutdown) {
         tracing::error!(%reason, "the host is stopping");
     }
+
     let released = switch.close();
     futures::join!(released, store.close());
     stopped.send_replace(Some(reason));
@@ -145,6 +146,7 @@ impl Host {
         let (announce, stopped) = watch::channel(None);
         let parts = (resources.switch.clone(), resources.store.clone());
         tokio::spawn(supervise(parts, stopping, announce));
+
         let slow_threads = Arc::new(Semaphore::new(SLOW_THREADS_MAX));
         Self(Arc::new(Inner {
             resources,
@@ -238,6 +240,7 @@ impl Host {
         if let Some(shared) = running.filter(|_| self.resources().switch.counts().running > 1) {
             close(&shared, Closing::AtOnce).await;
         }
+
         self.resources().store.retire(group).await?;
         let mut retired = self.0.retired.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, shared)) = self.0.started().remove(&group) {
@@ -280,16 +283,21 @@ impl Host {
     pub async fn drain(&self) -> Vec<GroupId> {
         let Resources { switch, config, options, .. } = self.resources();
         switch.set_draining(true);
-        let (mut retries, mut fewest) = (0, usize::MAX);
+
+        let mut retries = 0;
+        let mut fewest = usize::MAX;
         loop {
             let mut led = self.started();
             led.retain(|(_, shared)| leads(shared));
             retries = if led.len() < fewest { 0 } else { retries + 1 };
             fewest = fewest.min(led.len());
+
             if led.is_empty() || retries == DRAIN_RETRIES {
                 return led.into_iter().map(|(place, _)| place.group).collect();
             }
+
             sleep(config.heartbeat_interval * retries * 2).await;
+
             // A failed transfer is tried again in the next round.
             let transfer = |(_, shared): (_, Arc<Shared>)| async move {
                 let _ = control::transfer(&shared, None).await;

@@ -122,9 +122,11 @@ impl Store {
                 format.group, format.cluster, format.replica
             )));
         }
+
         if !format.membership.contains(replica) {
             return Err(HostError::NotAMember(format.group));
         }
+
         let (reply, result) = oneshot::channel();
         self.0.journal.submit(|queues| queues.request_creation(format, reply));
         result.await.unwrap_or(Err(HostError::Stopped))

@@ -211,7 +211,7 @@ impl<M: StateMachine> Client<M> {
         ttl: Duration,
     ) -> Result<Slot, ClientError> {
         let ttl = SessionTtl::from_duration(ttl);
-        self.arrange(CommandKind::OpenSession { session, ttl }).await
+        self.execute_control(CommandKind::OpenSession { session, ttl }).await
     }
 
     /// Closes a session. Its records are dropped, and no further request in it is applied.
@@ -220,7 +220,7 @@ impl<M: StateMachine> Client<M> {
     ///
     /// As [`Client::execute`].
     pub async fn close_session(&self, session: SessionId) -> Result<Slot, ClientError> {
-        self.arrange(CommandKind::CloseSession { session }).await
+        self.execute_control(CommandKind::CloseSession { session }).await
     }
 
     /// Sends one attempt of a command in a caller-managed session. However many attempts are sent
@@ -293,7 +293,7 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Replicates a control command, which the state machine does not see.
-    pub(crate) async fn arrange(&self, kind: CommandKind) -> Result<Slot, ClientError> {
+    pub(crate) async fn execute_control(&self, kind: CommandKind) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let tag = SessionTag::Explicit(Box::new((kind, RequestNumber::default())));
         let request_kind = RequestKind::Command(tag, Payload::default());
@@ -362,7 +362,7 @@ impl<M: StateMachine> Client<M> {
         // The library's level rises only when a feature needs it, because that ends rollback too.
         let own = Level { library: self.shared.level().library, ..self.shared.known };
         let level = target_level(level, own, peers)?;
-        let result = self.arrange(CommandKind::Raise { level }).await;
+        let result = self.execute_control(CommandKind::Raise { level }).await;
         result.map_err(RaiseError::Client)?;
         Ok(self.shared.level())
     }

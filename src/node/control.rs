@@ -45,7 +45,7 @@ pub(crate) async fn transfer(
 }
 
 /// Requests a snapshot and waits until it is durable.
-pub(crate) async fn make(shared: &Shared) -> Result<SnapshotInfo, MakeSnapshotError> {
+pub(crate) async fn make_snapshot(shared: &Shared) -> Result<SnapshotInfo, MakeSnapshotError> {
     let (reply_tx, reply_rx) = oneshot::channel();
     shared.request(Control::Snapshot(reply_tx));
     shared.unless_stopped(reply_rx).await.unwrap_or(Err(MakeSnapshotError::Stopped))

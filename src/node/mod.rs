@@ -238,7 +238,7 @@ impl<M: StateMachine> Node<M> {
     ///
     /// Dropping the future does not cancel the snapshot.
     pub async fn snapshot(&self) -> Result<SnapshotInfo, MakeSnapshotError> {
-        control::make(&self.shared).await
+        control::make_snapshot(&self.shared).await
     }
 
     /// Trims the log through the given slot, or through the newest snapshot if `None`. Returns the

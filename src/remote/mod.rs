@@ -65,6 +65,7 @@ fn poll_link(
             LinkIo::Wrote
         }));
     }
+
     match into {
         Some(buffer) => link.poll_read(cx, buffer).map_ok(LinkIo::Read),
         None => Poll::Pending,

@@ -82,6 +82,7 @@ fn errors() -> Vec<ClientError> {
         Rejection::Unsettled { slot: Slot::new(9) },
         Rejection::Level { needed: 7, raised: 1 << 31 },
     ];
+
     let uncertainties = [
         Uncertainty::Timeout,
         Uncertainty::Stopped,
@@ -90,6 +91,7 @@ fn errors() -> Vec<ClientError> {
         Uncertainty::SessionLost,
         Uncertainty::Skipped,
     ];
+
     let rejections = rejections.into_iter().map(ClientError::Rejected);
     let kept = [ClientError::ReplyNotKept { slot: Slot::new(8) }];
     rejections.chain(uncertainties.map(ClientError::Unknown)).chain(kept).collect()
@@ -99,6 +101,7 @@ fn frames() -> Vec<Frame> {
     let leaderless = Welcome { leader: None, ..WELCOME };
     let mut frames = vec![Frame::Hello(HELLO), Frame::Welcome(WELCOME), Frame::Welcome(leaderless)];
     frames.extend([request(1, b"set"), request(u64::MAX, b"")].map(Frame::Request));
+
     let session = SessionId::new(0xabcd);
     let name = SessionRequest {
         session,
@@ -113,12 +116,14 @@ fn frames() -> Vec<Frame> {
         let timeout = Duration::from_millis(1500);
         frames.push(Frame::Request(Request { number: 1, timeout, group: None, operation }));
     }
+
     let levels = [
         Consistency::Linearizable,
         Consistency::AtLeast(Slot::new(12)),
         Consistency::Stale { lag_max: Duration::from_millis(250) },
         Consistency::Quorum,
     ];
+
     frames.extend(levels.map(|level| Frame::Request(read(2, level))));
     frames.extend([answer(1, Ok(b"done")), answer(2, Ok(b""))]);
     frames.push(Frame::Goodbye);
@@ -157,6 +162,7 @@ fn golden_frames() {
          0600000000000000",
         "1000000007000000000000000000000000000000",
     ];
+
     let hex = |frame: &Frame| {
         bytes_of(frame).iter().fold(String::new(), |mut text, byte| {
             write!(text, "{byte:02x}").unwrap();
@@ -166,12 +172,14 @@ fn golden_frames() {
     for (frame, golden) in frames().iter().zip(golden) {
         assert_eq!(hex(frame), golden, "{frame:?}");
     }
+
     let details =
         frames()[golden.len()..].iter().map(|frame| bytes_of(frame)[5]).collect::<Vec<_>>();
     let codes = [
         1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 0x81, 0x82, 0x83, 0x84, 0x85, 0x86, 0x40,
     ];
     assert_eq!(details, codes);
+
     let sized = "2000000006030000000000000300000000000000000000000e0000000900000000000000";
     assert_eq!(hex(&frames()[golden.len() + 2]), sized);
 }
@@ -187,6 +195,7 @@ fn frames_round_trip_and_truncation_never_panics() {
             }
         }
     }
+
     let message = "\u{e9}".repeat(2000);
     let long = answer(1, Err(ClientError::Rejected(Rejection::Codec(message))));
     let body = bytes_of(&long).slice(LENGTH_BYTES..);
@@ -201,7 +210,9 @@ fn frames_round_trip_and_truncation_never_panics() {
 fn mutated_frames_never_panic_and_reencode_identically() {
     let goods: Vec<Bytes> =
         frames().iter().map(|frame| bytes_of(frame).slice(LENGTH_BYTES..)).collect();
-    let (mut state, mut decoded) = (1_u64, 0);
+    let mut state = 1_u64;
+    let mut decoded = 0;
+
     for round in 0..60_000 {
         let mut bytes = goods[round % goods.len()].to_vec();
         for _ in 0..=round % 3 {
@@ -209,6 +220,7 @@ fn mutated_frames_never_panic_and_reencode_identically() {
             let place = (state >> 33) as usize % bytes.len();
             bytes[place] = (state >> 24) as u8;
         }
+
         if let Ok(frame @ (Frame::Request(_) | Frame::Answer(_))) =
             wire::decode(bytes.clone().into())
         {
@@ -233,9 +245,11 @@ fn assembles_frames_split_anywhere_and_refuses_oversized_ones() {
         }
         assert_eq!(found, frames());
     }
+
     let mut assembler = Assembler::new(64);
     let refused = assembler.next(&mut &[65, 0, 0, 0][..]);
     assert_eq!(refused, Err(ProtocolError::TooLarge { bytes: 65, bytes_max: 64 }));
+
     let mut assembler = Assembler::new(64);
     assert_eq!(assembler.next(&mut &[0, 0, 0, 0][..]), Ok(Some(Bytes::new())));
 }
@@ -267,13 +281,16 @@ fn server_accepts_requests_up_to_its_limits_and_answers_each_once() {
             .flat_map(|request| bytes_of(&Frame::Request(request.clone())).to_vec())
             .collect();
         assert!(conn.wants_bytes());
+
         conn.feed(&stream);
         assert_eq!(conn.next(), Ok(Some(requests[0].clone())));
         assert_eq!(conn.next(), Ok(Some(requests[1].clone())));
+
         if limits.answer_bytes == 1 {
             // Unsent answers also apply backpressure.
             conn.answer(1, Ok(done(b"")));
         }
+
         assert_eq!(conn.next(), Ok(None));
         assert!(!conn.wants_bytes(), "the other requests are already buffered");
         conn.answer(2, Ok(done(b"two")));
@@ -288,16 +305,20 @@ fn oversized_reply_is_reported_as_not_kept() {
     conn.feed(&bytes_of(&Frame::Hello(Hello { frame_max: 0, ..HELLO })));
     assert_eq!(conn.next(), Ok(None));
     conn.out().clear();
+
     let stream = [request(1, b"a"), read(2, Consistency::Linearizable)];
     for request in stream {
         conn.feed(&bytes_of(&Frame::Request(request)));
         assert!(conn.next().unwrap().is_some());
     }
+
     let large = Done { slot: Slot::new(6), payload: Bytes::from(vec![0; 3000]) };
     conn.answer(1, Ok(large.clone()));
+
     let lost = answer(1, Err(ClientError::ReplyNotKept { slot: Slot::new(6) }));
     assert_eq!(conn.out().split(), bytes_of(&lost));
     conn.answer(2, Ok(large));
+
     let body = conn.out().split().freeze().slice(LENGTH_BYTES..);
     let Ok(Frame::Answer(Answer { outcome: Err(error), .. })) = wire::decode(body) else {
         panic!("an error is answered");
@@ -318,7 +339,8 @@ struct Harness {
 
 impl Harness {
     fn new() -> Self {
-        let (attempt, session_ttl) = (Duration::from_secs(2), Duration::from_secs(1));
+        let attempt = Duration::from_secs(2);
+        let session_ttl = Duration::from_secs(1);
         Self { calls: Calls::new(Timeouts { attempt, session_ttl }), now: Instant::now() }
     }
 
@@ -327,7 +349,9 @@ impl Harness {
         let progress = Progress::new();
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         let deadline = self.now + Duration::from_secs(5);
-        let (number, uncertainty, told) = (None, None, progress.clone());
+        let number = None;
+        let uncertainty = None;
+        let told = progress.clone();
         let call = Call { kind, deadline, progress: told, answer, permit, number, uncertainty };
         self.calls.push(call);
         (progress, answered)
@@ -359,7 +383,8 @@ impl Harness {
     fn sent(&mut self) -> Vec<Request> {
         self.calls.fill(self.now);
         let out = self.calls.out().unwrap().split();
-        let (mut assembler, mut rest) = (Assembler::new(1 << 20), &out[..]);
+        let mut assembler = Assembler::new(1 << 20);
+        let mut rest = &out[..];
         let mut requests = Vec::new();
         while let Some(body) = assembler.next(&mut rest).unwrap() {
             if let Frame::Request(request) = wire::decode(body).unwrap() {
@@ -381,32 +406,40 @@ fn c3_outside_a_session_only_calls_without_effect_are_retried() {
     let (_, mut asked) = client.read();
     let (_, mut late) = client.command();
     client.link();
+
     let sent = client.sent();
     assert_eq!(sent.len(), 2, "limited by the node's requests_max");
     assert_eq!(sent[0].timeout, Duration::from_secs(5), "a command has all its time");
     assert_eq!(sent[1].timeout, Duration::from_secs(2), "a read can be asked elsewhere");
+
     client.calls.end();
     assert_eq!(lost.try_recv().unwrap(), Err(ClientError::Unknown(Uncertainty::LinkLost)));
     client.link();
+
     let sent = client.sent();
     let operation: Vec<_> = sent.iter().map(|request| request.operation.clone()).collect();
-    let (command, query) = (Bytes::from_static(b"c"), Bytes::from_static(b"q"));
+    let command = Bytes::from_static(b"c");
+    let query = Bytes::from_static(b"q");
     let level = Consistency::Linearizable;
     assert_eq!(
         operation,
         [Operation::Read(level, query), Operation::Command(None, Payload::one(command))]
     );
+
     // A node without a leader has proposed nothing, so the command can go to another node.
     client.receive(&answer(sent[1].number, Err(no_leader()))).unwrap();
     assert_eq!(client.calls.leaves_at(client.now), Some(client.now + Duration::from_secs(2)));
     assert!(client.sent().is_empty(), "the client is leaving this node");
+
     client.receive(&answer(sent[0].number, Ok(b"a"))).unwrap();
     assert_eq!(asked.try_recv().unwrap(), Ok(done(b"a")));
     assert_eq!(client.calls.leaves_at(client.now), Some(client.now));
     client.calls.end();
     client.link();
+
     let sent = client.sent();
     assert_eq!(sent.len(), 1);
+
     // Any other outcome is final.
     let changed = ClientError::Unknown(Uncertainty::LeaderChanged);
     client.receive(&answer(sent[0].number, Err(changed.clone()))).unwrap();
@@ -437,12 +470,15 @@ fn c4_a_call_is_withdrawn_before_it_is_sent_and_not_after() {
     let (late, _kept) = client.command();
     assert_eq!(early.withdraw(), Phase::Waiting(Rejection::Unreachable));
     client.link();
+
     let sent = client.sent();
     assert_eq!(sent.len(), 1);
     assert_eq!(late.withdraw(), Phase::Sent);
+
     // A rejection makes the call withdrawable again.
     client.receive(&answer(sent[0].number, Err(no_leader()))).unwrap();
     assert_eq!(late.withdraw(), Phase::Waiting(Rejection::NoLeader));
+
     client.calls.end();
     client.link();
     assert!(client.sent().is_empty());
@@ -453,11 +489,13 @@ fn expired_and_abandoned_calls_are_not_sent() {
     let mut client = Harness::new();
     let (_, answered) = client.command();
     drop(answered);
+
     let (progress, _answered) = client.command();
     client.now += Duration::from_secs(5);
     client.link();
     assert!(client.sent().is_empty());
     assert_eq!(progress.withdraw(), Phase::Waiting(Rejection::Unreachable));
+
     let (_, _answered) = client.command();
     client.calls.sweep(client.now);
     assert!(client.calls.has_waiting());
@@ -469,9 +507,11 @@ fn expired_and_abandoned_calls_are_not_sent() {
 fn client_detects_protocol_violations() {
     let mut client = Harness::new();
     client.calls.begin(HELLO);
+
     let foreign = Welcome { cluster: ClusterId::new(2), ..WELCOME };
     assert_eq!(client.receive(&Frame::Welcome(foreign)), Err(ProtocolError::WrongCluster));
     assert_eq!(client.receive(&answer(1, Ok(b""))), Err(ProtocolError::Number(1)));
+
     client.receive(&Frame::Welcome(WELCOME)).unwrap();
     assert_eq!(client.receive(&Frame::Welcome(WELCOME)), Err(ProtocolError::UnexpectedFrame));
     assert_eq!(client.receive(&Frame::Hello(HELLO)), Err(ProtocolError::UnexpectedFrame));
@@ -490,19 +530,23 @@ fn requests_not_accepted_before_goodbye_are_retried() {
     let (_, mut taken) = client.command();
     let (left, _answered) = client.command();
     client.link();
+
     let sent = client.sent();
     conn.feed(&bytes_of(&Frame::Request(sent[0].clone())));
     assert_eq!(conn.next(), Ok(Some(sent[0].clone())));
     assert!(!conn.leave(), "one request is unanswered");
+
     conn.answer(sent[0].number, Ok(done(b"")));
     assert!(!conn.leave(), "output is still pending");
     conn.feed(&bytes_of(&Frame::Request(sent[1].clone())));
     assert_eq!(conn.next(), Ok(None), "no request is accepted after Goodbye");
+
     let said = conn.out().split();
     assert!(conn.leave());
     client.calls.feed(&said, client.now).unwrap();
     assert_eq!(taken.try_recv().unwrap(), Ok(done(b"")));
     assert_eq!(client.calls.leaves_at(client.now), Some(client.now));
+
     client.calls.end();
     client.link();
     assert_eq!(client.sent().len(), 1);
@@ -520,6 +564,7 @@ impl Harness {
         else {
             panic!("the session is opened first: {sent:?}");
         };
+
         assert_eq!(*ttl, SessionTtl::from_millis(1000));
         self.receive(&answer(*number, Ok(b""))).unwrap();
         *session
@@ -539,7 +584,8 @@ impl Harness {
 }
 
 fn name(session: SessionId, request: u64, below: u64) -> SessionRequest {
-    let (request, below) = (RequestNumber::new(request), RequestNumber::new(below));
+    let request = RequestNumber::new(request);
+    let below = RequestNumber::new(below);
     SessionRequest { session, request, acknowledged_below: below }
 }
 
@@ -550,9 +596,11 @@ fn c3_uncertain_command_is_retried_with_the_same_number() {
     let mut client = Harness::new();
     let (progress, mut answered) = client.once();
     client.link();
+
     let session = client.open();
     let (mut number, first) = client.named();
     assert_eq!(first, name(session, 1, 1));
+
     for uncertainty in uncertainties {
         client.receive(&answer(number, Err(uncertainty))).unwrap();
         client.calls.end();
@@ -562,9 +610,11 @@ fn c3_uncertain_command_is_retried_with_the_same_number() {
         assert!(again > number, "on the link it is another request");
         number = again;
     }
+
     client.calls.end();
     client.link();
     (number, _) = client.named();
+
     // Later rejections do not remove the uncertainty. Only a reply does.
     for error in [no_leader(), ClientError::Rejected(Rejection::Busy)] {
         client.receive(&answer(number, Err(error))).unwrap();
@@ -575,9 +625,11 @@ fn c3_uncertain_command_is_retried_with_the_same_number() {
         assert_eq!(same, first);
         number = again;
     }
+
     assert_eq!(progress.withdraw(), Phase::Sent);
     client.receive(&answer(number, Ok(b"r"))).unwrap();
     assert_eq!(answered.try_recv().unwrap(), Ok(done(b"r")));
+
     let (_, _answered) = client.once();
     assert_eq!(client.named().1, name(session, 2, 2), "and is acknowledged");
 }
@@ -589,11 +641,14 @@ fn c4_uncertain_command_is_never_reported_as_rejected() {
         let (_, mut answered) = client.once();
         client.link();
         client.open();
+
         let (number, _) = client.named();
         client.receive(&answer(number, Err(ClientError::Unknown(Uncertainty::LinkLost)))).unwrap();
+
         let (number, _) = client.named();
         client.now += Duration::from_secs(5);
         client.receive(&answer(number, Err(error.clone()))).unwrap();
+
         let outcome = answered.try_recv().unwrap();
         let honest = match &error {
             ClientError::Rejected(_) => matches!(outcome, Err(ClientError::Unknown(_))),
@@ -610,16 +665,20 @@ fn lost_session_is_replaced_and_uncertain_commands_end_as_unknown() {
     let (_, mut certain) = client.once();
     let (_, mut doubtful) = client.once();
     client.link();
+
     let session = client.open();
     let sent = client.sent();
     assert_eq!(sent.len(), 2);
+
     let lost = ClientError::Unknown(Uncertainty::LeaderChanged);
     client.receive(&answer(sent[1].number, Err(lost))).unwrap();
     client.receive(&answer(sent[0].number, unknown())).unwrap();
+
     let other = client.open();
     assert_ne!(other, session);
     let (number, again) = client.named();
     assert_eq!(again, name(other, 1, 1));
+
     let gone = Err(ClientError::Unknown(Uncertainty::SessionLost));
     assert_eq!(doubtful.try_recv().unwrap(), gone, "the outcome was lost with the session");
     client.receive(&answer(number, Ok(b""))).unwrap();
@@ -632,14 +691,17 @@ fn retryable_numbers_are_not_acknowledged() {
     let (_, mut first) = client.once();
     let (_, second) = client.once();
     client.link();
+
     let session = client.open();
     let sent = client.sent();
     let (_, _third) = client.once();
     client
         .receive(&answer(sent[0].number, Err(ClientError::Unknown(Uncertainty::LinkLost))))
         .unwrap();
+
     let (number, again) = client.named();
     assert_eq!(again, name(session, 1, 1));
+
     // The second call is abandoned, so it is not retried and is acknowledged with the first.
     drop(second);
     client
@@ -648,6 +710,7 @@ fn retryable_numbers_are_not_acknowledged() {
     assert_eq!(client.named().1, name(session, 3, 1));
     client.receive(&answer(number, Ok(b""))).unwrap();
     assert!(first.try_recv().unwrap().is_ok());
+
     let (_, _fourth) = client.once();
     assert_eq!(client.named().1, name(session, 4, 3));
 }
@@ -657,16 +720,19 @@ fn a_session_is_opened_once_under_each_id_and_reads_do_not_wait_for_it() {
     let mut client = Harness::new();
     let (_, _kept) = client.once();
     client.link();
+
     let sent = client.sent();
     let [Request { number, operation: Operation::Open(first, _), .. }] = sent.as_slice() else {
         panic!("{sent:?}");
     };
     let (_, _asked) = client.read();
     assert!(matches!(client.sent()[..], [Request { operation: Operation::Read(..), .. }]));
+
     // The outcome is unknown. Reusing the id would let a delayed request reopen an expired session.
     client
         .receive(&answer(*number, Err(ClientError::Unknown(Uncertainty::LeaderChanged))))
         .unwrap();
+
     let second = client.open();
     assert_ne!(second, *first);
     assert_eq!(client.named().1, name(second, 1, 1));
@@ -691,12 +757,15 @@ fn client_leaves_a_node_whose_answer_is_overdue() {
     client.link();
     assert_eq!(client.calls.leaves_at(client.now), None);
     assert_eq!(client.sent().len(), 1);
+
     let leaves_at = client.calls.leaves_at(client.now).unwrap();
     assert_eq!(leaves_at, client.now + Duration::from_millis(2500), "the timeout plus LATE_MAX");
+
     // A partly received answer extends the deadline.
     let came = client.now + Duration::from_secs(2);
     client.calls.feed(&[9, 0], came).unwrap();
     assert_eq!(client.calls.leaves_at(came), Some(came + Duration::from_secs(2)));
+
     client.calls.end();
     client.link();
     assert_eq!(client.sent().len(), 1, "the read is retried on the next node");
@@ -723,6 +792,7 @@ fn commands_do_not_starve_reads() {
     let mut kept: Vec<_> = (0..4).map(|_| client.once()).collect();
     client.link();
     client.open();
+
     let (_, _asked) = client.read();
     let mut reads = 0;
     for _ in 0..3 {

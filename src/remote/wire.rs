@@ -189,6 +189,7 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
         Frame::Answer(Answer { number, outcome: Err(error) }) => put_error(out, *number, error),
         Frame::Goodbye => put_head(out, 7, 0, 0),
     }
+
     let len = (out.len() - start - LENGTH_BYTES) as u32;
     out[start..start + LENGTH_BYTES].copy_from_slice(&len.to_le_bytes());
 }
@@ -259,6 +260,7 @@ fn put_request(out: &mut BytesMut, request: &Request) {
                     (2, u64::try_from(lag_max.as_millis()).unwrap_or(u64::MAX))
                 }
             };
+
             put_request_head(out, 4, detail, request);
             out.put_u64_le(argument);
             out.put_slice(payload);
@@ -306,6 +308,7 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Unknown(Uncertainty::Skipped) => 0x86,
     };
     put_head(out, 6, detail, number);
+
     match error {
         ClientError::Rejected(Rejection::TooLarge { bytes, bytes_max }) => {
             out.put_u64_le(*bytes as u64);
@@ -396,6 +399,7 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     if version != VERSION {
         return Err(ProtocolError::Version(version));
     }
+
     let replica = ReplicaId::new(u16::from_le_bytes(take(rest)?));
     let frame_max = u32::from_le_bytes(take(rest)?);
     let features = u32::from_le_bytes(take(rest)?);
@@ -407,6 +411,7 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
         let removes_defaults = features & FEATURE_REMOVES_DEFAULTS != 0;
         return Ok(Frame::Hello(Hello { cluster, group, frame_max, removes_defaults }));
     }
+
     let requests_max = u32::from_le_bytes(take(rest)?);
     let known = u16::from_le_bytes(take(rest)?);
     let leader = ReplicaId::new(u16::from_le_bytes(take(rest)?));
@@ -420,10 +425,12 @@ fn command(detail: u8, is_group: bool, rest: &mut Bytes) -> Result<Operation, Pr
     if detail == 0 {
         return Ok(Operation::Command(None, Payload::new(core::mem::take(rest), is_group)));
     }
+
     let session = SessionId::new(u128::from_le_bytes(take(rest)?));
     if detail == 3 {
         return whole(rest, Operation::Close(session));
     }
+
     let number = u64::from_le_bytes(take(rest)?);
     match detail {
         1 => {
@@ -536,10 +543,12 @@ impl Assembler {
             self.filled += 1;
             *bytes = rest;
         }
+
         let len = u32::from_le_bytes(self.length) as usize;
         if len > self.frame_max {
             return Err(ProtocolError::TooLarge { bytes: len, bytes_max: self.frame_max });
         }
+
         let missing = len - self.body.len();
         let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
         if self.body.capacity() - self.body.len() < taken.len() {
@@ -547,11 +556,13 @@ impl Assembler {
             let more = self.body.len().max(BODY_FIRST).max(taken.len()).min(missing);
             self.body.reserve_exact(more);
         }
+
         self.body.extend_from_slice(taken);
         *bytes = rest;
         if taken.len() < missing {
             return Ok(None);
         }
+
         self.filled = 0;
         Ok(Some(core::mem::take(&mut self.body).into()))
     }

@@ -118,9 +118,10 @@ async fn discover(
                 }
                 Ok((Some(_), _)) => failures.push(format!("{address}: it knows no leader")),
                 Ok((None, _)) => failures.push(format!("{address}: it is not a member yet")),
-                Err(why) => failures.push(format!("{address}: {why}")),
+                Err(reason) => failures.push(format!("{address}: {reason}")),
             }
         }
+
         if Instant::now() >= deadline {
             return Err(ServiceError::Unreachable(failures.join("; ")));
         }
@@ -185,15 +186,16 @@ impl Members {
         let address =
             membership.members().find(|member| member.id == replica)?.addresses.first()?;
         let request = Request::Watch(membership.epoch());
-        let called = message::call(&self.endpoint, address, &request, WATCH_TIMEOUT * 2).await;
-        let (Response::Description(node), _) = called.ok()? else { return None };
+        let call = message::call(&self.endpoint, address, &request, WATCH_TIMEOUT * 2).await;
+        let (Response::Description(node), _) = call.ok()? else { return None };
         self.update(&node).then_some(())
     }
 
     /// Returns whether it found a member that is worth watching.
     async fn ask_all(&self) -> bool {
         let mut addresses: BTreeSet<_> = self.peers.iter().cloned().collect();
-        addresses.extend(self.view().membership.members().flat_map(|at| at.addresses.clone()));
+        addresses
+            .extend(self.view().membership.members().flat_map(|member| member.addresses.clone()));
         let mut probes = probe(&self.endpoint, addresses.into_iter());
 
         let cluster = self.view().cluster;
@@ -206,6 +208,7 @@ impl Members {
                 other = Some((address, view.cluster));
                 continue;
             }
+
             has_member = true;
             self.is_replaced.store(false, Ordering::Relaxed);
             if self.update(&node) {
@@ -236,7 +239,8 @@ impl Members {
 
     async fn link(&self, to: ReplicaId) -> Result<Box<dyn ClientLink>, String> {
         let member = self.view().membership.members().find(|member| member.id == to).cloned();
-        let (request, limit) = (Request::Client(to), self.endpoint.limits().handshake_timeout);
+        let request = Request::Client(to);
+        let limit = self.endpoint.limits().handshake_timeout;
         let mut failure = "it is no longer a member".to_owned();
         for address in member.map(|member| member.addresses).unwrap_or_default() {
             let error = match message::call(&self.endpoint, &address, &request, limit).await {
@@ -245,6 +249,7 @@ impl Members {
             };
             failure = format!("{address}: {error}");
         }
+
         self.outdated.notify_one();
         Err(failure)
     }
@@ -281,7 +286,7 @@ impl ClientConnector for Connector {
             if members.is_replaced.load(Ordering::Relaxed) {
                 return Err(io::Error::other(Rejection::ClusterReplaced));
             }
-            let refused = |why| io::Error::new(io::ErrorKind::ConnectionRefused, why);
+            let refused = |reason| io::Error::new(io::ErrorKind::ConnectionRefused, reason);
             members.link(to).await.map_err(refused)
         })
     }

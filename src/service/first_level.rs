@@ -63,7 +63,7 @@ async fn raise_when_announced<M: StateMachine>(client: &Client<M>, shared: &Shar
     while shared.level().machine == 0 {
         if let Some(machine) = common_level(shared) {
             let level = Level { machine, ..shared.level() };
-            if machine == 0 || client.arrange(CommandKind::Raise { level }).await.is_ok() {
+            if machine == 0 || client.execute_control(CommandKind::Raise { level }).await.is_ok() {
                 return;
             }
         }

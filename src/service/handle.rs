@@ -46,7 +46,8 @@ impl<M: StateMachine> Clone for Service<M> {
 
 impl<M: StateMachine> fmt::Debug for Service<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (replica, health) = (self.id(), self.health());
+        let replica = self.id();
+        let health = self.health();
         f.debug_struct("Service").field("replica", &replica).field("health", &health).finish()
     }
 }
@@ -93,6 +94,7 @@ impl<M: StateMachine> Service<M> {
         if let Some(running) = self.state.running.get() {
             return Ok(&running.handles().client);
         }
+
         match timeout(self.state.request_timeout, self.state.started()).await {
             Ok(Ok(running)) => Ok(&running.handles().client),
             Ok(Err(_)) => Err(ClientError::Rejected(Rejection::Stopped)),

@@ -107,7 +107,8 @@ async fn follow(node: &dyn AnyNode, task: &mut Task) {
             }
             core::future::pending::<()>().await;
         };
-        let ended = async { drop(leadership.wait_for(|now| *now != current).await) };
+
+        let ended = async { drop(leadership.wait_for(|leadership| *leadership != current).await) };
         tokio::select! {
             biased;
             () = ended => {}

@@ -44,7 +44,7 @@ use crate::shared::Closing;
 /// The pause after the directory could not be marked.
 const MARK_PAUSE: Duration = Duration::from_secs(1);
 /// Time for the admin endpoint to report the change that removed this node.
-const LAST_ANSWER: Duration = Duration::from_millis(200);
+const LAST_ANSWER_DELAY: Duration = Duration::from_millis(200);
 
 /// Stops a service when it is dropped.
 pub(super) struct AbortOnDrop(AbortHandle);
@@ -63,16 +63,16 @@ struct Runner {
     admin: Option<AdminServing>,
     tasks: JoinSet<()>,
     /// Declared last, so that the stop is announced after everything else is dropped.
-    end: End,
+    stop_guard: StopGuard,
 }
 
 /// Announces the stop when it is dropped, also if the runner's task is aborted.
-struct End {
+struct StopGuard {
     state: Arc<State>,
     error: ServiceError,
 }
 
-impl Drop for End {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         if let Some(groups) = self.state.groups.get() {
             groups.close();
@@ -120,9 +120,9 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
         state.problems.report(problem);
     }
     let error = ServiceError::Stopped(StopReason::RuntimeDropped);
-    let end = End { state: Arc::clone(&state), error };
+    let stop_guard = StopGuard { state: Arc::clone(&state), error };
     let mut runner =
-        Runner { state: Arc::clone(&state), settings, opened, admin: None, tasks, end };
+        Runner { state: Arc::clone(&state), settings, opened, admin: None, tasks, stop_guard };
     runner.admin = serve_admin(&state, &runner.settings, runner.opened.directory.path()).await?;
 
     runner.check_directory().await?;
@@ -195,22 +195,24 @@ impl Runner {
         // A state machine may panic while the node restores its snapshot.
         let outcome = AssertUnwindSafe(self.work(launch)).catch_unwind().await;
         let panicked = |panic: Box<_>| Ok(StopReason::Panicked(panic_message(&*panic)));
-        self.end.error = outcome.unwrap_or_else(panicked).map_or_else(
+        self.stop_guard.error = outcome.unwrap_or_else(panicked).map_or_else(
             |error| {
                 tracing::error!(%error, "the node cannot run");
                 error
             },
             ServiceError::Stopped,
         );
+
         if let Some(groups) = self.state.groups.get() {
             groups.close();
             groups.host.abort();
             // If the host has failed, group 0 knows only that it lost its transport or storage.
             let reason = groups.host.stopped().await;
             if !matches!(reason, StopReason::Shutdown) {
-                self.end.error = ServiceError::Stopped(reason);
+                self.stop_guard.error = ServiceError::Stopped(reason);
             }
         }
+
         if let Some(node) = self.state.node() {
             node.stopped().await;
         }
@@ -284,6 +286,7 @@ impl Runner {
                 peers = state.discovery.peers.join(","),
                 "the directory is empty"
             );
+
             let planner =
                 Planner::new(&state.describe(), listen, self.settings.advertise.as_deref());
             let format = tokio::select! {
@@ -302,7 +305,7 @@ impl Runner {
         if record.address != address {
             record.former_address = core::mem::replace(&mut record.address, address);
             self.state.discovery.known().former_address.clone_from(&record.former_address);
-            self.remember(record).await;
+            self.store_record(record).await;
         }
 
         let format = self.state.format.get().expect("the replica runs");
@@ -314,7 +317,7 @@ impl Runner {
     }
 
     /// Stores `record` if it has changed. A full disk does not keep the node from running.
-    async fn remember(&self, record: Record) {
+    async fn store_record(&self, record: Record) {
         let directory = Arc::clone(&self.opened.directory);
         let updated = blocking(move || match directory.record()? {
             Some(stored) if stored == record => Ok(()),
@@ -349,7 +352,7 @@ impl Runner {
                 running.shared().close(Closing::AtOnce);
                 return Err(error);
             }
-            _ = running.stopped() => sleep(LAST_ANSWER).await,
+            _ = running.stopped() => sleep(LAST_ANSWER_DELAY).await,
             () = catching_up => {}
         }
         Ok(running.stopped().await)
@@ -397,7 +400,7 @@ impl Runner {
         self.state.phase.send_replace(Phase::CatchingUp);
 
         // Only now, so that settings with which the replica cannot start are not remembered.
-        self.remember(self.opened.record.clone()).await;
+        self.store_record(self.opened.record.clone()).await;
         Ok(())
     }
 }

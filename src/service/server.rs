@@ -32,10 +32,8 @@ pub(super) async fn serve(state: Arc<State>, mut listener: ControlListener) {
         while connections.try_join_next().is_some() {}
         let state = Arc::clone(&state);
         connections.spawn(async move {
-            let (remote, limit) = (
-                stream.link.remote(),
-                state.operation_timeout.saturating_mul(2).max(WATCH_TIMEOUT * 2),
-            );
+            let remote = stream.link.remote();
+            let limit = state.operation_timeout.saturating_mul(2).max(WATCH_TIMEOUT * 2);
             if let Ok(Err(error)) = timeout(limit, answer(&state, stream)).await {
                 tracing::debug!(remote, %error, "a control connection failed");
             }
@@ -133,7 +131,7 @@ async fn check_joiner(state: &State, caller: &Caller, address: &str) -> Result<(
     if caller.has_only_previous_secret() {
         rotation::refresh(state).await;
     }
-    let refused = |why| not_a_node_at(&format!("{}: {why}", address.escape_debug()));
+    let refused = |reason| not_a_node_at(&format!("{}: {reason}", address.escape_debug()));
     caller.check_node_at(address).map_err(refused)
 }
 

@@ -113,6 +113,7 @@ impl State {
             // Cannot fail: `self` holds the sender.
             drop(phase.wait_for(|phase| !matches!(phase, Phase::Waiting(_))).await);
         }
+
         match self.running.get() {
             Some(running) => Ok(running),
             None => Err(self.stopped().await),

@@ -251,10 +251,12 @@ where
         if options.temper == Workload::Hurried && rng.chance(600) {
             drawn.session_ttl = rng.duration(Duration::from_millis(40), Duration::from_millis(200));
         }
+
         let node_options = if usual { NodeOptions::default() } else { drawn };
         // Few clients never contend; many clients fill the queues and windows.
         let count = setting.limits.clients.max(1) * *rng.pick(&[1, 1, 2, 4, 8]);
         let pause_max = *rng.pick(&[10, 50, 250]);
+
         let clients: Vec<_> = (0..count)
             .map(|number| {
                 let first = if number == 0 { commands % count } else { 0 };
@@ -266,6 +268,7 @@ where
                 SimClient { left: commands / count + first, pending: None, session_client }
             })
             .collect();
+
         let session_clients =
             clients.iter().filter(|client| client.session_client.is_some()).count();
         let sessions = draw_bounds(&mut rng, options.replicas, session_clients);
@@ -275,6 +278,7 @@ where
             (setting.make)(),
             sessions.sessions_max,
         );
+
         Self {
             common: Common {
                 codec: Arc::clone(&setting.codec),
@@ -347,7 +351,7 @@ where
                 question = (self.setting.workload)(&mut self.rng);
             }
         }
-        self.put(question, by, (client, at), now, purpose)
+        self.put(question, by, client, at, now, purpose)
     }
 
     /// Sends `question` through `client`. Returns the request unless it completed at once.
@@ -355,7 +359,8 @@ where
         &mut self,
         question: Question<M::Command, M::Query>,
         by: u64,
-        (client, at): (Client<Watched<M>>, ReplicaId),
+        client: Client<Watched<M>>,
+        at: ReplicaId,
         now: Time,
         purpose: Purpose,
     ) -> Option<Pending<M>> {
@@ -366,6 +371,7 @@ where
                 let mut commands = vec![command];
                 self.join_others(&mut commands, &mut operations, by, now);
                 number = Some(self.common.ledger.next(commands.len()));
+
                 let once = self.rng.chance(700);
                 let delivery = if once { Delivery::ExactlyOnce } else { Delivery::AtMostOnce };
                 Box::pin(async move {
@@ -386,8 +392,10 @@ where
                 })
             }
         };
+
         let count = operations.len() as u64;
         self.numbers.extend((0..count).map(|place| number.map(|first| first + place)));
+
         let flag = Flag::raised();
         let mut pending = Pending {
             future,
@@ -399,6 +407,7 @@ where
             asked: now,
             is_in_session: false,
         };
+
         // The command gets its number in the first poll.
         if let Some(told) = Self::poll(&mut pending) {
             self.on_outcome(&pending, told, now);
@@ -419,6 +428,7 @@ where
         if !rng.chance(GROUPED) {
             return;
         }
+
         for _ in 0..rng.between(1, GROUP_MAX) {
             let question = (self.setting.workload)(rng);
             if let Question::Command(command) = &question {
@@ -433,6 +443,7 @@ where
         if !pending.flag.lower() {
             return None;
         }
+
         let waker = Arc::clone(&pending.flag).into();
         let mut cx = Context::from_waker(&waker);
         match pending.future.as_mut().poll(&mut cx) {
@@ -446,9 +457,11 @@ where
         if pending.purpose == Purpose::Probe && told.is_ok() {
             self.newest_served = self.newest_served.max(Some(pending.asked));
         }
+
         self.raiser.on_outcome(&told);
         let ending = ending(&told);
         *self.tally.endings.entry(ending).or_default() += 1;
+
         let numbers = (0..).map(|place| pending.number.map(|first| first + place));
         let ledger = &self.common.ledger;
         let error = match told {
@@ -457,6 +470,7 @@ where
                 let is_group = answers.len() > 1;
                 *self.tally.met.entry(GROUP_ANSWERED).or_default() += u64::from(is_group);
                 assert_eq!(answers.len(), pending.operations.len(), "each command has a reply");
+
                 for ((answer, operation), number) in
                     answers.into_iter().zip(&pending.operations).zip(numbers)
                 {
@@ -469,16 +483,19 @@ where
             }
             Err(error) => error,
         };
+
         if let ClientError::Rejected(Rejection::Answer(what)) = &error {
             ledger.unanswerable(what);
         }
         if !ENDINGS.contains(&ending) && !["too large", "of a level too high"].contains(&ending) {
             ledger.unexpected(ending);
         }
+
         // A query has no effect, whatever its outcome.
         let is_void = pending.number.is_none() || matches!(error, ClientError::Rejected(_));
         let is_rejected = matches!(error, ClientError::Rejected(_));
         *(if is_rejected { &mut self.tally.rejected } else { &mut self.tally.unknown }) += count;
+
         for (operation, number) in pending.operations.iter().zip(numbers) {
             match (&error, number) {
                 (ClientError::Rejected(_), Some(number)) => ledger.rejected(number),
@@ -512,6 +529,7 @@ where
             session_client.poll();
             return Some(at);
         }
+
         let name = session_client.name()?;
         if let Some(held) = &session_client.held {
             self.common.ledger.again(held.number);
@@ -520,18 +538,22 @@ where
             client.left -= 1;
             self.tally.asked += 1;
             self.tally.asked_under_faults += u64::from(under_faults);
-            let (by, question) = (index as u64 + 1, (self.setting.workload)(&mut self.rng));
+
+            let by = index as u64 + 1;
+            let question = (self.setting.workload)(&mut self.rng);
             let Question::Command(command) = question.clone() else {
                 // Queries need no session.
-                let pending = self.put(question, by, (node_client, at), now, Purpose::Work);
+                let pending = self.put(question, by, node_client, at, now, Purpose::Work);
                 self.clients[index].pending = pending;
                 return Some(at);
             };
+
             let operation = self.history.invoke(by, question, now.nanos());
             let number = self.common.ledger.next(1);
             self.numbers.push(Some(number));
             session_client.takes(command, operation, number);
         }
+
         let Held { command, operation, number, .. } = session_client.held.clone()?;
         let future: Pin<Box<dyn Future<Output = Told<M>> + Send>> = Box::pin(async move {
             node_client
@@ -539,7 +561,9 @@ where
                 .await
                 .map(|applied| vec![Answer::Reply(applied.reply)])
         });
-        let (flag, number) = (Flag::raised(), Some(number));
+
+        let flag = Flag::raised();
+        let number = Some(number);
         let mut pending = Pending {
             future,
             flag,
@@ -550,6 +574,7 @@ where
             asked: now,
             is_in_session: true,
         };
+
         // The command gets its number in the first poll.
         match Self::poll(&mut pending) {
             Some(told) => self.attempt_is_told(index, &pending, told, now),
@@ -595,9 +620,11 @@ where
                 ends.push((*at, slot));
             }
         }
+
         ends.sort_unstable();
         let mut ends = ends.into_iter().peekable();
         let mut highest = Slot::ZERO;
+
         // The history is ordered by invocation time.
         for (index, operation) in operations.iter().enumerate() {
             while let Some((_, slot)) = ends.next_if(|(at, _)| *at < operation.invoked) {
@@ -647,16 +674,19 @@ where
         if !self.clients[client].is_open() {
             return ClientAction::default();
         }
+
         let at = self.any_place();
         if under_faults && now < CLOSE_BEFORE && self.rng.chance(SHUTDOWN) {
             let place = self.places[usize::from(at.number()) - 1].as_ref();
             let closing = if self.rng.chance(500) { Closing::Graceful } else { Closing::AtOnce };
             place.inspect(|place| place.shared.close(closing));
         }
+
         if self.clients[client].session_client.is_some() {
             act.asked = self.step_session_client(client, at, now, under_faults);
             return act;
         }
+
         let asked = self.history.operations().len();
         let pending = self.ask(client as u64 + 1, at, now, Purpose::Work);
         if self.history.operations().len() > asked {
@@ -679,17 +709,20 @@ where
         // Randomly full lanes are a fault, so they end with the fault phase. Otherwise each lost
         // catch-up page would cost a replica a fetch timeout.
         self.common.full.store(0, Ordering::Relaxed);
+
         // Finish shutdowns in progress before the liveness check.
         for place in self.places.iter().flatten() {
             if place.shared.closing() != Closing::No {
                 place.shared.close(Closing::AtOnce);
             }
         }
+
         self.probes.retain(|probe| ids.contains(&probe.at));
         for client in &mut self.clients {
             if let Some(session_client) = &mut client.session_client {
                 session_client.give_up_opening();
             }
+
             let Some(pending) = client.pending.take_if(|pending| !ids.contains(&pending.at)) else {
                 continue;
             };
@@ -699,6 +732,7 @@ where
                 session_client.mark_uncertain();
                 continue;
             }
+
             self.tally.unknown += 1;
             if pending.number.is_none() {
                 // A query has no effect, whatever its outcome.
@@ -713,17 +747,20 @@ where
             if let Some(session_client) = &mut self.clients[index].session_client {
                 session_client.poll();
             }
+
             let Some(pending) = &mut self.clients[index].pending else {
                 continue;
             };
             let Some(told) = Self::poll(pending) else { continue };
             let Some(pending) = self.clients[index].pending.take() else { continue };
+
             if pending.is_in_session {
                 self.attempt_is_told(index, &pending, told, now);
             } else {
                 self.on_outcome(&pending, told, now);
             }
         }
+
         let mut probes = core::mem::take(&mut self.probes);
         probes.retain_mut(|probe| match Self::poll(probe) {
             Some(told) => {
@@ -772,6 +809,7 @@ where
         if let Some(wrong) = self.common.ledger.wrong() {
             return Err(wrong);
         }
+
         let mut up = self.places.iter().flatten();
         if let Some(place) = up.find(|place| place.shared.meters.digests_differing.get() > 0) {
             let differing = place.shared.status().comparison;
@@ -780,8 +818,10 @@ where
         if !at_end {
             return Ok(());
         }
+
         self.check_order()?;
-        let (log, moments) = (self.log(), self.common.ledger.moments());
+        let log = self.log();
+        let moments = self.common.ledger.moments();
         self.setting.checks.iter().try_for_each(|check| check(&self.history, &log, &moments))
     }
 }

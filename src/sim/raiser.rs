@@ -70,7 +70,7 @@ impl Raiser {
         let level = Level::known(self.wanted);
         let request = Box::pin(async move {
             // After a failure, the next client request to this node tries again.
-            let _ = client.arrange(CommandKind::Raise { level }).await;
+            let _ = client.execute_control(CommandKind::Raise { level }).await;
         });
         self.requests.insert(at, (request, Flag::raised()));
         self.poll();

@@ -50,7 +50,8 @@ impl Transport for GroupPort {
     fn start(&mut self, _: Incarnation) {}
 
     fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
-        let (bytes, mut guard) = (frame.len() as u64, self.switch.lock());
+        let bytes = frame.len() as u64;
+        let mut guard = self.switch.lock();
         let state = &mut *guard;
         let sent = match (&mut state.transport, state.peers.get_mut(&to)) {
             (Some(transport), Some(peer)) if peer.link.is_some() => {
@@ -64,6 +65,7 @@ impl Transport for GroupPort {
             }
             _ => Sent::Down,
         };
+
         match sent {
             Sent::Queued => {
                 self.counters.frames_sent += 1;
@@ -84,11 +86,13 @@ impl Transport for GroupPort {
         if core::mem::take(&mut self.has_sent) {
             state.pump();
         }
+
         let event = state.take_event(self.group, cx.waker());
         if let Some(TransportEvent::Frame { bytes, .. }) = &event {
             self.counters.frames_received += 1;
             self.counters.bytes_received += bytes.len() as u64;
         }
+
         if event.is_none() && state.transport.is_some() {
             Poll::Pending
         } else {
@@ -125,9 +129,11 @@ impl Transport for GroupPort {
         if self.lists_hosts() {
             return state.transport.as_ref().map_or(Ok(()), |transport| transport.admits(members));
         }
+
         let (Some(hosts), Some(route)) = (&state.hosts, state.routes.get(&self.group)) else {
             return Ok(());
         };
+
         // A current member may be a host that is gone, and about to be replaced.
         let is_unknown =
             |id: &ReplicaId| hosts.iter().all(|host| host.id != *id) && route.peer(*id).is_none();
@@ -224,7 +230,8 @@ impl GroupLink {
         let mut guard = self.switch.lock();
         let state = &mut *guard;
         if let Some(route) = state.routes.get_mut(&self.group).filter(|route| !route.is_quiescent) {
-            (route.is_quiescent, route.leader) = (true, leader);
+            route.is_quiescent = true;
+            route.leader = leader;
             route.inbox.shrink_to_fit();
             state.busy -= usize::from(core::mem::take(&mut route.is_busy));
             state.quiescent += 1;

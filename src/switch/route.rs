@@ -71,8 +71,10 @@ impl Route {
         if self.links_seen.replace(changes) == Some(changes) {
             return;
         }
+
         for known in &mut self.peers {
-            let (peer, current) = (known.id, link(known.id));
+            let peer = known.id;
+            let current = link(known.id);
             let before = core::mem::replace(&mut known.link, current);
             if before == current {
                 continue;

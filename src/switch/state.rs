@@ -115,6 +115,7 @@ impl State {
         self.task.clone_from(cx.waker());
         // Frames first: an echo that has already arrived keeps its epoch alive.
         self.pump();
+
         if self.transport.is_some() && self.alarm.poll_ring(cx).is_ready() {
             self.on_alarm();
             // Poll the new deadline, and the transport after the sends.
@@ -149,7 +150,9 @@ impl State {
                 tracing::info!(%replica, peer = %id, reason, "link down");
                 self.calls.on_down(id);
                 if let Some(peer) = self.peers.get_mut(&id) {
-                    (peer.link, peer.lanes, peer.notified) = (None, Lanes::default(), None);
+                    peer.link = None;
+                    peer.lanes = Lanes::default();
+                    peer.notified = None;
                     peer.liveness.iter_mut().for_each(Liveness::end);
                     self.link_changes += 1;
                     self.notify_groups(Some(id));
@@ -182,11 +185,13 @@ impl State {
             if let Some(call) = CallFrame::decode(&bytes) {
                 return self.on_call(from, call);
             }
+
             if let Some(origin) = announced_host(&bytes)
                 && let Some(liveness) = self.liveness_of(from, origin)
             {
                 liveness.knows_stretch = announces_stretches(&bytes);
             }
+
             match SwitchFrame::decode(&bytes) {
                 Some((origin, SwitchFrame::Heartbeat(heartbeat))) => {
                     return self.on_heartbeat(from, origin, &heartbeat);
@@ -205,6 +210,7 @@ impl State {
                 Some(_) | None => {}
             }
         }
+
         // A frame never creates a group.
         let Some(route) = self.routes.get_mut(&group) else { return };
         route.add_peer(from);
@@ -217,7 +223,8 @@ impl State {
     fn liveness_of(&mut self, id: ReplicaId, origin: Incarnation) -> Option<&mut Liveness> {
         let peer = self.peers.get_mut(&id);
         let peer = peer.filter(|peer| peer.incarnation == origin && peer.link.is_some())?;
-        let (own, timeout) = (self.incarnation, self.options.election_timeout);
+        let own = self.incarnation;
+        let timeout = self.options.election_timeout;
         let new = || Liveness::new(own, origin, timeout, self.clock.seed());
         Some(peer.liveness.get_or_insert_with(new))
     }
@@ -226,6 +233,7 @@ impl State {
         let now = self.clock.now();
         let Some(liveness) = self.liveness_of(from, origin) else { return };
         liveness.on_heartbeat(heartbeat, now);
+
         for group in &heartbeat.stopped {
             if let Some(route) = self.routes.get_mut(group)
                 && let Some(peer) = route.peers.iter_mut().find(|peer| peer.id == from)
@@ -234,6 +242,7 @@ impl State {
                 Self::notify_route(&mut self.pacer, *group, route, Some(from));
             }
         }
+
         self.check_epoch(from, now);
         self.pace();
     }
@@ -246,6 +255,7 @@ impl State {
         if before == epoch {
             return;
         }
+
         let replica = self.replica;
         if epoch.is_none() {
             tracing::warn!(%replica, peer = %id, "a host has stopped answering heartbeats");
@@ -257,7 +267,8 @@ impl State {
     }
 
     fn on_alarm(&mut self) {
-        let (now, interval) = (self.clock.now(), self.options.heartbeat_interval);
+        let now = self.clock.now();
+        let interval = self.options.heartbeat_interval;
         let is_beat = self.next_heartbeat <= now;
         if is_beat {
             let next = self.next_heartbeat.after(interval);
@@ -267,6 +278,7 @@ impl State {
             let peers = self.peers.values_mut().filter_map(|peer| peer.liveness.as_mut());
             self.pacer.adapt(peers.map(Liveness::take_congestion).max() == Some(true));
         }
+
         let mut due = self.next_heartbeat;
         for id in self.peers.keys().copied().collect::<Vec<_>>() {
             let peer = self.peers.get_mut(&id).filter(|peer| peer.link.is_some());
@@ -282,10 +294,12 @@ impl State {
                     self.send_own(id, GroupId::default(), &heartbeat);
                 }
             }
+
             self.check_epoch(id, now);
             // A transport need not send `Drained`.
             self.flush(id);
         }
+
         self.pace();
         self.alarm.set(due);
     }
@@ -312,6 +326,7 @@ impl State {
         else {
             return;
         };
+
         for (group, lane) in known.lanes.flush(transport.as_mut(), peer) {
             if let Some(route) = self.routes.get_mut(&group) {
                 route.push(TransportEvent::Drained { peer, lane });
@@ -384,12 +399,14 @@ impl State {
         route.inbox.iter().for_each(|event| self.release(event));
         self.quiescent -= usize::from(route.is_quiescent);
         self.busy -= usize::from(route.is_busy);
+
         for peer in &route.peers {
             let liveness = self.peers.get_mut(&peer.id).and_then(|peer| peer.liveness.as_mut());
             if let Some(liveness) = liveness {
                 liveness.on_group_stopped(group);
             }
         }
+
         self.pacer.dequeue(group);
         self.pacer.end_turn(group);
         self.pace();
@@ -405,6 +422,7 @@ impl State {
         let (Some(transport), Some(mut hosts)) = (&mut self.transport, self.hosts.clone()) else {
             return;
         };
+
         for host in &mut hosts {
             if let Some(new) = self.learned.get(&host.id).filter(|at| !host.addresses.contains(at))
             {
@@ -420,6 +438,7 @@ impl State {
         self.calls = Calls::new();
         self.routes.values().for_each(Route::notify);
         self.task.wake_by_ref();
+
         match self.transport.take() {
             Some(mut transport) => transport.release(),
             None => Box::pin(core::future::ready(())),

@@ -127,11 +127,15 @@ impl Liveness {
         self.expire(now);
         self.sequence += 1;
         self.sent.push_front(now);
+
         while self.sent.back().is_some_and(|at| at.after(self.timeout) <= now) {
             self.sent.pop_back();
         }
+
         let stopped = self.stopped.iter().map(|(group, _)| *group).collect();
-        let (sequence, echo, nonce) = (self.sequence, (self.peer, self.received.0), self.nonce);
+        let sequence = self.sequence;
+        let echo = (self.peer, self.received.0);
+        let nonce = self.nonce;
         HostHeartbeat { sequence, echo, nonce, stopped }
     }
 
@@ -143,6 +147,7 @@ impl Liveness {
         if incarnation != self.own || heartbeat.sequence <= self.received.0 {
             return;
         }
+
         self.received = (heartbeat.sequence, heartbeat.nonce, now);
         let age = self.sequence.checked_sub(echoed);
         let sent = age.and_then(|age| self.sent.get(usize::try_from(age).ok()?));
@@ -150,9 +155,11 @@ impl Liveness {
             self.echoed = echoed;
             self.is_congested |= sent.is_none_or(|at| now.since(*at) > self.timeout / 2);
         }
+
         if let Some(at) = sent.filter(|at| now < at.after(self.timeout)) {
             self.is_congested |= !self.is_established && self.confirmed.is_some();
-            (self.confirmed, self.is_established) = (self.confirmed.max(Some(*at)), true);
+            self.confirmed = self.confirmed.max(Some(*at));
+            self.is_established = true;
             self.stopped.retain(|(_, first)| *first > echoed);
         }
     }
@@ -169,18 +176,21 @@ mod tests {
     }
 
     fn exchange(one: &mut Liveness, other: &mut Liveness, now: Time) {
-        let (first, second) = (one.next_heartbeat(now), other.next_heartbeat(now));
+        let first = one.next_heartbeat(now);
+        let second = other.next_heartbeat(now);
         one.on_heartbeat(&second, now);
         other.on_heartbeat(&first, now);
     }
 
     /// Returns two hosts that have been in an epoch since 100 ms.
     fn connected() -> (Liveness, Liveness) {
-        let (a, b) = (Incarnation::from_bits(1), Incarnation::from_bits(2));
+        let a = Incarnation::from_bits(1);
+        let b = Incarnation::from_bits(2);
         let mut one = Liveness::new(a, b, TIMEOUT, 11);
         let mut other = Liveness::new(b, a, TIMEOUT, 222);
         exchange(&mut one, &mut other, at(0));
         assert_eq!(one.epoch(at(0)), None, "nothing has been echoed yet");
+
         exchange(&mut one, &mut other, at(100));
         assert!(one.epoch(at(100)).is_some());
         assert_eq!(one.epoch(at(100)), other.epoch(at(100)));
@@ -195,6 +205,7 @@ mod tests {
             other.on_heartbeat(&one.next_heartbeat(at(millis)), at(millis));
             other.next_heartbeat(at(millis));
         }
+
         assert_eq!((one.epoch(at(700)), other.epoch(at(700))), (None, None));
         assert_eq!(other.alive_at(at(700)), Some(at(100)));
         exchange(&mut one, &mut other, at(800));
@@ -218,9 +229,11 @@ mod tests {
     #[test]
     fn heartbeat_for_an_earlier_incarnation_does_not_delay_the_next_epoch() {
         let (mut one, _) = connected();
-        let (a, restarted) = (Incarnation::from_bits(1), Incarnation::from_bits(3));
+        let a = Incarnation::from_bits(1);
+        let restarted = Incarnation::from_bits(3);
         let mut other = Liveness::new(restarted, a, TIMEOUT, 333);
         other.on_heartbeat(&one.next_heartbeat(at(200)), at(200));
+
         let mut one = Liveness::new(a, restarted, TIMEOUT, 44);
         exchange(&mut one, &mut other, at(300));
         exchange(&mut one, &mut other, at(400));
@@ -244,6 +257,7 @@ mod tests {
         one.on_group_stopped(group);
         assert_eq!(one.next_heartbeat(at(150)).stopped, [group]);
         one.on_heartbeat(&other.next_heartbeat(at(150)), at(150));
+
         let repeated = one.next_heartbeat(at(200));
         assert_eq!(repeated.stopped, [group]);
         other.on_heartbeat(&repeated, at(200));

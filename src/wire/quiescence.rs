@@ -49,6 +49,7 @@ impl Newest {
                 return false;
             }
         }
+
         *newest = Some(Self { heartbeat, since: next.sequence });
         true
     }
@@ -107,20 +108,24 @@ impl Agreement {
         let before = core::mem::replace(&mut self.reach, reach);
         let renewal = reach.alive.filter(|_| self.stands && reach.alive != before.alive);
         if reach.epoch != before.epoch {
-            (self.stands, self.is_accepted, self.is_absent) = (false, false, false);
+            self.stands = false;
+            self.is_accepted = false;
+            self.is_absent = false;
         }
         renewal
     }
 
     /// Records that this replica's heartbeat has changed.
     pub(crate) fn on_own_change(&mut self) {
-        (self.is_accepted, self.is_absent) = (false, false);
+        self.is_accepted = false;
+        self.is_absent = false;
     }
 
     pub(crate) fn on_heartbeat(&mut self, incarnation: Incarnation, heartbeat: &Heartbeat) {
         if self.incarnation.replace(incarnation) != Some(incarnation) {
             self.theirs = None;
         }
+
         let is_new = |theirs: &Newest| heartbeat.sequence > theirs.heartbeat.sequence;
         if self.theirs.as_ref().is_none_or(is_new) {
             self.stands &= !Newest::record(&mut self.theirs, heartbeat);
@@ -131,7 +136,8 @@ impl Agreement {
     /// Accepts an offer, if it is for the newest heartbeat that the replica has `handled`.
     pub(crate) fn on_offer(
         &mut self,
-        (origin, offer): (Incarnation, Offer),
+        origin: Incarnation,
+        offer: Offer,
         handled: Option<(Incarnation, u64)>,
         own: &Newest,
     ) {
@@ -140,10 +146,12 @@ impl Agreement {
         if self.reach.epoch != Some(offer.epoch) {
             return;
         }
+
         // Without an echo the replica has not handled it, but then the peer needs a heartbeat too.
         self.owes_reply |= offer.wants_reply;
         if handled == offered && self.incarnation.zip(received) == offered {
-            (self.stands, self.is_absent) = (true, false);
+            self.stands = true;
+            self.is_absent = false;
             self.is_accepted = offer.accepted >= own.since;
         }
     }
@@ -159,8 +167,10 @@ impl Agreement {
         if self.is_complete() || may_offer && self.is_gone() {
             return Due::Nothing;
         }
+
         let Some(epoch) = self.reach.epoch.filter(|_| may_offer) else { return Due::Heartbeat };
         self.owes_reply = false;
+
         let standing = self.theirs.as_ref().filter(|_| self.stands);
         Due::HeartbeatAndOffer(Offer {
             epoch,

@@ -71,9 +71,11 @@ impl SwitchFrame {
         };
         let mut bytes = BytesMut::with_capacity(56);
         bytes.put_slice(&[VERSION, kind, 0, 0, 0, 0, 0, 0]);
+
         for word in [group.number(), origin.bits(), sequence] {
             bytes.put_u64_le(word);
         }
+
         match self {
             Self::Offer(offer) => {
                 bytes.put_u64_le(offer.epoch);
@@ -89,6 +91,7 @@ impl SwitchFrame {
                 }
             }
         }
+
         let key = (kind == HEARTBEAT).then_some(CoalesceKey(u64::MAX));
         Frame { lane: Lane::Control, key, channel: Channel::Host, chunks: vec![bytes.freeze()] }
     }
@@ -99,7 +102,8 @@ impl SwitchFrame {
         let (kind, origin, sequence, mut rest) = header(bytes)?;
         let frame = match (kind, rest.len()) {
             (OFFER, 17) if rest[16] <= 1 => {
-                let (epoch, accepted) = (rest.get_u64_le(), rest.get_u64_le());
+                let epoch = rest.get_u64_le();
+                let accepted = rest.get_u64_le();
                 Self::Offer(Offer { epoch, sequence, accepted, wants_reply: rest[0] == 1 })
             }
             (ABSENT, 8) => Self::Absent { epoch: rest.get_u64_le(), sequence },

@@ -209,7 +209,7 @@ fn pause_a_leader() -> (Duration, Duration) {
             assert!(seen >= floor, "stale: {seen} after {floor} was acknowledged");
         }
         error => {
-            assert!(error.is_of_the_moment(), "{error:?}");
+            assert!(error.is_transient(), "{error:?}");
         }
     }
     wait_for("service at the resumed replica", || {

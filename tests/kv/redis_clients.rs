@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 fn replay(recording: &Recording) {
     let cluster = Cluster::started(1);
     let mut client = cluster.client(1);
-    wait_for("a write", || (!client.say("DEL a").unwrap().is_of_the_moment()).then_some(()));
+    wait_for("a write", || (!client.say("DEL a").unwrap().is_transient()).then_some(()));
     recording.replay(client);
 }
 

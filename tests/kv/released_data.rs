@@ -46,7 +46,7 @@ fn contents(prefixes: &[&str], counter: u32) -> Contents {
 fn call(port: u16, command: &str) -> Answer {
     wait_for(command, || {
         let mut client = Client::connect(("127.0.0.1", port), PATIENCE).ok()?;
-        client.say(command).ok().filter(|answer| !answer.is_of_the_moment())
+        client.say(command).ok().filter(|answer| !answer.is_transient())
     })
 }
 

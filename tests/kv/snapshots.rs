@@ -168,7 +168,7 @@ fn write(cluster: &Cluster, id: u16, mib: usize) {
             }
             // An election is in progress. The next round writes all keys again.
             refused += 1;
-            assert!(answer.is_of_the_moment() && refused < 1000, "{answer:?}");
+            assert!(answer.is_transient() && refused < 1000, "{answer:?}");
         }
     }
 }

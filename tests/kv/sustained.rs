@@ -63,7 +63,7 @@ fn write_values_of(bytes: u64, client: &mut Client, keys: impl IntoIterator<Item
             continue;
         }
         refused += 1;
-        assert!(answer.is_of_the_moment() && refused < 1000, "{answer:?}");
+        assert!(answer.is_transient() && refused < 1000, "{answer:?}");
         again.push(key);
     }
 }

@@ -49,7 +49,7 @@ impl Reply {
     }
 
     /// Returns whether this is a transient error from a busy or leaderless cluster.
-    pub fn is_of_the_moment(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         ["NOLEADER", "BUSY", "UNKNOWN"].contains(&self.error_word())
     }
 

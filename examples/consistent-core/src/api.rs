@@ -47,10 +47,12 @@ async fn route(member: Member, call: Request<Body>) -> Response<Body> {
     if needs == Needs::Leader && member.leader().is_none() {
         return fault::no_leader().into_http();
     }
+
     let path = call.uri().path().to_owned();
     let Some(method) = path.strip_prefix("/etcdserverpb.") else {
         return services::route(member, call, needs).await;
     };
+
     match method {
         "KV/Range" => unary(member, call, keys::range).await,
         "KV/Put" => unary(member, call, keys::put).await,

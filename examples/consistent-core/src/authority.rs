@@ -293,6 +293,7 @@ fn huffman_symbols(coded: &[u8]) -> Option<usize> {
     let mut bits = 0;
     let mut code = 0;
     let mut first = 0;
+
     for bit in coded.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1)) {
         let count = CODES_BY_LENGTH.get(bits)?;
         bits += 1;

@@ -48,7 +48,8 @@ impl Client {
 
     /// Puts a value and returns its revision.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Status> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let request = Request::new(PutRequest { key, value, ..PutRequest::default() });
         let answer: PutResponse = self.call("/etcdserverpb.KV/Put", request).await?;
         Ok(revision(answer.header))
@@ -79,6 +80,7 @@ impl Client {
         let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
         let mut request = Request::new(outgoing);
         *request.metadata_mut() = metadata;
+
         let answers = self.ready().await?.streaming(request, path, codec).await?;
         Ok(Watching { requests, answers: answers.into_inner() })
     }

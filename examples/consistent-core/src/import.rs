@@ -69,6 +69,7 @@ pub(crate) async fn import(source: &Source, target: &Target) -> Result<(), Strin
             copied => break copied.map_err(failed)?,
         }
     };
+
     let later = etcd.revision().await.map_err(failed)? - copied;
     target.create(store).await?;
     if later > 0 {
@@ -99,6 +100,7 @@ impl Source {
             } else {
                 format!("{scheme}://{text}").parse()
             }?;
+
             let connected = self.endpoint(&url)?.connect().await.map(Etcd);
             let answered = match connected {
                 Ok(etcd) => etcd.revision().await.map(|_| etcd).map_err(|status| reason(&status)),
@@ -109,6 +111,7 @@ impl Source {
                 Err(why) => failures.push(format!("{url}: {why}")),
             }
         }
+
         let failures = failures.join("; ");
         Err(format!(
             "cannot read etcd at {failures}; check --endpoints, --cacert, --cert and --key"
@@ -122,6 +125,7 @@ impl Source {
         if !url.is_https {
             return Ok(endpoint);
         }
+
         let authority = self.cacert.as_ref().ok_or(format!("{url} needs --cacert"))?;
         let (host, _) = url.address.rsplit_once(':').expect("an address has a port");
         let mut config = ClientTlsConfig::new()
@@ -129,9 +133,11 @@ impl Source {
             .domain_name(host.trim_matches(['[', ']']))
             .timeout(CONNECT_TIMEOUT);
         if let Some((cert, key)) = self.cert.as_ref().zip(self.key.as_ref()) {
-            let (cert, key) = (tls::read("--cert", cert)?, tls::read("--key", key)?);
+            let cert = tls::read("--cert", cert)?;
+            let key = tls::read("--key", key)?;
             config = config.identity(Identity::from_pem(cert, key));
         }
+
         let unusable = |why| format!("cannot use --cacert, --cert and --key: {why}");
         endpoint.tls_config(config).map_err(|error| unusable(root_cause(&error)))
     }
@@ -147,7 +153,8 @@ impl Etcd {
     {
         let mut grpc = Grpc::new(self.0.clone()).max_decoding_message_size(usize::MAX);
         grpc.ready().await.map_err(|error| Status::unavailable(root_cause(&error)))?;
-        let (path, codec) = (PathAndQuery::from_static(method), ProstCodec::<A, B>::default());
+        let path = PathAndQuery::from_static(method);
+        let codec = ProstCodec::<A, B>::default();
         Ok(grpc.unary(Request::new(request), path, codec).await?.into_inner())
     }
 
@@ -177,13 +184,16 @@ impl Etcd {
     }
 
     async fn entries(&self, revision: i64) -> Result<Vec<KeyValue>, Status> {
-        let (mut entries, mut key) = (Vec::new(), Bytes::from_static(b"\0"));
+        let mut entries = Vec::new();
+        let mut key = Bytes::from_static(b"\0");
         loop {
-            let (range_end, limit) = (Bytes::from_static(b"\0"), PAGE_KEYS);
+            let range_end = Bytes::from_static(b"\0");
+            let limit = PAGE_KEYS;
             let request = RangeRequest { key, range_end, limit, revision, ..Default::default() };
             let page = self.range(request).await?;
             let next =
                 page.kvs.last().filter(|_| page.more).map(|kv| [&kv.key[..], b"\0"].concat());
+
             entries.extend(page.kvs.into_iter().map(|kv| KeyValue {
                 key: kv.key,
                 value: kv.value,
@@ -192,6 +202,7 @@ impl Etcd {
                 version: kv.version,
                 lease: LeaseId(kv.lease),
             }));
+
             let Some(next) = next else { return Ok(entries) };
             key = next.into();
         }

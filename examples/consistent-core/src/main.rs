@@ -78,6 +78,7 @@ fn main() -> ExitCode {
         print_error("an argument is not UTF-8");
         return ExitCode::from(EXIT_USAGE);
     };
+
     let arguments: Vec<String> = arguments;
     let program = env::args_os().next().map_or_else(|| "consistent-core".to_owned(), text);
     let invocation = match cli::parse(&program, arguments, &variables) {
@@ -87,6 +88,7 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_USAGE);
         }
     };
+
     let code = match execute(invocation, &program) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -158,6 +160,7 @@ async fn serve(homes: &[PathBuf], carriers: &[Carrier], options: &Options) -> Re
             Replica::start_with(Layout::load(home)?, carriers, allowance, options.clone()).await;
         replicas.push(started.map_err(|error| format!("{}: {error}", home.display()))?);
     }
+
     banner(&replicas, homes);
     let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
     let failed = tokio::select! {
@@ -167,10 +170,12 @@ async fn serve(homes: &[PathBuf], carriers: &[Carrier], options: &Options) -> Re
         }
         (reason, at, _) = stopped => Some((replicas[at].layout.replica, reason)),
     };
+
     let reasons = join_all(replicas.into_iter().map(Replica::shutdown)).await;
     if let Some((id, reason)) = failed {
         return Err(format!("{id} stopped by itself: {reason}"));
     }
+
     match reasons.into_iter().find(|reason| !matches!(reason, StopReason::Shutdown)) {
         Some(reason) => Err(format!("a member did not shut down cleanly: {reason}")),
         None => Ok(()),
@@ -179,16 +184,21 @@ async fn serve(homes: &[PathBuf], carriers: &[Carrier], options: &Options) -> Re
 
 fn banner(replicas: &[Replica], homes: &[PathBuf]) {
     for (replica, home) in replicas.iter().zip(homes) {
-        let (layout, home) = (&replica.layout, home.display());
-        let (id, clients) = (layout.replica, layout.clients());
+        let layout = &replica.layout;
+        let home = home.display();
+        let id = layout.replica;
+        let clients = layout.clients();
         say(format_args!(
             "{id} of cluster {}: clients on {clients}, data in {home}",
             layout.format.cluster
         ));
     }
+
     if let [first, .., last] = replicas {
         let all: Vec<_> = replicas.iter().map(|replica| replica.layout.clients()).collect();
-        let (first, last, all) = (first.layout.clients(), last.layout.clients(), all.join(","));
+        let first = first.layout.clients();
+        let last = last.layout.clients();
+        let all = all.join(",");
         let home = homes.first().and_then(|home| home.parent()).unwrap_or(Path::new("."));
         say(format_args!(
             "\ntry, in other shells (etcdctl is in Debian's etcd-client):\n  \

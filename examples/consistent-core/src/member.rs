@@ -126,9 +126,12 @@ impl Clone for Member {
 
 impl Member {
     pub(crate) fn new(node: NodeHandle, views: Views, roster: Roster, options: Options) -> Self {
-        let (Views { clocks, summary, hub }, roster) = (views, Arc::new(roster));
-        let (options, watches) = (Arc::new(options), Arc::clone(&hub.watches));
-        let (client, metrics) = (node.client(), Metrics::start(node.leadership()));
+        let Views { clocks, summary, hub } = views;
+        let roster = Arc::new(roster);
+        let options = Arc::new(options);
+        let watches = Arc::clone(&hub.watches);
+        let client = node.client();
+        let metrics = Metrics::start(node.leadership());
         let snapshots = Arc::new(Semaphore::new(snapshot::CALLS_MAX));
         Self { node, client, clocks, summary, roster, options, hub, watches, snapshots, metrics }
     }

@@ -76,6 +76,7 @@ async fn read(member: &Member, serializable: bool) -> Result<(), String> {
     if !serializable && member.leader().is_none() {
         return Err(fault::no_leader().message().to_owned());
     }
+
     let key = Bytes::from_static(b"health");
     let request = RangeRequest { key, serializable, count_only: true, ..RangeRequest::default() };
     match keys::range(member.clone(), request).await {
@@ -113,6 +114,7 @@ pub(crate) async fn health(member: &Member, query: &str) -> (StatusCode, String)
     } else {
         read(member, serializable).await.err().map(|why| format!("RANGE ERROR:{why}"))
     };
+
     let is_healthy = reason.is_none();
     member.metrics.count_health_check(is_healthy);
     let body = json!({ "health": is_healthy.to_string(), "reason": reason.unwrap_or_default() });
@@ -133,7 +135,9 @@ pub(crate) async fn checks(
     } else {
         vec![group.iter().find(|check| rest.strip_prefix('/') == Some(check.name()))?]
     };
-    let (mut is_healthy, mut text) = (true, String::new());
+
+    let mut is_healthy = true;
+    let mut text = String::new();
     for check in selected {
         let outcome = check.run(member).await;
         is_healthy &= outcome.is_ok();
@@ -143,6 +147,7 @@ pub(crate) async fn checks(
         }
         .expect("writing to a string does not fail");
     }
+
     if is_healthy {
         if parameter(query, "verbose").next().is_none() {
             text.clear();

@@ -168,6 +168,7 @@ impl Store {
         if self.is_out_of_space() && command.cost() > 0 {
             return Reply::Refused(Refusal::NoSpace);
         }
+
         let outcome = match command {
             Command::Txn(txn) => self.transact(txn).map(Reply::Txn),
             Command::Trim(before) => self.history.trim(*before).map(|()| self.plain()),
@@ -265,6 +266,7 @@ impl Store {
             }
             entries.all(|entry| condition.holds_of(Some(entry)))
         });
+
         let ops = if held { &txn.then } else { &txn.otherwise };
         let steps = ops.iter().map(|op| {
             Ok(match op {
@@ -284,6 +286,7 @@ impl Store {
         if keeps && self.history.latest(&put.key).is_none() {
             return Err(Refusal::NoSuchKey);
         }
+
         match put.lease {
             Some(lease) if lease != LeaseId::NONE && self.leases.get(lease).is_none() => {
                 Err(Refusal::NoSuchLease)
@@ -326,6 +329,7 @@ impl Store {
             self.history.delete(&entry.key);
             self.leases.move_key(&entry.key, entry.lease, LeaseId::NONE);
         }
+
         let deleted = number(previous.len());
         if delete.previous == Previous::Unwanted {
             previous = Vec::new();

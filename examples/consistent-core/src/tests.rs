@@ -47,9 +47,11 @@ impl Core {
     }
 
     async fn start_with(running: u16, options: &Options) -> Self {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(MEMBERS));
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_ports(MEMBERS);
         let home = dir.path().join("core");
         layout::init(&home, MEMBERS, port).unwrap();
+
         let mut replicas = Vec::new();
         for id in 1..=running {
             let layout = Layout::load(&home.join(id.to_string())).unwrap();
@@ -83,7 +85,8 @@ async fn create(watching: &mut Watching, request: WatchCreateRequest) -> WatchRe
 }
 
 fn prefix(key: &'static str, end: &'static str, start_revision: i64) -> WatchCreateRequest {
-    let (key, range_end) = (key.into(), end.into());
+    let key = key.into();
+    let range_end = end.into();
     WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() }
 }
 
@@ -97,24 +100,31 @@ fn events(answer: &WatchResponse) -> Vec<(String, String, i64)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_on_one_stream_receive_only_their_own_events() {
     let core = Core::start(MEMBERS).await;
-    let (writer, reader) = (core.client(0).await, core.client(1).await);
+    let writer = core.client(0).await;
+    let reader = core.client(1).await;
     let first = writer.put("a1", "x").await.unwrap();
     writer.put("b1", "y").await.unwrap();
+
     let mut watching = reader.watch().await.unwrap();
     let past = create(&mut watching, prefix("a", "b", first)).await;
     assert!(past.created && past.watch_id == 0);
+
     let answer = next(&mut watching).await;
     assert_eq!(events(&answer), [("a1".into(), "x".into(), first)]);
     let own = WatchCreateRequest { watch_id: 7, filters: vec![0], ..prefix("b", "c", 0) };
     assert_eq!(create(&mut watching, own.clone()).await.watch_id, 7);
+
     let twice = create(&mut watching, own).await;
     assert!(twice.canceled && twice.created && !twice.cancel_reason.is_empty());
+
     // Watch 7 filters out puts, so the next response belongs to the other watch.
     writer.put("b1", "z").await.unwrap();
+
     let latest = writer.put("a2", "w").await.unwrap();
     let answer = next(&mut watching).await;
     assert_eq!((answer.watch_id, events(&answer)), (0, vec![("a2".into(), "w".into(), latest)]));
     watching.ask(WatchRequestUnion::ProgressRequest(WatchProgressRequest {}));
+
     let progress = next(&mut watching).await;
     assert!(progress.watch_id == -1 && progress.header.unwrap().revision >= latest);
     watching.ask(WatchRequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }));
@@ -131,6 +141,7 @@ async fn watch_continues_after_the_client_stops_sending() {
     watching.create(prefix("k", "", 0));
     watching.requests = mpsc::unbounded_channel().0;
     assert!(next(&mut watching).await.created);
+
     let revision = client.put("k", "v").await.unwrap();
     assert_eq!(events(&next(&mut watching).await), [("k".into(), "v".into(), revision)]);
     core.end().await;
@@ -141,13 +152,16 @@ async fn n14_watch_of_a_compacted_revision_gets_the_compact_revision() {
     let core = Core::start(MEMBERS).await;
     let client = core.client(0).await;
     client.put("k", "1").await.unwrap();
+
     let revision = client.put("k", "2").await.unwrap();
     let request = Request::new(CompactionRequest { revision, physical: false });
     let done: Result<CompactionResponse, _> =
         client.call("/etcdserverpb.KV/Compact", request).await;
     done.unwrap();
+
     let mut watching = client.watch().await.unwrap();
     assert!(create(&mut watching, prefix("k", "", revision - 1)).await.created);
+
     let end = next(&mut watching).await;
     assert!(end.canceled && end.compact_revision == revision);
     assert!(create(&mut watching, prefix("k", "", revision)).await.created);
@@ -163,17 +177,20 @@ async fn slow_watcher_misses_no_event() {
     let client = core.client(0).await;
     let mut watching = core.client(0).await.watch().await.unwrap();
     create(&mut watching, prefix("k", "", 0)).await;
+
     let value = Bytes::from(vec![b'v'; 50_000]);
     let mut revisions = Vec::new();
     for _ in 0..PUTS {
         revisions.push(client.put("k", value.clone()).await.unwrap());
     }
+
     let mut heard = Vec::new();
     while heard.len() < PUTS {
         heard.extend(
             events(&next(&mut watching).await).into_iter().map(|(_, _, revision)| revision),
         );
     }
+
     assert_eq!(heard, revisions);
     core.end().await;
 }
@@ -186,8 +203,10 @@ async fn only_calls_that_require_a_leader_fail_without_one() {
     let answered: Result<RangeResponse, _> =
         client.call("/etcdserverpb.KV/Range", Request::new(range())).await;
     assert_eq!(answered.unwrap().count, 0);
+
     let mut needs = Request::new(range());
     needs.metadata_mut().insert("hasleader", "true".parse().unwrap());
+
     let refused: Result<RangeResponse, _> = client.call("/etcdserverpb.KV/Range", needs).await;
     let refused = refused.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
@@ -199,9 +218,11 @@ async fn watch_that_requires_a_leader_ends_without_one() {
     let mut core = Core::start(2).await;
     let client = core.client(0).await;
     client.put("k", "v").await.unwrap();
+
     let mut led = client.watch_while_led().await.unwrap();
     assert!(create(&mut led, prefix("k", "", 0)).await.created);
     core.replicas.pop().unwrap().shutdown().await;
+
     let ended = timeout(PATIENCE, led.next()).await.unwrap().unwrap_err();
     assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
     core.end().await;
@@ -219,21 +240,25 @@ async fn members_report_equal_hashes_and_their_own_ids() {
         let header = range.header.unwrap();
         assert_eq!((header.revision, header.member_id), (revision, u64::from(at + 1)));
         assert!(header.raft_term > 0 && header.cluster_id > 0);
+
         let hash = Request::new(HashKvRequest { revision: 0 });
         let hash: HashKvResponse =
             client.call("/etcdserverpb.Maintenance/HashKV", hash).await.unwrap();
         hashes.push(hash.hash);
+
         let list = Request::new(MemberListRequest {});
         let list: MemberListResponse =
             client.call("/etcdserverpb.Cluster/MemberList", list).await.unwrap();
         let own = &list.members[usize::from(at)];
         let address = format!("http://127.0.0.1:{}", core.port + at);
         assert_eq!((own.id, &own.client_urls), (u64::from(at + 1), &vec![address]));
+
         let alarms = Request::new(AlarmRequest::default());
         let alarms: AlarmResponse =
             client.call("/etcdserverpb.Maintenance/Alarm", alarms).await.unwrap();
         assert!(alarms.alarms.is_empty());
     }
+
     hashes.dedup();
     assert_eq!(hashes.len(), 1);
     core.end().await;

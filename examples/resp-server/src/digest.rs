@@ -30,6 +30,7 @@ fn absorb(lanes: &mut [u64; 2], bytes: &[u8]) {
     for piece in &mut pieces {
         absorb_piece(lanes, piece.try_into().expect("a piece has 16 bytes"));
     }
+
     let rest = pieces.remainder();
     if !rest.is_empty() {
         let mut piece = [0; 16];
@@ -40,7 +41,8 @@ fn absorb(lanes: &mut [u64; 2], bytes: &[u8]) {
 
 fn absorb_piece(lanes: &mut [u64; 2], piece: &[u8; 16]) {
     let both = u128::from_le_bytes(*piece);
-    let (low, high) = (both as u64, (both >> 64) as u64);
+    let low = both as u64;
+    let high = (both >> 64) as u64;
     lanes[0] = lanes[0].rotate_left(23).wrapping_add(fold(low ^ lanes[1] ^ K[2], high ^ K[3]));
     lanes[1] = lanes[1].rotate_left(29).wrapping_add(fold(high ^ lanes[0] ^ K[0], low ^ K[1]));
 }

@@ -76,11 +76,13 @@ impl SharedJournal {
             shutdown: Arc::default(),
             ended: watch::Sender::new(None),
         });
+
         let worker = Worker { storage, meters, log_bytes_max, unchecked_bytes: 0 };
         if journal.blocking == Blocking::Never {
             let identity = journal.recover(worker, nonce)?;
             return Ok((journal, identity));
         }
+
         let (first, recovered) = oneshot::channel();
         let own = Arc::clone(&journal);
         let body = move || {
@@ -92,8 +94,10 @@ impl SharedJournal {
                 own.wait_for_work();
             }
         };
+
         let thread = std::thread::Builder::new().name("paxos-journal".to_owned());
         thread.spawn(body).map_err(StartError::Thread)?;
+
         let mut unclaimed = Unclaimed(Some(Arc::clone(&journal)));
         let panicked = |_| StartError::Thread(std::io::Error::other("it panicked in recovery"));
         let identity = recovered.await.map_err(panicked)??;
@@ -106,6 +110,7 @@ impl SharedJournal {
         let Some(Recovered { format, incarnation, .. }) = groups.first() else {
             return Err(StartError::Unfit("a host's storage must hold at least one group"));
         };
+
         let identity = (format.cluster, format.replica, *incarnation);
         worker.storage.watch_shutdown(Arc::clone(&self.shutdown));
         worker.register(groups, &self.queues);
@@ -129,6 +134,7 @@ impl SharedJournal {
         change(&mut queues);
         let is_idle = queues.is_ready() && core::mem::take(&mut queues.is_idle);
         drop(queues);
+
         match self.blocking {
             Blocking::Device if is_idle => self.work.notify_one(),
             Blocking::Device => {}
@@ -183,6 +189,7 @@ impl SharedJournal {
                 StopReason::Panicked(format!("the storage: {}", panic_message(panic.as_ref())))
             }
         };
+
         self.queues().stop_all(&reason);
         *slot = None;
         self.ended.send_replace(Some(reason));
@@ -230,6 +237,7 @@ impl Worker {
         let has_read = self.read(queues)?;
         self.create(queues)?;
         self.retire(queues)?;
+
         let has_trimmed = lock(queues).take_trimmed();
         if has_trimmed || self.unchecked_bytes > self.log_bytes_max / CHECKS_PER_BUDGET {
             self.check_budget(queues);
@@ -247,11 +255,14 @@ impl Worker {
         if groups.is_empty() {
             return Ok(false);
         }
-        let (is_empty, begin) = (batches.is_empty(), Instant::now());
+
+        let is_empty = batches.is_empty();
+        let begin = Instant::now();
         let mut proofs = self.storage.persist(batches)?.into_iter();
         if !is_empty {
             self.meters.sync.record_duration(begin.elapsed());
         }
+
         self.unchecked_bytes += bytes as u64;
         let room = self.storage.room();
         let mut queues = lock(queues);
@@ -264,7 +275,8 @@ impl Worker {
 
     /// Serves a round's share of reads. Returns whether there were any.
     fn read(&mut self, queues: &Mutex<Queues>) -> Result<bool, StorageError> {
-        let (mut reads, mut bytes) = (0, 0);
+        let mut reads = 0;
+        let mut bytes = 0;
         while reads < READS_MAX && bytes < READ_BYTES_MAX {
             let Some((group, ticket, range)) = lock(queues).take_read() else { break };
             let loaded = self.storage.load(range)?;
@@ -293,6 +305,7 @@ impl Worker {
                 new.entry(format.group).or_insert_with(|| format.clone());
             }
         }
+
         let formats: Vec<_> = new.into_values().collect();
         let mut errors = Errors::default();
         errors.bisect(&formats, |format| format.group, &mut |formats| {
@@ -300,6 +313,7 @@ impl Worker {
             self.register(groups, queues);
             Ok(())
         });
+
         for (format, reply) in requests {
             let existing = lock(queues).check_existing(&format);
             let error = || errors.of(format.group).unwrap_or(HostError::Retired(format.group));
@@ -322,6 +336,7 @@ impl Worker {
                 );
                 return Err(StorageError::Mismatch { what });
             }
+
             self.storage.retire_groups(groups)?;
             let mut queues = lock(queues);
             for group in groups {
@@ -331,6 +346,7 @@ impl Worker {
             }
             Ok(())
         });
+
         for (group, reply) in requests {
             answer(reply, errors.of(group).map_or(Ok(()), Err));
         }
@@ -369,6 +385,7 @@ impl Errors {
         if items.is_empty() || self.failure.is_some() {
             return;
         }
+
         match (call(items), items) {
             (Ok(()), _) => {}
             (Err(StorageError::Mismatch { what }), [item]) => {

@@ -127,7 +127,8 @@ impl Queues {
     /// Adds a group that the storage holds durably.
     pub(super) fn insert(&mut self, stored: Stored) {
         let format = &stored.recovered.format;
-        let (id, founders) = (format.group, member_ids(&format.membership));
+        let id = format.group;
+        let founders = member_ids(&format.membership);
         let group = Group {
             founders,
             stored: Some(Box::new(stored)),
@@ -156,9 +157,12 @@ impl Queues {
         if self.is_closing {
             return Err(HostError::Stopped);
         }
+
         let group = self.groups.get_mut(&id).ok_or(HostError::UnknownGroup(id))?;
         let stored = group.stored.take().ok_or(HostError::AlreadyStarted(id))?;
-        (group.done, group.ended) = (Some(done), Some(ended));
+        group.done = Some(done);
+        group.ended = Some(ended);
+
         if group.owes_trim {
             group.tell(WorkerEvent::TrimWanted);
         }
@@ -179,6 +183,7 @@ impl Queues {
         if self.is_closing || group.done.is_none() {
             return;
         }
+
         match (group.jobs.back_mut(), job) {
             (Some(Job::Persist(batches)), Job::Persist(more)) => batches.extend(more),
             (_, job) => group.jobs.push_back(job),
@@ -228,15 +233,18 @@ impl Queues {
         {
             let Some(group) = self.groups.get_mut(&id) else { continue };
             let Some(Job::Persist(batches)) = group.jobs.front_mut() else { continue };
-            let (mut count, mut bytes) = (0, 0);
+            let mut count = 0;
+            let mut bytes = 0;
             while count < batches.len() && (count == 0 || bytes < share) {
                 bytes += batches[count].writes().iter().map(record_bytes).sum::<usize>();
                 count += 1;
             }
+
             let trims = group.owes_trim && batches[..count].iter().any(is_trim);
             commit.batches.extend(batches.drain(..count));
             commit.groups.push((id, count));
             commit.bytes += bytes;
+
             if batches.is_empty() {
                 group.jobs.pop_front();
             }
@@ -311,6 +319,7 @@ impl Queues {
         if core::mem::take(&mut self.trims_owed) > 0 {
             self.groups.values_mut().for_each(|group| group.owes_trim = false);
         }
+
         for id in ids {
             let Some(group) = self.groups.get_mut(id) else { continue };
             if !core::mem::replace(&mut group.owes_trim, true) {
@@ -339,10 +348,13 @@ impl Queues {
         self.readers.clear();
         self.creations.clear();
         self.retirements.clear();
+
         for group in self.groups.values_mut() {
             group.tell(WorkerEvent::Failed(reason.clone()));
             group.jobs.clear();
-            (group.stored, group.done, group.ended) = (None, None, None);
+            group.stored = None;
+            group.done = None;
+            group.ended = None;
         }
     }
 }

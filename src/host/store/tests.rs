@@ -37,7 +37,8 @@ fn format(group: u64) -> Format {
 }
 
 async fn open(storage: impl Storage + 'static, options: &NodeOptions, log_bytes_max: u64) -> Store {
-    let (clock, meters) = (Arc::new(SystemClock::start()), Arc::new(Meters::new()));
+    let clock = Arc::new(SystemClock::start());
+    let meters = Arc::new(Meters::new());
     Store::open(Box::new(storage), clock, meters, options, log_bytes_max).await.unwrap()
 }
 

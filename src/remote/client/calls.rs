@@ -235,6 +235,7 @@ impl Calls {
                 self.send(operation, self.timeouts.attempt, Sent::Opening, now);
                 continue;
             }
+
             let session_is_ready = self.session.is_open() && !self.session_queue.is_empty();
             let is_exactly_once =
                 session_is_ready && (self.session_is_next || self.waiting.is_empty());
@@ -263,9 +264,11 @@ impl Calls {
                 call.uncertainty.map_or(ClientError::Rejected(too_large), ClientError::Unknown);
             return self.finish(call, Err(error));
         }
+
         if call.is_over(now) || !call.progress.send() {
             return self.forget(&call);
         }
+
         let left = call.deadline - now;
         let shared = left.min(self.timeouts.attempt);
         let (operation, timeout) = match &call.kind {
@@ -404,6 +407,7 @@ impl Calls {
             ) => return,
             Err(ClientError::Rejected(why)) => why,
         };
+
         // Another attempt would be rejected too, so fail the commands that need the session.
         let calls = core::mem::take(&mut self.session_queue);
         self.reject(calls, &why);
@@ -465,9 +469,11 @@ impl Calls {
             Ok(_) | Err(_) => return self.finish(call, outcome),
         };
         self.leave(now);
+
         if call.is_over(now) {
             return self.finish(call, outcome);
         }
+
         call.progress.refused(again);
         self.requeue(call);
     }
@@ -493,10 +499,12 @@ impl Calls {
                 if let Some(number) = call.number.take() {
                     self.session.lost(number);
                 }
+
                 if uncertainty.is_some() {
                     let lost = ClientError::Unknown(Uncertainty::SessionLost);
                     return self.finish(call, Err(lost));
                 }
+
                 // Only the client's own session is replaced automatically.
                 if !call.is_exactly_once() {
                     return self.finish(call, outcome);
@@ -525,6 +533,7 @@ impl Calls {
                 self.leave(now);
             }
         }
+
         if call.is_over(now) {
             let outcome = call
                 .uncertainty

@@ -101,6 +101,7 @@ impl ServerConn {
             let mut rest = &self.unread[..];
             let body = self.assembler.next(&mut rest)?;
             self.unread = self.unread.slice(self.unread.len() - rest.len()..);
+
             let Some(body) = body else { break };
             match wire::decode(body)? {
                 Frame::Hello(hello) => self.greet(hello)?,
@@ -123,6 +124,7 @@ impl ServerConn {
         if (hello.cluster, hello.group) != (self.welcome.cluster, self.welcome.group) {
             return Err(ProtocolError::WrongCluster);
         }
+
         // A smaller limit could not hold an error message.
         let frame_max = hello.frame_max as usize;
         self.frame_max = Some(frame_max.max(2 * GREETING_BYTES_MAX));
@@ -150,6 +152,7 @@ impl ServerConn {
     pub(crate) fn answer(&mut self, number: u64, outcome: Result<Done, ClientError>) {
         let open = self.open.remove(&number).expect("only accepted requests are answered");
         self.open_bytes -= open.bytes;
+
         let frame_max = self.frame_max.expect("the greeting precedes all requests");
         let outcome = outcome.and_then(|done| {
             let bytes = done.payload.len() + HEAD_BYTES;
@@ -177,6 +180,7 @@ impl ServerConn {
         if !self.open.is_empty() {
             return false;
         }
+
         if !self.goodbye_queued {
             self.goodbye_queued = true;
             wire::encode(&mut self.out, &Frame::Goodbye);

@@ -74,6 +74,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     let mut has_stopped = false;
     let key = link.key();
     let greeting_deadline = after(Instant::now(), server.options.greeting_timeout);
+
     // The time by which the client must read some of its pending answers.
     let mut stall_deadline = None;
     loop {
@@ -87,12 +88,15 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
                 Err(error) => return End::Cut(error.to_string()),
             }
         }
+
         if has_stopped && conn.leave() {
             return End::Stopped;
         }
+
         let has_output = !conn.out().is_empty();
         let stall = after(Instant::now(), server.options.stall_timeout);
         stall_deadline = has_output.then(|| stall_deadline.unwrap_or(stall));
+
         let limit = stall_deadline.or((!conn.is_greeted()).then_some(greeting_deadline));
         let mut into = (!has_stopped && conn.wants_bytes()).then_some(&mut buffer[..]);
         let is_due = has_output || into.is_some();
@@ -105,6 +109,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
             _ = stopped.wait_for(Option::is_some), if !has_stopped => Event::NodeStopped,
             () = wait_until(limit) => Event::TimedOut,
         };
+
         match event {
             Event::LinkIo(Ok(LinkIo::Wrote)) => stall_deadline = None,
             Event::LinkIo(Ok(LinkIo::Read(0)) | Err(_)) => return End::Gone,

@@ -127,10 +127,12 @@ async fn run(
         _ = dropped => {}
         () = accept_links(&mut *listener, &server, &mut links) => {}
     }
+
     // A link that is stuck in the user's codec cannot be aborted.
     let _ = timeout(END_TIMEOUT, links.shutdown()).await;
     let released = listener.release();
     drop(listener);
+
     if timeout(driver::END_TIMEOUT, released).await.is_err() {
         tracing::warn!("the client listener has not released its sockets");
     }
@@ -162,6 +164,7 @@ async fn accept_links(
             is_listening = false;
             continue;
         };
+
         if let Some(quota) = Quota::take(&server.counts, link.key(), &server.options) {
             links.spawn(serve_link(link, quota, Arc::clone(server)));
         } else {
@@ -170,6 +173,7 @@ async fn accept_links(
             link.close("too many links: try again later, or use another node");
         }
     }
+
     let all = async { while links.join_next().await.is_some() {} };
     let _ = timeout(END_TIMEOUT, all).await;
 }

@@ -64,6 +64,7 @@ impl ServeOptions {
             (!self.greeting_timeout.is_zero(), "greeting_timeout"),
             (!self.stall_timeout.is_zero(), "stall_timeout"),
         ];
+
         match rules.into_iter().find(|(holds, _)| !holds) {
             Some((_, field)) => Err(StartError::Options(field)),
             None => Ok(()),

@@ -100,12 +100,14 @@ impl Quota {
         let now = Instant::now();
         // Remember a disconnected key until its rate limit window ends.
         by_key.retain(|_, usage| usage.links > 0 || now.duration_since(usage.since) < MINUTE);
+
         let all: usize = by_key.values().map(|usage| usage.links).sum();
         let usage =
             by_key.entry(key).or_insert(KeyUsage { links: 0, opened: BTreeMap::new(), since: now });
         if all >= options.links_max || usage.links >= options.links_per_key_max {
             return None;
         }
+
         usage.links += 1;
         Some(Self { counts: Arc::clone(counts), key })
     }

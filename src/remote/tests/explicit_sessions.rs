@@ -6,7 +6,8 @@ const SESSION: SessionId = SessionId::new(0xabcd);
 const NEWER: Welcome = Welcome { can_close: true, ..WELCOME };
 
 fn in_session() -> CallKind {
-    let (request, acknowledged_below) = (RequestNumber::new(5), RequestNumber::new(4));
+    let request = RequestNumber::new(5);
+    let acknowledged_below = RequestNumber::new(4);
     let name = SessionRequest { session: SESSION, request, acknowledged_below };
     CallKind::InSession(name, Payload::one(Bytes::from_static(b"set")))
 }
@@ -21,7 +22,8 @@ fn reconnect(client: &mut Harness, welcome: Welcome) -> Vec<Request> {
 
 #[test]
 fn close_and_its_feature_bit_have_the_documented_bytes() {
-    let (timeout, operation) = (Duration::from_millis(1500), Operation::Close(SESSION));
+    let timeout = Duration::from_millis(1500);
+    let operation = Operation::Close(SESSION);
     let close = Frame::Request(Request { number: 1, timeout, group: None, operation });
     let head = b"\x20\0\0\0\x03\x03\0\0\xdc\x05\0\0\x01\0\0\0\0\0\0\0";
     assert_eq!(bytes_of(&close), [&head[..], b"\xcd\xab", &[0; 14]].concat());

@@ -148,7 +148,7 @@ impl<M: StateMachine> CatalogLog for MainLog<M> {
 
         check_members(&self.shared)?;
         let level = Level { library: catalog::LEVEL, machine: 0 };
-        let raised = self.client.arrange(CommandKind::Raise { level }).await;
+        let raised = self.client.execute_control(CommandKind::Raise { level }).await;
         raised.map(drop).map_err(GroupError::unavailable)
     }
 

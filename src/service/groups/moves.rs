@@ -111,7 +111,7 @@ impl Groups {
     }
 
     /// Does the next step for a group, if this host leads it and one is due. Retries until then.
-    pub(super) async fn steer(self: &Arc<Self>, group: GroupId, node: &Shared) {
+    pub(super) async fn advance_move(self: &Arc<Self>, group: GroupId, node: &Shared) {
         let mut failures = 0;
         while self.next_step(group, node).is_some() {
             let Err(error) = self.try_step(group, node).await else { return };

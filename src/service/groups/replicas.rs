@@ -65,7 +65,7 @@ impl Replica {
 
 struct Local {
     /// The number of the last change of the catalog that was acted on.
-    seen: u64,
+    seen_version: u64,
     /// The groups that the storage held at startup, until they have a task.
     stored: BTreeSet<GroupId>,
     replicas: BTreeMap<GroupId, Arc<Replica>>,
@@ -110,8 +110,13 @@ impl Groups {
         settings: Settings,
     ) -> Self {
         let stored = host.groups().into_iter().collect();
-        let local =
-            Local { seen: 0, stored, replicas: BTreeMap::new(), tasks: Some(JoinSet::new()) };
+        let local = Local {
+            seen_version: 0,
+            stored,
+            replicas: BTreeMap::new(),
+            tasks: Some(JoinSet::new()),
+        };
+
         Self {
             host,
             settings,
@@ -209,7 +214,8 @@ impl Groups {
 
         self.log.enable().await?;
         self.report_hosts().await?;
-        let (kind, replicas) = (kind.to_owned(), self.settings.group_replicas);
+        let kind = kind.to_owned();
+        let replicas = self.settings.group_replicas;
         self.execute(Command::Create { group, kind, replicas, avoid: self.unreachable_hosts() })
             .await
     }
@@ -231,7 +237,7 @@ impl Groups {
             }
             replica = find();
         }
-        let Some(replica) = replica else { return Err(self.absence(group)) };
+        let Some(replica) = replica else { return Err(self.absence_error(group)) };
         tokio::select! {
             biased;
             node = replica.started() => node,
@@ -253,11 +259,15 @@ impl Groups {
 
     /// Returns this host's replicas in ascending order, with `None` for those that are starting.
     pub(super) fn replicas(&self) -> Vec<(GroupId, Option<Started>)> {
-        self.local().replicas.iter().map(|(group, of)| (*group, of.node.borrow().clone())).collect()
+        self.local()
+            .replicas
+            .iter()
+            .map(|(group, replica)| (*group, replica.node.borrow().clone()))
+            .collect()
     }
 
     /// Explains why this host has no replica of a group.
-    fn absence(&self, group: GroupId) -> GroupError {
+    fn absence_error(&self, group: GroupId) -> GroupError {
         let hosts = self.catalog().entry(group).map(Entry::voters);
         hosts.map_or_else(|error| error, |hosts| GroupError::NotHere { group, hosts })
     }
@@ -276,11 +286,15 @@ impl Groups {
     /// Starts or wakes the task of each local replica whose entry has changed.
     fn act_on_changes(self: &Arc<Self>) {
         let mut local = self.local();
-        let Local { seen, stored, replicas, tasks: Some(tasks) } = &mut *local else { return };
+        let Local { seen_version, stored, replicas, tasks: Some(tasks) } = &mut *local else {
+            return;
+        };
         while tasks.try_join_next().is_some() {}
-        let (catalog, own) = (self.catalog(), self.host.id());
-        for (version, group) in catalog.changes_after(*seen) {
-            if core::mem::replace(seen, version) == 0 {
+
+        let catalog = self.catalog();
+        let own = self.host.id();
+        for (version, group) in catalog.changes_after(*seen_version) {
+            if core::mem::replace(seen_version, version) == 0 {
                 self.has_grown.send_replace(true);
             }
 
@@ -295,13 +309,13 @@ impl Groups {
                 }
             } else if catalog.entry(group).is_ok_and(|entry| entry.membership.contains(own)) {
                 let replica = Arc::clone(replicas.entry(group).or_default());
-                tasks.spawn(Arc::clone(self).keep(group, replica, stored.remove(&group)));
+                tasks.spawn(Arc::clone(self).run_replica(group, replica, stored.remove(&group)));
             }
         }
     }
 
     /// Runs one replica from its start to its retirement.
-    async fn keep(self: Arc<Self>, group: GroupId, replica: Arc<Replica>, is_stored: bool) {
+    async fn run_replica(self: Arc<Self>, group: GroupId, replica: Arc<Replica>, is_stored: bool) {
         let node = Box::pin(self.start(group, &replica, is_stored)).await;
         if let Err(error @ GroupError::Failed { .. }) = &node {
             tracing::error!("{error}");
@@ -309,6 +323,7 @@ impl Groups {
         if !is_stored && let Ok(node) = &node {
             node.raise_to_first_level();
         }
+
         let shared = node.as_ref().ok().map(|node| node.shared());
         replica.node.send_replace(Some(node));
         while !self.catalog().is_obsolete(group, self.host.id()) {
@@ -317,7 +332,7 @@ impl Groups {
                 continue;
             };
             self.note_transition(group, shared);
-            Box::pin(self.steer(group, shared)).await;
+            Box::pin(self.advance_move(group, shared)).await;
             tokio::select! {
                 () = replica.entry_changed.notified() => {}
                 () = shared.roles_changed.notified() => {}
@@ -346,9 +361,11 @@ impl Groups {
                 }
                 Err(error) => return Err(failed(error.to_string())),
             };
+
             if replica.node.send_replace(Some(Err(refusal.clone()))).is_none() {
                 tracing::error!("{refusal}; retrying");
             }
+
             // A changed entry ends the pause, because the replica may no longer be wanted.
             let _ = timeout(pause, replica.entry_changed.notified()).await;
             pause = (pause * 2).min(CREATE_PAUSE_MAX);
@@ -362,7 +379,8 @@ impl Groups {
         if !is_stored {
             self.create_replica(group, replica).await?;
         }
-        let _turn = self.starts.acquire().await;
+
+        let _permit = self.starts.acquire().await;
         let starting = AssertUnwindSafe(async { start(&self.host, group, &self.settings).await });
         let panicked = |panic: Box<_>| Err(format!("it panicked: {}", panic_message(&*panic)));
         starting.catch_unwind().await.unwrap_or_else(panicked).map_err(failed)

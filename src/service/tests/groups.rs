@@ -126,7 +126,7 @@ async fn groups_are_created_and_retired_from_any_host_and_survive_restarts() {
     stores(&b, [1, 3, 4, 5, 6, 7]).await;
     assert!(retired.execute(1).await.is_err());
     let (_, catalog) = &a.host().unwrap().started()[0];
-    crate::node::control::make(catalog).await.unwrap();
+    crate::node::control::make_snapshot(catalog).await.unwrap();
     crate::node::control::trim(catalog, None).await.unwrap();
     a.shutdown().await.unwrap();
     b.shutdown().await.unwrap();
@@ -148,15 +148,19 @@ async fn wiped_host_is_replaced_in_every_group_under_load() {
     let site = Site::new().await;
     let [a, b, c] = site.ready_hosts([0, 1, 2]).await;
     create(&a, 1..=GROUPS, "sum").await;
+
     let is_done = Arc::new(AtomicBool::new(false));
     // Returns the least and the most that the group's sum can be.
     let write = async |number| {
-        let (sum, mut least, mut most) = (sum_of(&a, number).await, number, number);
+        let sum = sum_of(&a, number).await;
+        let mut least = number;
+        let mut most = number;
         while !is_done.load(Ordering::Relaxed) {
             match sum.execute(1).await {
                 Ok(reply) => {
                     assert!((least + 1..=most + 1).contains(&reply), "{reply} after {least}");
-                    (least, most) = (reply, most + 1);
+                    least = reply;
+                    most += 1;
                 }
                 Err(error) => most += u64::from(!error.is_retryable()),
             }
@@ -164,6 +168,7 @@ async fn wiped_host_is_replaced_in_every_group_under_load() {
         }
         (least, most)
     };
+
     let replace = async {
         eventually("a write", async || (total(&c, GROUPS).await > GROUPS).then_some(())).await;
         let host = c.host().unwrap().clone();
@@ -175,9 +180,11 @@ async fn wiped_host_is_replaced_in_every_group_under_load() {
         is_done.store(true, Ordering::Relaxed);
         d
     };
+
     let (written, d) = futures::join!(join_all((1..=GROUPS).map(write)), replace);
     // Every quorum now needs the new host.
     b.shutdown().await.unwrap();
+
     for ((least, most), number) in written.into_iter().zip(1..) {
         let found = total(&d, number).await;
         assert!(least > number && (least..=most).contains(&found), "{least}, {found}, {most}");
@@ -206,7 +213,7 @@ async fn fourth_host_gets_new_groups_and_those_of_a_removed_host() {
     all_moved_to(&a, &[1, 2, 3, 4]).await;
     let refused = a.remove_host(ids[2]).await.unwrap_err();
     assert!(
-        matches!(&refused, OperationError::Refused(why) if why.contains("lose their quorum")),
+        matches!(&refused, OperationError::Refused(reason) if reason.contains("lose their quorum")),
         "{refused}"
     );
     let [b] = site.ready_hosts([1]).await;
@@ -216,11 +223,13 @@ async fn fourth_host_gets_new_groups_and_those_of_a_removed_host() {
 
     // Group 1 cannot return to the second host, so the third is removed only once it is down.
     let refusal = async || {
-        let why = a.remove_host(ids[2]).await.unwrap_err().to_string();
-        why.contains("too few replicas").then_some(why)
+        let reason = a.remove_host(ids[2]).await.unwrap_err().to_string();
+        reason.contains("too few replicas").then_some(reason)
     };
-    let why = eventually("the refusal", refusal).await;
-    assert!(why.starts_with("group 1 would") && why.ends_with(&format!(": {}", ids[1].number())));
+    let reason = eventually("the refusal", refusal).await;
+    assert!(
+        reason.starts_with("group 1 would") && reason.ends_with(&format!(": {}", ids[1].number()))
+    );
     c.shutdown().await.unwrap();
     eventually("the removal", async || {
         drop(a.remove_host(ids[2]).await);
@@ -260,12 +269,15 @@ async fn nodes_and_hosts_refuse_each_others_directories_and_clusters() {
     let host = open_host(alone(1), kinds()).await.unwrap();
     ready(&node).await;
     timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
+
     let mut joining = alone(2);
     joining.peers = vec![site.addresses[1].clone()];
+
     let stranger = open(joining, Words::default()).await.unwrap();
     waits_because(&stranger, "which has no main group").await;
     node.shutdown().await.unwrap();
     host.shutdown().await.unwrap();
+
     let error = open_host(alone(0), kinds()).await.unwrap_err().to_string();
     assert!(error.contains("holds a main group; start it with `paxos::open`"), "{error}");
     let error = open(alone(1), Words::default()).await.unwrap_err().to_string();
@@ -278,15 +290,18 @@ async fn rebalancing_gives_a_new_host_its_share() {
     let [a, _b, _c] = site.ready_hosts([0, 1, 2]).await;
     create(&a, 1..=8, "sum").await;
     assert_eq!(a.rebalance().await, Ok(0));
+
     let settings = site.settings(3).advertise(&site.addresses[3]);
     let d = open_host(settings, kinds()).await.unwrap();
     let mut moves = 0;
     let step = async || {
         moves += a.rebalance().await.unwrap_or_default();
-        let (placements, new) = (a.placements(), d.id()?);
+        let placements = a.placements();
+        let new = d.id()?;
         assert!(placements.iter().filter(|group| group.is_moving).count() <= 4);
         (placements.iter().filter(|group| group.voters.contains(&new)).count() == 6).then_some(())
     };
+
     eventually("the fourth host's share", step).await;
     all_moved_to(&a, &[1, 2, 3, 4]).await;
     assert!((1..=6).contains(&moves), "{moves} moves");

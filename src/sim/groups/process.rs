@@ -79,7 +79,8 @@ where
         groups: &mut Groups<M>,
     ) -> Self {
         let HostInit { recovered, config, seed, moment, .. } = init;
-        let (id, mut rng) = (recovered.format.replica, Rng::new(seed));
+        let id = recovered.format.replica;
+        let mut rng = Rng::new(seed);
         let clock = SimClock::new(moment, rng.bits());
         let (wire, transport) =
             Wire::new(id, clock.clone(), rng.fork(), groups[&MAIN].fleet.full());
@@ -89,6 +90,7 @@ where
             // A few groups then load the host as hundreds would.
             settings.groups_per_stretch = 1;
         }
+
         let switch = Switch::start(Box::new(transport), recovered.incarnation, time, settings);
         let others = core::mem::take(&mut disk.lock().recovered);
         let mut process = Self {
@@ -110,6 +112,7 @@ where
             is_doomed: false,
             effects: Vec::new(),
         };
+
         process.check_recovery(&others, groups);
         process.start_node(recovered, groups);
         for recovered in others {
@@ -146,6 +149,7 @@ where
         let id = recovered.format.group;
         let group = groups.get_mut(&id).expect("only known groups are created");
         group.monitor.iter_mut().for_each(|monitor| monitor.started(&recovered));
+
         let members = recovered.format.membership.members().map(|member| member.id);
         let (port, link) = self.switch.connect(id, members);
         let endpoint = Endpoint {
@@ -154,8 +158,10 @@ where
             transport: Box::new(port),
             link: Some((link, self.balances_leaders)),
         };
-        let (config, seed, snapshots) =
-            (self.config.clone(), self.rng.bits(), self.disk.snapshots());
+
+        let config = self.config.clone();
+        let seed = self.rng.bits();
+        let snapshots = self.disk.snapshots();
         let init = HostInit { recovered, config, seed, moment: self.moment, snapshots };
         self.nodes.insert(id, group.fleet.start_on(init, endpoint));
     }
@@ -184,13 +190,16 @@ where
         self.clock.set(moment);
         self.clock.show();
         self.take_in(input, groups);
+
         // A runtime may poll a node before the switch has seen the same input or time.
         if self.rng.chance(300) {
             self.poll_nodes(groups);
         }
+
         let is_settled =
             (0..ROUNDS_MAX).any(|_| !(self.poll_switch(groups) | self.poll_nodes(groups)));
         assert!(is_settled, "{} never becomes idle", self.id);
+
         if self.is_doomed {
             self.effects.push(Effect::Stopped(StopReason::Shutdown));
         }
@@ -198,6 +207,7 @@ where
             self.is_disk_asked = true;
             self.effects.push(Effect::Look);
         }
+
         let next = self.clock.next();
         if core::mem::replace(&mut self.armed, next) != next {
             self.effects.push(Effect::WakeAt(next));
@@ -243,6 +253,7 @@ where
         if channel != Channel::Host || bytes.first() != Some(&DISGUISED) {
             return self.wire.arrive(TransportEvent::Frame { from, channel, bytes });
         }
+
         let bytes = bytes.slice(1..);
         let message = codec::decode(&bytes).expect("a sent message decodes");
         let group = message.origin.group;
@@ -291,6 +302,7 @@ where
         if !self.switch_flag.lower() {
             return false;
         }
+
         let waker = Waker::from(Arc::clone(&self.switch_flag));
         let polled = self.switch.poll_run(&mut Context::from_waker(&waker));
         assert!(polled.is_pending(), "the switch of {} has stopped", self.id);
@@ -307,6 +319,7 @@ where
             let (recovered, _) = self.starting.remove(place);
             self.start_node(recovered, groups);
         }
+
         let woken = self.nodes.iter().filter(|(_, node)| node.is_woken());
         let woken: Vec<_> = woken.map(|(id, _)| *id).collect();
         for id in &woken {
@@ -320,12 +333,15 @@ where
         let Some((node, group)) = self.nodes.get_mut(&id).zip(groups.get_mut(&id)) else { return };
         let mut effects = Vec::new();
         node.turn(input, self.moment, &mut effects);
+
         let status = node.glance();
         group.activity += 1;
         group.committed = group.committed.max(status.committed);
+
         if let Some(monitor) = &mut group.monitor {
             monitor.begin_turn(self.id, &status, &mut effects);
         }
+
         for effect in effects {
             if let Effect::Send { to, frame } = effect {
                 self.send(to, frame, groups);

@@ -258,6 +258,6 @@ impl World {
 
     pub(super) fn snapshot(&mut self, node: usize) {
         let shared = Arc::clone(&self.nodes[node].as_ref().unwrap().host.shared);
-        self.wait(node, crate::node::control::make(&shared)).unwrap();
+        self.wait(node, crate::node::control::make_snapshot(&shared)).unwrap();
     }
 }

@@ -34,6 +34,7 @@ impl Side {
             released: 0,
             priority: Priority::default(),
         };
+
         if Newest::record(&mut self.own, &heartbeat) {
             self.agreement.on_own_change();
         }
@@ -46,7 +47,7 @@ impl Side {
             self.handled = self.handled.max(Some((LIFE, heartbeat.sequence)));
         }
         if let (Due::HeartbeatAndOffer(offer), Some(own)) = (due, &self.own) {
-            self.agreement.on_offer((LIFE, *offer), self.handled, own);
+            self.agreement.on_offer(LIFE, *offer, self.handled, own);
         }
     }
 }
@@ -67,6 +68,7 @@ fn round([one, other]: &mut [Side; 2], lost: [bool; 2]) -> bool {
             receiver.receive(&sent[place]);
         }
     }
+
     for (sender, receiver) in [(&*one, &*other), (&*other, &*one)] {
         if sender.agreement.is_complete()
             && sender.agreement.reach.epoch == receiver.agreement.reach.epoch
@@ -107,6 +109,7 @@ fn changed_heartbeat_is_repeated_until_it_arrives() {
     settle(&mut sides);
     sides[0].committed = 1;
     assert!((0..10).all(|_| !round(&mut sides, [true, false])));
+
     round(&mut sides, [false; 2]);
     assert_eq!(
         sides[1].agreement.theirs.as_ref().expect("a heartbeat").heartbeat.committed,
@@ -119,6 +122,7 @@ fn changed_heartbeat_is_repeated_until_it_arrives() {
 fn heartbeat_is_renewed_until_its_epoch_ends_and_once_more() {
     let mut sides = pair();
     settle(&mut sides);
+
     let agreement = &mut sides[0].agreement;
     assert_eq!(agreement.on_reach(reach(Some(9), 5)), Some((LIFE, Time::from_nanos(5))));
     assert_eq!(agreement.on_reach(reach(Some(10), 6)), Some((LIFE, Time::from_nanos(6))));

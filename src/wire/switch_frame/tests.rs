@@ -40,6 +40,7 @@ fn reads_the_group_and_the_features_of_the_nodes_own_frames() {
         assert_eq!(announced_host(&bytes), expected);
         assert_eq!(group_of(Channel::Host, &bytes), Some(GROUP));
     }
+
     let ask = SnapshotFrame::Nothing { above: Slot::ZERO };
     let bytes = crate::snapshot::frame::encode(GROUP, &ask).concat();
     assert_eq!(group_of(Channel::Snapshot, &bytes), Some(GROUP));

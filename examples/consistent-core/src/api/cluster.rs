@@ -18,7 +18,8 @@ pub(crate) async fn status(
     member: Member,
     StatusRequest {}: StatusRequest,
 ) -> Result<StatusResponse, Status> {
-    let (summary, status) = (*member.summary.borrow(), member.node.status());
+    let summary = *member.summary.borrow();
+    let status = member.node.status();
     let leader = member.leader();
     let bytes = i64::try_from(summary.db_bytes).unwrap_or(i64::MAX);
     let no_leader = leader.is_none().then(|| fault::no_leader().message().to_owned());
@@ -26,6 +27,7 @@ pub(crate) async fn status(
     let header = member.header(summary.revision);
     let membership = member.node.membership();
     let leading = membership.members().find(|one| Some(one.id) == leader.map(Ballot::leader));
+
     Ok(StatusResponse {
         header: Some(header),
         version: ETCD_VERSION.to_owned(),
@@ -62,6 +64,7 @@ pub(crate) async fn move_leader(
     if member.leader().map(Ballot::leader) != Some(member.roster.replica) {
         return Err(Status::failed_precondition("etcdserver: not leader"));
     }
+
     let membership = member.node.membership();
     let target = membership.members().find(|one| member.roster.id_of(one) == request.target_id);
     let target = target.ok_or_else(members::not_found)?.id;

@@ -34,6 +34,7 @@ pub(crate) fn range(request: wire::RangeRequest, options: &Options) -> Result<Ra
     if options.strict_validation && !is_defined {
         return Err(fault::invalid_sort());
     }
+
     let by = match request.sort_target {
         1 => By::Version,
         2 => By::Created,
@@ -41,11 +42,13 @@ pub(crate) fn range(request: wire::RangeRequest, options: &Options) -> Result<Ra
         4 => By::Value,
         _ => By::Key,
     };
+
     let direction = match request.sort_order {
         2 => Some(Direction::Falling),
         // Entries are already in key order.
         _ => (by != By::Key).then_some(Direction::Rising),
     };
+
     let within = |min, max| Within { min: Revision(min), max: Revision(max) };
     Ok(Range {
         span,
@@ -70,6 +73,7 @@ pub(crate) fn put(request: wire::PutRequest) -> Result<Put, Status> {
     if request.ignore_lease && request.lease != 0 {
         return Err(fault::lease_provided());
     }
+
     Ok(Put {
         key,
         value: (!request.ignore_value).then_some(request.value),
@@ -101,6 +105,7 @@ fn nested(request: wire::TxnRequest, width_max: usize, options: &Options) -> Res
         Some(Request::RequestTxn(request)) => nested(request, left, options).map(Op::Txn),
         None => Err(fault::refused(Refusal::NoSuchKey)),
     };
+
     Ok(Txn {
         conditions: request.compare.into_iter().map(condition).collect::<Result<_, _>>()?,
         then: request.success.into_iter().map(op).collect::<Result<_, _>>()?,
@@ -125,6 +130,7 @@ fn condition(compare: wire::Compare) -> Result<Condition, Status> {
         (4, _) => Some(Operand::Lease(LeaseId::NONE)),
         _ => None,
     };
+
     let relation = match compare.result {
         0 => Some(Relation::Equal),
         1 => Some(Relation::Greater),
@@ -132,6 +138,7 @@ fn condition(compare: wire::Compare) -> Result<Condition, Status> {
         3 => Some(Relation::NotEqual),
         _ => None,
     };
+
     let (relation, operand) = match (relation, operand) {
         (Some(relation), Some(operand)) => (relation, operand),
         // In etcd an undefined target compares as equal, and an undefined relation holds, except

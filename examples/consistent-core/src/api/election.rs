@@ -101,6 +101,7 @@ pub(super) async fn proclaim(
     if place.created <= 0 {
         return Err(not_leader());
     }
+
     let done = keys::txn(member, place.update(request.value)).await?;
     if done.succeeded { Ok(HeaderOnly { header: done.header }) } else { Err(not_leader()) }
 }
@@ -153,12 +154,14 @@ async fn follow(
             let _sent = sender.send(Ok(LeaderResponse { header, kv: Some(kv) })).await;
         }
     };
+
     'read: loop {
         let (header, first) = queue.read_first(member).await?;
         let mut leader = first.as_ref().map(|kv| kv.key.clone());
         if let Some(kv) = first {
             announce(header, kv).await;
         }
+
         let mut changes = Changes::after(member, header, &spans, needs).await?;
         while let Some(events) = changes.next().await? {
             for event in events {

@@ -39,6 +39,7 @@ async fn transact(member: &Member, txn: Txn, freshness: Freshness) -> Result<Txn
             _ => Err(unexpected_reply()),
         };
     }
+
     match member.execute(Command::Txn(txn)).await? {
         Reply::Txn(done) => Ok(done),
         _ => Err(unexpected_reply()),
@@ -64,9 +65,11 @@ pub(crate) async fn range(member: Member, request: RangeRequest) -> Result<Range
 }
 
 pub(crate) async fn put(member: Member, request: PutRequest) -> Result<PutResponse, Status> {
-    let (bytes, lease) = (request.encoded_len(), LeaseId(request.lease));
+    let bytes = request.encoded_len();
+    let lease = LeaseId(request.lease);
     let op = Op::Put(convert::put(request)?);
     check_size(&member, bytes)?;
+
     let done = single(&member, op, Freshness::Linearizable).await;
     // Outside a transaction, etcd reports a missing lease before a missing key.
     if let Err(status) = &done
@@ -77,6 +80,7 @@ pub(crate) async fn put(member: Member, request: PutRequest) -> Result<PutRespon
     {
         return Err(fault::refused(Refusal::NoSuchLease));
     }
+
     match done? {
         Response::ResponsePut(answer) => {
             let revision = answer.header.map_or(0, |header| header.revision);
@@ -93,6 +97,7 @@ pub(crate) async fn delete(
     let bytes = request.encoded_len();
     let op = Op::Delete(convert::delete(request)?);
     check_size(&member, bytes)?;
+
     match single(&member, op, Freshness::Linearizable).await? {
         Response::ResponseDeleteRange(answer) => {
             let revision = answer.header.map_or(0, |header| header.revision);
@@ -114,11 +119,13 @@ fn freshness_of(request: &TxnRequest) -> Freshness {
 }
 
 pub(crate) async fn txn(member: Member, request: TxnRequest) -> Result<TxnResponse, Status> {
-    let (bytes, freshness) = (request.encoded_len(), freshness_of(&request));
+    let bytes = request.encoded_len();
+    let freshness = freshness_of(&request);
     let txn = convert::txn(request, &member.options)?;
     if !txn.only_reads() {
         check_size(&member, bytes)?;
     }
+
     let done = transact(&member, txn, freshness).await?;
     let header = Some(member.header(done.revision));
     Ok(TxnResponse { header, ..done.into() })
@@ -139,6 +146,7 @@ pub(crate) async fn compaction(
         Reply::Refused(why) => return Err(fault::refused(why)),
         _ => return Err(unexpected_reply()),
     };
+
     if request.physical {
         upkeep::free_compacted(&member).await?;
     }

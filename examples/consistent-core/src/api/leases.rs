@@ -78,6 +78,7 @@ pub(crate) async fn keep_alive(
             Ok(LeaseKeepAliveResponse { header: Some(member.header(revision)), id, ttl })
         }
     };
+
     // The first error ends the stream, and the client opens a new one.
     let answers = requests.map(renew).buffered(RENEWALS_IN_FLIGHT);
     let until_wrong = answers.scan(false, |over, answer| {
@@ -100,6 +101,7 @@ pub(crate) async fn time_to_live(
         let nothing = LeaseTimeToLiveResponse::default();
         return Ok(LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..nothing });
     };
+
     let remaining = member.clocks.remaining(id).unwrap_or_default();
     let keys = if request.keys { lease.keys.iter().cloned().collect() } else { Vec::new() };
     let ttl = i64::try_from(remaining.as_secs()).unwrap_or(i64::MAX);

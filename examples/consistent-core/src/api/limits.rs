@@ -125,6 +125,7 @@ fn count_txn(mut txn: &[u8], left: &mut usize, depth: usize) -> Result<(), Statu
     const COMPARE: u32 = 1;
     const FAILURE: u32 = 3;
     const REQUEST_TXN: u32 = 4;
+
     let depth = depth.checked_sub(1).ok_or_else(fault::too_many_ops)?;
     while !txn.is_empty() {
         let (number, mut op) = take_field(&mut txn)?;
@@ -158,12 +159,16 @@ impl SizeLimited {
         loop {
             let skipped = self.left.min(data.len());
             self.left -= skipped;
+
             let [byte, rest @ ..] = &data[skipped..] else { return Ok(()) };
             self.prefix[self.filled] = *byte;
-            (self.filled, data) = (self.filled + 1, rest);
+            self.filled += 1;
+            data = rest;
+
             if self.filled == PREFIX_LEN {
                 let [_, length @ ..] = self.prefix;
-                (self.filled, self.left) = (0, u32::from_be_bytes(length) as usize);
+                self.filled = 0;
+                self.left = u32::from_be_bytes(length) as usize;
                 if self.left > self.bytes_max {
                     return Err(fault::message_too_large(self.left, self.bytes_max));
                 }
@@ -222,7 +227,8 @@ mod tests {
         let body = [&[0, 0, 0, 0, 9][..], &[255; 9], &[0; 5], &[0, 0, 0, 0, 10]].concat();
         for len in 1..=body.len() {
             let passes = |bytes_max| {
-                let (body_in, prefix) = (Body::empty(), [0; PREFIX_LEN]);
+                let body_in = Body::empty();
+                let prefix = [0; PREFIX_LEN];
                 let mut limited =
                     SizeLimited { body: body_in, bytes_max, prefix, filled: 0, left: 0 };
                 body.chunks(len).all(|piece| limited.inspect(piece).is_ok())

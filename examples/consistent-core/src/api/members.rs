@@ -100,6 +100,7 @@ async fn reconfigure(member: &Member, change: Change) -> Result<(), Status> {
             .await
             .map_err(|error| Status::failed_precondition(format!("etcdserver: {error}")))?,
     };
+
     let node = &member.node;
     settles(|| node.membership().epoch() >= changed.epoch || node.status().stopped.is_some()).await;
     Ok(())
@@ -124,6 +125,7 @@ fn peer_address(urls: &[String], scheme: &str) -> Result<String, Status> {
     let [url] = urls else {
         return Err(Status::invalid_argument("a member must have exactly one peer URL"));
     };
+
     let url = url.parse::<Url>().ok().filter(|url| url.check_dialable().is_ok());
     let url =
         url.ok_or_else(|| Status::invalid_argument("etcdserver: given member URLs are invalid"))?;
@@ -143,11 +145,13 @@ pub(crate) async fn add(
              start that with `consistent-core run`",
         ));
     }
+
     let address = peer_address(&request.peer_urls, member.roster.peer_scheme())?;
     let id = roster::id_at(&address);
     if roster::list(&member, Freshness::Linearizable).await?.iter().any(|entry| entry.id == id) {
         return Err(Status::failed_precondition("etcdserver: Peer URLs already exists"));
     }
+
     let membership = member.node.membership();
     let former = membership.former().iter().map(|former| former.id);
     let highest = membership.members().map(|one| one.id).chain(former).max();
@@ -155,13 +159,16 @@ pub(crate) async fn add(
     let number = highest.map_or(0, ReplicaId::number).checked_add(2);
     let number = number.ok_or_else(|| Status::failed_precondition("no replica ids are left"))?;
     let key = generate(&SystemRandom::new()).map_err(|_| Status::internal("no random numbers"))?;
-    let (addresses, keys) = (vec![address], vec![key.expose()]);
+    let addresses = vec![address];
+    let keys = vec![key.expose()];
     let placeholder = paxos::Member { id: ReplicaId::new(number), addresses, keys };
     let change = if request.is_learner { Change::AddObserver } else { Change::AddVoter };
     reconfigure(&member, change(placeholder)).await?;
+
     // A join first removes the placeholder, so a new leader may screen the node afterwards. Any
     // earlier, a node that is already asking could join as a voter instead of a learner.
     roster::set_removed(&member, id, false).await?;
+
     let MemberListResponse { header, members } = local_list(&member).await?;
     let added = members.iter().find(|one| one.id == id).cloned().ok_or_else(fault::timed_out)?;
     Ok(MemberAddResponse { header, member: Some(added), members })
@@ -175,12 +182,14 @@ pub(crate) async fn promote(
     if !entry.is_learner {
         return Err(Status::failed_precondition("etcdserver: can only promote a learner member"));
     }
+
     // A learner publishes its name once it has caught up.
     if entry.name.is_empty() {
         return Err(Status::failed_precondition(
             "etcdserver: can only promote a learner member which is in sync with leader",
         ));
     }
+
     let replica = entry.replica.id;
     reconfigure(&member, Change::AddVoter(entry.replica)).await?;
     if !settles(|| member.node.membership().voter_index(replica).is_some()).await {
@@ -201,7 +210,9 @@ pub(crate) async fn remove(
     if removed.is_empty() {
         return Err(not_found());
     }
+
     roster::set_removed(&member, id, true).await?;
+
     // While a wiped member is being replaced, two replicas have its id.
     let membership = member.node.membership();
     for replica in membership.observers().iter().chain(membership.voters()) {

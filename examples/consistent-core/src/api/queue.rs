@@ -105,7 +105,9 @@ impl Place {
 
     /// Sets the value. A lease of zero keeps the key's lease, so that it still expires.
     pub(super) fn update(&self, value: Bytes) -> TxnRequest {
-        let (key, lease, ignore_lease) = (self.key.clone(), self.lease, self.lease == 0);
+        let key = self.key.clone();
+        let lease = self.lease;
+        let ignore_lease = self.lease == 0;
         let put = PutRequest { key, value, lease, ignore_lease, ..PutRequest::default() };
         self.guarded(Request::RequestPut(put))
     }
@@ -171,6 +173,7 @@ pub(super) async fn acquire(
         if entry(&joined, 1).is_some_and(|first| first.key == place.key) {
             return drop(sender.send(Ok((place, joined.header))));
         }
+
         let outcome = tokio::select! {
             outcome = wait(&member, &contender, &place) => outcome,
             () = sender.closed() => Err(Status::cancelled("the client has left")),
@@ -192,6 +195,7 @@ async fn join(member: &Member, contender: &Contender) -> Result<(Place, TxnRespo
         0 => leases::grant(member.clone(), LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id,
         given => given,
     };
+
     let key = queue.key(lease);
     let put = PutRequest { key: key.clone(), value: value.clone(), lease, ..PutRequest::default() };
     let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
@@ -201,6 +205,7 @@ async fn join(member: &Member, contender: &Contender) -> Result<(Place, TxnRespo
         success: ops([Request::RequestPut(put), first.clone()]),
         failure: ops([Request::RequestRange(own), first]),
     };
+
     let done = keys::txn(member.clone(), txn).await?;
     let revision = done.header.ok_or_else(unexpected_reply)?.revision;
     let existing = entry(&done, 0);
@@ -210,6 +215,7 @@ async fn join(member: &Member, contender: &Contender) -> Result<(Place, TxnRespo
     {
         return Err(expired());
     }
+
     Ok((place, done))
 }
 
@@ -247,7 +253,8 @@ async fn leave(member: &Member, queue: &Queue, place: &Place) {
         failure: ops([Request::RequestTxn(place.removal())]),
     };
     if let Err(status) = with_retries(member, txn).await {
-        let (key, error) = (&place.key, status.message());
+        let key = &place.key;
+        let error = status.message();
         tracing::warn!(?key, error, "cannot remove an abandoned contender; it ends with its lease");
     }
 }

@@ -46,6 +46,7 @@ pub(crate) async fn save(
             "this member is already sending {CALLS_MAX} snapshots: retry when one has finished"
         ))
     })?;
+
     let freshness = if member.leader().is_some() {
         Freshness::Linearizable
     } else {
@@ -55,6 +56,7 @@ pub(crate) async fn save(
     let Answer::Store(store) = member.ask(freshness, Query::Store).await? else {
         return Err(Status::internal("the answer type does not match the query"));
     };
+
     let header = Some(member.header(store.revision()));
     let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
     // Not in the runtime's pool: a client that stops reading must not delay the process's exit.

@@ -58,6 +58,7 @@ pub(crate) async fn watch(
         progress_tick: every(member.options.progress_interval()),
         member,
     };
+
     let answers = stream::try_unfold(Box::new(session), |mut session| async {
         Ok(Some((session.next().await?, session)))
     });
@@ -92,6 +93,7 @@ impl Session {
             if let Some(fragment) = self.fragments.pop_front() {
                 return Ok(fragment);
             }
+
             tokio::select! {
                 Some(request) = self.requests.next() => self.on_request(request?),
                 _ = self.leader_tick.tick(), if self.needs == Needs::Leader => self.check_leader()?,
@@ -100,6 +102,7 @@ impl Session {
                 () = std::future::ready(()), if !self.is_idle => {}
             }
             self.is_idle = false;
+
             match self.subscription.next() {
                 Next::Send(notice) => return Ok(self.response(notice)),
                 Next::CatchUp => catch_up(&self.member, &self.subscription).await?,
@@ -139,12 +142,14 @@ impl Session {
         match notice.kind {
             Kind::Created => response.created = true,
             Kind::Rejected(why) => {
-                (response.created, response.canceled) = (true, true);
+                response.created = true;
+                response.canceled = true;
                 fault::watch_rejected(why).clone_into(&mut response.cancel_reason);
             }
             Kind::Canceled => response.canceled = true,
             Kind::Compacted(oldest) => {
-                (response.canceled, response.compact_revision) = (true, oldest.0);
+                response.canceled = true;
+                response.compact_revision = oldest.0;
             }
             Kind::Progress => {}
             Kind::Events { events, fragment } => {
@@ -173,12 +178,14 @@ fn interest(request: &WatchCreateRequest, is_strict: bool) -> Result<Interest, R
     if is_strict && request.start_revision < 0 {
         return Err(Rejected::NegativeRevision);
     }
+
     // An empty key means `\0`, the smallest valid key. Copying frees the receive buffer.
     let key = if request.key.is_empty() { &[0] } else { &request.key[..] };
     let span = Span::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end));
     if is_strict && !span.contains(key) {
         return Err(Rejected::EmptyRange);
     }
+
     Ok(Interest {
         span,
         start: (request.start_revision > 0).then_some(Revision(request.start_revision)),
@@ -195,7 +202,9 @@ fn interest(request: &WatchCreateRequest, is_strict: bool) -> Result<Interest, R
 fn split(mut response: WatchResponse, bytes_max: usize) -> VecDeque<WatchResponse> {
     let events = std::mem::take(&mut response.events);
     let empty = WatchResponse { fragment: true, ..response };
-    let (mut parts, mut part, mut bytes) = (VecDeque::new(), empty.clone(), empty.encoded_len());
+    let mut parts = VecDeque::new();
+    let mut part = empty.clone();
+    let mut bytes = empty.encoded_len();
     for event in events {
         let len = event.encoded_len();
         let more = 1 + prost::length_delimiter_len(len) + len;
@@ -206,6 +215,7 @@ fn split(mut response: WatchResponse, bytes_max: usize) -> VecDeque<WatchRespons
         bytes += more;
         part.events.push(event);
     }
+
     parts.push_back(WatchResponse { fragment: false, ..part });
     parts
 }

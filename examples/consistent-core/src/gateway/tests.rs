@@ -25,6 +25,7 @@ fn all_spellings_of_a_request_mean_the_same() {
         keys_only: true,
         ..RangeRequest::default()
     };
+
     for json in [
         r#"{"key":"+/8=","limit":"100","sort_order":"DESCEND","keys_only":true}"#,
         r#"{"key":"-_8","limit":100,"sortOrder":2,"keysOnly":true,"revision":null}"#,
@@ -32,6 +33,7 @@ fn all_spellings_of_a_request_mean_the_same() {
     ] {
         assert_eq!(parse::<RangeRequest>(&RANGE_REQUEST, json).unwrap(), expected, "{json}");
     }
+
     for json in ["", " \n", "null", "{}"] {
         assert_eq!(parse::<RangeRequest>(&RANGE_REQUEST, json).unwrap(), RangeRequest::default());
     }
@@ -82,6 +84,7 @@ fn responses_follow_the_proto3_mapping() {
     };
     let mut json = String::new();
     to_json::convert(&WATCH_RESPONSE, &response.encode_to_vec(), &mut json).unwrap();
+
     let expected = concat!(
         r#"{"watch_id":"-1","canceled":true,"cancel_reason":"a \"b\"\n{","#,
         r#""events":[{},{"type":"DELETE","kv":{"key":"+/8="}}]}"#
@@ -94,7 +97,8 @@ fn stream_is_split_into_objects_at_any_chunk_size() {
     let objects = [r#"{"a":{"b":"}\"{\\"}}"#, "{}", r#"{"c":[{}]}"#];
     let text = format!(" {}{}\r\n{}\n", objects[0], objects[1], objects[2]);
     for size in 1..=text.len() {
-        let (mut splitter, mut found) = (Splitter::default(), Vec::new());
+        let mut splitter = Splitter::default();
+        let mut found = Vec::new();
         for chunk in text.as_bytes().chunks(size) {
             splitter.text.extend_from_slice(chunk);
             found.extend(std::iter::from_fn(|| splitter.next_object(100).unwrap()));
@@ -102,6 +106,7 @@ fn stream_is_split_into_objects_at_any_chunk_size() {
         assert_eq!(found, objects);
         assert!(splitter.text.is_empty());
     }
+
     for bad in [b"}".to_vec(), vec![b'{'; 101]] {
         let mut splitter = Splitter::default();
         splitter.text.extend_from_slice(&bad);

@@ -164,6 +164,7 @@ impl History {
             versions.changes.push_back(Arc::clone(&change));
             (before, change)
         });
+
         self.present = self.present.without(before.as_deref()).with(Some(&change));
         self.retained += size(&change);
         self.pending.push(change);
@@ -218,6 +219,7 @@ impl History {
                 changes = self.log.at(self.trimmed).to_vec();
                 self.swept = self.trimmed;
             }
+
             left = left.saturating_sub(changes.len());
             for change in &changes {
                 self.sweep_key(change.key());
@@ -286,6 +288,7 @@ impl History {
             self.log.push(changes.into_iter().map(Arc::new));
             return true;
         }
+
         for change in changes {
             self.push(&change.key().clone(), |key, _| match change {
                 Change::Put(entry) => Change::Put(KeyValue { key, ..entry }),

@@ -97,6 +97,7 @@ impl Leases {
         if self.granted.contains_key(&id) {
             return Err(Refusal::LeaseExists);
         }
+
         let ttl = ttl.max(TTL_MIN);
         let generation = self.next();
         self.insert(id, ttl, generation);
@@ -115,10 +116,12 @@ impl Leases {
         if !self.granted.contains_key(&id) {
             return Err(Refusal::NoSuchLease);
         }
+
         let generation = self.next();
         let lease = self.granted.get_mut(&id).ok_or(Refusal::NoSuchLease)?;
         let before = hash(id, lease.ttl, lease.generation);
         lease.generation = generation;
+
         let after = hash(id, lease.ttl, lease.generation);
         self.digest = self.digest.wrapping_sub(before).wrapping_add(after);
         Ok(lease.ttl)
@@ -138,6 +141,7 @@ impl Leases {
         if from == to {
             return;
         }
+
         if let Some(lease) = self.granted.get_mut(&from) {
             lease.keys.remove_mut(key);
         }

@@ -30,11 +30,13 @@ fn comparable(mut value: Value) -> Value {
 #[ignore = "external: needs etcd"]
 async fn responses_match_those_of_etcd() {
     let mut etcd = program("etcd");
-    let (dir, theirs) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let dir = tempfile::tempdir().unwrap();
+    let theirs = free_ports(2);
     let [clients, peers] = [theirs, theirs + 1].map(|port| format!("http://127.0.0.1:{port}"));
     etcd.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
     etcd.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
     etcd.arg(format!("--initial-cluster=default={peers}")).arg("--data-dir").arg(dir.path());
+
     let _etcd = Process::spawn(&mut etcd);
     let core = Core::start(MEMBERS).await;
     for port in [theirs, core.port] {
@@ -43,6 +45,7 @@ async fn responses_match_those_of_etcd() {
         })
         .await;
     }
+
     for line in include_str!("../../tests/gateway.txt").lines().filter(|l| !l.starts_with('#')) {
         let (path, body) = line.split_once(' ').unwrap();
         let body = serde_json::from_str(body).unwrap();
@@ -52,6 +55,7 @@ async fn responses_match_those_of_etcd() {
             // Only some versions of etcd send this field.
             expected["error"] = expected["message"].clone();
         }
+
         assert_eq!(comparable(actual), comparable(expected), "{line}");
         // etcd 3.4 has 412 where later versions have 400.
         assert_eq!(status, if their_code == 412 { 400 } else { their_code }, "{line}");
@@ -65,6 +69,7 @@ async fn every_path_reaches_its_method_unless_documented_as_unsupported() {
     core.client(0).await.put("/1", "a leader for election/observe").await.unwrap();
     let (_, unsupported) = include_str!("../../docs/api.md").split_once("## Unsupported").unwrap();
     let (unsupported, _) = unsupported.split_once("Also absent:").unwrap();
+
     // The name keeps the lock and the election apart, and `ID` names no member.
     let body = |path: &str| match path {
         "watch" => json!({ "create_request": { "key": "YQ==" } }),
@@ -83,10 +88,12 @@ async fn every_path_reaches_its_method_unless_documented_as_unsupported() {
             );
         }
     }
+
     let members = call(core.port, "cluster/member/list", json!({})).await;
     assert_eq!(members["members"][0]["clientURLs"][0], format!("http://127.0.0.1:{}", core.port));
     let status = call(core.port, "maintenance/status", json!({})).await;
     assert!(status["dbSize"].is_string() && status["raftAppliedIndex"].is_string(), "{status}");
+
     for prefix in ["v3beta", "v3alpha"] {
         let range = request("POST", &format!("/{prefix}/kv/range"), r#"{"key":"LzE="}"#);
         assert!(text(core.port, range).await.unwrap().1.ends_with(r#""count":"1"}"#));
@@ -147,8 +154,10 @@ async fn refusals_have_http_error_codes() {
             text(core.port, request(method, &format!("/v3/{path}"), body)).await.unwrap();
         assert!(actual == status && text.contains(message), "{path}: {actual} {text}");
     }
+
     let mut range = request("POST", "/v3/kv/range", r#"{"key":"YQ==","serializable":true}"#);
     range.headers_mut().insert("grpc-metadata-hasleader", "true".parse().unwrap());
+
     let (status, text) = text(core.port, range).await.unwrap();
     assert!(status == 503 && text.contains("no leader"), "{text}");
     core.end().await;
@@ -157,7 +166,8 @@ async fn refusals_have_http_error_codes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn web_pages_can_neither_read_nor_write() {
     let core = Core::start(MEMBERS).await;
-    let (json, grpc) = (&br#"{"key":"YQ=="}"#[..], &b"\0\0\0\0\x03\x0a\x01a"[..]);
+    let json = &br#"{"key":"YQ=="}"#[..];
+    let grpc = &b"\0\0\0\0\x03\x0a\x01a"[..];
     for (method, path, kind, body) in [
         ("POST", "/v3/kv/put", "text/plain", json),
         ("POST", "/v3beta/kv/range", "application/json", json),
@@ -175,6 +185,7 @@ async fn web_pages_can_neither_read_nor_write() {
             assert!(!headers.contains_key("access-control-allow-origin"));
         }
     }
+
     assert_eq!(core.client(0).await.get("a").await.unwrap().count, 0);
     core.end().await;
 }

@@ -33,7 +33,8 @@ struct Patroni {
 
 impl Patroni {
     fn start(name: &str, core: &Core, programs: &Path) -> Self {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_ports(2);
         let address = |port| format!("127.0.0.1:{port}");
         let config = json!({
             "scope": "db",
@@ -139,9 +140,11 @@ lease.revoke()
 print(next(events)['kv']['value'], next(events)['type'])
 cancel()
 ";
+
     let mut python = program("python3");
     let core = Core::start(MEMBERS).await;
     core.client(0).await.put("k", "v").await.unwrap();
+
     let output = run(python.args(["-c", SCRIPT, &core.port.to_string()]));
     assert_eq!(output, "True False False [b'x']\n600 [b'a/1'] 1 3\nTrue False\nb'x' DELETE\n");
     core.end().await;

@@ -30,21 +30,25 @@ async fn lock_passes_in_order_and_skips_waiters_that_left_or_expired() {
     let port = core.port;
     let (_, held) = contend(port, "lock/lock", 0xf1).await.await.unwrap();
     assert_eq!(held["key"], base64("q/f1"));
+
     let mut waiters = Vec::new();
     for number in 2..=5 {
         waiters.push(contend(port + number % MEMBERS, "lock/lock", 10 - u32::from(number)).await);
         await_contenders(port, number.into()).await;
     }
+
     let [leaves, expires, next, last] = waiters.try_into().unwrap();
     leaves.abort();
     call(port, "lease/revoke", json!({ "ID": 7 })).await;
     assert_eq!(expires.await.unwrap().1["message"], "mutex: session is expired");
     await_contenders(port, 3).await;
     assert!(!next.is_finished());
+
     call(port, "lock/unlock", json!({ "key": held["key"] })).await;
     assert_eq!(next.await.unwrap().1["key"], base64("q/6"));
     await_contenders(port, 2).await;
     assert!(!last.is_finished());
+
     call(port, "lease/revoke", json!({ "ID": 6 })).await;
     assert_eq!(last.await.unwrap().1["key"], base64("q/5"));
     core.end().await;
@@ -53,24 +57,29 @@ async fn lock_passes_in_order_and_skips_waiters_that_left_or_expired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn observer_sees_each_leader_and_each_proclaimed_value() {
     let core = Core::start(MEMBERS).await;
-    let (port, name) = (core.port, json!({ "name": base64("q") }).to_string());
+    let port = core.port;
+    let name = json!({ "name": base64("q") }).to_string();
     let early = tokio::spawn(Lines::open(port + 1, "election/observe", name));
     let (_, first) = contend(port, "election/campaign", 2).await.await.unwrap();
     let mut observer = early.await.unwrap();
     let mut next_value = async || observer.next().await["result"]["kv"]["value"].take();
     assert_eq!(next_value().await, base64("2"));
+
     let second = contend(port + 2, "election/campaign", 1).await;
     await_contenders(port, 2).await;
     for value in ["a", "b"] {
         let body = json!({ "leader": first["leader"], "value": base64(value) });
         call(port, "election/proclaim", body).await;
     }
+
     assert!(!second.is_finished());
     call(port, "election/resign", json!({ "leader": first["leader"] })).await;
     assert_eq!(second.await.unwrap().1["leader"]["key"], base64("q/1"));
+
     for value in ["a", "b", "1"] {
         assert_eq!(next_value().await, base64(value));
     }
+
     let (_, late) = post(port, "election/proclaim", &json!({ "leader": first["leader"] })).await;
     assert_eq!(late["message"], "election: not leader");
     core.end().await;
@@ -86,15 +95,18 @@ async fn lock_service_and_client_side_recipe_exclude_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let output = std::fs::File::create(dir.path().join("key")).unwrap();
     etcdctl.arg(format!("--endpoints=127.0.0.1:{port}")).args(["lock", "q"]);
+
     let recipe = Process::from(etcdctl.stdout(output).stderr(Stdio::null()).spawn().unwrap());
     await_contenders(port, 2).await;
     let waiter = contend(port, "lock/lock", 2).await;
     await_contenders(port, 3).await;
+
     let has_printed_key = || std::fs::metadata(dir.path().join("key")).unwrap().len() > 0;
     assert!(!has_printed_key());
     call(port, "lock/unlock", json!({ "key": held["key"] })).await;
     wait_until("etcdctl has the lock", async || has_printed_key()).await;
     assert!(!waiter.is_finished());
+
     // On this signal, `etcdctl` unlocks.
     recipe.signal("INT");
     assert_eq!(waiter.await.unwrap().1["key"], base64("q/2"));

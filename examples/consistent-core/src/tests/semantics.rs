@@ -67,10 +67,13 @@ async fn requests_are_validated_as_in_etcd() {
     let core = Core::start(2).await;
     let client = core.client(0).await;
     client.put("k", "v").await.unwrap();
+
     let put = |key: &'static str, ignore_value| {
-        let (key, value) = (key.into(), "v".into());
+        let key = key.into();
+        let value = "v".into();
         Op::RequestPut(PutRequest { key, value, ignore_value, ..PutRequest::default() })
     };
+
     let nested = |outer, inner| ops(vec![Op::RequestTxn(ops(gets(inner))); outer]);
     for (request, expected) in [
         (ops(gets(128)), ""),
@@ -86,6 +89,7 @@ async fn requests_are_validated_as_in_etcd() {
         let error = txn(&client, request).await.err();
         assert_eq!(error.as_ref().map_or("", Status::message), expected);
     }
+
     // The target, not the operand, selects the field.
     for (target, result, operand, holds) in [
         (3, 0, TargetUnion::Value("v".into()), true),
@@ -95,15 +99,18 @@ async fn requests_are_validated_as_in_etcd() {
         (9, 3, TargetUnion::Version(9), false),
         (0, 9, TargetUnion::Version(9), true),
     ] {
-        let (key, target_union) = ("k".into(), Some(operand));
+        let key = "k".into();
+        let target_union = Some(operand);
         let compare = vec![Compare { result, target, key, target_union, ..Compare::default() }];
         let done = txn(&client, TxnRequest { compare, ..TxnRequest::default() }).await.unwrap();
         assert_eq!(done.succeeded, holds, "target {target}, result {result}");
     }
+
     let neither =
         PutRequest { key: "no".into(), ignore_value: true, lease: 7, ..Default::default() };
     let refused = client.call::<_, ()>("/etcdserverpb.KV/Put", Request::new(neither)).await;
     assert_eq!(refused.unwrap_err().code(), Code::NotFound);
+
     compact_to(&client, 0).await.unwrap();
     compact_to(&client, 1).await.unwrap();
     assert_eq!(compact_to(&client, 0).await.unwrap_err().code(), Code::OutOfRange);
@@ -125,8 +132,11 @@ async fn limits_are_stricter_only_when_set() {
         strict_validation: true,
         ..Options::default()
     };
-    let (default, strict) = (Core::start(2).await, Core::start_with(2, &options).await);
-    let (lenient, client) = (default.client(0).await, strict.client(0).await);
+
+    let default = Core::start(2).await;
+    let strict = Core::start_with(2, &options).await;
+    let lenient = default.client(0).await;
+    let client = strict.client(0).await;
     let code =
         async |client: &Client, len| client.put("k", vec![0; len]).await.err().map(|e| e.code());
     assert_eq!(code(&lenient, 2_000_000).await, None);
@@ -136,6 +146,7 @@ async fn limits_are_stricter_only_when_set() {
     assert_eq!(code(&client, 1001).await, Some(Code::InvalidArgument));
     assert_eq!(code(&client, 600_000).await, Some(Code::ResourceExhausted));
     assert_eq!(txn(&client, ops(gets(3))).await.unwrap_err().message(), TOO_MANY_OPS);
+
     let huge = EmptyComparisons { compare: vec![(); 500_000] };
     assert_eq!(txn(&lenient, huge).await.unwrap_err().message(), TOO_MANY_OPS);
     for (client, is_strict) in [(lenient, false), (client, true)] {
@@ -148,6 +159,7 @@ async fn limits_are_stricter_only_when_set() {
         assert_eq!((empty.canceled, &*empty.cancel_reason), (is_strict, reason));
         client.put("k", "v").await.unwrap();
     }
+
     default.end().await;
     strict.end().await;
 }
@@ -172,14 +184,17 @@ async fn large_revision_is_sent_in_fragments_and_idle_watch_gets_progress() {
     for key in 0..7 {
         client.put(format!("k{key}"), vec![0; 250_000]).await.unwrap();
     }
+
     let mut watching = client.watch().await.unwrap();
     let request = WatchCreateRequest { fragment: true, prev_kv: true, ..prefix("k", "l", 0) };
     create(&mut watching, request).await;
+
     let deleted = delete_all(&client).await;
     for expected in [(3, true), (3, true), (1, false)] {
         let part = next(&mut watching).await;
         assert_eq!((part.events.len(), part.fragment), expected);
     }
+
     let idle = WatchCreateRequest { progress_notify: true, ..prefix("idle", "", 0) };
     let id = create(&mut watching, idle).await.watch_id;
     let progress = next(&mut watching).await;
@@ -191,7 +206,8 @@ async fn large_revision_is_sent_in_fragments_and_idle_watch_gets_progress() {
 async fn quota_raises_an_alarm_that_stops_puts_on_all_members_until_it_is_cleared() {
     let options = Options { quota_backend_bytes: 100_000, ..Options::default() };
     let core = Core::start_with(MEMBERS, &options).await;
-    let (client, other) = (core.client(0).await, core.client(1).await);
+    let client = core.client(0).await;
+    let other = core.client(1).await;
     for member in (0..MEMBERS).rev() {
         core.client(member).await.put("k", vec![0; 30_000]).await.unwrap();
     }
@@ -233,16 +249,19 @@ async fn auto_compaction_frees_history_on_idle_members() {
         let options =
             Options { auto_compaction_mode, auto_compaction_retention, ..Options::default() };
         let core = Core::start_with(2, &options).await;
-        let (client, mut last) = (core.client(0).await, 0);
+        let client = core.client(0).await;
+        let mut last = 0;
         for _ in 0..10 {
             last = client.put("k", vec![0; 10_000]).await.unwrap();
         }
+
         let shrunk = async {
             while status(&client).await.db_size > (kept + 1) * 10_000 {
                 sleep(Duration::from_millis(50)).await;
             }
         };
         timeout(PATIENCE, shrunk).await.unwrap();
+
         let at = |revision| range(&client, RangeRequest { revision, ..get("k") });
         at(last - kept + 1).await.unwrap();
         assert_eq!(at(last - kept).await.unwrap_err().code(), Code::OutOfRange);

@@ -16,7 +16,7 @@ use crate::process::{
 
 /// Repeats an idempotent request while leaders change, and returns its reply.
 pub(crate) fn retry(client: &mut Client, request: &str) -> String {
-    let reply = wait_for(request, || client.say(request).ok().filter(|it| !it.is_of_the_moment()));
+    let reply = wait_for(request, || client.say(request).ok().filter(|it| !it.is_transient()));
     shown(&reply)
 }
 

@@ -76,7 +76,7 @@ fn concurrent_transfers_keep_the_total_in_every_read() {
                     format!("MULTI => OK\nDECR {source} => QUEUED\nINCR {target} => QUEUED");
                 check_pipelined(&mut client, &script);
                 let reply = client.say("EXEC").unwrap();
-                assert!(matches!(reply, Reply::Array(_)) || reply.is_of_the_moment(), "{reply:?}");
+                assert!(matches!(reply, Reply::Array(_)) || reply.is_transient(), "{reply:?}");
             }
         })
     });

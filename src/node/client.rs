@@ -117,6 +117,7 @@ impl<M: StateMachine> Client<M> {
     /// was applied but its reply was lost.
     pub async fn execute(&self, command: M::Command) -> Result<M::Reply, ClientError> {
         self.wait_for_level().await?;
+        self.check_admission()?;
         let payload = self.encode(&command)?;
         let deadline = self.deadline();
         drop(command);
@@ -155,6 +156,7 @@ impl<M: StateMachine> Client<M> {
             return Ok(Applied { slot: Slot::ZERO, reply: Vec::new() });
         }
         self.wait_for_level().await?;
+        self.check_admission()?;
         let payload = self.encode_all(&commands)?;
         drop(commands);
         self.execute_once(payload, self.deadline(), ReplyTo::Group).await
@@ -184,6 +186,7 @@ impl<M: StateMachine> Client<M> {
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
         self.wait_for_level().await?;
+        self.check_admission()?;
         let payload = self.encode(&command)?;
         drop(command);
 
@@ -236,6 +239,7 @@ impl<M: StateMachine> Client<M> {
         command: M::Command,
     ) -> Result<Applied<M::Reply>, ClientError> {
         self.wait_for_level().await?;
+        self.check_admission()?;
         let payload = self.encode(&command)?;
         drop(command);
         self.attempt_encoded(Some(name), payload, ReplyTo::Command).await
@@ -253,6 +257,7 @@ impl<M: StateMachine> Client<M> {
         commands: Vec<M::Command>,
     ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
         self.wait_for_level().await?;
+        self.check_admission()?;
         let payload = self.encode_all(&commands)?;
         drop(commands);
         self.attempt_encoded(Some(name), payload, ReplyTo::Group).await
@@ -506,6 +511,15 @@ impl<M: StateMachine> Client<M> {
         let request_kind = RequestKind::Read(Consistency::Linearizable);
         self.enqueue(request_kind, self.deadline(), ReplyTo::Session(reply_tx), Attempt::First)?;
         reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
+    }
+
+    /// Refuses a command before it is encoded, so that an overloaded node spends little on it.
+    pub(crate) fn check_admission(&self) -> Result<(), ClientError> {
+        if self.shared.admission.is_full(self.bucket) && self.shared.closing() == Closing::No {
+            self.shared.meters.requests_busy.add(1);
+            return Err(ClientError::Rejected(Rejection::Busy));
+        }
+        Ok(())
     }
 
     fn enqueue(

@@ -75,6 +75,12 @@ impl Admission {
         admitted
     }
 
+    /// Returns whether [`Admission::admit`] would refuse the client now.
+    pub(crate) fn is_full(&self, bucket: ClientBucket) -> bool {
+        let own = self.accounts[bucket.index()].held.load(Ordering::Relaxed);
+        own >= self.permits.saturating_sub(self.held()).saturating_mul(SHARE)
+    }
+
     /// Takes a permit for a retry, even above the limit, so that an admitted request is not refused
     /// halfway.
     pub(crate) fn admit_retry(&self, bucket: ClientBucket) {

@@ -117,6 +117,7 @@ impl<M: StateMachine> Target<M> {
             Self::Hosted(hosted) => {
                 if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
                     client.wait_for_level().await?;
+                    client.check_admission()?;
                     let payload = client.encode(&command)?;
                     let outcome = client.execute_encoded(delivery, payload, ReplyTo::Command).await;
                     if !needs_other_replica(&outcome) {
@@ -144,6 +145,7 @@ impl<M: StateMachine> Target<M> {
             Self::Hosted(hosted) => {
                 if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
                     client.wait_for_level().await?;
+                    client.check_admission()?;
                     let payload = client.encode_all(&commands)?;
                     let outcome = client
                         .execute_encoded(Delivery::ExactlyOnce, payload, ReplyTo::Group)

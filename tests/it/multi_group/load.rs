@@ -8,11 +8,16 @@ use futures::future::join_all;
 use paxos::core::ids::Time;
 use paxos::core::message::Body;
 use paxos::core::trace::{Event, Packet};
-use paxos::{GroupId, Node, NodeOptions, ReplicaId, TraceSink};
+use paxos::host::Host;
+use paxos::storage::{Wal, WalOptions};
+use paxos::{
+    ClientError, ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions,
+    Rejection, ReplicaId, TraceSink,
+};
 use tokio::time::sleep;
 
 use super::{Blocking, Fleet, leads};
-use crate::support::{Marks, Op, PATIENCE, config, mark, soon, until};
+use crate::support::{Marks, Op, PATIENCE, config, id, mark, soon, until};
 
 /// Counts a driver's heartbeats, and blocks the driver on demand.
 #[derive(Debug, Default)]
@@ -147,4 +152,54 @@ async fn first_slow_calls_of_state_machines_leave_the_host_running() {
         assert!(begin.elapsed() < blocked_for, "timers or drivers waited for a state machine");
     };
     tokio::join!(calls, writes);
+}
+
+#[tokio::test]
+async fn commands_of_256_groups_take_at_most_20_fsyncs() {
+    let dir = tempfile::tempdir().unwrap();
+    let format = Format {
+        cluster: ClusterId::new(7),
+        group: GroupId::default(),
+        replica: id(0),
+        membership: Membership::voters_only([id(0)]).unwrap(),
+    };
+    let wal = Wal::open_or_format(dir.path(), &format, WalOptions::default()).unwrap();
+    let network = MemoryNetwork::new();
+    let host =
+        Host::builder().storage(wal).transport(network.transport(id(0))).open().await.unwrap();
+    let start = async |group| {
+        host.create(group, format.membership.clone()).await.unwrap();
+        host.group(group).start(Marks::default()).await.unwrap()
+    };
+    let nodes = join_all((0..256).map(GroupId::new).map(start)).await;
+
+    // A round ends early when the thread is preempted, so a loaded machine needs several tries.
+    soon("a burst with few fsyncs", async {
+        loop {
+            let before = nodes[0].metrics().sync.count;
+            join_all(nodes.iter().map(async |node| mark(&node.client(), 0).await.unwrap())).await;
+            if nodes[0].metrics().sync.count - before <= 20 {
+                break;
+            }
+        }
+    })
+    .await;
+    host.shutdown().await;
+}
+
+#[tokio::test]
+async fn full_node_refuses_a_command_before_encoding_it() {
+    let fleet = Fleet::start(1, 1).await;
+    let host = &fleet.hosts[&0];
+    let group = GroupId::new(1);
+    host.create(group, fleet.members()).await.unwrap();
+    let options = NodeOptions { requests_max: 1, ..NodeOptions::default() };
+    let node = host.group(group).options(options).start(Marks::default()).await.unwrap();
+    let client = node.client();
+
+    // Encoding would show that the second command is too large.
+    let commands = [Op::Mark(0), Op::Weight(vec![0; 2 << 20])];
+    let outcomes = join_all(commands.map(|command| client.execute(command))).await;
+
+    assert_eq!(outcomes, [Ok(1), Err(ClientError::Rejected(Rejection::Busy))]);
 }

@@ -51,7 +51,7 @@ const MESSAGE_CHARS_MAX: usize = 500;
 /// `tag`, `untagged`, `flatten`, `skip_serializing_if`, `serde_json::Value`, nested options and
 /// maps with any key type work. A `Vec<u8>` in a command is written as a byte string. Inside `tag`,
 /// `untagged` and `flatten`, and in replies and states, it takes up to two bytes per element; use
-/// [`Bytes`] or `serde_bytes` there.
+/// [`Bytes`] or `serde_bytes` there. They read both forms, which a field that moves there needs.
 ///
 /// Encoding fails, with the cause, if the bytes would not decode, or would decode to a value that
 /// serializes differently, apart from text that its type normalizes. It also fails beyond

@@ -12,6 +12,7 @@ use crate::driver::{Driver, packet};
 use crate::error::StopReason;
 use crate::mailbox::{Control, Source, WorkerEvent};
 use crate::pipeline::waiters::Waiter;
+use crate::shared::Closing;
 
 /// A channel that is polled only after it has woken the driver.
 pub(super) struct Inbox<T> {
@@ -35,6 +36,25 @@ impl<T> Inbox<T> {
 }
 
 impl<W: Waiter> Driver<W> {
+    /// A host also closes its transport when it is dropped or its storage fails. The main group
+    /// reports that cause.
+    #[cold]
+    fn cause_of_closed_transport(&mut self) -> StopReason {
+        if self.main_link.is_none() {
+            return StopReason::Transport;
+        }
+
+        let queued = core::iter::from_fn(|| self.worker_events.receiver.try_recv().ok());
+        for event in self.intake.worker_events.drain(..).chain(queued) {
+            if let WorkerEvent::Failed(reason) = event {
+                return reason;
+            }
+        }
+
+        let is_dropped = self.shared.closing() == Closing::AtOnce;
+        if is_dropped { StopReason::Shutdown } else { StopReason::Transport }
+    }
+
     /// Collects all ready inputs. Only those that woke the task are polled, and the transport, which
     /// may rely on a poll after each `send`.
     pub(super) fn poll_intake(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -43,7 +63,7 @@ impl<W: Waiter> Driver<W> {
             match self.transport.poll_event(cx) {
                 Poll::Ready(Some(event)) => intake.events.push(event),
                 Poll::Ready(None) => {
-                    self.stop = Some(StopReason::Transport);
+                    self.stop = Some(self.cause_of_closed_transport());
                     return Poll::Ready(());
                 }
                 Poll::Pending => break,
@@ -109,7 +129,7 @@ impl<W: Waiter> Driver<W> {
                 },
                 TransportEvent::Up { peer, incarnation } => {
                     // A host logs its links once for all groups.
-                    if !self.shares_transport {
+                    if !self.shares_transport() {
                         tracing::info!(replica = %self.id, %peer, life = %incarnation, "link up");
                     }
                     self.heartbeats.forget(peer);
@@ -120,7 +140,7 @@ impl<W: Waiter> Driver<W> {
                     }
                 }
                 TransportEvent::Down { peer, reason } => {
-                    if !self.shares_transport {
+                    if !self.shares_transport() {
                         tracing::info!(replica = %self.id, %peer, reason, "link down");
                     }
                     self.incarnations.remove(&peer);

@@ -91,6 +91,7 @@ use crate::pipeline::quorum_reads::QuorumReads;
 use crate::pipeline::reads::Reads;
 use crate::pipeline::waiters::Waiter;
 use crate::shared::Shared;
+use crate::switch::GroupLink;
 use crate::wire::backlog::Backlog;
 use crate::worker::journal::{Job, Journal, WriteTracker};
 
@@ -152,8 +153,8 @@ pub(crate) struct Driver<W> {
     stage: Stage,
     /// Present if this is one of the groups of a host.
     hosted: Option<Box<Hosted>>,
-    /// Whether the transport is a host's switch. A main group has one without being `hosted`.
-    shares_transport: bool,
+    /// The host of a main group, which is not `hosted`.
+    main_link: Option<GroupLink>,
     turns: Turns,
 }
 

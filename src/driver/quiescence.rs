@@ -93,13 +93,17 @@ fn balanced_priority(
 
 impl<W: Waiter> Driver<W> {
     /// Makes this the driver of a host's main group, which keeps its own heartbeats and timers.
-    pub(crate) fn attach_as_main(&mut self) {
-        self.shares_transport = true;
+    pub(crate) fn attach_as_main(&mut self, link: GroupLink) {
+        self.main_link = Some(link);
+    }
+
+    /// Returns whether the transport is a host's switch.
+    pub(super) fn shares_transport(&self) -> bool {
+        self.hosted.is_some() || self.main_link.is_some()
     }
 
     /// Makes this the driver of a group on a host. Call it before the first poll.
     pub(crate) fn attach(&mut self, link: GroupLink, balances_leaders: bool) {
-        self.shares_transport = true;
         self.hosted = Some(Box::new(Hosted {
             link,
             balances_leaders,
@@ -121,6 +125,11 @@ impl<W: Waiter> Driver<W> {
 
     /// Brings the replica up to date with its host. The first thing in every step.
     pub(super) fn sync_with_host(&mut self, now: Time) {
+        if let Some(is_draining) = self.main_link.as_ref().and_then(GroupLink::take_drain_notice) {
+            let priority = if is_draining { Priority::new(0) } else { self.config.priority };
+            self.replica.set_priority(priority);
+        }
+
         let Some(hosted) = self.hosted.as_deref_mut() else { return };
         let has_notice = hosted.has_notice();
         let was_slowed = hosted.slowdown.is_active();

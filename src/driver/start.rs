@@ -74,6 +74,8 @@ impl<W: Waiter> Driver<W> {
         let client = client_id(format.replica, incarnation);
         let session =
             OwnSession::new(client, options.session_ttl, election_timeout, &shared.numbering);
+        let admission = Arc::clone(&shared.admission);
+        let own_config = PeerConfig::of(&config, &options, transport.frame_bytes_max());
 
         Self {
             id: format.replica,
@@ -81,23 +83,14 @@ impl<W: Waiter> Driver<W> {
             incarnation,
             client_id_of: client_id,
             changes: open_links(&mut *transport, &replica, &format, &mut snapshots),
-            queue: Queue::new(
-                client,
-                config.batch_bytes_max,
-                session,
-                Arc::clone(&shared.admission),
-            ),
+            queue: Queue::new(client, config.batch_bytes_max, session, admission),
             approvals: Approvals::new(incarnation, now),
             reads: Reads::new(election_timeout),
             quorum_reads: QuorumReads::new(),
             forwarder: Forwarder::new(options.forwards_max),
             failover: Failover::new(election_timeout),
             snapshots: Snapshots::new(snapshots, &options, election_timeout, now),
-            peer_configs: PeerConfigs::new(PeerConfig::of(
-                &config,
-                &options,
-                transport.frame_bytes_max(),
-            )),
+            peer_configs: PeerConfigs::new(own_config),
             backlog: Backlog::new(backlog_bytes_max(&config)),
             commit_delay: CommitDelay::default(),
             config,
@@ -130,7 +123,7 @@ impl<W: Waiter> Driver<W> {
             timer: Timer::new(clock.alarm(), Source::new(&shared.driver), now),
             stage: Stage::Act,
             hosted: None,
-            shares_transport: false,
+            main_link: None,
             turns: Turns::default(),
             clock_watch: ClockWatch::new(&replica, now),
             shared,

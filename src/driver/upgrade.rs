@@ -153,7 +153,7 @@ impl<W: Waiter> Driver<W> {
 
     pub(super) fn announce(&mut self, to: ReplicaId, asks: bool) {
         let known = self.shared.known;
-        let features = FEATURES | if self.shares_transport { MULTI_GROUP | STRETCHES } else { 0 };
+        let features = FEATURES | if self.shares_transport() { MULTI_GROUP | STRETCHES } else { 0 };
         let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
         let features = features | if self.auditor.is_some() { AUDITS } else { 0 };
         let frame = HostFrame::Announce { origin: self.incarnation, features, known, asks };

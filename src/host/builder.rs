@@ -85,10 +85,14 @@ impl HostBuilder {
 
         let storage = self.storage.take().ok_or(StartError::Missing("storage"))?;
         let transport = self.transport.take().ok_or(StartError::Missing("transport"))?;
-        self.open_checked(storage, transport).await
+        let host = self.open_checked(storage, transport).await?;
+        host.resources().switch.start_transport();
+        Ok(host)
     }
 
-    /// Like [`HostBuilder::open`], for a caller that has checked the settings.
+    /// Like [`HostBuilder::open`], for a caller that has checked the settings. Links open only when
+    /// group 0 has restored its state: earlier ones would use its first members, and peers would
+    /// take its silence for an old release that compares no histories.
     pub(crate) async fn open_checked(
         self,
         storage: Box<dyn Storage>,
@@ -109,7 +113,7 @@ impl HostBuilder {
 
         tracing::info!(%replica, life = %incarnation, groups = store.groups().len(), "opened a host");
         let time = Arc::clone(&clock);
-        let switch = Switch::start(transport, incarnation, time, options.for_switch(&config));
+        let switch = Switch::new(transport, incarnation, time, options.for_switch(&config));
         let scheduler = Scheduler::start(&switch, &store, &config)?;
         Ok(Host::run(Resources {
             store,

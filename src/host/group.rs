@@ -168,7 +168,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             assemble(environment, machine, codec, config, options)?;
         driver.set_commit_delay(commit_delay);
         if is_main {
-            driver.attach_as_main();
+            driver.attach_as_main(link);
         } else {
             driver.attach(link, host.resources().options.balance_leaders);
             applier.sweep_only_while_needed();

@@ -345,7 +345,7 @@ impl Runner {
         tokio::select! {
             () = state.closing() => {
                 groups.close();
-                return Ok(groups.host.shutdown().await);
+                groups.host.shutdown().await;
             }
             conflict = conflict::lost(&state) => {
                 let error = conflict::concede(&state, &self.opened.directory, conflict).await;
@@ -392,6 +392,7 @@ impl Runner {
         self.tasks.spawn(calls::serve(Arc::clone(state), switch.clone()));
         self.tasks.spawn(gossip::run(Arc::clone(state), switch.clone(), self.settings.clone()));
         if !state.is_host {
+            self.tasks.spawn(Arc::clone(groups).keep_main_group_drained());
             let directory = Arc::clone(&self.opened.directory);
             self.tasks.spawn(record_growth(groups.has_grown.subscribe(), directory));
         }

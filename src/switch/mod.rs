@@ -77,15 +77,19 @@ impl fmt::Debug for Switch {
 }
 
 impl Switch {
-    /// Starts the transport. The caller must poll [`Switch::poll_run`].
-    pub(crate) fn start(
-        mut transport: Box<dyn Transport>,
+    /// Creates a switch without links. The caller must poll [`Switch::poll_run`].
+    pub(crate) fn new(
+        transport: Box<dyn Transport>,
         incarnation: Incarnation,
         clock: Arc<dyn Clock>,
         options: SwitchOptions,
     ) -> Self {
-        transport.start(incarnation);
         Self(Arc::new(Mutex::new(State::new(transport, incarnation, clock, options))))
+    }
+
+    /// Starts the transport, unless that was done. The first group to start does it too.
+    pub(crate) fn start_transport(&self) {
+        self.lock().start_transport();
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -47,7 +47,9 @@ impl Transport for GroupPort {
         self.switch.lock().replica
     }
 
-    fn start(&mut self, _: Incarnation) {}
+    fn start(&mut self, _: Incarnation) {
+        self.switch.start_transport();
+    }
 
     fn send(&mut self, to: ReplicaId, frame: Frame) -> Sent {
         let bytes = frame.len() as u64;
@@ -185,6 +187,13 @@ impl GroupLink {
     /// which registers the waker.
     pub(crate) fn has_notice(&self) -> bool {
         self.notice.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the host is draining, if that may have changed. For a main group, which does
+    /// not [look](GroupLink::look).
+    pub(crate) fn take_drain_notice(&self) -> Option<bool> {
+        let has_notice = self.has_notice() && self.notice.swap(false, Ordering::AcqRel);
+        has_notice.then(|| self.switch.is_draining())
     }
 
     /// Marks the group as active, and reports the state of its host and of each of `peers`.

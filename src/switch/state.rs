@@ -66,6 +66,7 @@ pub(super) struct State {
     /// Whether the drivers are in a round, whose small frames wait for its end.
     pub(super) is_in_round: bool,
     pub(super) is_draining: bool,
+    is_started: bool,
     link_changes: u64,
     /// The bytes of the frames in all inboxes.
     queued_bytes: usize,
@@ -102,12 +103,22 @@ impl State {
             stretch: Stretch::new(),
             is_in_round: false,
             is_draining: false,
+            is_started: false,
             link_changes: 0,
             queued_bytes: 0,
             task: Waker::noop().clone(),
             alarm: clock.alarm(),
             next_heartbeat: clock.now(),
             clock,
+        }
+    }
+
+    pub(super) fn start_transport(&mut self) {
+        if !core::mem::replace(&mut self.is_started, true)
+            && let Some(transport) = &mut self.transport
+        {
+            transport.start(self.incarnation);
+            self.task.wake_by_ref();
         }
     }
 
@@ -126,6 +137,10 @@ impl State {
 
     /// Routes the transport's events. Any task may call this; later events wake the switch's own.
     pub(super) fn pump(&mut self) {
+        if !self.is_started {
+            return;
+        }
+
         for _ in 0..EVENTS_MAX {
             let has_room = self.queued_bytes < QUEUED_BYTES_MAX;
             let Some(transport) = self.transport.as_mut().filter(|_| has_room) else { return };

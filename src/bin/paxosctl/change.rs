@@ -91,7 +91,9 @@ fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), F
                 print_line(fault_tolerance(&report));
             }
 
-            if let Ok(Answer::Groups(_)) = ask::one(&socket, Request::Groups, target.timeout) {
+            if let Ok(Answer::Groups(groups)) = ask::one(&socket, Request::Groups, target.timeout)
+                && groups.total > 0
+            {
                 print_line(
                     "that applies to group 0 only: check paxosctl groups for moving or degraded ones",
                 );

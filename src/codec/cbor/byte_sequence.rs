@@ -2,7 +2,10 @@
 
 use core::any::type_name;
 
+use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::ser::{Serialize, SerializeSeq as _, Serializer};
+
+use crate::codec::limits::Fault;
 
 /// A shorter sequence stays an array, so that default values have one encoding in all releases.
 const LEN_MIN: usize = 16;
@@ -30,4 +33,40 @@ pub(super) fn serialize_each<S: Serializer>(
     let mut sequence = serializer.serialize_seq(upper.filter(|upper| *upper == lower))?;
     items.try_for_each(|item| sequence.serialize_element(&item))?;
     sequence.end()
+}
+
+/// One byte of a byte string, which reads as the element of an array would.
+pub(super) struct Byte(pub(super) u8);
+
+impl<'de> Deserializer<'de> for Byte {
+    type Error = Fault;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        visitor.visit_u8(self.0)
+    }
+
+    /// Passes on serde's own deserializer, so that a recursive type cannot descend without end.
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        visitor.visit_some(self.0.into_deserializer())
+    }
+
+    fn deserialize_newtype_struct<V>(self, _: &'static str, visitor: V) -> Result<V::Value, Fault>
+    where
+        V: Visitor<'de>,
+    {
+        visitor.visit_newtype_struct(self.0.into_deserializer())
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit
+        unit_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
+}
+
+impl IntoDeserializer<'_, Fault> for Byte {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
 }

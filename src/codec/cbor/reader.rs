@@ -14,6 +14,7 @@ use ciborium_ll::{Decoder, Header, simple, tag};
 use serde::de::value::{BorrowedStrDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{self, Deserialize, DeserializeSeed, IgnoredAny, Unexpected, Visitor};
 
+use super::byte_sequence::Byte;
 use super::item::Item;
 use super::outline::{fits_f32, text_weight};
 use super::{SOME_TAG, check_nesting};
@@ -255,7 +256,8 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
         let before = self.rest;
         if let Header::Bytes(Some(len)) = self.header()? {
-            return SeqDeserializer::new(self.bytes(len)?.iter().copied()).deserialize_any(visitor);
+            return SeqDeserializer::new(self.bytes(len)?.iter().copied().map(Byte))
+                .deserialize_any(visitor);
         }
         self.rest = before;
         self.item(1, visitor)

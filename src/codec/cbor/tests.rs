@@ -283,6 +283,7 @@ fn vector_of_bytes_is_a_byte_string_only_where_its_type_is_known() {
     assert_eq!(encode(&vector).unwrap().len(), 4099);
     round_trips(&vector);
     assert_eq!(convert(&vector), Ok(vec![200_u32; 4096]));
+    assert_eq!(convert(&vector), Ok(vec![Some(200_u8); 4096]));
     assert_eq!(convert(&vec![7_u8; 32]), Ok([7_u8; 32]));
 
     round_trips(&Untagged::Shared(vector.clone().into()));

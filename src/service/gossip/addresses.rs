@@ -1,7 +1,7 @@
 //! Lets hosts find each other on new addresses, and records those in group 0.
 //!
 //! Keys stay pinned, so a false address costs only a failed handshake. An address enters the
-//! membership only after its host has confirmed it over a link.
+//! membership only after its host has confirmed it over a link, and has answered there.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::service::address::record;
 use crate::service::gossip::table::Table;
-use crate::service::gossip::{ROUND_INTERVAL, send_over_link};
-use crate::service::message::View;
+use crate::service::gossip::{ROUND_INTERVAL, choose, send_over_link};
+use crate::service::message::{View, describe};
 use crate::service::plan::has_address;
 use crate::service::state::State;
 use crate::switch::Switch;
@@ -47,13 +47,20 @@ async fn record_next(state: &State, switch: &Switch) -> Option<()> {
         (entry.has_moved && !has_address(member, &entry.address)).then(|| entry.address.clone())
     };
 
-    let mut members = view.membership.members();
-    let member =
-        members.find(|host| new_address(host).is_some() && switch.is_reachable(host.id))?;
+    // At random, so that one wrong address does not hold up the others.
+    let has_moved = |host: &&Member| new_address(host).is_some() && switch.is_reachable(host.id);
+    let moved: Vec<_> = view.membership.members().filter(has_moved).collect();
+    let member = *choose(&moved)?;
     // The entry may be from an earlier run of that host.
     state.gossip.sync(view.replica, |update| send_over_link(switch, member.id, update)).await?;
 
     let address = new_address(member)?;
+    // The link may be one that the host has dialed. Rule J13.
+    let description = describe(&state.endpoint, &address, None).await.ok()?;
+    if !member.keys.contains(&description.key) {
+        return None;
+    }
+
     let changing = record(node, &view, member, &address);
     if let Err(error) = timeout(state.operation_timeout, changing).await.ok()? {
         tracing::debug!(%error, address, "cannot record the new address of {} yet", member.id);

@@ -199,8 +199,12 @@ async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
         };
         switch.set_learned_addresses(&view.membership, &learned);
 
-        let (reachable, missing): (Vec<_>, Vec<_>) =
-            view.membership.members().partition(|host| switch.is_reachable(host.id));
+        // A node of an earlier release is connected without answering calls.
+        let connected = state.connected();
+        let (reachable, missing): (Vec<_>, Vec<_>) = view
+            .membership
+            .members()
+            .partition(|host| switch.is_reachable(host.id) || connected.contains(&host.id));
         let peers: Vec<_> =
             reachable.iter().map(|host| host.id).filter(|id| *id != own.id).collect();
         if let Some(&peer) = choose(&peers) {

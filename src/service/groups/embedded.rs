@@ -1,10 +1,6 @@
 //! The catalog of a cluster whose group 0 runs an application.
 //!
-//! # Invariants
-//!
-//! - **G1** A catalog entry is proposed only by a node that has applied the slot that raised the
-//!   log to library level 1. A node supports that level only if it runs the catalog.
-//! - **G2** Each catalog entry and image names its cluster, and has no effect in any other.
+//! See rules G1 and G2 in protocol.md.
 
 use core::hash::BuildHasher as _;
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::{Change, Member, Membership};
 use tokio::time::{sleep, timeout};
 
-use crate::node::control::reconfigure_from;
+use crate::node::control::{reconfigure_from, transfer};
 use crate::service::groups::{Command, GroupError, Groups};
 use crate::shared::Shared;
 use crate::status::Leadership;
@@ -81,6 +81,19 @@ impl Groups {
                 sleep(RETRY_PAUSE).await;
             }
             self.hosts.roles_changed.notified().await;
+        }
+    }
+
+    /// Gives away the main group's leadership whenever a drained host wins it. Other groups do that
+    /// by their priorities. Runs until it is cancelled.
+    pub(in crate::service) async fn keep_main_group_drained(self: Arc<Self>) {
+        let mut leadership = self.hosts.leadership.subscribe();
+        while leadership.changed().await.is_ok() {
+            while self.host.is_draining() && leads(&self.hosts) {
+                // A failed transfer is tried again.
+                let _ = transfer(&self.hosts, None).await;
+                sleep(self.settings.config.election_timeout).await;
+            }
         }
     }
 

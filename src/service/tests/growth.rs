@@ -16,6 +16,8 @@ async fn start_with_kinds(settings: Settings) -> AppNode<Words> {
     node
 }
 
+/// **G1** A catalog entry is proposed only by a node that has applied the slot that raised the
+/// log to library level 1. A node supports that level only if it runs the catalog.
 #[tokio::test]
 async fn cluster_grows_in_place_and_rebuilds_a_wiped_node_from_a_snapshot() {
     let site = Site::new().await;
@@ -65,6 +67,7 @@ async fn cluster_grows_in_place_and_rebuilds_a_wiped_node_from_a_snapshot() {
     }
 }
 
+/// **G2** Each catalog entry and image names its cluster, and has no effect in any other.
 #[tokio::test]
 async fn restored_main_group_does_not_recreate_the_other_groups_empty() {
     let site = Site::new().await;
@@ -100,4 +103,16 @@ async fn application_can_neither_read_nor_write_the_entries_of_the_catalog() {
 
     say(&node, "first").await;
     assert_eq!(commands.next().await.unwrap().command, "first");
+}
+
+#[tokio::test]
+async fn drained_node_gives_away_the_main_group_whenever_it_wins_it() {
+    let site = Site::new().await;
+    let [drained, other, _third] = site.founded().await;
+    drained.host().host().unwrap().drain().await;
+
+    let won = eventually("a transfer", async || other.transfer(drained.id()).await.ok()).await;
+    let leader = || other.node()?.watch().borrow().leader;
+    let is_successor = |ballot: &crate::Ballot| *ballot > won && ballot.leader() != won.leader();
+    eventually("another leader", async || leader().filter(is_successor)).await;
 }

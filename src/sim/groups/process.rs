@@ -91,7 +91,8 @@ where
             settings.groups_per_stretch = 1;
         }
 
-        let switch = Switch::start(Box::new(transport), recovered.incarnation, time, settings);
+        let switch = Switch::new(Box::new(transport), recovered.incarnation, time, settings);
+        switch.start_transport();
         let others = core::mem::take(&mut disk.lock().recovered);
         let mut process = Self {
             id,

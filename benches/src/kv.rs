@@ -82,7 +82,7 @@ async fn send(
 fn put(out: &mut Vec<u8>, request: Request, payload: &[u8]) {
     let key = |number: u64| format!("bench:{:04}", number % KEYS);
     match request {
-        Request::Set(number) => encode_into(out, &[b"SET", key(number).as_bytes(), payload]),
+        Request::Set(number) => encode_into(out, &[&b"SET"[..], key(number).as_bytes(), payload]),
         Request::Get(number) => encode_into(out, &["GET", &key(number)]),
     }
 }

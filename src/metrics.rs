@@ -263,16 +263,19 @@ impl fmt::Display for Metrics {
             ("frames_received", transport.frames_received),
             ("bytes_received", transport.bytes_received),
         ];
+
         let cells =
             self.counters().into_iter().chain(self.gauges()).map(|(name, value, _)| (name, value));
         for (name, value) in cells.chain(more) {
             writeln!(f, "{name:<22} {value:>14}")?;
         }
+
         writeln!(
             f,
             "{:<22} {:>14} {:>12} {:>12} {:>12} {:>12}",
             "", "count", "mean", "p50", "p99", "max"
         )?;
+
         let rows = [
             ("sync us", &self.sync, 1000),
             ("round us", &self.round, 1000),
@@ -280,6 +283,7 @@ impl fmt::Display for Metrics {
             ("batch commands", &self.batch_commands, 1),
             ("batch bytes", &self.batch_bytes, 1),
         ];
+
         for (name, row, unit) in rows {
             writeln!(
                 f,

@@ -98,12 +98,14 @@ impl StateMachine for Machine {
     }
 
     async fn restore(&mut self, slot: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
-        let (mut store, mut reader) = (Store::default(), Reader::default());
+        let mut store = Store::default();
+        let mut reader = Reader::default();
         while let Some(piece) = from.next().await {
             let piece = piece.map_err(SnapshotError::Io)?;
             let taken = reader.take(&piece, |key, value| store.restore_entry(&key, value));
             taken.map_err(SnapshotError::Io)?;
         }
+
         store.restore_write_count(reader.finish().map_err(SnapshotError::Io)?);
         let old = core::mem::replace(&mut self.store, store);
         // Freeing a GiB of entries takes about a second, so do it on another thread.

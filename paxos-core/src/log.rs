@@ -198,10 +198,12 @@ impl Log {
             self.loadable = *last;
             self.evicted.pop_front();
         }
+
         let slot = self.delivered.next();
         if slot > self.committed() || !self.has_capacity() {
             return NextApply::Nothing;
         }
+
         match self.find(slot) {
             Some(chosen) if chosen.written > proved => NextApply::Nothing,
             Some(chosen) => {
@@ -303,6 +305,7 @@ mod tests {
         assert_eq!(log.first(), Slot::new(4), "two values are left in memory");
         assert_eq!(log.evicted.len(), 2, "slots of one batch form one run");
         assert_eq!(log.next_apply(sequence(0)), NextApply::Nothing, "slot 1 is not durable");
+
         let load =
             |from, through| NextApply::Load { from: Slot::new(from), through: Slot::new(through) };
         assert_eq!(log.next_apply(sequence(1)), load(1, 2));
@@ -314,9 +317,11 @@ mod tests {
         assert_eq!(log.next_apply(sequence(2)), load(3, 3));
         assert!(log.mark_delivered(Slot::new(3), &value(3)));
         assert_eq!(log.next_apply(sequence(2)), NextApply::Nothing, "three wait to be applied");
+
         log.on_applied(Slot::new(1));
         assert_eq!((log.applied(), log.being_applied()), (Slot::new(1), 2));
         assert_eq!(log.next_apply(sequence(2)), delivered(4));
+
         log.on_applied(Slot::new(4));
         assert_eq!(log.next_apply(sequence(2)), NextApply::Nothing, "slot 5 is not durable");
         assert_eq!(log.next_apply(sequence(3)), delivered(5));
@@ -333,6 +338,7 @@ mod tests {
         assert_eq!(log.next_apply(sequence(9)), NextApply::Nothing);
         log.on_applied(Slot::new(1));
         assert_eq!(log.next_apply(sequence(9)), delivered(3));
+
         log.window.bytes_max -= 1;
         log.on_applied(Slot::new(2));
         assert_eq!(log.next_apply(sequence(9)), NextApply::Nothing, "no byte is free");
@@ -356,6 +362,7 @@ mod tests {
         for _ in 0..3 {
             log.next_apply(sequence(9));
         }
+
         log.on_applied(Slot::new(3));
         log.trim(Slot::new(2));
         log.trim(Slot::new(1));
@@ -363,6 +370,7 @@ mod tests {
         assert_eq!((log.get(Slot::new(2)), log.get(Slot::new(3))), (None, Some(&value(3))));
         log.skip_to(Slot::new(8));
         assert_eq!(log.get(Slot::new(5)), None);
+
         let ends = (log.first(), log.delivered(), log.applied(), log.trimmed());
         assert_eq!(ends, (Slot::new(9), Slot::new(8), Slot::new(8), Slot::new(8)));
         log.push(Slot::new(9), Chosen { value: value(9), written: sequence(1) });

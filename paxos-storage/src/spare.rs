@@ -73,6 +73,7 @@ impl<F: FileSystem> Spares<F> {
             next: 1,
             full: false,
         };
+
         for name in spares.fs.list(&spares.dir)? {
             let path = spares.dir.join(&name);
             if name.starts_with("making-") {
@@ -123,6 +124,7 @@ impl<F: FileSystem> Spares<F> {
         if size > self.size {
             return self.make_now(size);
         }
+
         if self.ready.is_empty() {
             self.finish_making()?;
         }
@@ -139,6 +141,7 @@ impl<F: FileSystem> Spares<F> {
             self.surplus.push(path);
             return Ok(());
         }
+
         let number = self.number();
         self.fs.rename(&path, &self.path(number))?;
         self.ready.push_back(number);
@@ -152,14 +155,17 @@ impl<F: FileSystem> Spares<F> {
         if self.removing.is_some() || self.surplus.is_empty() {
             return Ok(());
         }
+
         let (sender, receiver) = channel();
-        let (fs, closing) = (self.fs.clone(), Arc::clone(&self.closing));
+        let fs = self.fs.clone();
+        let closing = Arc::clone(&self.closing);
         let files = core::mem::take(&mut self.surplus);
         self.fs.background(Box::new(move || {
             let mut files = files.iter().take_while(|_| !closing.load(Ordering::Relaxed));
             // The receiver is gone if the log has closed.
             let _ = sender.send(files.try_for_each(|file| fs.remove(file)));
         }));
+
         self.removing = Some(receiver);
         self.poll_removal()
     }
@@ -193,13 +199,15 @@ impl<F: FileSystem> Spares<F> {
             let closing = Arc::clone(&self.closing);
             self.fs.background(Box::new(move || {
                 let (fs, dir, size, prewrite) = job;
-                let made = make(&fs, &dir, number, size, (prewrite, syncs), &closing);
+                let made = make(&fs, &dir, number, size, prewrite, syncs, &closing);
                 // The receiver is gone if the log has closed.
                 let _ = sender.send(made.map(|_| number));
             }));
+
             self.making = Some(receiver);
             self.poll()?;
         }
+
         if self.ready.len() >= self.wanted {
             self.full = false;
         }
@@ -210,6 +218,7 @@ impl<F: FileSystem> Spares<F> {
         let Some(receiver) = &self.making else {
             return Ok(());
         };
+
         match receiver.try_recv() {
             Ok(made) => self.made(made),
             Err(TryRecvError::Empty) => Ok(()),
@@ -247,7 +256,7 @@ impl<F: FileSystem> Spares<F> {
 
     fn make_now(&mut self, size: u64) -> io::Result<PathBuf> {
         let number = self.number();
-        make(&self.fs, &self.dir, number, size, (self.prewrite, Syncs::Once), &self.closing)
+        make(&self.fs, &self.dir, number, size, self.prewrite, Syncs::Once, &self.closing)
     }
 
     fn number(&mut self) -> u64 {
@@ -288,7 +297,8 @@ fn make<F: FileSystem>(
     dir: &Path,
     number: u64,
     size: u64,
-    (prewrite, syncs): (bool, Syncs),
+    prewrite: bool,
+    syncs: Syncs,
     closing: &AtomicBool,
 ) -> io::Result<PathBuf> {
     let temporary = dir.join(format!("making-{number}.tmp"));
@@ -296,6 +306,7 @@ fn make<F: FileSystem>(
     if fs.free_bytes(dir).is_some_and(|free| free < size) {
         return Err(io::ErrorKind::StorageFull.into());
     }
+
     let mut file = fs.create(&temporary)?;
     match fill(&mut file, size, prewrite, syncs, closing) {
         Ok(()) => {
@@ -329,6 +340,7 @@ fn fill(
     if !prewrite {
         return file.set_size(size);
     }
+
     let zeros = vec![0; PIECE.min(size as usize)];
     let mut offset = 0;
     while offset < size {
@@ -336,6 +348,7 @@ fn fill(
         if offset > 0 && closing.load(Ordering::Relaxed) {
             return Err(io::Error::other("the log is closing"));
         }
+
         let piece = zeros.len().min((size - offset) as usize);
         for part in zeros[..piece].chunks(WRITE_BYTES) {
             write_all(file, part, offset)?;

@@ -32,6 +32,7 @@ pub(crate) fn endpoint(
         Ok(address) => address.to_string(),
         Err(_) => "of the given socket".to_owned(),
     };
+
     let buffers = SockRef::from(&socket);
     let grown = buffers
         .set_recv_buffer_size(limits.socket_buffer_bytes)
@@ -40,6 +41,7 @@ pub(crate) fn endpoint(
         // The default size works too, but drops more packets in bursts.
         tracing::debug!(address = %name, %error, "cannot resize the socket buffers");
     }
+
     let runtime = runtime.or_else(quinn::default_runtime).ok_or(QuicError::NoRuntime)?;
     Endpoint::new(EndpointConfig::default(), None, socket, runtime)
         .map_err(|source| QuicError::Socket { address: name, source })

@@ -138,6 +138,7 @@ impl Limits {
         if whole <= bytes {
             return self;
         }
+
         let share = |of: usize| (of as u128 * bytes as u128 / whole as u128) as usize;
         Self {
             control_bytes_max: share(self.control_bytes_max),

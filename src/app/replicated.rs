@@ -179,6 +179,7 @@ impl<A: App> StateMachine for Replicated<A> {
         while let Some(chunk) = from.next().await {
             image.extend_from_slice(&chunk.map_err(SnapshotError::Io)?);
         }
+
         let state = Arc::clone(&self.state);
         let drop_fields = self.drop_fields.clone();
         // Dropping the old state takes time and stack too.
@@ -214,12 +215,14 @@ pub(super) async fn on_thread<T: Send + 'static>(
         // The node may have stopped.
         let _ = sender.send(done);
     });
+
     let thread = thread.map_err(|error| {
         io::Error::new(error.kind(), format!("cannot start a thread for a snapshot: {error}"))
     })?;
     if Handle::try_current().is_ok() {
         return result.await.map_err(io::Error::other)?;
     }
+
     // The thread catches its panics.
     let _ = thread.join();
     result.try_recv().map_err(io::Error::other)?

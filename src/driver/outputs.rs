@@ -69,6 +69,7 @@ impl<W: Waiter> Driver<W> {
                     if self.intake.jobs.is_empty() {
                         break;
                     }
+
                     let intake = &mut self.intake;
                     self.journal.submit(&mut intake.jobs, &mut intake.worker_events);
                     if intake.worker_events.is_empty() {

@@ -69,7 +69,7 @@ impl<W: Waiter> Driver<W> {
                 Some(snapshots.senders.ask(from, above, wanted, known, now))
             }
             SnapshotFrame::Read { name, offset, len } => {
-                snapshots.senders.read(from, name, (offset, len), known, now)
+                snapshots.senders.read(from, name, offset, len, known, now)
             }
             SnapshotFrame::Offer(meta) => {
                 let replica = &self.replica;
@@ -525,6 +525,7 @@ impl<W: Waiter> Driver<W> {
             || receive_permit.as_ref().is_some_and(Permit::is_held)
             || senders.wake_at().or(receiver.wake_at()).is_some()
             || senders.lowest().is_some();
+
         if !is_busy && self.snapshots.jobs_tx.is_some() {
             self.trim_and_prune(now);
         }

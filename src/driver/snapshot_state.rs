@@ -508,7 +508,7 @@ mod tests {
             [1_000],
             "an eighth of a second"
         );
-        slow.senders.read(one, name, (0, 1 << 20), &slow.known, at(0));
+        slow.senders.read(one, name, 0, 1 << 20, &slow.known, at(0));
 
         let read = slow.senders.next(at(0)).unwrap();
         assert_eq!(read.len, 2_000, "1/8 s at half the rate");

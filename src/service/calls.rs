@@ -63,7 +63,8 @@ impl HandlerSlot {
 
 pub(super) async fn call(
     switch: &Switch,
-    (host, service): (ReplicaId, u64),
+    host: ReplicaId,
+    service: u64,
     request: Bytes,
     limit: Duration,
 ) -> Result<Bytes, CallError> {

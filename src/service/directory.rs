@@ -241,7 +241,8 @@ impl Directory {
     /// Creates the replica atomically, with the pending key. `fill` may write to the new log.
     pub(super) fn create_replica(
         &self,
-        (format, record): (&Format, &Record),
+        format: &Format,
+        record: &Record,
         options: WalOptions,
         fill: impl FnOnce(&mut Wal) -> Result<(), ServiceError>,
     ) -> Result<(), ServiceError> {

@@ -218,7 +218,7 @@ impl HostService {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let switch = &self.host().ok_or(CallError::Unreachable(host))?.resources().switch;
-        calls::call(switch, (host, calls::APPLICATION), request, timeout).await
+        calls::call(switch, host, calls::APPLICATION, request, timeout).await
     }
 
     /// Sets the load report that [gossip](HostService::gossip) carries to the other hosts. One above

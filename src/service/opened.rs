@@ -62,7 +62,7 @@ pub(super) fn open_directory(
         return Err(ServiceError::Codec { holder, found, configured });
     }
     let (credentials, saved) = credentials::resolve(settings, stored.credentials.as_ref(), &key)?;
-    credentials.check_node().map_err(|why| ServiceError::Credentials(why.to_string()))?;
+    credentials.check_node().map_err(|reason| ServiceError::Credentials(reason.to_string()))?;
     let listen = match settings.listen.clone().or(stored.listen) {
         Some(listen) => listen,
         None if settings.adapters.carrier.is_some() => {
@@ -129,10 +129,12 @@ fn transport_names(settings: &Settings, stored: Vec<String>) -> Vec<String> {
 
 /// Returns the address to listen on if none is configured: all interfaces, at the peers' port.
 fn default_listen(settings: &Settings, format: Option<&Format>) -> Result<String, SettingsError> {
-    let own = format.and_then(|at| at.membership.members().find(|member| member.id == at.replica));
-    if let Some(address) = own.and_then(|own| own.addresses.first()) {
+    let own_member =
+        format.and_then(|at| at.membership.members().find(|member| member.id == at.replica));
+    if let Some(address) = own_member.and_then(|own_member| own_member.addresses.first()) {
         return Ok(listen_address(address));
     }
+
     let addresses = settings.advertise.as_ref().map_or(&settings.peers[..], core::slice::from_ref);
     let mut ports = addresses.iter().filter_map(|at| Some(at.rsplit_once(':')?.1));
     let port = ports.next().filter(|first| ports.all(|port| port == *first));

@@ -44,7 +44,7 @@ pub fn restore(backup: &Backup, dir: &Path, address: &str) -> Result<ClusterId, 
     let info = backup.info();
     let source = Source::Backup { cluster: info.origin.cluster, last: info.last };
     let record = Record::default().unstarted(cluster, source);
-    directory.create_replica((&format, &record), settings.wal, |log| {
+    directory.create_replica(&format, &record, settings.wal, |log| {
         backup.found(log).map(drop).map_err(|error| directory.failed(&error))
     })?;
     Ok(cluster)

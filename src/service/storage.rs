@@ -37,7 +37,7 @@ pub(super) fn create_replica(
     if settings.adapters.storage.is_some() {
         directory.create_replica_for_adapter(format, record)
     } else {
-        directory.create_replica((format, record), settings.wal.clone(), |_| Ok(()))
+        directory.create_replica(format, record, settings.wal.clone(), |_| Ok(()))
     }
 }
 

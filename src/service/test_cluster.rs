@@ -248,8 +248,8 @@ async fn campaign<A: App>(node: &AppNode<A>) {
 
 async fn ready<A: App>(node: &AppNode<A>) -> Result<(), ServiceError> {
     timeout(READY_TIMEOUT, node.ready()).await.unwrap_or_else(|_| {
-        let why = format!("a node is not ready after {READY_TIMEOUT:?}: {}", node.health());
-        Err(ServiceError::Unreachable(why))
+        let reason = format!("a node is not ready after {READY_TIMEOUT:?}: {}", node.health());
+        Err(ServiceError::Unreachable(reason))
     })
 }
 

@@ -59,6 +59,7 @@ impl<M: StateMachine> StateMachine for Watched<M> {
         if !implements_restore(&mut self.machine) {
             return self.machine.restore(slot, from);
         }
+
         Box::pin(async move {
             self.machine.restore(slot, from).await?;
             self.ledger.restored(self.id, slot, &self.machine);

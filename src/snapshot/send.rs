@@ -138,7 +138,8 @@ impl Senders {
         &mut self,
         from: ReplicaId,
         name: Name,
-        (offset, len): (u64, u32),
+        offset: u64,
+        len: u32,
         known: &[SnapshotMeta],
         now: Time,
     ) -> Option<SnapshotFrame> {
@@ -307,7 +308,7 @@ mod tests {
         let mut senders = Senders::new(2, 10, 1000, Duration::from_secs(1));
         let known = [meta(5, 25)];
         let name = Name::of(&known[0]);
-        let mut read = |offset, len| senders.read(ONE, name, (offset, len), &known, at(0));
+        let mut read = |offset, len| senders.read(ONE, name, offset, len, &known, at(0));
         for (offset, len) in [(0, 10), (0, 10), (10, 1000), (20, 10), (25, 1), (u64::MAX, 1)] {
             assert_eq!(read(offset, len), None);
         }
@@ -327,7 +328,7 @@ mod tests {
 
         assert_eq!(given, [(at(0), 0, 10), (at(10), 10, 10), (at(20), 20, 5)]);
         let other = Name { slot: Slot::new(4), ..name };
-        let gone = senders.read(ONE, other, (0, 1), &known, now);
+        let gone = senders.read(ONE, other, 0, 1, &known, now);
         assert_eq!(gone, Some(SnapshotFrame::Gone { name: other }));
     }
 
@@ -338,7 +339,7 @@ mod tests {
         let name = Name::of(&known[0]);
         for peer in [ONE, TWO] {
             for offset in [0, 10, 20] {
-                senders.read(peer, name, (offset, 10), &known, at(0));
+                senders.read(peer, name, offset, 10, &known, at(0));
             }
         }
 

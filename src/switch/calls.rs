@@ -221,12 +221,16 @@ impl State {
         if !self.fits(&body) {
             return Err(CallError::TooLarge(body.len()));
         }
+
         let receiver = self.reachable(host).ok_or(CallError::Unreachable(host))?;
         if self.calls.backlog_bytes(host) >= REQUEST_BACKLOG_MAX {
             return Err(CallError::Overloaded(host));
         }
+
         self.calls.last_number += 1;
-        let (kind, sender, number) = (CallKind::Request, self.incarnation, self.calls.last_number);
+        let kind = CallKind::Request;
+        let sender = self.incarnation;
+        let number = self.calls.last_number;
         self.calls.pending.entry(host).or_default().insert(number, answer);
         self.send_call(host, CallFrame { kind, service, sender, number, receiver, body });
         Ok(number)
@@ -248,9 +252,11 @@ impl State {
         if to == self.replica {
             return self.on_call(to, frame);
         }
+
         let (frames, bytes) = self.calls.backlogs.entry(to).or_default();
         *bytes += frame.size();
         frames.push_back(frame);
+
         if frames.len() == 1 {
             self.flush_calls(to);
         }
@@ -263,6 +269,7 @@ impl State {
         else {
             return;
         };
+
         while let Some(frame) = frames.front() {
             if peer.lanes.send(transport.as_mut(), (TURN, to), frame.encode()) == Sent::Full {
                 return;

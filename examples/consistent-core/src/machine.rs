@@ -77,7 +77,8 @@ pub(crate) struct Machine {
 impl Machine {
     /// Creates an empty store. The node rebuilds it from the latest snapshot and the log.
     pub(crate) fn new(clocks: Arc<Clocks>) -> Self {
-        let (store, summary) = (Mutex::default(), watch::Sender::default());
+        let store = Mutex::default();
+        let summary = watch::Sender::default();
         let machine = Self { store, summary, clocks, hub: Arc::default() };
         machine.hub.reset(&machine.store());
         machine.publish(&machine.store(), Slot::ZERO);
@@ -132,6 +133,7 @@ impl StateMachine for Machine {
             self.hub.deliver(&store);
             reply
         };
+
         let replies = batch.commands.into_iter().map(execute).collect();
         self.publish(&store, batch.slot);
         replies
@@ -184,6 +186,7 @@ impl StateMachine for Machine {
             let piece = piece.map_err(SnapshotError::Io)?;
             reader.take(&piece).map_err(SnapshotError::Io)?;
         }
+
         let restored = reader.finish().map_err(SnapshotError::Io)?;
         let mut store = self.store();
         let old = std::mem::replace(&mut *store, restored);

@@ -321,7 +321,8 @@ fn seal(fs: &SimFs, path: &Path) {
 
 /// Returns whether `said` equals `whole`, apart from slots of `whole` that it reports lost.
 fn matches_state(state: &LogState, whole: &LogState) -> bool {
-    let ((log, values), (all, all_values)) = (state, whole);
+    let (log, values) = state;
+    let (all, all_values) = whole;
     let is_lost = |slot: &Slot| log.lost.contains(slot);
     let mut expected = all.clone();
     expected.lost.clone_from(&log.lost);

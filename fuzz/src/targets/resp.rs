@@ -33,7 +33,8 @@ fn requests<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
 ) -> (Requests, Result<usize, ProtocolError>) {
     let mut parser = Parser::new();
-    let (mut requests, mut arguments) = (Requests::new(), Vec::new());
+    let mut requests = Requests::new();
+    let mut arguments = Vec::new();
     let mut received = 0;
     for piece in pieces {
         parser.buffer_mut().extend_from_slice(piece);

@@ -174,7 +174,8 @@ impl<'a> Draw<'a> {
             2 => FaultAction::Cut(self.side(), self.time(12)),
             _ => FaultAction::CutAllButOne(self.time(12)),
         };
-        let (after, times) = (self.input.below(4) as u32, 1 + self.input.below(2) as u32);
+        let after = self.input.below(4) as u32;
+        let times = 1 + self.input.below(2) as u32;
         TriggeredFault { whom: self.whom(), cue, after, times, blow }
     }
 

@@ -39,10 +39,12 @@ impl Replica {
         if newer {
             self.watermark = Some((ballot, committed));
         }
+
         if self.proposer.ballot().is_some_and(|own| own < ballot) {
             // There is a leader with a higher ballot.
             self.on_outbid(ballot);
         }
+
         self.apply_watermark();
         self.note_committed(from, committed);
     }
@@ -52,10 +54,12 @@ impl Replica {
         let Some((ballot, through)) = self.watermark else {
             return;
         };
+
         let mut slot = self.learner.committed().next();
         if slot > through {
             return;
         }
+
         while slot <= through {
             if !self.learner.is_chosen_ahead(slot) {
                 match self.acceptor.vote(slot) {
@@ -90,6 +94,7 @@ impl Replica {
             }
             return;
         }
+
         // Rule P8: a leader that proposed a different value here has been deposed.
         if self.learner.tally(slot).is_some_and(|tally| tally.value != value) {
             self.step_down();
@@ -97,6 +102,7 @@ impl Replica {
         if let Proposer::Leading(leadership) = &mut self.proposer {
             leadership.settle(slot);
         }
+
         let voted = self.acceptor.vote(slot).filter(|vote| vote.value == value);
         let voted = voted.map(|vote| vote.written);
         let written = voted.unwrap_or_else(|| self.outbox.open_batch());
@@ -118,6 +124,7 @@ impl Replica {
         if self.halted {
             return;
         }
+
         let before = self.learner.committed();
         while let Some((slot, chosen)) = self.learner.advance() {
             let written = match &chosen.value {
@@ -138,13 +145,16 @@ impl Replica {
             };
             self.log.push(slot, Chosen { written, ..chosen });
         }
+
         let committed = self.learner.committed();
         if committed == before {
             return;
         }
+
         if before < self.recorded {
             self.note_repaired(committed);
         }
+
         self.acceptor.forget_through(committed);
         if let Proposer::Leading(leadership) = &self.proposer
             && leadership.is_overtaken(committed)
@@ -233,6 +243,7 @@ impl Replica {
         if self.halted {
             return;
         }
+
         match self.loads.finish(ticket) {
             None => {}
             Some(Purpose::Serve(peer, first)) => {
@@ -247,6 +258,7 @@ impl Replica {
                     self.halt(Halt::LogLost { slot: first });
                     return;
                 }
+
                 let mut slot = first;
                 for value in loaded.values {
                     if self.log.mark_delivered(slot, &value) {
@@ -267,12 +279,15 @@ impl Replica {
         if from == self.outbox.replica() {
             return;
         }
+
         self.catchup.report(from, committed);
         self.flows.reported(from, committed);
+
         let own = self.learner.committed();
         if committed <= own {
             return;
         }
+
         let lag = committed.distance_from(own);
         if lag > self.history.window() {
             // The gap is too large to be in flight.
@@ -292,6 +307,7 @@ impl Replica {
             self.catchup.settle();
             return;
         }
+
         let near = target.distance_from(own) <= self.history.window();
         if self.catchup.notice(own) && near && !self.catchup.is_asked() {
             // The prefix is advancing without help.
@@ -308,12 +324,14 @@ impl Replica {
             self.catchup.settle();
             return;
         }
+
         let now = self.now;
         if self.reads_back() {
             // The next slot is in the local log.
             self.catchup.settle();
             return;
         }
+
         // A non-peer that reported a prefix is in a later membership. Allow it, because all peers
         // known here may be permanently gone.
         let usable = |peer| self.pacemaker.is_connected(peer, now) || !self.peers.contains(&peer);
@@ -343,13 +361,16 @@ impl Replica {
 
     pub(super) fn on_fetch(&mut self, from: ReplicaId, fetch: Fetch) {
         let committed = self.learner.committed();
-        let (first, through) = (fetch.from, fetch.through.min(committed));
+        let first = fetch.from;
+        let through = fetch.through.min(committed);
         if first > through || first == Slot::ZERO {
             self.counters.dropped_stale += 1;
             return;
         }
+
         // The peer has every slot before the first one it requests.
         self.flows.reported(from, first.previous());
+
         let trimmed = self.log.trimmed();
         if first <= trimmed {
             let fetched = Fetched { first, values: Vec::new(), committed, trimmed };
@@ -374,6 +395,7 @@ impl Replica {
         let Fetched { first, ref values, committed, trimmed } = *fetched;
         let before = self.learner.committed();
         self.catchup.note_trimmed(from, trimmed);
+
         let is_gone = values.is_empty() && first == before.next() && trimmed >= first;
         let mut slot = first;
         for value in values {
@@ -382,18 +404,22 @@ impl Replica {
                 self.counters.dropped_stale += 1;
                 break;
             }
+
             self.choose_fetched(slot, value.clone());
             if self.halted {
                 return;
             }
+
             self.extend_committed();
             slot = slot.next();
         }
+
         self.apply_watermark();
         let own = self.learner.committed();
         if own > before {
             self.catchup.answered(from);
         }
+
         self.note_committed(from, committed);
         if own > before
             && committed > own
@@ -403,6 +429,7 @@ impl Replica {
             // The page was full, so fetch the next one immediately.
             self.fetch();
         }
+
         if is_gone && own == before && self.catchup.awaits_values(from) {
             // Try another peer, or a snapshot.
             self.fetch();

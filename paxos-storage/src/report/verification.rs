@@ -102,6 +102,7 @@ pub fn verify_on<F: FileSystem>(
     if !exists(&dir.join(META))? && !exists(&log_dir)? {
         return Err(StorageError::NotFormatted { path: dir.to_owned() });
     }
+
     let lock = lock(&fs, dir)?;
     let mut found = Verification {
         dir: dir.to_owned(),
@@ -115,18 +116,21 @@ pub fn verify_on<F: FileSystem>(
         last_damaged: 0,
         last_read: 0,
     };
+
     let meta = found.check_meta(&fs)?;
     if exists(&log_dir)? {
         for segment in segments(&fs, &log_dir)? {
             found.check_segment(&fs, &segment)?;
         }
     }
+
     let snapshots_dir = dir.join(SNAPSHOTS_DIR);
     if let Some(meta) = meta.filter(|_| fs.exists(&snapshots_dir).is_ok_and(|exists| exists)) {
         let checked = check::images(&fs, &snapshots_dir, meta.owner())?;
         found.count(checked.files, checked.bytes);
         found.damage.extend(checked.damage);
     }
+
     let opened = Inspection::open_locked(fs, dir, lock).and_then(|mut inspection| {
         for group in inspection.groups() {
             inspection.turn_to(group);
@@ -136,6 +140,7 @@ pub fn verify_on<F: FileSystem>(
         let refused = |(by, remembered)| StorageError::Refused { by, remembered };
         inspection.refused().map(refused).map_or(Ok(()), Err)
     });
+
     found.start = match opened {
         Err(error @ (StorageError::Io { .. } | StorageError::NotFormatted { .. })) => {
             return Err(error);
@@ -163,15 +168,18 @@ impl Verification {
             Err(StorageError::Corrupt { .. }) => None,
             read => read?,
         };
+
         if !fs.exists(&path).map_err(failed("cannot access", &path))? {
             let what = "the file is missing: the directory's owner and boot counter";
             self.damage.push(Damage::new(&path, 0, what, Loss::Memory));
             return Ok(None);
         }
+
         let file = fs.open(&path).map_err(failed("cannot open", &path))?;
         let mut bytes =
             read_up_to(&file, 0, meta::LEN_MAX).map_err(failed("cannot read", &path))?;
         self.count(1, bytes.len() as u64);
+
         let what = "the directory's owner and boot counter";
         let copy = bytes.len() / 2;
         for (offset, flipped) in flip::mend_copies(&mut bytes, copy) {
@@ -179,6 +187,7 @@ impl Verification {
             let bit = flipped.and_then(|(at, mask)| WrongBit::mended(&bytes, at as u64, mask));
             self.damage.push(Damage { bit, ..Damage::new(&path, offset as u64, what, loss) });
         }
+
         let meta = meta.or_else(|| Meta::decode(&bytes).ok());
         self.format = meta.as_ref().map(|meta| meta.format().clone());
         Ok(meta)
@@ -192,6 +201,7 @@ impl Verification {
         let path = &segment.path;
         let bytes = segment.read(fs)?;
         self.count(1, bytes.len() as u64);
+
         let head = match &segment.head {
             Ok(head) => head,
             Err(why) => {
@@ -202,6 +212,7 @@ impl Verification {
                 return Ok(());
             }
         };
+
         let is_readable = segment.damaged.len() < 2;
         for (offset, flipped) in &segment.damaged {
             let loss = if is_readable { Loss::Nothing } else { Loss::Memory };
@@ -209,12 +220,15 @@ impl Verification {
             let what = "the header of a segment";
             self.damage.push(Damage { bit, ..Damage::new(path, *offset as u64, what, loss) });
         }
+
         self.check_records(path, &bytes, Walk::new(&bytes, head, segment.end), segment.end);
         Ok(())
     }
 
     fn check_records(&mut self, path: &Path, bytes: &[u8], records: Walk<'_>, end: Option<End>) {
-        let (mut facts, mut last, mut retold) = (BTreeSet::new(), 0, Vec::new());
+        let mut facts = BTreeSet::new();
+        let mut last = 0;
+        let mut retold = Vec::new();
         for piece in records {
             match piece {
                 Piece::Whole { record, .. } => {
@@ -239,6 +253,7 @@ impl Verification {
                 }
             }
         }
+
         // Nothing is lost if a later record or the adjacent copy repeats the information.
         for (damage, head) in retold {
             let is_told = if head.kind.is_fact() {
@@ -271,6 +286,7 @@ impl Verification {
              `paxosctl replace --old {me} --replica NEW ...` (see docs/membership.md).\n  \
              4. Check the device and the system log before you reuse the disk."
         );
+
         match &self.start {
             Err(StorageError::Corrupt { .. }) => {
                 format!("DAMAGED: a replica refuses to start here.\n\n{replace}")
@@ -304,6 +320,7 @@ impl Verification {
                 }),
             })
         });
+
         let format = self.format.as_ref();
         json!({
             "directory": self.dir.display().to_string(),
@@ -327,8 +344,12 @@ impl fmt::Display for Verification {
             |format| format!("{} of cluster {}, {}", format.replica, format.cluster, format.group),
         );
         writeln!(f, "{}: {whose}", self.dir.display())?;
-        let (files, bytes, records) = (self.files, self.bytes, self.records);
+
+        let files = self.files;
+        let bytes = self.bytes;
+        let records = self.records;
         writeln!(f, "read {files} files with {bytes} bytes; {records} records are intact")?;
+
         if !self.damage.is_empty() {
             writeln!(f, "\ndamaged locations: {}", self.damage.len())?;
             for damage in &self.damage {

@@ -128,7 +128,7 @@ fn encode(update: &Update) -> Option<Bytes> {
 }
 
 async fn send_over_link(switch: &Switch, peer: ReplicaId, update: Update) -> Option<Update> {
-    let reply = calls::call(switch, (peer, calls::GOSSIP), encode(&update)?, EXCHANGE_TIMEOUT);
+    let reply = calls::call(switch, peer, calls::GOSSIP, encode(&update)?, EXCHANGE_TIMEOUT);
     postcard::from_bytes(&reply.await.ok()?).ok()
 }
 

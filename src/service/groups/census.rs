@@ -62,7 +62,7 @@ impl Groups {
         let limit = self.settings.node.request_timeout;
 
         let ask = |host| async move {
-            match calls::call(switch, (host, calls::CENSUS), request.clone(), limit).await {
+            match calls::call(switch, host, calls::CENSUS, request.clone(), limit).await {
                 Ok(reply) => Some((host, Some(decode(&reply)?))),
                 Err(CallError::NotServed(_)) => Some((host, None)),
                 Err(_) => None,

@@ -149,14 +149,14 @@ impl Groups {
     async fn better_on(&self, host: ReplicaId, local: Vec<(GroupId, Condition)>) -> Vec<GroupId> {
         let request = local.iter().flat_map(|(group, _)| group.number().to_le_bytes()).collect();
         let switch = &self.host.resources().switch;
-        let remote =
-            match calls::call(switch, (host, calls::CONDITIONS), request, CALL_TIMEOUT).await {
-                Ok(reply) if reply.len() == local.len() => reply,
-                Err(CallError::Unreachable(_)) => return Vec::new(),
-                // The host is busy, or runs an earlier release. Its replicas count as intact, so that a
-                // release that breaks them here is not rolled out further.
-                Ok(_) | Err(_) => vec![Condition::Leaderless as u8; local.len()].into(),
-            };
+        let remote = match calls::call(switch, host, calls::CONDITIONS, request, CALL_TIMEOUT).await
+        {
+            Ok(reply) if reply.len() == local.len() => reply,
+            Err(CallError::Unreachable(_)) => return Vec::new(),
+            // The host is busy, or runs an earlier release. Its replicas count as intact, so that a
+            // release that breaks them here is not rolled out further.
+            Ok(_) | Err(_) => vec![Condition::Leaderless as u8; local.len()].into(),
+        };
 
         let pairs = local.into_iter().zip(remote);
         pairs.filter_map(|((group, own), remote)| (remote > own as u8).then_some(group)).collect()

@@ -220,7 +220,7 @@ impl Kinds {
                 Arc::new(node) as Arc<dyn AnyNode>
             };
             start(group, builder, settings)
-                .map(move |node| node.map(erase).map_err(|why| why.to_string()))
+                .map(move |node| node.map(erase).map_err(|reason| reason.to_string()))
                 .boxed()
         };
 

@@ -64,7 +64,7 @@ fn crash(site: &Site, directory: Directory, format: &Format, reached: Reached) {
     }
 
     let record = Record { codec: Some("cbor".into()), ..Record::default() };
-    directory.create_replica((format, &record), site.settings(2).wal, |_| Ok(())).unwrap();
+    directory.create_replica(format, &record, site.settings(2).wal, |_| Ok(())).unwrap();
     drop(directory);
 
     let pending = site.dir(2).join("pending");

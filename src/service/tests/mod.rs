@@ -68,6 +68,7 @@ impl Site {
     async fn new() -> Self {
         // Unoptimised handshakes are slow, and all nodes of a test share one thread.
         static RUNNING: Semaphore = Semaphore::const_new(3);
+
         let turn = RUNNING.acquire().await.unwrap();
         Self {
             scratch: tempfile::tempdir().unwrap(),
@@ -144,7 +145,8 @@ async fn count(node: &AppNode<Words>, word: &'static str) -> u64 {
 
 /// Waits until the node says that it waits for a reason that contains `expected`.
 async fn waits_because(node: &AppNode<Words>, expected: &str) {
-    let is_expected = |health| matches!(health, Health::Waiting(why) if why.contains(expected));
+    let is_expected =
+        |health| matches!(health, Health::Waiting(reason) if reason.contains(expected));
     eventually(expected, async || is_expected(node.health()).then_some(())).await;
 }
 

@@ -38,7 +38,8 @@ fn simulation() -> Simulation<Counter> {
 
 #[test]
 fn seeds_pass_and_their_faults_strike_quiescent_groups() {
-    let (simulation, mut totals) = (simulation().linearizable_as_itself(), Totals::default());
+    let simulation = simulation().linearizable_as_itself();
+    let mut totals = Totals::default();
     for seed in 0..200 {
         // Few seeds leave a quiescent group without its leader.
         if seed >= 20 && totals.met[ELECTED] > 0 {

@@ -135,6 +135,7 @@ impl Hosted {
                 sleep(REPORT_INTERVAL).await;
             }
         };
+
         let place = async {
             while network.create_map().await.is_err() {
                 sleep(CREATE_INTERVAL).await;

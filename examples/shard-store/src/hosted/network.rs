@@ -206,6 +206,7 @@ impl Network {
             is_unknown: error.is_unknown(),
             reason: error.to_string(),
         })?;
+
         let invalid =
             |error| Failure { is_unknown: true, reason: format!("invalid answer: {error}") };
         postcard::from_bytes(&answer).map_err(invalid)?

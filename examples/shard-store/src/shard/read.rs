@@ -66,6 +66,7 @@ impl Shard {
         self.check_time(at)?;
         let mut locks = ops.iter().filter_map(|op| self.locks.get_key_value(&op.key));
         locks.try_for_each(|lock| check_lock(at, lock))?;
+
         let mut revealed = Timestamp::ZERO;
         let outcomes = within_limit(ops.iter().map(|op| {
             let (mut draft, written) = self.table.read(&op.key, Some(at));
@@ -85,15 +86,20 @@ impl Shard {
         let own = self.header.span.as_ref().filter(|own| own.contains(&span.start));
         let own = own.ok_or(Refusal::WrongShard)?;
         self.check_time(at)?;
+
         let from = (Bound::Included(&span.start[..]), Bound::Unbounded);
         let is_wanted = |key: &[u8]| span.contains(key) && own.contains(key);
         let mut next = own.end.clone().filter(|end| span.contains(end));
-        let (mut found, mut bytes, mut revealed) = (Vec::new(), 0, self.table.forgotten);
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut revealed = self.table.forgotten;
         let keys = self.table.rows().range::<[u8], _>(from).map(|(key, _)| key);
+
         for (visited, key) in keys.take_while(|key| is_wanted(key)).enumerate() {
             let (mut draft, written) = self.table.read(key, Some(at));
             let outcome = (draft.run(&Action::Kind) != Outcome::Nil).then(|| draft.run(action));
             bytes += outcome.as_ref().map_or(0, |outcome| key.len() + OVERHEAD + outcome.bytes());
+
             if bytes > RESULT_BYTES_MAX && found.is_empty() {
                 return Err(Refusal::TooLarge);
             }
@@ -101,9 +107,11 @@ impl Shard {
                 next = Some(key.to_vec());
                 break;
             }
+
             revealed = revealed.max(written);
             found.extend(outcome.map(|outcome| (key.clone(), outcome)));
         }
+
         // A pending write may create a key that has no row yet.
         let is_covered = |key: &[u8]| is_wanted(key) && next.as_deref().is_none_or(|end| key < end);
         let mut locks = self.locks.range::<[u8], _>(from).take_while(|(key, _)| is_covered(key));

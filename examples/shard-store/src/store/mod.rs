@@ -48,7 +48,8 @@ pub struct Session {
 impl Session {
     /// Forgets the watched keys.
     pub fn unwatch(&mut self) {
-        (self.watched, self.watched_bytes) = (BTreeMap::new(), 0);
+        self.watched = BTreeMap::new();
+        self.watched_bytes = 0;
     }
 }
 
@@ -174,6 +175,7 @@ impl<E: Environment> Store<E> {
         {
             return Err(StoreError::TooLarge);
         }
+
         let floor = session.floor;
         let ops = keys.iter().map(|key| Op { key: key.clone(), action: Action::Kind });
         let whole = Part { ops: ops.collect(), watched: Vec::new() };
@@ -199,7 +201,7 @@ impl<E: Environment> Store<E> {
         action: &Action,
     ) -> Result<Page, StoreError> {
         let floor = session.floor;
-        let work = self.retry(|backoff| self.try_scan((span, limit, action), floor, backoff));
+        let work = self.retry(|backoff| self.try_scan(span, limit, action, floor, backoff));
         self.answer(session, StoreError::Unavailable, work).await
     }
 
@@ -209,13 +211,16 @@ impl<E: Environment> Store<E> {
         if bytes > TRANSACTION_BYTES_MAX || whole.keys().any(|key| key.len() > KEY_BYTES_MAX) {
             return Err(StoreError::TooLarge);
         }
-        let (floor, is_stale) = (session.floor, session.allows_stale_reads);
+
+        let floor = session.floor;
+        let is_stale = session.allows_stale_reads;
         if whole.watched.is_empty() && whole.ops.iter().all(Op::is_read) {
-            let work = self.retry(|backoff| self.try_read(&whole, (floor, is_stale), backoff));
+            let work = self.retry(|backoff| self.try_read(&whole, floor, is_stale, backoff));
             return self.answer(session, StoreError::Unavailable, work).await;
         }
+
         let start = self.0.env.now().latest;
-        let work = self.retry(|backoff| self.try_write(&whole, (start, floor), backoff));
+        let work = self.retry(|backoff| self.try_write(&whole, start, floor, backoff));
         self.answer(session, StoreError::Unknown, work).await?.ok_or(StoreError::Conflict)
     }
 
@@ -235,6 +240,7 @@ impl<E: Environment> Store<E> {
             session.floor = session.floor.max(revealed);
             Ok(result)
         };
+
         match select(pin!(work), pin!(env.sleep(REQUEST_TIMEOUT))).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => {
@@ -259,6 +265,7 @@ impl<E: Environment> Store<E> {
             if !backoff.pause(env).await {
                 return Err(StoreError::Unavailable(reason));
             }
+
             if let Ok(map) = env.map(None).await {
                 self.learn(&map);
             }
@@ -291,6 +298,7 @@ impl<E: Environment> Store<E> {
             part.ops.push(op.clone());
             positions.push(position);
         }
+
         for watch in &whole.watched {
             parts.entry(owner(&watch.0)?).or_default().0.watched.push(watch.clone());
         }

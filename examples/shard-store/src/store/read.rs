@@ -23,7 +23,8 @@ impl<E: Environment> Store<E> {
     pub(super) async fn try_read(
         &self,
         whole: &Part,
-        (floor, is_stale): (Timestamp, bool),
+        floor: Timestamp,
+        is_stale: bool,
         backoff: Backoff,
     ) -> Result<(Vec<Outcome>, Timestamp), Setback> {
         let now = self.now()?.latest;
@@ -104,7 +105,9 @@ impl<E: Environment> Store<E> {
 
     pub(super) async fn try_scan(
         &self,
-        (span, limit, action): (&Span, usize, &Action),
+        span: &Span,
+        limit: usize,
+        action: &Action,
         floor: Timestamp,
         backoff: Backoff,
     ) -> Result<(Page, Timestamp), Setback> {
@@ -131,13 +134,15 @@ impl<E: Environment> Store<E> {
         let mut page = Page { entries: Vec::new(), next };
         for _ in 0..SCAN_SHARDS_MAX {
             let Some(start) = page.next.take_if(|_| page.entries.len() < limit) else { break };
-            let (group, rest) = (self.owner(&start)?, Span { start, end: span.end.clone() });
+            let group = self.owner(&start)?;
+            let rest = Span { start, end: span.end.clone() };
             let query = Query::Scan(at, rest, limit - page.entries.len(), action.clone());
             let reply = self.read_shard(group, &query, at, backoff).await?;
             let Reply::Page(entries, next, written) = reply else { return Err(unexpected(&reply)) };
             page.entries.extend(entries);
             page.next = next;
             seen.push((group, written));
+
             if page.next.as_ref().is_some_and(|next| self.owner(next).ok() == Some(group)) {
                 break;
             }
@@ -153,7 +158,8 @@ impl<E: Environment> Store<E> {
         at: Timestamp,
         mut backoff: Backoff,
     ) -> Result<Reply, Setback> {
-        let (env, mut has_advanced) = (&self.0.env, false);
+        let env = &self.0.env;
+        let mut has_advanced = false;
         loop {
             let reply = env.query(group, query).await.map_err(Setback::retry)?;
             if let Reply::Refused(Refusal::Behind) = reply {
@@ -163,7 +169,7 @@ impl<E: Environment> Store<E> {
                 self.advance(group, at).await.map_err(Setback::retry)?;
                 has_advanced = true;
             } else if let Reply::Refused(Refusal::Locked(key, holder)) = reply {
-                self.wait_for_lock(group, (key, holder), None, backoff).await?;
+                self.wait_for_lock(group, key, holder, None, backoff).await?;
             } else {
                 return Ok(reply);
             }

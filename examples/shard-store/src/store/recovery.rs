@@ -53,7 +53,8 @@ impl<E: Environment> Store<E> {
     pub(super) async fn wait_for_lock(
         &self,
         group: GroupId,
-        (key, holder): (Key, Attempt),
+        key: Key,
+        holder: Attempt,
         waiter: Option<AttemptId>,
         mut backoff: Backoff,
     ) -> Result<(), Setback> {

@@ -51,7 +51,8 @@ impl<E: Environment> Store<E> {
     pub(super) async fn try_write(
         &self,
         whole: &Part,
-        (start, floor): (Timestamp, Timestamp),
+        start: Timestamp,
+        floor: Timestamp,
         backoff: Backoff,
     ) -> Result<Written, Setback> {
         let now = self.now()?.latest.max(floor);
@@ -123,7 +124,7 @@ impl<E: Environment> Store<E> {
             match self.0.env.execute(group, command.clone()).await {
                 Ok(Reply::Outcomes(outcomes, at)) => return Ok((outcomes, at)),
                 Ok(Reply::Refused(Refusal::Locked(key, holder))) => {
-                    let waited = self.wait_for_lock(group, (key, holder), Some(id), backoff).await;
+                    let waited = self.wait_for_lock(group, key, holder, Some(id), backoff).await;
                     waited.map_err(Stop::Refused)?;
                 }
                 Ok(Reply::Refused(Refusal::Changed(at))) => return Err(Stop::Changed(at)),

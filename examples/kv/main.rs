@@ -56,6 +56,7 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_USAGE);
         }
     };
+
     let code = match run(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -116,14 +117,19 @@ fn run(invocation: Invocation) -> Result<(), String> {
 
 /// Creates the directories of a new cluster and prints how to start each replica.
 fn init(options: &InitOptions) -> Result<(), String> {
-    let (hosts, base_port, lease) = (options.hosts(), options.base_port, options.lease);
+    let hosts = options.hosts();
+    let base_port = options.base_port;
+    let lease = options.lease;
     let backup = options.from.as_ref().map(Backup::open).transpose();
     let backup = backup.map_err(|error| error.to_string())?;
     setup::init(&options.dir, Plan { hosts: &hosts, base_port, lease, from: backup.as_ref() })?;
-    let (dir, replicas) = (options.dir.display(), hosts.len());
+
+    let dir = options.dir.display();
+    let replicas = hosts.len();
     if let Some(backup) = &backup {
         say(describe_backup(backup));
     }
+
     // Use the name that the program was run under, so that the lines can be pasted into a shell.
     let program = std::env::args().next().unwrap_or_else(|| "kv".into());
     if hosts.iter().all(|host| host == LOOPBACK) {
@@ -131,6 +137,7 @@ fn init(options: &InitOptions) -> Result<(), String> {
         (1..=replicas).for_each(|id| say(format_args!("  {program} serve {dir}/{id}")));
         return Ok(());
     }
+
     say(format_args!("{dir} is laid out for {replicas} hosts. Move each directory to its host:"));
     for (id, host) in (1..).zip(&hosts) {
         say(format_args!("  {dir}/{id} to {host}, and there: {program} serve {id}"));
@@ -148,9 +155,11 @@ fn prepare_join(options: &JoinOptions) -> Result<(), String> {
         options.replica
     ));
     say(format_args!("  {command}"));
+
     if is_remote {
         say("where NODE is the leader's directory, on the leader's machine,");
     }
+
     say("and start it with:");
     say(format_args!("  {program} serve {}", dir.display()));
     Ok(())
@@ -159,9 +168,13 @@ fn prepare_join(options: &JoinOptions) -> Result<(), String> {
 /// Describes the backup from which a new cluster is bootstrapped.
 fn describe_backup(backup: &Backup) -> String {
     let info = backup.info();
-    let (cluster, last) = (info.origin.cluster, info.last);
+    let cluster = info.origin.cluster;
+    let last = info.last;
+
     let image = info.snapshot.map(|image| {
-        let (slot, bytes, digest) = (image.slot, image.bytes, image.digest);
+        let slot = image.slot;
+        let bytes = image.bytes;
+        let digest = image.digest;
         format!("a snapshot of {slot}, {bytes} bytes with digest {digest}, and ")
     });
     let image = image.unwrap_or_default();
@@ -180,6 +193,7 @@ fn demo_settings(data: &Path, base_port: Option<u16>) -> Result<Vec<Settings>, S
             data.display()
         ));
     }
+
     let homes = (1..=REPLICAS).map(|id| data.join(id.to_string()));
     let settings: Vec<_> = homes.map(|home| config::load(&home)).collect::<Result<_, _>>()?;
     let laid_out = settings[0].clients.clone();
@@ -218,17 +232,20 @@ fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Resu
         let bound = memory::bound_besides_data(settings.len(), members);
         let signal = interrupted()?;
         let allowance = Allowance::claim(settings.len(), CONNECTIONS_MAX)?;
-        let (mut prepared, network) = (Vec::new(), MemoryNetwork::new());
+        let mut prepared = Vec::new();
+        let network = MemoryNetwork::new();
         for settings in settings {
             let id = settings.format.replica;
             let ready = Prepared::new(settings, &network, allowance).await;
             prepared.push((id, ready.map_err(|error| format!("{id}: {error}"))?));
         }
+
         let mut replicas = Vec::new();
         for (id, prepared) in prepared {
             let started = prepared.start(budget.clone(), bound, allowance.clients).await;
             replicas.push(started.map_err(|error| format!("{id}: {error}"))?);
         }
+
         banner(&replicas, bound);
         let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
         let failed = tokio::select! {
@@ -254,13 +271,16 @@ async fn end(
         reasons = ended => reasons,
         name = second_signal => return Err(format!("{name} again: exiting without a clean shutdown")),
     };
+
     if let Some((id, reason)) = failed {
         return Err(format!("{id} stopped by itself: {reason}"));
     }
+
     let trouble = reasons.into_iter().find(|reason| !matches!(reason, StopReason::Shutdown));
     if let Some(reason) = trouble {
         return Err(format!("a replica did not shut down cleanly: {reason}"));
     }
+
     say(format_args!("{program}: stopped; all acknowledged writes are on disk"));
     Ok(())
 }
@@ -277,20 +297,24 @@ fn banner(replicas: &[Replica], bound: usize) {
             settings.data.display()
         ));
     }
+
     say(format_args!("memory stays under {} MiB besides the data", bound.div_ceil(1 << 20)));
     let port = |replica: &Replica| {
         let address = &replica.settings.clients;
         address.rsplit_once(':').map_or("", |(_, port)| port).to_owned()
     };
+
     for admin in replicas.iter().filter_map(|replica| replica.admin.as_ref()) {
         let path = admin.path().display();
         say(format_args!("admin socket for paxosctl: {path}"));
     }
+
     // The parent of the replica directories.
     let home = |replica: &Replica| {
         let home = replica.settings.file.ancestors().nth(2);
         home.unwrap_or(Path::new(".")).to_owned()
     };
+
     if let [first, .., last] = replicas {
         say(format_args!(
             "\ntry, in another shell:\n  \

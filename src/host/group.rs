@@ -44,7 +44,8 @@ impl<M: StateMachine> fmt::Debug for GroupBuilder<M> {
 impl<M: StateMachine> GroupBuilder<M> {
     pub(super) fn new(host: Host, group: GroupId) -> Self {
         let Resources { config, node_options, .. } = host.resources();
-        let (priority, options) = (config.priority, node_options.clone());
+        let priority = config.priority;
+        let options = node_options.clone();
         Self {
             host,
             group,

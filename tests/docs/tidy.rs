@@ -251,3 +251,50 @@ fn tidy_functions_are_short() {
     }
     assert_none(&faults, "functions may have at most 70 lines of code");
 }
+
+/// Returns what follows the parenthesized text at the start of `code`.
+fn after_parentheses(code: &str) -> Option<&str> {
+    let inside = code.trim_start().strip_prefix('(')?;
+    let mut depth = 1;
+    let (_, rest) = inside.split_once(|char| {
+        depth += i32::from(char == '(') - i32::from(char == ')');
+        depth == 0
+    })?;
+    Some(rest.trim_start())
+}
+
+/// Returns whether `code` starts with `let (a, b) = (x, y);` or `(a, b) = (x, y);`.
+fn starts_with_tuple_binding(code: &str) -> bool {
+    after_parentheses(code.trim_start().trim_start_matches("let "))
+        .and_then(|rest| rest.strip_prefix(':').map_or(Some(rest), after_parentheses))
+        .and_then(|rest| after_parentheses(rest.strip_prefix('=')?))
+        .is_some_and(|rest| rest.starts_with(';'))
+}
+
+#[test]
+fn tidy_one_value_per_binding() {
+    for (code, is_fault) in [
+        ("let (a, mut b) = (f(x), y);", true),
+        ("let (a, b): (u8, _) =\n    (x, y);", true),
+        ("(self.a, *b) = (x, y);", true),
+        ("let (a, b) = (self.split)(x);", false),
+        ("let (Some(a), Some(b)) = (x, y) else { return };", false),
+        ("(a, b) => (x, y),", false),
+    ] {
+        assert_eq!(starts_with_tuple_binding(code), is_fault, "{code}");
+    }
+
+    let kv = all().into_iter().filter(|source| source.path.starts_with("examples/kv/"));
+    let mut faults = Vec::new();
+    for source in libraries().into_iter().chain(kv) {
+        let code: String = source.code().map(|(_, line)| line).collect();
+        let mut offset = 0;
+        for (number, line) in source.code() {
+            if starts_with_tuple_binding(&code[offset..]) {
+                faults.push(format!("{}:{number}: {}", source.path, line.trim()));
+            }
+            offset += line.len();
+        }
+    }
+    assert_none(&faults, "bind or assign one value per statement");
+}

@@ -154,7 +154,7 @@ impl Log {
     }
 
     /// Returns a value in memory that is not durable yet.
-    pub(crate) fn get_unwritten(&self, slot: Slot, proved: WriteSequence) -> Option<&Value> {
+    pub(crate) fn unwritten(&self, slot: Slot, proved: WriteSequence) -> Option<&Value> {
         self.find(slot).filter(|chosen| chosen.written > proved).map(|chosen| &chosen.value)
     }
 

@@ -205,7 +205,7 @@ impl Replica {
     /// Returns the value of a committed slot whose local write is in progress, if it is still in
     /// memory. It is delivered as usual afterwards. Rule D8 says what a host may do with it.
     pub fn committed_before_durable(&self, slot: Slot) -> Option<&Value> {
-        self.log.get_unwritten(slot, self.outbox.proved())
+        self.log.unwritten(slot, self.outbox.proved())
     }
 
     /// Delivers committed values to the state machine, up to the apply window. Rule L5.

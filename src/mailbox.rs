@@ -56,6 +56,9 @@ pub(crate) enum ApplyMsg<W> {
     /// Chosen values in order.
     Values {
         values: Vec<(Slot, Value)>,
+        /// The number of them that the replica has delivered. The rest are early (rule D8).
+        #[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "the simulator checks it"))]
+        delivered: usize,
         /// Wake the driver once they are applied.
         wake: bool,
     },

@@ -354,6 +354,7 @@ impl Shared {
             known: self.known,
             stopped: None,
         });
+
         let replica = &mut status.replica;
         replica.applied = self.applied();
         replica.committed = replica.committed.max(replica.applied);

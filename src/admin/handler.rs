@@ -31,7 +31,7 @@ use crate::error::{
 use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::control::{self, reconfigure, transfer};
-use crate::node::{Node, Place};
+use crate::node::{Node, NodeIdentity};
 use crate::shared::Shared;
 use crate::status::{Changed, Leadership};
 
@@ -80,7 +80,7 @@ pub(crate) enum Routed {
 
 /// The request handler for one node.
 pub(crate) struct Handler {
-    place: Place,
+    identity: NodeIdentity,
     shared: Arc<Shared>,
     raise: Raise,
     forward: Option<Box<dyn Forward>>,
@@ -92,11 +92,11 @@ impl Target for Handler {
     }
 
     fn health_report(&self) -> HealthReport {
-        HealthReport::of(self.place.replica, Diagnosis::of(&self.shared))
+        HealthReport::of(self.identity.replica, Diagnosis::of(&self.shared))
     }
 
     fn metrics(&self) -> String {
-        prometheus::text(self.place, &self.shared)
+        prometheus::text(self.identity, &self.shared)
     }
 }
 
@@ -107,7 +107,7 @@ impl Handler {
             let client = client.clone();
             async move { client.raise(level).await }.boxed()
         };
-        Self { place: node.place, shared: node.shared(), raise: Box::new(raise), forward }
+        Self { identity: node.identity, shared: node.shared(), raise: Box::new(raise), forward }
     }
 
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {
@@ -121,7 +121,7 @@ impl Handler {
                 groups.retire(group).await.map_or_else(Answer::Error, Answer::Retired)
             }
             (Request::Retire, Some(_)) => error_answer(false, &"name the group to retire"),
-            (Request::InGroup { group, request }, _) if group == self.place.group => {
+            (Request::InGroup { group, request }, _) if group == self.identity.group => {
                 return Routed::Node(*request, None);
             }
             (Request::InGroup { group, request }, Some(groups)) => {
@@ -135,7 +135,7 @@ impl Handler {
                 }
             }
             (Request::InGroup { group, .. }, None) => {
-                let reason = format!("this node runs {}, not {group}", self.place.group);
+                let reason = format!("this node runs {}, not {group}", self.identity.group);
                 Answer::Error(Fault { code: FaultCode::NoReplica, reason })
             }
             (Request::Groups, Some(groups)) => Answer::Groups(groups.report()),
@@ -143,7 +143,8 @@ impl Handler {
             (Request::Undrain, Some(groups)) => self.drain(groups.host(), false).await,
             (Request::ClearAlarm, Some(groups)) => {
                 let started = groups.host().started().into_iter();
-                alarm::clear(self.place.replica, started.map(|(_, shared)| shared).collect()).await
+                alarm::clear(self.identity.replica, started.map(|(_, shared)| shared).collect())
+                    .await
             }
             (Request::Export { .. }, Some(groups)) if !groups.has_only_main_group() => {
                 error_answer(
@@ -182,7 +183,7 @@ impl Handler {
     }
 
     pub(crate) fn report(&self, leadership: Leadership) -> Answer {
-        Answer::Leadership(LeadershipReport::of(self.place.replica, leadership))
+        Answer::Leadership(LeadershipReport::of(self.identity.replica, leadership))
     }
 
     /// Executes a request. For [`Request::Watch`], returns only the current leader.
@@ -198,7 +199,7 @@ impl Handler {
                 let status = self.shared.status();
                 let membership = self.shared.membership();
                 let memberships = self.shared.memberships();
-                let report = MembersReport::of(self.place, &status, &membership, &memberships);
+                let report = MembersReport::of(self.identity, &status, &membership, &memberships);
                 Answer::Members(Box::new(report))
             }
             Request::Health => Answer::Health(self.health_report()),
@@ -208,7 +209,7 @@ impl Handler {
             Request::Snapshot => self.snapshot().await,
             Request::Trim { through } => self.trim(through).await,
             Request::ClearAlarm => {
-                alarm::clear(self.place.replica, vec![Arc::clone(&self.shared)]).await
+                alarm::clear(self.identity.replica, vec![Arc::clone(&self.shared)]).await
             }
             Request::Export { file } => self.export(&file).await,
             Request::Change(change) => self.change(change).await,
@@ -233,7 +234,7 @@ impl Handler {
         let status = self.shared.status();
         let membership = self.shared.membership();
         let at = self.shared.published_at();
-        StatusReport::of(self.place, &status, &membership, at, self.now())
+        StatusReport::of(self.identity, &status, &membership, at, self.now())
     }
 
     fn now(&self) -> Time {
@@ -293,7 +294,7 @@ impl Handler {
         match control::make_snapshot(&self.shared).await {
             Ok(info) => {
                 let took = self.now().since(started);
-                Answer::Snapshot(SnapshotReport::of(self.place.replica, &info, took))
+                Answer::Snapshot(SnapshotReport::of(self.identity.replica, &info, took))
             }
             Err(error) => error_answer(matches!(error, MakeSnapshotError::Stopped), &error),
         }
@@ -301,7 +302,7 @@ impl Handler {
 
     async fn trim(&self, through: Option<Slot>) -> Answer {
         match control::trim(&self.shared, through).await {
-            Ok(trimmed) => Answer::Trimmed(TrimReport { replica: self.place.replica, trimmed }),
+            Ok(trimmed) => Answer::Trimmed(TrimReport { replica: self.identity.replica, trimmed }),
             Err(error) => error_answer(matches!(error, TrimLogError::Stopped), &error),
         }
     }
@@ -313,7 +314,7 @@ impl Handler {
             return error_answer(false, &format!("{file} is not an absolute path"));
         }
 
-        match live::export(&self.shared, self.place, path).await {
+        match live::export(&self.shared, self.identity, path).await {
             Ok(info) => Answer::Exported(ExportReport::of(file, &info, self.now().since(started))),
             Err(error) => {
                 let stopped = matches!(error, BackupError::Snapshot(MakeSnapshotError::Stopped));

@@ -19,7 +19,7 @@ use crate::admin::report::StatusReport;
 use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::metrics::{Counted, Distribution, Histogram, Meters, Metrics, protocol_counters};
-use crate::node::{Node, Place};
+use crate::node::{Node, NodeIdentity};
 use crate::shared::Shared;
 use crate::status::Leadership;
 
@@ -31,7 +31,7 @@ impl<M: StateMachine> Node<M> {
     ///
     /// It does not wait for the node, and also works after the node has stopped.
     pub fn prometheus(&self) -> String {
-        text(self.place, &self.shared())
+        text(self.identity, &self.shared())
     }
 }
 
@@ -112,11 +112,11 @@ fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
 }
 
 /// Renders all metrics of one node.
-pub(crate) fn text(place: Place, shared: &Shared) -> String {
+pub(crate) fn text(identity: NodeIdentity, shared: &Shared) -> String {
     let at = shared.published_at();
     let status = shared.status();
     let membership = shared.membership();
-    let status = &StatusReport::of(place, &status, &membership, at, shared.clock.now());
+    let status = &StatusReport::of(identity, &status, &membership, at, shared.clock.now());
     let metrics = shared.metrics();
     let mut page = Page { text: String::new(), replica: status.replica.number() };
     status_gauges(&mut page, status);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::plain;
 use crate::backup::BackupInfo;
-use crate::node::Place;
+use crate::node::NodeIdentity;
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Leadership, NodeStatus};
 
@@ -438,7 +438,7 @@ impl ExportReport {
 
 impl StatusReport {
     pub(crate) fn of(
-        place: Place,
+        identity: NodeIdentity,
         node: &NodeStatus,
         membership: &Membership,
         at: Time,
@@ -448,9 +448,9 @@ impl StatusReport {
         let ids = |members: &[Member]| members.iter().map(|member| member.id).collect();
         let left = |until: Time| (until > uptime).then(|| until.since(uptime));
         Self {
-            cluster: place.cluster,
-            group: place.group,
-            replica: place.replica,
+            cluster: identity.cluster,
+            group: identity.group,
+            replica: identity.replica,
             life: status.incarnation,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             uptime: uptime.since(Time::ZERO),
@@ -509,7 +509,7 @@ impl FlowReport {
 
 impl MembersReport {
     pub(crate) fn of(
-        place: Place,
+        identity: NodeIdentity,
         node: &NodeStatus,
         membership: &Membership,
         memberships: &[(Option<Slot>, Arc<Membership>)],
@@ -529,9 +529,9 @@ impl MembersReport {
 
         let reports = |members: &[Member]| members.iter().map(MemberReport::of).collect();
         Self {
-            cluster: place.cluster,
-            group: place.group,
-            replica: place.replica,
+            cluster: identity.cluster,
+            group: identity.group,
+            replica: identity.replica,
             epoch: membership.epoch(),
             voters: reports(membership.voters()),
             observers: reports(membership.observers()),

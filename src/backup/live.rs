@@ -17,7 +17,7 @@ use crate::backup::sink::copy_snapshot;
 use crate::driver::END_TIMEOUT;
 use crate::error::{MakeSnapshotError, StopReason};
 use crate::machine::StateMachine;
-use crate::node::{Node, Place, control};
+use crate::node::{Node, NodeIdentity, control};
 use crate::shared::Shared;
 
 impl<M: StateMachine> Node<M> {
@@ -38,11 +38,11 @@ impl<M: StateMachine> Node<M> {
     /// is shut down first.
     pub async fn export(&self, file: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
         let shared = self.shared();
-        let place = self.place;
+        let identity = self.identity;
         let file = file.as_ref().to_owned();
         let path = file.clone();
         // Spawned, so that the export continues if the caller drops the future.
-        let exporting = tokio::spawn(async move { export(&shared, place, file).await });
+        let exporting = tokio::spawn(async move { export(&shared, identity, file).await });
         exporting.await.unwrap_or_else(|error| {
             Err(failed("cannot write", &path)(std::io::Error::other(error)))
         })
@@ -51,7 +51,7 @@ impl<M: StateMachine> Node<M> {
 
 pub(crate) async fn export(
     shared: &Shared,
-    place: Place,
+    identity: NodeIdentity,
     file: PathBuf,
 ) -> Result<BackupInfo, BackupError> {
     let path = file.clone();
@@ -62,7 +62,7 @@ pub(crate) async fn export(
 
     control::make_snapshot(shared).await.map_err(BackupError::Snapshot)?;
     let mut snapshot = control::open_snapshot(shared).await.map_err(BackupError::Snapshot)?;
-    let Place { cluster, group, replica } = place;
+    let NodeIdentity { cluster, group, replica } = identity;
     let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };
     let path = file.clone();
     let mut stopped = shared.stopped.subscribe();

@@ -268,10 +268,12 @@ impl<W: Waiter> Driver<W> {
                     let now = self.clock.now();
                     self.step(now);
                     has_stepped = true;
+
                     if let Some(reason) = self.stop.take() {
                         self.close();
                         return Poll::Ready(reason);
                     }
+
                     self.arm(now);
                     self.stage = Stage::Listen;
                 }

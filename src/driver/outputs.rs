@@ -82,7 +82,6 @@ impl<W: Waiter> Driver<W> {
 
         // A proposal is no longer in flight once committed, even if it is not yet applied.
         let has_ended_rounds = self.end_rounds(self.replica.committed(), now);
-        self.add_early_values(&mut values);
         let has_delivered = self.deliver(values);
         self.refresh_leader(now) || has_delivered || has_ended_rounds
     }
@@ -95,7 +94,9 @@ impl<W: Waiter> Driver<W> {
         self.intake.delivered = slot;
     }
 
-    fn deliver(&mut self, values: Vec<(Slot, Value)>) -> bool {
+    fn deliver(&mut self, mut values: Vec<(Slot, Value)>) -> bool {
+        let delivered = values.len();
+        self.add_early_values(&mut values);
         let Some((last, _)) = values.last() else {
             return false;
         };
@@ -106,7 +107,7 @@ impl<W: Waiter> Driver<W> {
         // The replica stalls at these limits, so ask for a wake-up well before.
         let wake = slots * 4 >= u64::from(self.config.apply_slots_max)
             || intake.unreported_bytes * 4 >= self.config.apply_bytes_max;
-        self.apply_tx.send(ApplyMsg::Values { values, wake });
+        self.apply_tx.send(ApplyMsg::Values { values, delivered, wake });
         true
     }
 

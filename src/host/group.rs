@@ -177,7 +177,7 @@ impl<M: StateMachine> GroupBuilder<M> {
         if audit_dir.is_some_and(|dir| applier.enable_audits(&dir, group)) {
             driver.enable_audits(host.resources().audit_budget.clone());
         }
-        host.register(node.place, Arc::clone(&shared));
+        host.register(node.identity, Arc::clone(&shared));
         let applying = isolated(applier.run().in_current_span(), host.slow_threads());
         let scheduler = &host.resources().scheduler;
         let applying = tokio::spawn(ApplyLimit::run(scheduler.apply_limit.clone(), applying));

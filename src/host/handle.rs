@@ -23,7 +23,7 @@ use crate::host::totals::Counts;
 use crate::host::{GroupBuilder, HostBuilder, HostError, HostOptions};
 use crate::machine::StateMachine;
 use crate::metrics::Meters;
-use crate::node::{Place, control};
+use crate::node::{NodeIdentity, control};
 use crate::options::NodeOptions;
 use crate::shared::{Closing, Shared};
 use crate::status::{Leadership, NodeStatus};
@@ -53,7 +53,7 @@ pub(crate) struct Resources {
 struct Inner {
     resources: Resources,
     /// The groups that were started and are not retired, whether or not they still run.
-    started: Mutex<BTreeMap<GroupId, (Place, Arc<Shared>)>>,
+    started: Mutex<BTreeMap<GroupId, (NodeIdentity, Arc<Shared>)>>,
     /// The counters of the retired groups. Locked before `started`.
     retired: Mutex<Counts>,
     slow_threads: Arc<Semaphore>,
@@ -166,12 +166,12 @@ impl Host {
         Arc::clone(&self.0.slow_threads)
     }
 
-    pub(super) fn register(&self, place: Place, shared: Arc<Shared>) {
-        self.0.started().insert(place.group, (place, shared));
+    pub(super) fn register(&self, identity: NodeIdentity, shared: Arc<Shared>) {
+        self.0.started().insert(identity.group, (identity, shared));
     }
 
     /// Returns the groups that were started and are not retired, in ascending order.
-    pub(crate) fn started(&self) -> Vec<(Place, Arc<Shared>)> {
+    pub(crate) fn started(&self) -> Vec<(NodeIdentity, Arc<Shared>)> {
         self.0.started().values().cloned().collect()
     }
 
@@ -293,7 +293,7 @@ impl Host {
             fewest = fewest.min(led.len());
 
             if led.is_empty() || retries == DRAIN_RETRIES {
-                return led.into_iter().map(|(place, _)| place.group).collect();
+                return led.into_iter().map(|(identity, _)| identity.group).collect();
             }
 
             sleep(config.heartbeat_interval * retries * 2).await;
@@ -349,7 +349,7 @@ impl Host {
 }
 
 impl Inner {
-    fn started(&self) -> MutexGuard<'_, BTreeMap<GroupId, (Place, Arc<Shared>)>> {
+    fn started(&self) -> MutexGuard<'_, BTreeMap<GroupId, (NodeIdentity, Arc<Shared>)>> {
         self.started.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -29,7 +29,7 @@ use crate::machine::{SnapshotError, StateMachine};
 use crate::mailbox::{Image, WorkerEvent, apply_queue};
 use crate::metrics::Meters;
 use crate::node::machine_checks::{check_applied, implements_restore, last_stored};
-use crate::node::{Node, Place};
+use crate::node::{Node, NodeIdentity};
 use crate::options::NodeOptions;
 use crate::shared::Shared;
 use crate::snapshot::frame::Name;
@@ -435,7 +435,8 @@ pub(crate) fn assemble<M: StateMachine>(
     applier.dedup.catalog = catalog;
 
     let timeout = options.request_timeout;
-    let node = Node::new(Place::of(&format), Arc::clone(&shared), timeout, codec, requests_tx);
+    let node =
+        Node::new(NodeIdentity::of(&format), Arc::clone(&shared), timeout, codec, requests_tx);
     let parts = DriverParts {
         format,
         replica,

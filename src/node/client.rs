@@ -155,8 +155,10 @@ impl<M: StateMachine> Client<M> {
         if commands.is_empty() {
             return Ok(Applied { slot: Slot::ZERO, reply: Vec::new() });
         }
+
         self.wait_for_level().await?;
         self.check_admission()?;
+
         let payload = self.encode_all(&commands)?;
         drop(commands);
         self.execute_once(payload, self.deadline(), ReplyTo::Group).await

@@ -48,13 +48,13 @@ pub use paxos_core::port::Format;
 
 /// The identity of the replica that a node runs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct NodeIdentity {
     pub(crate) cluster: ClusterId,
     pub(crate) group: GroupId,
     pub(crate) replica: ReplicaId,
 }
 
-impl Place {
+impl NodeIdentity {
     pub(crate) fn of(format: &Format) -> Self {
         Self { cluster: format.cluster, group: format.group, replica: format.replica }
     }
@@ -79,7 +79,7 @@ impl Place {
 ///
 /// The [crate documentation](crate) shows how to start one.
 pub struct Node<M: StateMachine> {
-    pub(crate) place: Place,
+    pub(crate) identity: NodeIdentity,
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
     requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
@@ -99,13 +99,13 @@ impl<M: StateMachine> Node<M> {
     }
 
     pub(crate) fn new(
-        place: Place,
+        identity: NodeIdentity,
         shared: Arc<Shared>,
         timeout: Duration,
         codec: Arc<dyn CommandCodec<M::Command>>,
         requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
     ) -> Self {
-        Self { place, shared, codec, requests, timeout }
+        Self { identity, shared, codec, requests, timeout }
     }
 
     /// Returns a new client, which gets its own fair share of the node. After the node stops, its

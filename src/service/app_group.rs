@@ -28,7 +28,7 @@ impl<A: App> Clone for AppGroup<A> {
 
 impl<A: App> fmt::Debug for AppGroup<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("AppGroup").field(&self.node.place.group).finish()
+        f.debug_tuple("AppGroup").field(&self.node.identity.group).finish()
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Marks the service as serving once its replica has its final role and has applied everything
 /// that was committed before, and a host's other replicas have too.
 pub(super) async fn catch_up(state: &State, node: &Running) {
-    let own_id = node.place.replica;
+    let own_id = node.identity.replica;
     let is_settled = || match &node.memberships()[..] {
         [(Some(_), only)] => only.joining().iter().all(|joining| joining.id != own_id),
         _ => false,

@@ -125,7 +125,7 @@ pub(super) async fn execute(
             }
             Request::Transfer(to) => {
                 let own_ballot =
-                    node.watch().borrow().leader.filter(|_| to == Some(node.place.replica));
+                    node.watch().borrow().leader.filter(|_| to == Some(node.identity.replica));
                 let transferred = match own_ballot.filter(|ballot| Some(ballot.leader()) == to) {
                     Some(ballot) => Ok(ballot),
                     None => control::transfer(&node.shared(), to).await,

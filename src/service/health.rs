@@ -133,7 +133,7 @@ impl State {
                 diagnosis.is_caught_up &= matches!(phase, Phase::Serving) || is_explained;
                 diagnosis.problems.splice(..0, problems);
 
-                report = HealthReport::of(node.place.replica, diagnosis);
+                report = HealthReport::of(node.identity.replica, diagnosis);
                 report.add(group_problems);
             }
         }

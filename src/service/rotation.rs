@@ -43,7 +43,7 @@ pub(super) async fn follow(state: Arc<State>) {
 pub(super) async fn refresh(state: &State) {
     let Some(node) = state.node() else { return };
     let membership = node.membership();
-    let behind = state.rotation.refresh(&state.endpoint, node.place.replica, &membership).await;
+    let behind = state.rotation.refresh(&state.endpoint, node.identity.replica, &membership).await;
     if behind.is_empty() {
         return state.problems.clear(PROBLEM);
     }

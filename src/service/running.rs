@@ -14,13 +14,13 @@ use crate::admin::{Forward, Handler};
 use crate::error::{ClientError, StopReason};
 use crate::machine::StateMachine;
 use crate::node::client::Client;
-use crate::node::{Node, Place};
+use crate::node::{Node, NodeIdentity};
 use crate::shared::Shared;
 use crate::status::{Leadership, NodeEventState, NodeStatus};
 
 /// The replica, once it runs. Its methods are those of [`Node`] and [`Client`].
 pub(super) struct Running {
-    pub(super) place: Place,
+    pub(super) identity: NodeIdentity,
     shared: Arc<Shared>,
     handles: Box<dyn AnyHandles>,
 }
@@ -62,7 +62,7 @@ impl Running {
     pub(super) fn new<M: StateMachine>(node: Arc<Node<M>>) -> Self {
         let client = node.client();
         Self {
-            place: node.place,
+            identity: node.identity,
             shared: node.shared(),
             handles: Box::new(Handles { node, client }),
         }

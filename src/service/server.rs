@@ -140,7 +140,7 @@ fn client_queue(
     state: &State,
     replica: ReplicaId,
 ) -> Result<&mpsc::Sender<Box<dyn ClientLink>>, OperationError> {
-    let own = state.node().ok_or_else(not_started)?.place.replica;
+    let own = state.node().ok_or_else(not_started)?.identity.replica;
     if own != replica {
         return Err(OperationError::Unavailable(format!("this is {own}, not {replica}")));
     }

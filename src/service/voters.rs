@@ -219,7 +219,7 @@ pub(super) async fn maintain(state: Arc<State>) {
         let membership = node.membership();
         let presence = observe(&state, &membership, CHECK_INTERVAL);
         let policy = &state.discovery.policy;
-        for (change, line) in policy.due_changes(&membership, &presence, node.place.replica) {
+        for (change, line) in policy.due_changes(&membership, &presence, node.identity.replica) {
             if let Change::Remove(id) = change
                 && is_running(&state, &membership, id).await
             {

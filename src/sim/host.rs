@@ -69,6 +69,7 @@ const POLLS_MAX: usize = 10_000;
 type Request<M> = ReplyTo<Watched<M>>;
 
 /// A node and its simulated environment.
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct SimHost<M: StateMachine> {
     /// Kept because dropping it shuts the node down.
     _node: Node<Watched<M>>,
@@ -90,6 +91,7 @@ pub(super) struct SimHost<M: StateMachine> {
     /// The last snapshot that the apply task reported as restored.
     restored: Option<SnapshotMeta>,
     installed: u64,
+    is_in_memory: bool,
     snapshots: SnapshotThread,
     clock: SimClock,
     wire: Wire,
@@ -194,6 +196,7 @@ impl<M: StateMachine> SimHost<M> {
         let worker = store.map(|store| SnapshotWorker::new(store, group, image::ReadMode::Inline));
         let jobs_tx_sender = worker.is_some().then(|| Box::new(jobs_tx_sender) as _);
         let (told_sender, told) = mpsc::unbounded_channel();
+        let is_in_memory = machine.is_in_memory();
         let environment = Environment {
             catalog: None,
             clock: Arc::new(clock.clone()),
@@ -239,6 +242,7 @@ impl<M: StateMachine> SimHost<M> {
             told,
             restored: None,
             installed: 0,
+            is_in_memory,
             snapshots: SnapshotThread { worker, jobs_tx, job: None, waits: false },
             clock,
             wire,
@@ -419,10 +423,16 @@ impl<M: StateMachine> SimHost<M> {
         let mut items = Vec::new();
         let _ = self.items.poll_take(&Context::from_waker(Waker::noop()), &mut items);
         for item in items {
-            if let ApplyMsg::Values { values, .. } = &item {
-                for (slot, value) in values {
+            if let ApplyMsg::Values { values, delivered, .. } = &item {
+                for (index, (slot, value)) in values.iter().enumerate() {
                     self.ledger.chosen(*slot, value);
-                    effects.push(Effect::Apply(*slot, value.clone()));
+                    if index < *delivered {
+                        effects.push(Effect::Apply(*slot, value.clone()));
+                    } else {
+                        // The checkers see an early value when the replica delivers it (D6).
+                        let is_committed = *slot <= self.driver.replica().committed();
+                        assert!(self.is_in_memory && is_committed, "{slot} breaks rule D8");
+                    }
                 }
             }
             self.to_applier.send(item);

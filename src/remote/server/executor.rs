@@ -110,7 +110,7 @@ impl<M: StateMachine> Executor for NodeExecutor<M> {
 impl<M: StateMachine> NodeExecutor<M> {
     pub(crate) fn new(node: &Node<M>, queries: Option<Arc<QueryCodec<M>>>) -> Self {
         Self {
-            replica: node.place.replica,
+            replica: node.identity.replica,
             client: node.client(),
             codec: node.codec(),
             shared: node.shared(),

@@ -25,7 +25,7 @@ use crate::shared::Shared;
 
 /// The state shared by all links of one server.
 pub(crate) struct Server {
-    pub(crate) place: node::Place,
+    pub(crate) identity: node::NodeIdentity,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) counts: Arc<Counts>,
@@ -137,11 +137,11 @@ impl Server {
         let leader = self.shared.events.borrow().leader.map(Ballot::leader);
         let frame_max = self.shared.command_bytes_max.saturating_add(HEAD_BYTES);
         Welcome {
-            cluster: self.place.cluster,
-            group: self.place.group,
+            cluster: self.identity.cluster,
+            group: self.identity.group,
             frame_max: u32::try_from(frame_max).unwrap_or(u32::MAX),
             requests_max: u32::try_from(self.options.requests_max).unwrap_or(u32::MAX),
-            replica: self.place.replica,
+            replica: self.identity.replica,
             leader,
             can_close: true,
             can_route: self.executor.can_route(),
@@ -163,7 +163,7 @@ impl Server {
         key: Option<KeyPin>,
     ) -> (u64, Outcome) {
         let number = request.number;
-        let group = request.group.unwrap_or(self.place.group);
+        let group = request.group.unwrap_or(self.identity.group);
         let is_open = matches!(request.operation, Operation::Open(..));
         let opened_max = self.options.sessions_per_minute_max;
         if is_open && !self.counts.may_open(key, group, opened_max, Instant::now()) {

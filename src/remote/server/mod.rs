@@ -92,13 +92,13 @@ where
         options: ServeOptions,
     ) -> Result<Serving, StartError> {
         let executor = Arc::new(NodeExecutor::new(self, Some(QueryCodec::new())));
-        serve(self.place, self.shared(), executor, Box::new(listener), options)
+        serve(self.identity, self.shared(), executor, Box::new(listener), options)
     }
 }
 
 /// Passes the requests of `listener`'s clients to `executor`, until the node of `shared` stops.
 pub(crate) fn serve(
-    place: node::Place,
+    identity: node::NodeIdentity,
     shared: Arc<Shared>,
     executor: Arc<dyn Executor>,
     listener: Box<dyn ClientListener>,
@@ -108,7 +108,7 @@ pub(crate) fn serve(
 
     let counts = Arc::new(Counts::default());
     let guard = shared.delay_end();
-    let server = Server { place, executor, shared, counts: Arc::clone(&counts), options };
+    let server = Server { identity, executor, shared, counts: Arc::clone(&counts), options };
     let (stop, dropped) = oneshot::channel();
     tokio::spawn(run(listener, Arc::new(server), dropped, guard));
     Ok(Serving { _stop: stop, counts })

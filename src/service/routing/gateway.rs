@@ -69,7 +69,7 @@ fn start(state: &Arc<State>) {
         let Ok(running) = state.started().await else { return };
         let gateway = Arc::new(Gateway { state: Arc::clone(&state), main: OnceLock::new() });
         let listener = Box::new(ClientQueue(links));
-        match serve(running.place, running.shared(), gateway, listener, state.remote.clone()) {
+        match serve(running.identity, running.shared(), gateway, listener, state.remote.clone()) {
             Ok(_serving) => drop(state.stopped().await),
             Err(error) => tracing::error!(%error, "cannot serve remote clients"),
         }

@@ -78,7 +78,7 @@ impl<T: GroupType> Group<T> {
 
     /// Returns a handle that uses only this replica.
     pub(in crate::service) fn pinned(state: &Arc<State>, node: Arc<Node<T::Machine>>) -> Self {
-        Self::new(node.place.group, Target::Pinned(Pinned::new(state, Some(node), None)))
+        Self::new(node.identity.group, Target::Pinned(Pinned::new(state, Some(node), None)))
     }
 
     pub(in crate::service) fn remote(id: GroupId, client: RemoteClient<T::Machine>) -> Self {

@@ -143,7 +143,7 @@ impl<W: Waiter> ApplyInbox<W> {
                 ApplyMsg::Read(point, waiting) => {
                     self.reads.entry(point).or_default().extend(waiting);
                 }
-                ApplyMsg::Values { values, wake } => {
+                ApplyMsg::Values { values, wake, .. } => {
                     for (slot, value) in values {
                         self.work.push_back(Work::Value(slot, value));
                     }

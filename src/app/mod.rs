@@ -87,9 +87,8 @@ use crate::machine::StateDigest;
 /// # Snapshots
 ///
 /// A snapshot serializes the whole state into memory. Commands and reads on that replica wait
-/// meanwhile; heartbeats and voting continue. Expect a pause of 5 to 11 ms per MB: in an optimized
-/// build on a shared AMD EPYC core, a `HashMap` of a million four-field structs (99 MB) took 0.5 to
-/// 1.1 s of CPU time to encode, and about 1 s to decode.
+/// meanwhile; heartbeats and voting continue. A large state should implement [`App::fork`]; see
+/// docs/performance.md for the pause without it.
 ///
 /// Before the log is trimmed, a background thread decodes the snapshot again, which briefly takes
 /// the memory of a second state. If the state cannot be restored as it is, or is nested deeper than

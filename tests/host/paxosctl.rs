@@ -174,6 +174,6 @@ async fn metrics_do_not_grow_with_groups_and_a_groups_backup_restores_as_a_node(
     alone.peers = vec![address];
     let node = paxos::open(alone, Counter(0)).await.unwrap();
     assert!(eventually("a read", async || node.read(|counter| counter.0).await.ok()).await >= 1);
-    operator.refuses("snapshot --group 1 2", "this node runs group 0, not group 1").await;
-    operator.refuses("groups 2", "applies to a whole host").await;
+    operator.refuses("snapshot --group 1 2", "group 1 does not exist").await;
+    operator.refuses("drain 2", "still leads group 0").await;
 }

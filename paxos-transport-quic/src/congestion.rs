@@ -135,7 +135,7 @@ mod tests {
             for rate in [200_000, 30_000, 100_000] {
                 for millis in 0..10_000 {
                     now += Duration::from_millis(1);
-                    let acked = path.pop_front().unwrap();
+                    let acked = path.pop_front().expect("the path holds a round trip");
                     delivered.on_ack(now, acked, Duration::from_millis(round_trip));
 
                     queued += delivered.limit().saturating_sub(queued + path.iter().sum::<u64>());

@@ -66,6 +66,7 @@ impl<'de> Deserializer<'de> for Byte {
 impl IntoDeserializer<'_, Fault> for Byte {
     type Deserializer = Self;
 
+    #[inline]
     fn into_deserializer(self) -> Self {
         self
     }

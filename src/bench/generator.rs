@@ -208,6 +208,8 @@ impl Gaps {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
     use super::*;
     use crate::bench::Answer;
 

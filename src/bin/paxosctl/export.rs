@@ -64,7 +64,7 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
     match exported {
         // The replica is probably stopped. If it is not, it still holds the directory's lock.
         Err(Failure::NoAnswer(why)) if !is_main_group => Err(Failure::NoAnswer(format!(
-            "{why}; a group is exported only from a running host, except a main group (--group 0)"
+            "a group is exported only from a running host, except a main group (--group 0): {why}"
         ))),
         Err(Failure::NoAnswer(why)) if directory::is_data(node) => {
             match export_directory(node, file) {

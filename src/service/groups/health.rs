@@ -114,7 +114,7 @@ impl Groups {
             let better_elsewhere = self.better_elsewhere(&survey.findings).await;
             let mut problems = summarize(survey, &better_elsewhere);
             let unready = problems.iter().find(|problem| problem.is_unready());
-            if let Some(problem) = unready.filter(|_| !was_unready) {
+            if let Some(problem) = unready.filter(|_| !was_unready && !self.is_closed()) {
                 tracing::warn!(problem = problem.name, "this host is not ready: {problem}");
             }
             was_unready = unready.is_some();

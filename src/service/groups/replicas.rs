@@ -168,6 +168,10 @@ impl Groups {
         );
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.local().tasks.is_none()
+    }
+
     /// Stops following the catalog. The replicas keep running.
     pub(in crate::service) fn close(&self) {
         let tasks = self.local().tasks.take();

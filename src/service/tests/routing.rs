@@ -147,7 +147,8 @@ struct Load {
 impl Load {
     fn start(handles: &[Group<Sum>]) -> Self {
         let mut load = Self { replies: Arc::default(), is_done: Arc::default(), tasks: Vec::new() };
-        for sum in handles.iter().cycle().take(12).cloned() {
+        for sum in handles.iter().cycle().take(12) {
+            let sum = sum.clone();
             let replies = Arc::clone(&load.replies);
             let is_done = Arc::clone(&load.is_done);
             load.tasks.push(tokio::spawn(async move {

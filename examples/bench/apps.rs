@@ -9,6 +9,7 @@ use paxos_benches::cluster::Plan;
 
 use crate::client::Mix;
 use crate::records::{Command, Record, Records};
+use crate::runtime::OwnRuntime;
 
 /// The records that one command adds to the initial state.
 const FILL_STEP: u64 = 10_000;
@@ -32,6 +33,7 @@ pub(crate) struct AppPlan {
     /// The number of records in the state.
     pub(crate) entries: u64,
     pub(crate) forks: bool,
+    pub(crate) has_load_runtime: bool,
     pub(crate) snapshot_interval: Option<Duration>,
 }
 
@@ -51,6 +53,7 @@ impl AppPlan {
 pub(crate) struct Apps {
     plan: AppPlan,
     nodes: Vec<AppNode<Records>>,
+    load_runtime: Option<OwnRuntime>,
     _cluster: TestCluster,
 }
 
@@ -72,7 +75,9 @@ impl Apps {
         for node in &nodes {
             node.read(|_| ()).await?;
         }
-        Ok(Self { plan: app, nodes, _cluster: cluster })
+
+        let load_runtime = app.has_load_runtime.then(|| OwnRuntime::new(1)).transpose()?;
+        Ok(Self { plan: app, nodes, load_runtime, _cluster: cluster })
     }
 
     pub(crate) fn replicas(&self) -> impl Iterator<Item = &Node<impl paxos::StateMachine>> {
@@ -86,7 +91,7 @@ impl Apps {
 
     /// Returns a caller at the node with this index.
     pub(crate) fn caller(&self, index: usize, mix: &Mix) -> Caller {
-        Caller::new(
+        let caller = Caller::new(
             (self.nodes[index].clone(), self.plan, mix.clone()),
             |handle, number| async move {
                 let (node, plan, mix) = &*handle;
@@ -107,7 +112,12 @@ impl Apps {
                 }
                 Ok(Answer::Writes(mix.together as u32))
             },
-        )
+        );
+
+        match &self.load_runtime {
+            Some(runtime) => caller.on(runtime.handle().clone()),
+            None => caller,
+        }
     }
 
     /// Shuts the nodes down. Fails if one had already stopped.

@@ -112,6 +112,9 @@ struct Cli {
     /// Let the app fork its state, so that commands continue during a snapshot
     #[arg(long, requires = "app", help_heading = "App")]
     fork: bool,
+    /// Run the clients on a runtime of their own, instead of on that of the nodes
+    #[arg(long, requires = "app", help_heading = "App")]
+    load_runtime: bool,
     /// Also make a snapshot at this interval
     #[arg(long, value_name = "S", requires = "app", help_heading = "App")]
     #[arg(value_parser = within(0.1..=86_400_f64))]
@@ -338,7 +341,13 @@ impl Cli {
         }
 
         let snapshot_interval = self.snapshot_every.map(Duration::from_secs_f64);
-        Ok(Some(AppPlan { commands, entries: self.entries, forks: self.fork, snapshot_interval }))
+        Ok(Some(AppPlan {
+            commands,
+            entries: self.entries,
+            forks: self.fork,
+            has_load_runtime: self.load_runtime,
+            snapshot_interval,
+        }))
     }
 
     fn trial(&self) -> Trial {

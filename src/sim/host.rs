@@ -220,15 +220,14 @@ impl<M: StateMachine> SimHost<M> {
             applier.sweep_only_while_needed();
         }
 
-        let observed = Arc::clone(&ledger);
-        applier.observer = Some(Box::new(move |slot, table| observed.passed(id, slot, table)));
+        applier.observer = Some(Box::new(move |slot, table| ledger.passed(id, slot, table)));
 
         let (tap, items) = apply_queue();
-        let to_applier = driver.tap_applier(tap);
         let client = node.client();
         let host = Self {
             _node: node,
             shared: Arc::clone(&shared),
+            to_applier: driver.tap_applier(tap),
             driver,
             driver_flag: Flag::raised(),
             applier: Box::pin(applier.run()),
@@ -236,7 +235,6 @@ impl<M: StateMachine> SimHost<M> {
             applier_waits: false,
             applier_ended: false,
             items,
-            to_applier,
             jobs,
             done: events_tx,
             told,
@@ -246,7 +244,7 @@ impl<M: StateMachine> SimHost<M> {
             snapshots: SnapshotThread { worker, jobs_tx, job: None, waits: false },
             clock,
             wire,
-            ledger,
+            ledger: Arc::clone(&common.ledger),
             applied: shared.applied(),
             armed: None,
             stopped: false,

@@ -157,7 +157,7 @@ fn write(cluster: &Cluster, id: u16, mib: usize) {
         let many = left.min(16);
         for _ in 0..many {
             let key = format!("key {}", number % KEYS);
-            client.send(&[b"SET", key.as_bytes(), &value]).unwrap();
+            client.send(&[b"SET".as_slice(), key.as_bytes(), &value]).unwrap();
             number += 1;
         }
         for _ in 0..many {

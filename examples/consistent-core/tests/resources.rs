@@ -23,7 +23,8 @@ struct Member {
 
 impl Member {
     fn start(output: impl Fn() -> Stdio) -> Self {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(1));
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_ports(1);
         let home = dir.path().join("core");
         let mut init = testkit::command(PROGRAM);
         init.arg("init").arg(&home).args(["--replicas", "1", "--port", &port.to_string()]);

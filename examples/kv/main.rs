@@ -247,6 +247,7 @@ fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Resu
         }
 
         banner(&replicas, bound);
+        resp_server::systemd::notify_ready();
         let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
         let failed = tokio::select! {
             name = signal => {

@@ -54,9 +54,15 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     let backend =
         ServiceBackend { node: node.clone(), consistency, published, shared: Arc::clone(&shared) };
     let server = tokio::spawn(handler::serve(listener, backend, shared, closed));
+    let running = async {
+        if node.ready().await.is_ok() {
+            resp_server::systemd::notify_ready();
+        }
+        node.stopped().await
+    };
     tokio::select! {
         name = signal => say(format_args!("kv run: {name}, stopping")),
-        _ = node.stopped() => {}
+        _ = running => {}
     }
     let stopping = async {
         closing.send_replace(true);

@@ -313,3 +313,24 @@ fn a_pipeline_larger_than_the_socket_buffers_does_not_deadlock() {
     }
     server.stop(BUFFERS_BYTES_MAX);
 }
+
+#[test]
+fn a_stop_during_a_pipeline_answers_every_write_that_was_applied() {
+    let server = Server::start();
+    let store = Arc::clone(&server.local.store);
+    let mut client = server.client();
+    let value = [0; 10_000];
+
+    for number in 0..1000 {
+        if number == 100 {
+            testkit::wait_for("a write", || (store.lock().unwrap().keys() > 0).then_some(()));
+            server.closing.send_replace(true);
+        }
+        client.send(&[b"SET".as_slice(), number.to_string().as_bytes(), &value]).unwrap();
+    }
+
+    let replies = std::iter::from_fn(|| client.receive().ok()).count() as u64;
+    drop(client);
+    server.stop(BUFFERS_BYTES_MAX);
+    assert_eq!(store.lock().unwrap().keys(), replies);
+}

@@ -24,8 +24,8 @@ use tokio::time::timeout;
 use crate::budget::Reservation;
 use crate::failure::Failure;
 use crate::limits::{
-    GROUP_BYTES_SOFT, GROUP_COMMANDS_MAX, LINGER_TIMEOUT, OUT_BYTES_KEPT, READ_BYTES_MIN,
-    WRITE_BYTES, WRITE_TIMEOUT,
+    DRAIN_TIMEOUT, GROUP_BYTES_SOFT, GROUP_COMMANDS_MAX, LINGER_TIMEOUT, OUT_BYTES_KEPT,
+    READ_BYTES_MIN, WRITE_BYTES, WRITE_TIMEOUT,
 };
 use crate::read_ahead::ReadAhead;
 use crate::resp::{Parser, Reply, write_array_head, write_bulk_head};
@@ -109,8 +109,9 @@ impl Connection {
             }
 
             let more = tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => false,
                 more = self.receive() => more?,
-                _ = closing.wait_for(|closing| *closing) => return Ok(()),
             };
             if !more {
                 return self.end().await;
@@ -267,10 +268,13 @@ impl Connection {
         self.socket.shutdown().await?;
         let mut discarded = vec![0; 64 << 10];
         let drained = async {
-            while self.socket.read(&mut discarded).await? > 0 {}
+            // A client may send the rest of a long pipeline before it reads any reply.
+            while let Ok(read) = timeout(LINGER_TIMEOUT, self.socket.read(&mut discarded)).await
+                && read? > 0
+            {}
             Ok(())
         };
-        timeout(LINGER_TIMEOUT, drained).await.unwrap_or(Ok(()))
+        timeout(DRAIN_TIMEOUT, drained).await.unwrap_or(Ok(()))
     }
 }
 

@@ -24,4 +24,5 @@ pub mod resp;
 pub mod server;
 pub mod session;
 pub mod signals;
+pub mod systemd;
 pub mod usage;

@@ -39,8 +39,8 @@ pub const BUFFERS_BYTES_MAX: usize = 128 << 20;
 pub const WRITE_BYTES: usize = 64 << 10;
 /// A client that does not read its replies for this long is disconnected.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for which a closing connection discards further input, so that the client receives the last
-/// reply.
+/// A closing connection discards input until none has come for this long, so that the client
+/// receives the last reply.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that connections get to finish during shutdown.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

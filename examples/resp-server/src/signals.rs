@@ -9,9 +9,11 @@ pub fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
     Ok(async move {
-        tokio::select! {
+        let name = tokio::select! {
             _ = interrupt.recv() => "interrupted",
             _ = terminate.recv() => "terminated",
-        }
+        };
+        crate::systemd::notify_stopping();
+        name
     })
 }

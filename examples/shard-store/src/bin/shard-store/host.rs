@@ -65,6 +65,7 @@ pub(crate) async fn run(
     let stopped = async {
         if try_join_all(all.iter().map(Hosted::ready)).await.is_ok() {
             say(banner);
+            resp_server::systemd::notify_ready();
         }
         select_all(all.iter().map(|hosted| Box::pin(hosted.service().stopped()))).await;
     };

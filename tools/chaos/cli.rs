@@ -13,7 +13,7 @@ use crate::preset::{self, OnProcesses};
 
 const AFTER_HELP: &str = "\
 A run continues for up to five times its duration, until 1,000 operations have succeeded during
-faults (50 with --operator).
+faults (100 with --groups, 50 with --operator).
 
 Exit codes: 0 passed, 1 violation, 2 invalid arguments, 3 inconclusive (too few operations),
 4 the run failed to execute, 130 interrupted";

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -33,6 +34,8 @@ pub(super) struct Load {
     begun: Instant,
     /// The lowest id that is not retired.
     oldest: AtomicU64,
+    /// The start times of the operations that have succeeded lately.
+    succeeded: Mutex<Vec<u64>>,
     pub(super) stop: AtomicBool,
 }
 
@@ -40,7 +43,7 @@ impl Load {
     /// Prepares the load on the groups numbered from 1.
     pub(super) fn new(addresses: Vec<SocketAddr>, groups: u64, seed: u64) -> Self {
         let (begun, oldest, stop) = (Instant::now(), AtomicU64::new(1), AtomicBool::new(false));
-        Self { addresses, groups, seed, begun, oldest, stop }
+        Self { addresses, groups, seed, begun, oldest, succeeded: Mutex::default(), stop }
     }
 
     /// Returns the ids of the groups that exist.
@@ -51,6 +54,12 @@ impl Load {
 
     pub(super) fn now(&self) -> u64 {
         self.begun.elapsed().as_nanos() as u64
+    }
+
+    /// Returns how many operations have begun and succeeded since `start`, and forgets them.
+    pub(super) fn take_succeeded_since(&self, start: u64) -> usize {
+        let mut succeeded = self.succeeded.lock().expect("clients do not panic");
+        succeeded.drain(..).filter(|began| *began >= start).count()
     }
 
     /// Runs one client until the load stops, and returns its operations.
@@ -67,7 +76,18 @@ impl Load {
                 Call::Append(format!("c{client}.{};", history.len()))
             };
             let key = format!("{group}/{}", periods(KEY_LIFETIME));
-            history.extend(self.call(client, rng.below(HOSTS as u64) as usize, key, call));
+
+            // Each host keeps one client, or soon all would wait for the one that is cut off.
+            let host = if client as usize <= HOSTS {
+                client as usize - 1
+            } else {
+                rng.below(HOSTS as u64) as usize
+            };
+            if let Some(operation) = self.call(client, host, key, call) {
+                let start = operation.succeeded().then_some(operation.start);
+                self.succeeded.lock().expect("clients do not panic").extend(start);
+                history.push(operation);
+            }
             thread::sleep(Duration::from_millis(rng.within(5, 60)));
         }
         history

@@ -31,6 +31,8 @@ const SETTINGS: &[(&str, &str)] = &[("PAXOS_SNAPSHOT_SLOTS", "32"), ("PAXOS_TRIM
 const EPISODE_MILLIS: (u64, u64) = (500, 4000);
 /// A run in which fewer operations succeed during faults is inconclusive.
 const SUCCEEDED_LEAST: usize = 100;
+/// A run goes on for up to this many times its duration, until it is conclusive.
+const OVERTIME_FACTOR: u32 = 5;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Fault {
@@ -57,11 +59,18 @@ const FAULTS: [Fault; 9] = [
 #[derive(Default)]
 struct Episodes {
     counts: BTreeMap<Fault, usize>,
-    /// The start and end of each, on the history's clock.
-    spans: Vec<(u64, u64)>,
+    /// The operations that began and succeeded during one fault.
+    succeeded: usize,
     /// The quiescent groups of the targeted host, summed over all faults.
     quiescent: usize,
     violations: Vec<String>,
+}
+
+impl Episodes {
+    /// Returns whether enough has happened to trust the verdict.
+    fn is_conclusive(&self) -> bool {
+        self.succeeded >= SUCCEEDED_LEAST && self.quiescent > 0
+    }
 }
 
 /// Runs the faults, or the measurement.
@@ -105,13 +114,13 @@ pub(crate) fn run(
     let mut findings = judge(&history);
     findings.violations.extend(hosts.exits().into_iter().chain(hosts.panics()));
     findings.violations.append(&mut episodes.violations);
-    let is_conclusive = summarize(&episodes, &history, load);
+    summarize(&episodes, &history, load);
     let kept = (!findings.violations.is_empty()).then(|| place.0.join("history.txt"));
     if let Some(file) = options.history.clone().or(kept) {
         save(&file, options, seed, &findings, &history)?;
     }
     let code = verdict(&findings.violations);
-    if findings.violations.is_empty() && !is_conclusive {
+    if findings.violations.is_empty() && !episodes.is_conclusive() {
         say("inconclusive: too few operations during faults, or no fault struck a quiescent group");
         return Ok(ExitCode::from(EXIT_VOID));
     }
@@ -130,7 +139,10 @@ fn inject(
     let wait = |rng: &mut Rng| {
         thread::sleep(Duration::from_millis(rng.within(EPISODE_MILLIS.0, EPISODE_MILLIS.1)));
     };
-    while begin.elapsed() < lasts && !hosts.interrupted.load(Ordering::Relaxed) {
+    let limit = |episodes: &Episodes| {
+        if episodes.is_conclusive() { lasts } else { lasts * OVERTIME_FACTOR }
+    };
+    while begin.elapsed() < limit(&episodes) && !hosts.interrupted.load(Ordering::Relaxed) {
         let Some(fault) = menu.pop() else {
             menu = rng.shuffled(&FAULTS);
             continue;
@@ -153,7 +165,7 @@ fn inject(
             }
         }
         wait(&mut rng);
-        episodes.spans.push((start, load.now()));
+        episodes.succeeded += load.take_succeeded_since(start);
         hosts.proxy.iter().for_each(testkit::proxy::Proxy::heal);
         hosts.signal(at, "CONT")?;
         (0..HOSTS).try_for_each(|at| hosts.restart(at))?;
@@ -162,18 +174,16 @@ fn inject(
     Ok(episodes)
 }
 
-/// Prints what happened, and returns whether it was enough to trust the verdict.
-fn summarize(episodes: &Episodes, history: &[Operation], load: &Load) -> bool {
+/// Prints what happened.
+fn summarize(episodes: &Episodes, history: &[Operation], load: &Load) {
     let succeeded = || history.iter().filter(|operation| operation.succeeded());
-    let is_stressed = |operation: &&Operation| {
-        episodes.spans.iter().any(|(start, end)| *start <= operation.start && operation.end <= *end)
-    };
-    let (ends, stressed) = (report::count(history), succeeded().filter(is_stressed).count());
+    let ends = report::count(history);
+    let stressed = episodes.succeeded;
     let used: BTreeSet<_> = succeeded().map(|operation| group_of(&operation.key)).collect();
     say(format_args!("faults: {:?}", episodes.counts));
     say(format_args!(
         "{} groups were quiescent when a fault struck, on average; {} were retired and replaced",
-        episodes.quiescent / episodes.spans.len().max(1),
+        episodes.quiescent / episodes.counts.values().sum::<usize>().max(1),
         load.live().start - 1,
     ));
     say(format_args!(
@@ -183,5 +193,4 @@ fn summarize(episodes: &Episodes, history: &[Operation], load: &Load) -> bool {
         ends.rejected,
         ends.unknown
     ));
-    stressed >= SUCCEEDED_LEAST && episodes.quiescent > 0
 }

@@ -117,8 +117,8 @@ pub(crate) enum WorkerEvent {
 /// What the apply task did at a marker of an audit.
 #[derive(Debug)]
 pub(crate) enum AuditEvent {
-    /// It hashed the state, which took `cost` of CPU time.
-    Report { slot: Slot, report: Report, depth: Depth, cost: Duration },
+    /// It hashed the state, which took `cost` of CPU time. It paused unless it had a fork.
+    Report { slot: Slot, report: Report, depth: Depth, cost: Duration, is_forked: bool },
     /// It made an image for the repair of other replicas.
     Image(ImageResult),
     /// It waits for a snapshot of `source` that includes `slot`.

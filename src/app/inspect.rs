@@ -128,14 +128,14 @@ fn hash_executable() -> io::Result<u64> {
 
 /// Returns the CPU time of this thread.
 #[cfg(target_os = "linux")]
-fn cpu_time() -> Duration {
+pub(crate) fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()
 }
 
 /// Returns elapsed time, which is an upper bound on CPU time.
 #[cfg(not(target_os = "linux"))]
-fn cpu_time() -> Duration {
+pub(crate) fn cpu_time() -> Duration {
     static START: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
     START.elapsed()
 }

@@ -5,7 +5,7 @@
 
 mod context;
 pub(crate) mod image;
-mod inspect;
+pub(crate) mod inspect;
 mod read;
 mod replicated;
 mod reply;

@@ -34,6 +34,8 @@ const REPAIR_BURST: u32 = 100;
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// How long absent members get to return before a state without a majority is chosen.
 const ABSENCE_GRACE: Duration = Duration::from_secs(1);
+/// Routine checks that pause a replica for longer than this leave one replica out.
+const LONG_PAUSE: Duration = Duration::from_millis(20);
 
 /// The driver's part of an audit.
 #[derive(Debug, Default)]
@@ -43,6 +45,8 @@ pub(super) struct Auditor {
     /// The CPU time of this replica's last quick and thorough checks.
     quick_cost: Duration,
     thorough_cost: Duration,
+    /// Whether the last quick check paused this replica for more than [`LONG_PAUSE`].
+    pauses_long: bool,
     /// The CPU time that was taken from the budget for the next check when it was scheduled.
     reserved: Duration,
     was_confirmed: bool,
@@ -74,6 +78,8 @@ struct Check {
     slot: Slot,
     depth: Depth,
     began: Time,
+    /// Whether a replica was left out on purpose.
+    is_partial: bool,
     reports: BTreeMap<ReplicaId, Report>,
 }
 
@@ -139,11 +145,12 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn on_audit_event(&mut self, event: AuditEvent, now: Time) {
         let Some(auditor) = &mut self.auditor else { return };
         match event {
-            AuditEvent::Report { slot, mut report, depth, cost } => {
+            AuditEvent::Report { slot, mut report, depth, cost, is_forked } => {
                 self.shared.meters.state_checks.add(1);
                 self.shared.meters.state_check_microseconds.add(cost.as_micros() as u64);
                 if depth == Depth::Quick {
                     auditor.quick_cost = cost;
+                    auditor.pauses_long = !is_forked && cost > LONG_PAUSE;
                     let reserved = core::mem::take(&mut auditor.reserved);
                     let unpaid = (cost + CHECK_OVERHEAD).saturating_sub(reserved);
                     auditor.cpu.spend(unpaid * CPU_SHARE, now);
@@ -274,7 +281,8 @@ impl<W: Waiter> Driver<W> {
         confirmed: &mut Vec<(ReplicaId, Slot)>,
         now: Time,
     ) {
-        let Step::Collecting(Check { slot, depth, began, ref reports }) = auditor.step else {
+        let Step::Collecting(Check { slot, depth, began, is_partial, ref reports }) = auditor.step
+        else {
             return;
         };
         let is_awaited = |(peer, incarnation)| {
@@ -290,8 +298,8 @@ impl<W: Waiter> Driver<W> {
         let members = self.replica.peers().len() + 1;
         let verdict = Verdict::of(reports, members, self.id);
         auditor.asked.retain(|id, _| reports.contains_key(id));
-        auditor.incomplete_since =
-            (reports.len() < members).then(|| auditor.incomplete_since.unwrap_or(now));
+        auditor.incomplete_since = (reports.len() + usize::from(is_partial) < members)
+            .then(|| auditor.incomplete_since.unwrap_or(now));
 
         // Rule H10.
         if !verdict.losers.is_empty() && depth == Depth::Quick {
@@ -318,12 +326,30 @@ impl<W: Waiter> Driver<W> {
         auditor.step = Step::Deciding(slot, actions);
     }
 
+    /// Returns a peer that keeps serving during a long check of a busy group. The last check covered
+    /// it, and so will the next.
+    fn peer_to_leave_out(&self, auditor: &Auditor, depth: Depth) -> Option<ReplicaId> {
+        let is_routine = depth == Depth::Quick && auditor.covered > Slot::ZERO;
+        let is_busy = self.replica.committed() > auditor.covered;
+        let peers = self.replica.peers().len();
+        let keeps_majority = peers >= 2 && self.audited_peers().count() == peers;
+        if !(auditor.pauses_long && is_routine && is_busy && keeps_majority) {
+            return None;
+        }
+
+        let was_covered = |(peer, incarnation): &_| auditor.asked.get(peer) == Some(incarnation);
+        self.audited_peers().find(was_covered).map(|(peer, _)| peer)
+    }
+
     /// Proposes the check or the verdict that is due.
     fn propose_step(&mut self, auditor: &mut Auditor, now: Time) {
         match auditor.step {
             Step::Scheduled(depth, at) if at <= now && !self.repair.is_fetching() => {
-                let asked: BTreeMap<_, _> =
+                let mut asked: BTreeMap<_, _> =
                     self.audited_peers().chain([(self.id, self.incarnation)]).collect();
+                let left_out = self.peer_to_leave_out(auditor, depth);
+                let is_partial = left_out.is_some_and(|peer| asked.remove(&peer).is_some());
+
                 let actions: Vec<_> = asked.keys().map(|id| (*id, Action::Check(depth))).collect();
                 let Some(slot) = self.propose_markers(&asked, Slot::ZERO, &actions, now) else {
                     return;
@@ -333,8 +359,13 @@ impl<W: Waiter> Driver<W> {
                 auditor.seen.retain(|id, _| self.replica.peers().contains(id));
                 auditor.asked = asked;
                 auditor.covered = slot;
-                auditor.step =
-                    Step::Collecting(Check { slot, depth, began: now, reports: BTreeMap::new() });
+                auditor.step = Step::Collecting(Check {
+                    slot,
+                    depth,
+                    began: now,
+                    is_partial,
+                    reports: BTreeMap::new(),
+                });
             }
             Step::Deciding(check, ref actions) => {
                 if !actions.is_empty() {

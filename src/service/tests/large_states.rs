@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use serde::Serializer;
 
 use super::*;
+use crate::app::inspect::cpu_time;
 use crate::service::TestCluster;
 
 /// Shared by the states of one test, and not by the copies that verify a snapshot.
@@ -14,6 +15,7 @@ struct Control {
     forks: bool,
     is_blocked: AtomicBool,
     encoding: AtomicUsize,
+    hashes_slowly: AtomicBool,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -52,6 +54,12 @@ impl App for Slow {
 
     /// Without forks, only snapshots serialize the state.
     fn digest(&self) -> Option<crate::StateDigest> {
+        let began = cpu_time();
+        while self.control.hashes_slowly.load(SeqCst)
+            && cpu_time().saturating_sub(began).as_millis() < 25
+        {
+            core::hint::spin_loop();
+        }
         (!self.control.forks).then_some(crate::StateDigest(self.count.into()))
     }
 }
@@ -102,4 +110,20 @@ async fn other_states_pause_one_replica_at_a_time() {
     let encoding = async || Some(control.encoding.load(SeqCst)).filter(|count| *count > 0);
     assert_eq!(eventually("an encoding", encoding).await, 1);
     finish_snapshots(&nodes, &control).await;
+}
+
+#[tokio::test]
+async fn long_comparisons_leave_each_follower_out_in_turn() {
+    let (_cluster, nodes, control) = start_blocked(false).await;
+    control.is_blocked.store(false, SeqCst);
+    control.hashes_slowly.store(true, SeqCst);
+
+    let counts_differ = async || {
+        nodes[0].execute(()).await.ok()?;
+        let mut checks: Vec<_> =
+            nodes.iter().map(|node| node.node().unwrap().metrics().state_checks).collect();
+        checks.sort_unstable();
+        (checks[0] >= 2 && checks[2] >= checks[1] + 2).then_some(())
+    };
+    eventually("fewer checks on both followers than on the leader", counts_differ).await;
 }

@@ -164,7 +164,7 @@ impl<M: StateMachine> Applier<M> {
                 }
             };
 
-            let event = AuditEvent::Report { slot, report, depth, cost };
+            let event = AuditEvent::Report { slot, report, depth, cost, is_forked };
             // The driver may have stopped already.
             let _ = events_tx.send(WorkerEvent::Audit(Box::new(event)));
         };

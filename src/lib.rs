@@ -167,6 +167,7 @@ mod history;
 mod mailbox;
 mod options;
 mod pipeline;
+mod priority;
 mod problem;
 #[cfg(all(test, feature = "service"))]
 mod serde_tests;

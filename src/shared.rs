@@ -92,6 +92,8 @@ pub(crate) struct Shared {
     pub(crate) fields_ignored: AtomicU64,
     /// Holds the commands of a new cluster until it has its first level.
     pub(crate) level_hold: Hold,
+    /// Whether the state machine is a host's catalog, whose library level rises with its own.
+    pub(crate) is_catalog: AtomicBool,
     /// The results of audits, if the node takes part in them.
     pub(crate) standing: OnceLock<Arc<Standing>>,
     /// Whether the apply task is waiting for the snapshot that repairs its state.
@@ -147,6 +149,7 @@ impl Shared {
             checker: OnceLock::new(),
             fields_ignored: AtomicU64::new(0),
             level_hold: Hold::default(),
+            is_catalog: AtomicBool::new(false),
             standing: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
             owners: AtomicU64::new(0),
@@ -243,6 +246,28 @@ impl Shared {
     pub(crate) fn level(&self) -> Level {
         let packed = self.level.load(Ordering::Acquire);
         Level { library: (packed >> 32) as u16, machine: packed as u32 }
+    }
+
+    /// Returns the highest level to which this release raises the log. Beside an application, the
+    /// library's level rises only when a feature needs it, because that ends rollback too.
+    pub(crate) fn raisable_level(&self) -> Level {
+        if self.is_catalog.load(Ordering::Relaxed) {
+            return self.known;
+        }
+        Level { library: self.level().library, ..self.known }
+    }
+
+    /// Returns the highest raisable level that all members support, once all have announced theirs.
+    #[cfg(feature = "service")]
+    pub(crate) fn common_level(&self) -> Option<Level> {
+        let peers = self.published(|published| published.levels.clone());
+        peers.into_iter().try_fold(self.raisable_level(), |lowest, (_, known)| {
+            let Level { library, machine } = known?;
+            Some(Level {
+                library: lowest.library.min(library),
+                machine: lowest.machine.min(machine),
+            })
+        })
     }
 
     pub(crate) fn set_level(&self, level: Level) {

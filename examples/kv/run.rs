@@ -88,6 +88,8 @@ fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, pax
     settings.network = allowance.transport_limits();
     settings.node = replica::node_options();
     settings.wal = replica::wal_options();
+    // The limits on commands keep each call of the state machine short.
+    settings.host.apply_thread = false;
 
     let log_bytes = options.run.snapshot_mib << 20;
     settings.node.snapshot_log_bytes = log_bytes;

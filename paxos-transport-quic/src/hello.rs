@@ -24,6 +24,7 @@ use crate::endpoint::Purpose;
 use crate::inbox::Gate;
 use crate::lanes::{accept_lane, open_lane, read_hello, receive_lane, send_lane};
 use crate::peer::{Candidate, Installed, Peer, retire};
+use crate::priority::prioritized;
 use crate::shared::{Shared, proven};
 use crate::wire::{Code, Greeting};
 
@@ -235,17 +236,17 @@ fn run(
     for (lane, stream) in [(Lane::Control, streams.control), (Lane::Log, streams.log)] {
         let shared = Arc::clone(shared);
         let peer = Arc::clone(peer);
-        tokio::spawn(send_lane(shared, peer, stream, lane, number));
+        tokio::spawn(prioritized(send_lane(shared, peer, stream, lane, number)));
     }
 
-    tokio::spawn(receive_lane(
+    tokio::spawn(prioritized(receive_lane(
         Arc::clone(shared),
         Arc::clone(peer),
         connection.clone(),
         streams.receive,
         Lane::Control,
         Arc::clone(&installed.gate),
-    ));
+    )));
 
     if let Some(link_number) = installed.new_link {
         let task = tokio::spawn(bulk::send(Arc::clone(shared), Arc::clone(peer), link_number));
@@ -259,12 +260,12 @@ fn run(
     let shared = Arc::clone(shared);
     let peer = Arc::clone(peer);
     let connection = connection.clone();
-    tokio::spawn(async move {
+    tokio::spawn(prioritized(async move {
         let close = watch(&shared, &peer, &connection, installed.gate).await;
         if peer.lost(number, &close, &shared.inbox) && close.by_peer {
             shared.refused(Some(peer.id), &close);
         }
-    });
+    }));
 }
 
 /// Receives the log lane, and returns why the connection ended.

@@ -68,6 +68,7 @@ mod pem_text;
 mod pin;
 mod port;
 mod port_links;
+mod priority;
 mod private_key;
 mod provider;
 mod queue;

@@ -13,6 +13,7 @@ pub use quinn::udp::{RecvMeta, Transmit};
 pub use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
 use crate::options::QuicOptions;
+pub use crate::priority::prioritized;
 
 impl QuicOptions {
     /// Runs QUIC between replicas on `runtime` instead of [`TokioRuntime`].

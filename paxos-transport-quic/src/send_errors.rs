@@ -15,6 +15,8 @@ use std::time::Instant;
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+
+use crate::priority::prioritized;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::broadcast;
@@ -63,7 +65,7 @@ impl Runtime for SendErrors {
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        TokioRuntime.spawn(task);
+        TokioRuntime.spawn(prioritized(task));
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -114,7 +114,7 @@ impl HostBuilder {
         tracing::info!(%replica, life = %incarnation, groups = store.groups().len(), "opened a host");
         let time = Arc::clone(&clock);
         let switch = Switch::new(transport, incarnation, time, options.for_switch(&config));
-        let scheduler = Scheduler::start(&switch, &store, &config)?;
+        let scheduler = Scheduler::start(&switch, &store, &config, &options)?;
         Ok(Host::run(Resources {
             store,
             switch,

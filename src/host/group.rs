@@ -12,7 +12,6 @@ use tracing::Instrument as _;
 use crate::catalog::CatalogMachine;
 use crate::codec::{CommandCodec, Postcard};
 use crate::driver::Supervisor;
-use crate::host::apply_limit::ApplyLimit;
 use crate::host::handle::Resources;
 use crate::host::isolate::isolated;
 use crate::host::{Host, HostError};
@@ -31,6 +30,7 @@ pub struct GroupBuilder<M: StateMachine> {
     commit_delay: Duration,
     audit_dir: Option<PathBuf>,
     is_main: bool,
+    is_catalog: bool,
     catalog: Option<Arc<dyn CatalogMachine>>,
     pub(crate) codec: Arc<dyn CommandCodec<M::Command>>,
 }
@@ -54,6 +54,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             commit_delay: Duration::ZERO,
             audit_dir: None,
             is_main: false,
+            is_catalog: false,
             catalog: None,
             codec: Arc::new(Postcard),
         }
@@ -91,6 +92,13 @@ impl<M: StateMachine> GroupBuilder<M> {
     pub(crate) fn main(mut self, catalog: Option<Arc<dyn CatalogMachine>>) -> Self {
         self.is_main = true;
         self.catalog = catalog;
+        self
+    }
+
+    /// Declares that the state machine is the host's catalog.
+    #[cfg(feature = "service")]
+    pub(crate) fn dedicated_to_catalog(mut self) -> Self {
+        self.is_catalog = true;
         self
     }
 
@@ -133,6 +141,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             commit_delay,
             audit_dir,
             is_main,
+            is_catalog,
             catalog,
             codec,
         } = self;
@@ -153,6 +162,7 @@ impl<M: StateMachine> GroupBuilder<M> {
         port.counts_all_groups = is_main;
         let environment = Environment {
             catalog,
+            is_catalog,
             clock: Arc::clone(if is_main { precise_clock } else { clock }),
             transport: Box::new(port),
             journal,
@@ -180,7 +190,7 @@ impl<M: StateMachine> GroupBuilder<M> {
         host.register(node.identity, Arc::clone(&shared));
         let applying = isolated(applier.run().in_current_span(), host.slow_threads());
         let scheduler = &host.resources().scheduler;
-        let applying = tokio::spawn(ApplyLimit::run(scheduler.apply_limit.clone(), applying));
+        let applying = scheduler.spawn_applier(Box::pin(applying));
 
         let mut supervisor = Supervisor::new(host.id(), shared, workers);
         // Removal from group 0 is removal from the cluster.

@@ -25,6 +25,7 @@ use crate::machine::StateMachine;
 use crate::metrics::Meters;
 use crate::node::{NodeIdentity, control};
 use crate::options::NodeOptions;
+use crate::priority::prioritized;
 use crate::shared::{Closing, Shared};
 use crate::status::{Leadership, NodeStatus};
 use crate::switch::Switch;
@@ -145,7 +146,7 @@ impl Host {
         let (stop, stopping) = watch::channel(false);
         let (announce, stopped) = watch::channel(None);
         let parts = (resources.switch.clone(), resources.store.clone());
-        tokio::spawn(supervise(parts, stopping, announce));
+        tokio::spawn(prioritized(supervise(parts, stopping, announce)));
 
         let slow_threads = Arc::new(Semaphore::new(SLOW_THREADS_MAX));
         Self(Arc::new(Inner {

@@ -6,6 +6,7 @@
 //! hosts stands in for all groups. See docs/groups.md.
 
 mod apply_limit;
+mod apply_thread;
 mod builder;
 mod error;
 mod group;

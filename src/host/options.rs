@@ -31,11 +31,20 @@ pub struct HostOptions {
     /// [`Config::priority`]. A manual leadership transfer is then undone after four election
     /// timeouts. Default `true`.
     pub balance_leaders: bool,
+    /// Gives the state machines a thread of their own if the runtime has only one worker, so that a
+    /// slow call cannot delay heartbeats. It costs two context switches per batch. Default `true`.
+    pub apply_thread: bool,
 }
 
 impl Default for HostOptions {
     fn default() -> Self {
-        Self { memory_bytes: 512 << 20, log_bytes: 1 << 30, waking_max: 512, balance_leaders: true }
+        Self {
+            memory_bytes: 512 << 20,
+            log_bytes: 1 << 30,
+            waking_max: 512,
+            balance_leaders: true,
+            apply_thread: true,
+        }
     }
 }
 

@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 use crate::host::lock;
+use crate::priority::prioritized;
 
 /// A round ends after this long, even if drivers are still queued.
 const ROUND_MAX: Duration = Duration::from_millis(2);
@@ -165,8 +166,14 @@ impl Rounds {
             state.runners += 1;
             let generation = state.generation;
             drop(state);
-            self.runtime.spawn(Arc::clone(self).run_rounds(generation));
+            self.spawn_runner(generation);
         }
+    }
+
+    fn spawn_runner(self: &Arc<Self>, generation: u64) {
+        // A driver may be woken from any thread.
+        let _context = self.runtime.enter();
+        tokio::spawn(prioritized(Arc::clone(self).run_rounds(generation)));
     }
 
     async fn run_rounds(self: Arc<Self>, generation: u64) {
@@ -256,7 +263,7 @@ impl Rounds {
         let generation = state.generation;
         drop(state);
 
-        self.runtime.spawn(Arc::clone(self).run_rounds(generation));
+        self.spawn_runner(generation);
     }
 }
 

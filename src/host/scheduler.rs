@@ -4,13 +4,16 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 
-use futures::future::Either;
+use futures::future::{BoxFuture, Either};
 use paxos_core::config::Config;
 use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
 
 use crate::error::StartError;
+use crate::host::HostOptions;
 use crate::host::apply_limit::ApplyLimit;
+use crate::host::apply_thread::ApplyThread;
 use crate::host::rounds::{Outputs, Rounds};
 use crate::host::store::{SharedJournal, Store};
 use crate::switch::Switch;
@@ -27,7 +30,9 @@ pub(super) struct Scheduler {
     /// The main group's heartbeats are not stretched, so it must not wait behind the others.
     main_rounds: Arc<Rounds>,
     /// `None` if the runtime has no second worker that could take over from a blocked one.
-    pub(super) apply_limit: Option<Arc<ApplyLimit>>,
+    apply_limit: Option<Arc<ApplyLimit>>,
+    /// Takes the place of that worker.
+    apply_thread: Option<ApplyThread>,
     /// Dropping this ends the watchdog.
     _stop: mpsc::Sender<()>,
 }
@@ -55,6 +60,7 @@ impl Scheduler {
         switch: &Switch,
         store: &Store,
         config: &Config,
+        options: &HostOptions,
     ) -> Result<Self, StartError> {
         let runtime = Handle::current();
         let outputs = HostOutputs { switch: switch.clone(), journal: store.journal() };
@@ -62,6 +68,9 @@ impl Scheduler {
         let main_rounds = Rounds::new(runtime.clone(), ());
         let workers = runtime.metrics().num_workers();
         let apply_limit = (workers > 1).then(|| ApplyLimit::new(workers));
+        let needs_thread = workers == 1 && options.apply_thread;
+        let apply_thread = needs_thread.then(|| ApplyThread::start(runtime.clone()));
+        let apply_thread = apply_thread.transpose().map_err(StartError::Thread)?;
 
         let (stop_tx, stop_rx) = mpsc::channel();
         if let Some(apply_limit) = &apply_limit {
@@ -76,7 +85,15 @@ impl Scheduler {
             let thread = std::thread::Builder::new().name("paxos-watchdog".to_owned());
             thread.spawn(move || watchdog.run(&stop_rx)).map_err(StartError::Thread)?;
         }
-        Ok(Self { rounds, main_rounds, apply_limit, _stop: stop_tx })
+        Ok(Self { rounds, main_rounds, apply_limit, apply_thread, _stop: stop_tx })
+    }
+
+    /// Spawns an apply task where it cannot block the drivers.
+    pub(super) fn spawn_applier(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+        match &self.apply_thread {
+            Some(thread) => tokio::spawn(thread.run(task)),
+            None => tokio::spawn(ApplyLimit::run(self.apply_limit.clone(), task)),
+        }
     }
 
     /// Returns a future that runs a driver in the host's rounds.

@@ -5,6 +5,7 @@
 use core::fmt;
 use core::time::Duration;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use paxos_core::config::Config;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot, Time};
@@ -31,6 +32,7 @@ use crate::metrics::Meters;
 use crate::node::machine_checks::{check_applied, implements_restore, last_stored};
 use crate::node::{Node, NodeIdentity};
 use crate::options::NodeOptions;
+use crate::priority::prioritized;
 use crate::shared::Shared;
 use crate::snapshot::frame::Name;
 use crate::snapshot::image::{self, ReadMode};
@@ -158,6 +160,7 @@ impl<M: StateMachine> Builder<M> {
         let replica = recovered.format.replica;
         let environment = Environment {
             catalog: None,
+            is_catalog: false,
             clock,
             transport,
             journal,
@@ -173,7 +176,7 @@ impl<M: StateMachine> Builder<M> {
             assemble(environment, machine, self.codec, self.config, self.options)?;
         driver.set_commit_delay(self.commit_delay);
         let applier = tokio::spawn(applier.run());
-        tokio::spawn(Supervisor::new(replica, shared, workers).run(driver, applier));
+        tokio::spawn(prioritized(Supervisor::new(replica, shared, workers).run(driver, applier)));
         Ok(node)
     }
 }
@@ -246,6 +249,8 @@ pub(crate) async fn prepare<M: StateMachine>(
 /// The parts of a node that differ between production and the simulator.
 pub(crate) struct Environment {
     pub(crate) catalog: Option<Arc<dyn CatalogMachine>>,
+    /// Whether the state machine itself is the catalog.
+    pub(crate) is_catalog: bool,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) journal: Journal,
@@ -393,14 +398,14 @@ pub(crate) fn assemble<M: StateMachine>(
 ) -> Result<Parts<M>, StartError> {
     let Environment { clock, transport, journal, mut snapshot_init, session_state, meters, .. } =
         environment;
-    let Environment { events_tx, events_rx, recovered, catalog, .. } = environment;
+    let Environment { events_tx, events_rx, recovered, catalog, is_catalog, .. } = environment;
     let format = recovered.format.clone();
     let incarnation = recovered.incarnation;
     let now = clock.now();
     // The session table is rebuilt from the newest snapshot and the log after it.
     let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
 
-    let library = if catalog.is_some() { catalog::LEVEL } else { 0 };
+    let library = if is_catalog || catalog.is_some() { catalog::LEVEL } else { 0 };
     let known = Level { library, machine: machine.level() };
     let failed = |why| StartError::Restore { slot: snapshot_slot, trimmed: recovered.trimmed, why };
     session_state.restore_catalog(catalog.as_deref(), known).map_err(failed)?;
@@ -412,6 +417,7 @@ pub(crate) fn assemble<M: StateMachine>(
 
     let published = Published::first(&replica, transport.counters());
     let shared = Shared::new(&options, &config, Arc::clone(&clock), meters, published, known);
+    shared.is_catalog.store(is_catalog, Ordering::Relaxed);
     if let Some(inspector) = codec.inspector() {
         let checker = Checker::new(inspector.schema, known.machine, history.attachment());
         history.attach(&checker.lineage());

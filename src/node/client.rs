@@ -366,9 +366,7 @@ impl<M: StateMachine> Client<M> {
     /// Implements [`crate::Node::raise_level`]. Rule U1.
     pub(crate) async fn raise(&self, level: u32) -> Result<Level, RaiseError> {
         let peers = self.shared.published(|published| published.levels.clone());
-        // The library's level rises only when a feature needs it, because that ends rollback too.
-        let own = Level { library: self.shared.level().library, ..self.shared.known };
-        let level = target_level(level, own, peers)?;
+        let level = target_level(level, self.shared.raisable_level(), peers)?;
         let result = self.execute_control(CommandKind::Raise { level }).await;
         result.map_err(RaiseError::Client)?;
         Ok(self.shared.level())

@@ -25,7 +25,7 @@ pub(super) fn raise<M: StateMachine>(node: &Node<M>) {
     let shared = node.shared();
     let is_restored = node.status().replica.trimmed > Slot::ZERO;
     let is_founder = !is_restored && node.membership().epoch() == Epoch::FIRST;
-    if is_founder && shared.known.machine > 0 {
+    if is_founder && shared.raisable_level() != Level::default() {
         shared.level_hold.set(true);
         tokio::spawn(run(node.client(), shared));
     }
@@ -60,23 +60,17 @@ async fn raise_when_announced<M: StateMachine>(client: &Client<M>, shared: &Shar
     }
 
     let deadline = Instant::now() + HOLD_TIMEOUT;
-    while shared.level().machine == 0 {
-        if let Some(machine) = common_level(shared) {
-            let level = Level { machine, ..shared.level() };
-            if machine == 0 || client.execute_control(CommandKind::Raise { level }).await.is_ok() {
-                return;
-            }
+    let is_pending =
+        || shared.level().machine == 0 && !shared.level().covers(shared.raisable_level());
+    while is_pending() {
+        if let Some(level) = shared.common_level()
+            && (shared.level().covers(level)
+                || client.execute_control(CommandKind::Raise { level }).await.is_ok())
+        {
+            return;
         }
         let is_held = Instant::now() < deadline;
         shared.level_hold.set(is_held);
         sleep(if is_held { POLL_PAUSE } else { RETRY_PAUSE }).await;
     }
-}
-
-/// Returns the highest level that all members support, once all have announced theirs.
-fn common_level(shared: &Shared) -> Option<u32> {
-    let peers = shared.published(|published| published.levels.clone());
-    peers.iter().try_fold(shared.known.machine, |lowest, (_, known)| {
-        Some(lowest.min(known.as_ref()?.machine))
-    })
 }

@@ -12,11 +12,11 @@ use crate::codec::{Cbor, Postcard};
 use crate::host::{Host, HostError};
 use crate::machine::StateMachine;
 use crate::service::error::ServiceError;
-use crate::service::first_level;
 use crate::service::groups::{
     Catalog, DedicatedLog, EmbeddedCatalog, GroupZero, Groups, Kinds, MainLog,
 };
 use crate::service::running::Running;
+use crate::service::{auto_raise, first_level};
 use crate::settings::{Codec, Settings};
 
 /// The room in a peer's control lane for each group that is waking: its heartbeats, its offer to
@@ -79,7 +79,7 @@ impl Launch {
 
         let started = match self.main {
             Some(main) => main.start(&host, settings, has_catalog).await,
-            None => start_catalog(&host, self.kinds.level).await,
+            None => start_catalog(&host, settings, self.kinds.level).await,
         };
         match started {
             Ok((running, zero)) => {
@@ -94,12 +94,20 @@ impl Launch {
     }
 }
 
-async fn start_catalog(host: &Host, level: u32) -> Result<(Running, GroupZero), HostError> {
+async fn start_catalog(
+    host: &Host,
+    settings: &Settings,
+    level: u32,
+) -> Result<(Running, GroupZero), HostError> {
     let machine = Replicated::new(Catalog::default()).for_host(level);
     let catalog = machine.shared_state();
-    let node = host.group(GroupId::default()).codec(Cbor).start(machine).await?;
+    let node =
+        host.group(GroupId::default()).dedicated_to_catalog().codec(Cbor).start(machine).await?;
     if node.status().replica.incarnation.boot() == 1 {
         first_level::raise(&node);
+    }
+    if settings.auto_raise {
+        auto_raise::start(&node);
     }
 
     let log = Box::new(DedicatedLog::new(&node));
@@ -140,6 +148,9 @@ impl<M: StateMachine> MainMachine for M {
         let node = Arc::new(builder.start(*self).await?);
         if node.status().replica.incarnation.boot() == 1 {
             first_level::raise(&node);
+        }
+        if settings.auto_raise {
+            auto_raise::start(&node);
         }
 
         let zero = GroupZero {

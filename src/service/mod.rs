@@ -22,6 +22,7 @@ mod admit;
 mod app_client;
 mod app_group;
 mod app_node;
+mod auto_raise;
 mod bootstrap;
 mod calls;
 mod catch_up;

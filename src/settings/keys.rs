@@ -148,6 +148,7 @@ const BASICS: &[Key] = &[
         kind: Kind::Tunable(|all| Field::Count(&mut all.expected_peers)),
     },
     Key { name: "founding", kind: Kind::Tunable(|all| Field::Flag(&mut all.founding)) },
+    Key { name: "auto_raise", kind: Kind::Tunable(|all| Field::Flag(&mut all.auto_raise)) },
     Key { name: "observer", kind: Kind::Tunable(|all| Field::Flag(&mut all.observer)) },
     Key { name: "voters_max", kind: Kind::Tunable(|all| Field::Count(&mut all.voters_max)) },
     Key {
@@ -246,6 +247,7 @@ tunables! {
         log_bytes: Size,
         waking_max: Count,
         balance_leaders: Flag,
+        apply_thread: Flag,
     };
 }
 

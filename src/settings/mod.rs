@@ -95,6 +95,9 @@ pub struct Settings {
     pub expected_peers: usize,
     /// Whether this node may found a cluster if its directory is empty. Default true.
     pub founding: bool,
+    /// Whether each group's level is raised as soon as all its members support the new one, which
+    /// ends rollback. Default false.
+    pub auto_raise: bool,
     /// Whether this node joins as a member that never votes. Default false.
     pub observer: bool,
     /// The most voters. Further nodes join as standbys. Default 31.
@@ -208,6 +211,7 @@ impl Default for Settings {
             application: None,
             expected_peers: 0,
             founding: true,
+            auto_raise: false,
             observer: false,
             voters_max: VOTERS_MAX,
             remove_after: None,

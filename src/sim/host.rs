@@ -199,6 +199,7 @@ impl<M: StateMachine> SimHost<M> {
         let is_in_memory = machine.is_in_memory();
         let environment = Environment {
             catalog: None,
+            is_catalog: false,
             clock: Arc::new(clock.clone()),
             transport,
             journal: Journal::queue(jobs_sender),

@@ -43,6 +43,7 @@ pub(crate) use self::target::{NO_ADDRESS, Target};
 use crate::close::Close;
 use crate::endpoint::Purpose;
 use crate::limits::Limits;
+use crate::priority::prioritized;
 use crate::stream_carrier::Socket;
 use crate::wire::Code;
 
@@ -189,7 +190,12 @@ impl Connection {
             // One task per socket, so that a blocked socket does not stop the others' keep-alives.
             let out = Arc::clone(out);
             let end = Arc::clone(&end);
-            tokio::spawn(keep_alive(out, Arc::downgrade(&connection), end, limits.keep_alive));
+            tokio::spawn(prioritized(keep_alive(
+                out,
+                Arc::downgrade(&connection),
+                end,
+                limits.keep_alive,
+            )));
         }
 
         registry.hold(number, &connection);

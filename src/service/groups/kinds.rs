@@ -21,7 +21,7 @@ use crate::host::{GroupBuilder, Host};
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
-use crate::service::first_level;
+use crate::service::{auto_raise, first_level};
 use crate::settings::{Codec, Settings};
 use crate::shared::Shared;
 
@@ -30,6 +30,7 @@ pub(in crate::service) trait AnyNode: Any + Send + Sync {
     fn shared(&self) -> Arc<Shared>;
     fn handler(&self) -> Handler;
     fn raise_to_first_level(&self);
+    fn raise_automatically(&self);
     fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>>;
 }
 
@@ -40,6 +41,10 @@ impl<M: StateMachine> AnyNode for Node<M> {
 
     fn raise_to_first_level(&self) {
         first_level::raise(self);
+    }
+
+    fn raise_automatically(&self) {
+        auto_raise::start(self);
     }
 
     fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>> {

@@ -327,6 +327,11 @@ impl Groups {
         if !is_stored && let Ok(node) = &node {
             node.raise_to_first_level();
         }
+        if self.settings.auto_raise
+            && let Ok(node) = &node
+        {
+            node.raise_automatically();
+        }
 
         let shared = node.as_ref().ok().map(|node| node.shared());
         replica.node.send_replace(Some(node));

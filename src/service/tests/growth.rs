@@ -8,7 +8,7 @@ use super::*;
 use crate::backup::{self, Backup};
 use crate::error::{ClientError, Rejection};
 use crate::request::SessionRequest;
-use crate::service::{open_with, restore};
+use crate::service::{open_host, open_with, restore};
 
 async fn start_with_kinds(settings: Settings) -> AppNode<Words> {
     let node = open_with(settings, Words::default(), kinds()).await.unwrap();
@@ -115,4 +115,21 @@ async fn drained_node_gives_away_the_main_group_whenever_it_wins_it() {
     let leader = || other.node()?.watch().borrow().leader;
     let is_successor = |ballot: &crate::Ballot| *ballot > won && ballot.leader() != won.leader();
     eventually("another leader", async || leader().filter(is_successor)).await;
+}
+
+#[tokio::test]
+async fn level_rises_by_itself_after_the_last_host_is_upgraded() {
+    let site = Site::new().await;
+    let mut hosts = site.ready_hosts([0, 1, 2]).await;
+    for index in 0..3 {
+        assert!(hosts.iter().all(|host| host.level() == 0));
+
+        hosts[index].shutdown().await.unwrap();
+        let settings = Settings { auto_raise: true, ..site.settings(index) };
+        hosts[index] = open_host(settings, kinds().level(1)).await.unwrap();
+        timeout(PATIENCE, hosts[index].ready()).await.unwrap().unwrap();
+    }
+
+    eventually("the level", async || hosts.iter().all(|host| host.level() == 1).then_some(()))
+        .await;
 }

@@ -18,6 +18,7 @@ mod health;
 mod host_changes;
 mod large_states;
 mod mistakes;
+mod overload;
 mod rollouts;
 mod routing;
 mod snapshots;
@@ -90,6 +91,8 @@ impl Site {
         let settings = Settings::new(self.dir(node), &self.addresses[..3], self.secret.clone());
         let mut settings = settings.listen(&self.addresses[node]);
         settings.wal.segment_bytes = 256 << 10;
+        // A test then sees each step of a node as a whole.
+        settings.host.apply_thread = false;
         settings
     }
 

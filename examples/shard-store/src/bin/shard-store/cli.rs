@@ -114,6 +114,7 @@ impl RunOptions {
     /// Returns the defaults, overridden by the environment and then by the flags.
     pub(crate) fn settings(&self, allowance: Allowance) -> Result<Settings, SettingsError> {
         let mut settings = Settings::default();
+        settings.auto_raise = true;
         settings.network = allowance.transport_limits();
 
         let mut settings = settings.with_env()?;

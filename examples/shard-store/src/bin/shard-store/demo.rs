@@ -59,6 +59,7 @@ pub(crate) async fn open(options: &DemoOptions) -> Result<(Vec<Host>, String), S
         let dir = data.join(host.to_string());
         let mut settings =
             Settings::new(&dir, peers, secret.clone()).listen(address(PEER_PORTS, host));
+        settings.auto_raise = true;
         settings.network = allowance.transport_limits();
 
         let hosted = Hosted::open(settings, Options::new(CLOCK_BOUND)).await;

@@ -1,0 +1,44 @@
+//! Raises a group's level once a rolling upgrade has ended. See [`crate::Settings::auto_raise`].
+
+use core::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::machine::StateMachine;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::shared::Shared;
+
+const POLL_PAUSE: Duration = Duration::from_secs(1);
+
+/// Spawns a task that ends when the log has this release's level, or the node stops.
+pub(super) fn start<M: StateMachine>(node: &Node<M>) {
+    let shared = node.shared();
+    if shared.level().covers(shared.raisable_level()) {
+        return;
+    }
+
+    let client = node.client();
+    tokio::spawn(async move {
+        let mut stopped = shared.stopped.subscribe();
+        tokio::select! {
+            () = raise_when_supported(&client, &shared) => {}
+            _ = stopped.wait_for(Option::is_some) => {}
+        }
+    });
+}
+
+async fn raise_when_supported<M: StateMachine>(client: &Client<M>, shared: &Shared) {
+    let wanted = shared.raisable_level();
+    while !shared.level().covers(wanted) {
+        let is_leader = shared.events.borrow().is_leader;
+        let is_supported = shared.common_level().is_some_and(|level| level.covers(wanted));
+        if is_leader
+            && is_supported
+            && let Err(error) = client.raise(wanted.machine).await
+        {
+            tracing::debug!(%error, "cannot raise the level yet");
+        }
+        sleep(POLL_PAUSE).await;
+    }
+}

@@ -130,6 +130,8 @@
 pub mod admin;
 #[cfg(feature = "service")]
 pub mod app;
+#[cfg(feature = "service")]
+pub mod archive;
 pub mod backup;
 #[cfg(feature = "service")]
 pub mod bench;

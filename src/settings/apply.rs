@@ -119,6 +119,7 @@ impl Settings {
             Kind::DropFields => self.drop_fields = value.field_names()?,
             Kind::Admin => self.admin = value.admin(base)?,
             Kind::Preset => self.set_preset(value.is_wan()?)?,
+            Kind::Custom(set) => set(self, value, base)?,
             Kind::Tunable(field) => {
                 set_field(field(self), value)?;
                 let text = field(self).text();

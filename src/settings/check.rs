@@ -109,6 +109,7 @@ impl Settings {
         let results = [
             ("", self.config.check().map_err(|e| format!("{} must be {}", e.field, e.bound))),
             ("", self.node.check(&self.config).map_err(start_rule)),
+            ("", self.check_backup()),
             ("wal.", self.wal.check().map_err(wal_rule)),
             ("network.", self.network.check().map_err(network_rule)),
             ("remote.", self.remote.check().map_err(start_rule)),

@@ -1,13 +1,15 @@
 //! The table of keys, which drives files, environment variables and the check of the reference.
 
 use core::time::Duration;
+use std::path::Path;
 
 use paxos_core::config::Config;
 use paxos_core::ids::Priority;
 use paxos_storage::WalOptions;
 use paxos_transport_quic::Limits;
 
-use super::Settings;
+use super::value::Value;
+use super::{Settings, backup};
 use crate::host::HostOptions;
 use crate::options::NodeOptions;
 use crate::remote::server::options::ServeOptions;
@@ -40,6 +42,8 @@ pub(super) enum Kind {
     DropFields,
     Admin,
     Preset,
+    /// A key that stores its own value. It gets the directory for relative paths.
+    Custom(fn(&mut Settings, &Value, &Path) -> Result<(), String>),
     /// A field of one of the option structs.
     Tunable(for<'a> fn(&'a mut Settings) -> Field<'a>),
 }
@@ -264,7 +268,7 @@ const BACKOFF: &[Key] = &[
 ];
 
 pub(super) fn all() -> impl Iterator<Item = &'static Key> {
-    BASICS.iter().chain(TUNABLES).chain(BACKOFF)
+    BASICS.iter().chain(TUNABLES).chain(BACKOFF).chain(backup::KEYS)
 }
 
 pub(super) fn find(name: &str) -> Option<&'static Key> {

@@ -51,7 +51,7 @@ pub(super) fn of_secret(text: &str) -> Option<&'static str> {
     }
 }
 
-fn of_path(path: &Path) -> Option<&'static str> {
+pub(super) fn of_path(path: &Path) -> Option<&'static str> {
     let text = path.to_string_lossy();
     if text.split('/').any(|part| part.starts_with(QUOTES)) {
         Some("includes quotes, which become part of the path")

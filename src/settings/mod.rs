@@ -27,6 +27,7 @@
 mod adapters;
 mod address;
 mod apply;
+mod backup;
 mod check;
 mod deserialize;
 mod env;
@@ -53,6 +54,7 @@ use self::adapters::Adapters;
 use self::apply::Origins;
 pub use self::error::SettingsError;
 pub use self::secret::Secret;
+use crate::archive::BackupOptions;
 use crate::host::HostOptions;
 use crate::options::NodeOptions;
 use crate::remote::server::options::ServeOptions;
@@ -121,6 +123,8 @@ pub struct Settings {
     pub wal: WalOptions,
     /// The transport's timeouts and limits.
     pub network: Limits,
+    /// The destination and the schedule of backups.
+    pub backup: BackupOptions,
     /// The limits for remote clients.
     pub remote: ServeOptions,
     /// The budgets that the groups of [`crate::open_host`] share.
@@ -223,6 +227,7 @@ impl Default for Settings {
             node: NodeOptions::default(),
             wal: WalOptions { segment_bytes: 8 << 20, ..WalOptions::default() },
             network: Limits::default(),
+            backup: BackupOptions::default(),
             remote: ServeOptions::default(),
             host: HostOptions::default(),
             group_replicas: 3,
@@ -295,8 +300,9 @@ impl Settings {
         self,
         variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
     ) -> Result<Self, SettingsError> {
-        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
-        let (from_file, from_variables) = env::entries(variables)?;
-        self.apply(from_file)?.apply(from_variables)
+        let variables: Vec<_> =
+            variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let (from_file, from_variables) = env::entries(variables.iter().cloned())?;
+        Ok(self.apply(from_file)?.apply(from_variables)?.with_aws_defaults(&variables))
     }
 }

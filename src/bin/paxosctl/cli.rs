@@ -53,6 +53,10 @@ paxosctl groups --json --kind counter --leader 2 /var/lib/kv
 paxosctl drain /var/lib/kv
 paxosctl undrain /var/lib/kv
 paxosctl retire --group 7 --yes /var/lib/kv
+paxosctl backups s3://backups/kv
+paxosctl backups --json file:///mnt/backups
+paxosctl verify s3://backups/kv
+paxosctl verify --all file:///mnt/backups
 paxosctl snapshot /var/lib/kv
 paxosctl clear-alarm /var/lib/kv
 paxosctl trim /var/lib/kv

@@ -6,6 +6,8 @@
 mod alarm;
 mod args;
 mod ask;
+#[cfg(feature = "service")]
+mod backups;
 mod change;
 mod cli;
 mod drain;
@@ -84,6 +86,10 @@ fn run() -> Result<(), Failure> {
         Verb::Drain(target) => drain::run(&target, Request::Drain),
         Verb::Undrain(target) => drain::run(&target, Request::Undrain),
         Verb::Retire { group, yes, target } => retire::run(&target, group, yes),
+        #[cfg(feature = "service")]
+        Verb::Backups { url, json } => backups::list(url, json),
+        #[cfg(feature = "service")]
+        Verb::Verify { url, all } => backups::verify(url, all),
         Verb::Snapshot(target) => snapshot::run(&target),
         Verb::ClearAlarm(target) => alarm::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),

@@ -341,6 +341,37 @@ pub(crate) enum Verb {
         target: Directory,
     },
 
+    /// List the complete backups in a directory or a bucket, oldest first
+    ///
+    /// Contacts no node. A bucket's endpoint and key come from the same variables as a node's:
+    /// PAXOS_BACKUP_ENDPOINT, PAXOS_BACKUP_ACCESS_KEY_ID and PAXOS_BACKUP_SECRET_ACCESS_KEY, or
+    /// PAXOS_CONFIG. The exit code is 1 if there is no backup.
+    #[cfg(feature = "service")]
+    #[command(verbatim_doc_comment)]
+    #[allow(clippy::doc_markdown, reason = "help text is not Markdown")]
+    Backups {
+        /// s3://BUCKET/PREFIX, file:///DIRECTORY or a path [default: PAXOS_BACKUP_URL]
+        url: Option<String>,
+        /// Print one JSON object per backup
+        #[arg(long)]
+        json: bool,
+    },
+
+    /// Read a backup, and check the size and digest of each file
+    ///
+    /// Takes the URL of one backup, a URL under which to find the newest, or a file from `export`.
+    /// Contacts no node; see `paxosctl backups --help` for a bucket's key.
+    #[cfg(feature = "service")]
+    #[command(verbatim_doc_comment)]
+    #[allow(clippy::doc_markdown, reason = "help text is not Markdown")]
+    Verify {
+        /// s3://BUCKET/PREFIX, file:///DIRECTORY or a path [default: PAXOS_BACKUP_URL]
+        url: Option<String>,
+        /// Check every backup under the URL
+        #[arg(long)]
+        all: bool,
+    },
+
     /// Print a new random secret for a cluster
     ///
     /// Give the same secret to every node, in PAXOS_SECRET or in the file that

@@ -1,0 +1,52 @@
+//! The errors of a backup's destination.
+
+use std::io;
+
+/// An error in storing, finding or reading a backup. It never contains a secret key.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ArchiveError {
+    /// The URL, an option or a file's name is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The file system or the bucket failed.
+    #[error("cannot {action} {url}: {error}")]
+    Io {
+        /// What was tried, such as `read`.
+        action: &'static str,
+        /// The file or prefix.
+        url: String,
+        /// The cause.
+        #[source]
+        error: io::Error,
+    },
+    /// No complete backup is at this URL.
+    #[error("{0} holds no complete backup: check the URL")]
+    NoBackup(String),
+    /// It is not certain which backup is the newest.
+    #[error("{url} {reason}: give the URL of one backup, as `paxosctl backups` lists them")]
+    Ambiguous {
+        /// The URL that was searched.
+        url: String,
+        /// What makes it uncertain.
+        reason: &'static str,
+    },
+    /// A file differs from what was written.
+    #[error("{url} is damaged: {reason}; use another backup")]
+    Damaged {
+        /// The file.
+        url: String,
+        /// The difference.
+        reason: String,
+    },
+}
+
+impl ArchiveError {
+    pub(super) fn damaged(url: impl Into<String>, reason: impl Into<String>) -> Self {
+        Self::Damaged { url: url.into(), reason: reason.into() }
+    }
+}
+
+pub(super) fn failed(action: &'static str, url: &str) -> impl FnOnce(io::Error) -> ArchiveError {
+    move |error| ArchiveError::Io { action, url: url.to_owned(), error }
+}

@@ -1,0 +1,123 @@
+//! The keys of the `backup` table, and their check.
+
+use core::time::Duration;
+use std::ffi::OsString;
+use std::path::{Path, absolute};
+
+use super::keys::{Field, Key, Kind};
+use super::value::Value;
+use super::{Settings, SettingsError, file, literal};
+use crate::archive::{BackupOptions, Destination};
+
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Declares the key of an optional text.
+macro_rules! text_key {
+    ($field:ident) => {
+        Key {
+            name: concat!("backup.", stringify!($field)),
+            kind: Kind::Custom(|all, value, _| {
+                all.backup.$field = Some(value.text().ok_or("expected a string in quotes")?.into());
+                Ok(())
+            }),
+        }
+    };
+}
+
+pub(super) const KEYS: &[Key] = &[
+    text_key!(url),
+    Key {
+        name: "backup.interval",
+        kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.backup.interval)),
+    },
+    Key { name: "backup.keep", kind: Kind::Tunable(|all| Field::Count(&mut all.backup.keep)) },
+    text_key!(endpoint),
+    text_key!(region),
+    text_key!(access_key_id),
+    text_key!(secret_access_key),
+    Key { name: "backup.secret_access_key_file", kind: Kind::Custom(read_secret_access_key) },
+    text_key!(session_token),
+    Key {
+        name: "backup.instance_credentials",
+        kind: Kind::Tunable(|all| Field::Flag(&mut all.backup.instance_credentials)),
+    },
+    text_key!(encryption),
+    text_key!(kms_key_id),
+];
+
+fn read_secret_access_key(all: &mut Settings, value: &Value, base: &Path) -> Result<(), String> {
+    let text = file::read(&value.path(base)?).map_err(|why| format!("cannot read the file: {why}"));
+    all.backup.secret_access_key = Some(text?.into());
+    Ok(())
+}
+
+impl Settings {
+    /// Reads only the `backup` table from the environment and from the file that `PAXOS_CONFIG`
+    /// names, for a tool that runs no node.
+    pub fn backup_from_env() -> Result<BackupOptions, SettingsError> {
+        let is_wanted = |name: &str| {
+            name == "PAXOS_CONFIG" || name.starts_with("PAXOS_BACKUP_") || name.starts_with("AWS_")
+        };
+        let variables: Vec<_> =
+            std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_wanted)).collect();
+
+        let (mut from_file, from_variables) = super::env::entries(variables.iter().cloned())?;
+        from_file.retain(|entry| entry.key.name.starts_with("backup."));
+        let settings = Self::default().apply(from_file)?.apply(from_variables)?;
+        Ok(settings.with_aws_defaults(&variables).backup)
+    }
+
+    /// Takes what the `backup` table leaves unset from the variables that other S3 clients read.
+    pub(super) fn with_aws_defaults(mut self, variables: &[(OsString, OsString)]) -> Self {
+        let read = |wanted: &str| {
+            let (_, value) = variables.iter().find(|(name, _)| name == wanted)?;
+            Some(value.to_str()?.trim().to_owned()).filter(|value| !value.is_empty())
+        };
+        let backup = &mut self.backup;
+
+        let endpoint = read("AWS_ENDPOINT_URL_S3").or_else(|| read("AWS_ENDPOINT_URL"));
+        backup.endpoint = backup.endpoint.take().or(endpoint);
+        let region = read("AWS_REGION").or_else(|| read("AWS_DEFAULT_REGION"));
+        backup.region = backup.region.take().or(region);
+
+        // The parts of a key never come from two places.
+        if backup.access_key_id.is_none() && backup.secret_access_key.is_none() {
+            backup.access_key_id = read("AWS_ACCESS_KEY_ID");
+            backup.secret_access_key = read("AWS_SECRET_ACCESS_KEY").map(Into::into);
+            backup.session_token = read("AWS_SESSION_TOKEN").map(Into::into);
+        }
+        self
+    }
+
+    /// Returns the rule that the `backup` table breaks, if any.
+    pub(super) fn check_backup(&self) -> Result<(), String> {
+        let backup = &self.backup;
+        if backup.keep == 0 {
+            return Err("backup.keep must be above zero".to_owned());
+        }
+        if backup.interval.is_some_and(|interval| interval < INTERVAL_MIN) {
+            return Err(format!("backup.interval must be off, or at least {INTERVAL_MIN:?}"));
+        }
+
+        let Some(url) = &backup.url else {
+            if backup.interval.is_some() && backup.interval != BackupOptions::default().interval {
+                return Err("backup.interval needs backup.url, or no backup is taken".to_owned());
+            }
+            return Ok(());
+        };
+        if let Some(why) = literal::of_path(Path::new(url)) {
+            return Err(format!("backup.url {why}"));
+        }
+        if !url.contains("://") && !url.starts_with('/') {
+            return Err("backup.url must be s3://BUCKET/PREFIX or file:///DIRECTORY".to_owned());
+        }
+
+        let destination = Destination::open(url, backup).map_err(|error| error.to_string())?;
+        let data_dir = self.dir.as_ref().and_then(|dir| absolute(dir).ok());
+        if destination.dir().zip(data_dir).is_some_and(|(dir, data_dir)| dir.starts_with(data_dir))
+        {
+            return Err("backup.url must be outside the data directory".to_owned());
+        }
+        Ok(())
+    }
+}

@@ -11,6 +11,7 @@
 //! - Every target is a host, and a host's load is the number of targets that name it.
 
 mod plan;
+mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ use paxos_core::ids::{Epoch, GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 use serde::{Deserialize, Serialize};
 
+use self::roster::Roster;
 use crate::app::{App, Context};
 use crate::service::groups::GroupError;
 
@@ -67,6 +69,8 @@ pub(in crate::service) enum Command {
         group: GroupId,
         membership: Membership,
     },
+    /// Makes the catalog [elastic](Catalog::is_elastic). It follows the raise of the library level.
+    Upgrade,
 }
 
 /// A group that is not retired.
@@ -92,6 +96,9 @@ pub(in crate::service) struct Catalog {
     retired: BTreeSet<GroupId>,
     /// Each id, retired or not, under the number of its latest change.
     changes: BTreeMap<u64, GroupId>,
+    /// `None` until the upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    roster: Option<Roster>,
 }
 
 impl App for Catalog {
@@ -113,6 +120,7 @@ impl Catalog {
             Command::Retire(group) => self.retire(group)?,
             Command::Move { group, from, to } => self.move_replica(group, from, to)?,
             Command::Report { group, membership } => self.report(group, membership),
+            Command::Upgrade => self.upgrade(),
         }
         Ok(())
     }
@@ -192,13 +200,18 @@ impl Catalog {
         for host in hosts {
             self.loads.entry(*host).or_default();
         }
+        self.complete_targets(&older);
+    }
 
-        let is_affected = |entry: &Entry| entry.is_degraded() || !entry.target.is_subset(hosts);
+    /// Completes every target that is too small or names a removed host.
+    fn complete_targets(&mut self, avoid: &[ReplicaId]) {
+        let hosts: BTreeSet<_> = self.listed_hosts().collect();
+        let is_affected = |entry: &Entry| entry.is_degraded() || !entry.target.is_subset(&hosts);
         let affected = self.entries().filter(|(_, entry)| is_affected(entry));
         for (group, mut entry) in
             affected.map(|(id, entry)| (id, entry.clone())).collect::<Vec<_>>()
         {
-            self.complete_target(group, &mut entry, &older);
+            self.complete_target(group, &mut entry, avoid);
             self.store(group, Some(entry));
         }
     }

@@ -36,6 +36,7 @@ fn depends_on(catalog: &Catalog, command: &Command, departing: &[ReplicaId]) -> 
         }
         Command::Create { .. }
         | Command::Hosts { .. }
+        | Command::Upgrade
         | Command::Retire(_)
         | Command::Report { .. } => return false,
     };

@@ -12,6 +12,7 @@ mod departures;
 mod embedded;
 mod error;
 mod health;
+mod hosts;
 mod kinds;
 mod locate;
 mod moves;

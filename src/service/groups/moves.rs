@@ -1,13 +1,11 @@
-//! Keeps the catalog and the memberships in step: reports the hosts and each group's members to the
-//! catalog, and changes a group's members toward its target. A group's leader does both.
+//! Keeps the catalog and the memberships in step: reports each group's members to the catalog, and
+//! changes a group's members toward its target. A group's leader does both.
 //!
 //! # Invariants
 //!
 //! - A membership is reported only once no earlier one is needed (M6), so the replicas that it
 //!   dropped can be deleted.
 //! - A change is made only from the membership that the catalog lists.
-//! - A report of the hosts names every member of group 0. One that it omitted would lose its
-//!   replicas for good.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -18,7 +16,7 @@ use paxos_core::membership::{Change, Member, Membership};
 use tokio::time::{sleep, timeout};
 
 use crate::node::control::{reconfigure_from, transfer};
-use crate::service::groups::{Command, GroupError, Groups};
+use crate::service::groups::{Command, Groups};
 use crate::shared::Shared;
 use crate::status::Leadership;
 
@@ -33,7 +31,7 @@ enum Step {
 }
 
 /// Returns a node's membership, if it is in effect and no earlier one is needed.
-fn settled(node: &Shared) -> Option<Arc<Membership>> {
+pub(super) fn settled(node: &Shared) -> Option<Arc<Membership>> {
     node.published(|published| match &published.memberships[..] {
         [(Some(_), only)] => Some(Arc::clone(only)),
         _ => None,
@@ -60,30 +58,7 @@ pub(super) fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>)
     }
 }
 
-/// Returns the members of group 0, or `None` if the only news is of hosts that await promotion.
-/// Those may never start, and a replacement should be listed at the moment its predecessor goes.
-fn hosts_to_report(
-    membership: &Membership,
-    listed: &BTreeSet<ReplicaId>,
-) -> Option<BTreeSet<ReplicaId>> {
-    let hosts: BTreeSet<_> = membership.members().map(|host| host.id).collect();
-    let is_joining = |id: &ReplicaId| membership.joining().iter().any(|new| new.id == *id);
-
-    let can_wait = hosts != *listed && hosts.symmetric_difference(listed).all(is_joining);
-    (!can_wait).then_some(hosts)
-}
-
 impl Groups {
-    /// Reports each change of the hosts while this one leads group 0. Runs until it is cancelled.
-    pub(super) async fn keep_hosts_listed(self: &Arc<Self>) {
-        loop {
-            while leads(&self.hosts) && self.report_hosts().await.is_err() {
-                sleep(RETRY_PAUSE).await;
-            }
-            self.hosts.roles_changed.notified().await;
-        }
-    }
-
     /// Gives away the main group's leadership whenever a drained host wins it. Other groups do that
     /// by their priorities. Runs until it is cancelled.
     pub(in crate::service) async fn keep_main_group_drained(self: Arc<Self>) {
@@ -95,32 +70,6 @@ impl Groups {
                 sleep(self.settings.config.election_timeout).await;
             }
         }
-    }
-
-    /// Tells the catalog of the hosts, unless it knows them already.
-    pub(super) async fn report_hosts(self: &Arc<Self>) -> Result<(), GroupError> {
-        if !self.log.is_enabled() {
-            return Ok(());
-        }
-
-        let listed = self.catalog().hosts_epoch;
-        let Some(membership) = settled(&self.hosts).filter(|new| Some(new.epoch()) > listed) else {
-            return Ok(());
-        };
-
-        let listed_hosts = self.catalog().listed_hosts().collect();
-        let Some(hosts) = hosts_to_report(&membership, &listed_hosts) else { return Ok(()) };
-        self.execute(Command::Hosts { epoch: membership.epoch(), hosts }).await
-    }
-
-    pub(super) fn unreachable_hosts(&self) -> Vec<ReplicaId> {
-        self.hosts.published(|published| {
-            let status = &published.status;
-            let hosts = published.membership.members().map(|host| host.id);
-            hosts
-                .filter(|id| *id != status.replica && !status.connected_peers.contains(id))
-                .collect()
-        })
     }
 
     /// Does the next step for a group, if this host leads it and one is due. Retries until then.
@@ -168,18 +117,6 @@ impl Groups {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn report_of_the_hosts_waits_for_a_new_joiner_but_never_omits_a_member() {
-        let ids = |last| (1..=last).map(ReplicaId::new).collect::<BTreeSet<_>>();
-        let voters = Membership::voters_only(ids(2)).expect("two voters");
-        let joined = voters.changed(Change::AddVoter(Member::new(ReplicaId::new(3)))).expect("new");
-
-        assert_eq!(hosts_to_report(&joined, &ids(2)), None);
-        for listed in [0, 1, 3, 4] {
-            assert_eq!(hosts_to_report(&joined, &ids(listed)), Some(ids(3)), "{listed} listed");
-        }
-    }
 
     #[test]
     fn changes_lead_to_any_target_and_drop_an_unwanted_joiner() {

@@ -3,9 +3,19 @@
 use bytes::Bytes;
 
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::resp::parse_integer;
 
 /// Longer than any name of a command or an option.
 pub const NAME_MAX: usize = 16;
+/// The error for an unknown or misplaced option.
+pub const SYNTAX_ERROR: &str = "ERR syntax error";
+/// The error for an argument or a value that should be an integer.
+pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+
+/// Parses an integer argument.
+pub fn integer(argument: &[u8]) -> Result<i64, String> {
+    parse_integer(argument).ok_or_else(|| NOT_AN_INTEGER.into())
+}
 
 /// Takes all arguments after the command name, as keys.
 pub fn keys(arguments: &mut [Bytes]) -> Result<Vec<Bytes>, String> {

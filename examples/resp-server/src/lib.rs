@@ -13,6 +13,7 @@ pub mod connection;
 pub mod console;
 pub mod descriptors;
 pub mod digest;
+pub mod expiry;
 pub mod failure;
 pub mod info;
 pub mod limits;

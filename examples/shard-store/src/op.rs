@@ -3,6 +3,8 @@
 //! Each concerns one key, so a shard can run its part of a transaction without the others' values.
 
 use bytes::Bytes;
+use resp_server::expiry::{Expiry, Requirement};
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::key::Key;
@@ -76,6 +78,28 @@ pub enum Action {
     Push(End, Vec<Bytes>),
     /// Returns the `List` of up to this many removed items, or `Nil` if the key does not exist.
     Pop(End, u64),
+    /// Returns the `Integer` deadline in milliseconds since 1970, -1 for none, or -2 for no key.
+    Deadline,
+    /// Changes the deadline. Returns the `Integer` 1 if the key exists and meets the requirement.
+    Expire(Expiry, Requirement),
+    /// Like `Set`, with a deadline.
+    SetExpiring(Bytes, Condition, Expiry),
+    /// Like `GetSet`, with a deadline.
+    GetSetExpiring(Bytes, Condition, Expiry),
+    /// Like `Get`, and changes the string's deadline.
+    GetExpire(Expiry),
+    /// Removes up to this many equal items: all for 0, and the last ones if it is negative. Returns
+    /// their `Integer` number.
+    Remove(i64, Bytes),
+    /// Keeps only the items from the first index to the second. Returns the `Integer` 1.
+    Trim(i64, i64),
+    /// Returns `Nil`, the `String`, the whole `List` if it is short, or else its `Kind`.
+    Load,
+    /// Runs the actions on a copy of the value, and returns the last one's outcome.
+    Preview(Vec<Action>),
+    /// Runs the action and returns `Nil`. Unless its outcome has this [`Outcome::fingerprint`], the
+    /// whole transaction ends as if a watched key had changed.
+    Expect(Box<Action>, u128),
 }
 
 /// The type of a value.
@@ -109,36 +133,96 @@ pub enum Outcome {
     Overflow,
     /// Failure: the string would exceed [`STRING_BYTES_MAX`].
     TooLong,
+    /// An [`Action::Expect`] failed. It never leaves the shard.
+    Unexpected,
+    /// The outcome of a query on a key with this deadline. It never leaves the [`crate::Store`].
+    Expiring(u64, Box<Outcome>),
 }
 
 impl Op {
     /// Returns whether it never changes its key.
     pub fn is_read(&self) -> bool {
-        use Action::{Get, Kind, ListLength, Range, StringLength};
-        matches!(self.action, Get | StringLength | Kind | ListLength | Range(..))
+        self.action.is_read()
+    }
+
+    /// Returns the level that the cluster needs for it.
+    pub fn level(&self) -> u32 {
+        match self.action {
+            Action::Get
+            | Action::StringLength
+            | Action::Kind
+            | Action::ListLength
+            | Action::Range(..)
+            | Action::Set(..)
+            | Action::GetSet(..)
+            | Action::GetDelete
+            | Action::Delete
+            | Action::Increment(_)
+            | Action::Append(_)
+            | Action::Push(..)
+            | Action::Pop(..) => 0,
+            Action::Deadline
+            | Action::Expire(..)
+            | Action::SetExpiring(..)
+            | Action::GetSetExpiring(..)
+            | Action::GetExpire(_)
+            | Action::Remove(..)
+            | Action::Trim(..)
+            | Action::Load
+            | Action::Preview(_)
+            | Action::Expect(..) => 1,
+        }
     }
 
     /// Returns its size, for [`TRANSACTION_BYTES_MAX`].
     pub fn bytes(&self) -> usize {
-        use Action::{Append, GetSet, Push, Set};
-        let values = if let Set(value, _) | GetSet(value, _) | Append(value) = &self.action {
-            value.len()
-        } else if let Push(_, items) = &self.action {
-            weight(items)
-        } else {
-            0
-        };
-        self.key.len() + 2 * OVERHEAD + values
+        self.key.len() + 2 * OVERHEAD + self.action.bytes()
+    }
+}
+
+impl Action {
+    /// Returns whether a query can run it.
+    pub fn is_read(&self) -> bool {
+        use Action::{Deadline, Get, Kind, ListLength, Load, Preview, Range, StringLength};
+        matches!(
+            self,
+            Get | StringLength | Kind | ListLength | Range(..) | Deadline | Load | Preview(_)
+        )
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no data")]
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Set(value, _)
+            | Self::GetSet(value, _)
+            | Self::Append(value)
+            | Self::SetExpiring(value, ..)
+            | Self::GetSetExpiring(value, ..)
+            | Self::Remove(_, value) => value.len(),
+            Self::Push(_, items) => weight(items),
+            Self::Preview(actions) => actions.iter().map(|it| it.bytes() + 2 * OVERHEAD).sum(),
+            Self::Expect(action, _) => action.bytes() + OVERHEAD,
+            _ => 0,
+        }
     }
 }
 
 impl Outcome {
+    /// Returns 128 bits of the SHA-256 of its encoding.
+    pub fn fingerprint(&self) -> u128 {
+        let encoded = postcard::to_stdvec(self).expect("an outcome can be encoded");
+        let hash = digest(&SHA256, &encoded);
+        u128::from_le_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
+    }
+
     /// Returns its size, for [`RESULT_BYTES_MAX`].
     pub fn bytes(&self) -> usize {
         if let Self::List(items) = self {
             weight(items) + OVERHEAD
         } else if let Self::String(value) = self {
             value.len() + OVERHEAD
+        } else if let Self::Expiring(_, outcome) = self {
+            outcome.bytes()
         } else {
             OVERHEAD
         }

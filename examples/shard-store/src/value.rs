@@ -8,9 +8,15 @@ use std::mem;
 use std::ops::Range;
 
 use bytes::Bytes;
+use paxos::time::Timestamp;
+use resp_server::expiry::{Expiry, Requirement};
+use resp_server::resp::parse_integer;
 use serde::{Deserialize, Serialize};
 
-use crate::op::{Action, Condition, End, Kind, Outcome, STRING_BYTES_MAX, weight};
+use crate::op::{Action, Condition, End, Kind, OVERHEAD, Outcome, STRING_BYTES_MAX, weight};
+
+/// The size up to which [`Action::Load`] returns a list. All replicas must agree on it.
+const SHORT_LIST_BYTES: usize = 2 << 10;
 
 /// The value of a key.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -20,13 +26,18 @@ pub(crate) enum Value {
     String(Bytes),
     /// Never empty.
     List(VecDeque<Bytes>),
+    /// A string or a list, with its deadline in milliseconds since 1970.
+    Expiring(u64, Box<Value>),
 }
 
 /// A change of a value.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Patch {
     Replace(Value),
+    /// Leaves the list without a deadline.
     Splice(Box<Splice>),
+    /// Leaves the list with this deadline.
+    Timed(u64, Box<Splice>),
 }
 
 /// Keeps one range of a list, and puts new items before and after it.
@@ -43,41 +54,77 @@ impl Value {
             Self::Absent => 0,
             Self::String(string) => string.len(),
             Self::List(items) => weight(items),
+            Self::Expiring(_, value) => value.bytes(),
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        if let Self::Expiring(deadline, _) = self { Some(*deadline) } else { None }
+    }
+
+    pub(crate) fn with_deadline(self, deadline: Option<u64>) -> Self {
+        let value = if let Self::Expiring(_, value) = self { *value } else { self };
+        match deadline {
+            Some(deadline) => Self::Expiring(deadline, Box::new(value)),
+            None => value,
         }
     }
 
     /// Applies a patch that was made from this value, and returns its inverse.
     pub(crate) fn apply(&mut self, patch: Patch) -> Patch {
-        match (patch, self) {
-            (Patch::Replace(new), old) => Patch::Replace(mem::replace(old, new)),
-            (Patch::Splice(splice), Self::List(items)) => {
-                let Splice { front, kept, back } = *splice;
-                let undo = Splice {
-                    back: items.drain(kept.end..).collect(),
-                    front: items.drain(..kept.start).collect(),
-                    kept: front.len()..front.len() + kept.len(),
-                };
-                front.into_iter().rev().for_each(|item| items.push_front(item));
-                items.extend(back);
-                Patch::Splice(Box::new(undo))
-            }
-            (Patch::Splice(_), _) => unreachable!("only a list is spliced"),
-        }
+        let old_deadline = self.deadline();
+        let new_deadline = patch.deadline();
+        let Splice { front, kept, back } = match patch {
+            Patch::Replace(new) => return Patch::Replace(mem::replace(self, new)),
+            Patch::Splice(splice) | Patch::Timed(_, splice) => *splice,
+        };
+        let Self::List(mut items) = mem::take(self).with_deadline(None) else {
+            unreachable!("only a list is spliced");
+        };
+
+        let undo = Splice {
+            back: items.drain(kept.end..).collect(),
+            front: items.drain(..kept.start).collect(),
+            kept: front.len()..front.len() + kept.len(),
+        };
+        front.into_iter().rev().for_each(|item| items.push_front(item));
+        items.extend(back);
+
+        *self = Self::List(items).with_deadline(new_deadline);
+        Patch::splice(undo, old_deadline)
     }
 }
 
 impl Patch {
+    fn splice(splice: Splice, deadline: Option<u64>) -> Self {
+        match deadline {
+            Some(deadline) => Self::Timed(deadline, Box::new(splice)),
+            None => Self::Splice(Box::new(splice)),
+        }
+    }
+
+    /// Returns the deadline of the value that it leads to.
+    fn deadline(&self) -> Option<u64> {
+        match self {
+            Self::Replace(value) => value.deadline(),
+            Self::Splice(_) => None,
+            Self::Timed(deadline, _) => Some(*deadline),
+        }
+    }
+
     /// Returns the size of the data that it adds.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Replace(value) => value.bytes(),
-            Self::Splice(splice) => weight(splice.front.iter().chain(&splice.back)),
+            Self::Splice(splice) | Self::Timed(_, splice) => {
+                weight(splice.front.iter().chain(&splice.back))
+            }
         }
     }
 }
 
 /// A list that is a splice of a stored one, or of none.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct List<'a> {
     base: Option<&'a VecDeque<Bytes>>,
     splice: Splice,
@@ -117,15 +164,58 @@ impl List<'_> {
         }
     }
 
-    fn range(&self, first: i64, last: i64) -> Vec<Bytes> {
+    /// Returns the positions from one index of Redis to another.
+    fn positions(&self, first: i64, last: i64) -> Range<usize> {
         let len = i64::try_from(self.len()).unwrap_or(i64::MAX);
         let place = |index: i64| if index < 0 { index + len } else { index };
-        let indexes = place(first).max(0)..=place(last).min(len - 1);
-        indexes.filter_map(|index| self.get(usize::try_from(index).ok()?).cloned()).collect()
+        let clamp = |index: i64| usize::try_from(index.min(len)).unwrap_or(0);
+        let start = clamp(place(first));
+        start..clamp(place(last).saturating_add(1)).max(start)
+    }
+
+    fn range(&self, first: i64, last: i64) -> Vec<Bytes> {
+        self.positions(first, last).filter_map(|index| self.get(index).cloned()).collect()
+    }
+
+    fn keep(&mut self, kept: Range<usize>) {
+        (kept.end..self.len()).for_each(|_| drop(self.pop(End::Back)));
+        (0..kept.start).for_each(|_| drop(self.pop(End::Front)));
+    }
+
+    /// Runs [`Action::Remove`]. Only the items between the removed ones and the nearer end move.
+    fn remove(&mut self, count: i64, item: &Bytes) -> usize {
+        let len = self.len();
+        let limit = if count == 0 { len } else { count.unsigned_abs() as usize };
+        let order = (0..len).map(|step| if count < 0 { len - 1 - step } else { step });
+        let mut found: Vec<_> =
+            order.filter(|at| self.get(*at) == Some(item)).take(limit).collect();
+        found.sort_unstable();
+        let (Some(&first), Some(&last)) = (found.first(), found.last()) else { return 0 };
+
+        let survivors = |positions: Range<usize>| -> Vec<Bytes> {
+            let others = positions.filter(|at| found.binary_search(at).is_err());
+            others.filter_map(|at| self.get(at).cloned()).collect()
+        };
+        if last < len - first {
+            let moved = survivors(0..last);
+            self.keep(last + 1..len);
+            moved.into_iter().rev().for_each(|item| self.push(End::Front, item));
+        } else {
+            let moved = survivors(first..len);
+            self.keep(0..first);
+            self.splice.back.extend(moved);
+        }
+        found.len()
+    }
+
+    fn load(&self) -> Outcome {
+        let items = (self.len() * OVERHEAD <= SHORT_LIST_BYTES).then(|| self.range(0, -1));
+        let short = items.filter(|items| weight(items) <= SHORT_LIST_BYTES);
+        short.map_or(Outcome::Kind(Kind::List), Outcome::List)
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum View<'a> {
     Absent,
     String(Bytes),
@@ -141,15 +231,23 @@ impl<'a> View<'a> {
                 let splice = Splice { kept: 0..items.len(), ..Splice::default() };
                 Self::List(List { base: Some(items), splice })
             }
+            Value::Expiring(_, value) => Self::of(value),
         }
     }
 }
 
 /// A value as a transaction sees it, with its own changes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Draft<'a> {
     view: View<'a>,
+    deadline: Option<u64>,
+    /// The transaction's time in milliseconds. A query has none.
+    now: Option<u64>,
     is_changed: bool,
+}
+
+fn found(string: Option<Bytes>) -> Outcome {
+    string.map_or(Outcome::Nil, Outcome::String)
 }
 
 fn integer(number: impl TryInto<i64>) -> Outcome {
@@ -158,41 +256,58 @@ fn integer(number: impl TryInto<i64>) -> Outcome {
 
 impl<'a> Draft<'a> {
     pub(crate) fn of(value: &'a Value) -> Self {
-        Self { view: View::of(value), is_changed: false }
+        Self { view: View::of(value), deadline: value.deadline(), now: None, is_changed: false }
+    }
+
+    /// Makes this the draft of a transaction that commits after `now`, and deletes the key if its
+    /// deadline has passed. Returns whether it did.
+    pub(crate) fn set_time(&mut self, now: Timestamp) -> bool {
+        let now = now.micros() / 1000;
+        self.now = Some(now);
+        self.deadline.is_some_and(|deadline| deadline < now) && self.delete()
     }
 
     /// Goes back one version, by the inverse that [`Value::apply`] returned.
     pub(crate) fn undo(&mut self, patch: &'a Patch) {
+        self.deadline = patch.deadline();
         match (patch, &mut self.view) {
             (Patch::Replace(value), view) => *view = View::of(value),
-            (Patch::Splice(splice), View::List(list)) => {
-                (splice.kept.end..list.len()).for_each(|_| drop(list.pop(End::Back)));
-                (0..splice.kept.start).for_each(|_| drop(list.pop(End::Front)));
+            (Patch::Splice(splice) | Patch::Timed(_, splice), View::List(list)) => {
+                list.keep(splice.kept.clone());
                 splice.front.iter().rev().for_each(|item| list.push(End::Front, item.clone()));
                 splice.back.iter().for_each(|item| list.push(End::Back, item.clone()));
             }
-            (Patch::Splice(_), _) => unreachable!("only a list is spliced"),
+            (Patch::Splice(_) | Patch::Timed(..), _) => unreachable!("only a list is spliced"),
         }
     }
 
     /// Returns the changes, if any operation has written.
     pub(crate) fn into_patch(self) -> Option<Patch> {
+        let replace = |value: Value| Patch::Replace(value.with_deadline(self.deadline));
         self.is_changed.then(|| match self.view {
             View::Absent => Patch::Replace(Value::Absent),
-            View::String(string) => Patch::Replace(Value::String(string)),
-            View::List(List { base: Some(_), splice }) => Patch::Splice(Box::new(splice)),
+            View::String(string) => replace(Value::String(string)),
+            View::List(List { base: Some(_), splice }) => Patch::splice(splice, self.deadline),
             View::List(List { base: None, splice }) => {
-                Patch::Replace(Value::List(splice.front.into_iter().chain(splice.back).collect()))
+                replace(Value::List(splice.front.into_iter().chain(splice.back).collect()))
             }
         })
     }
 
+    /// Runs an action. A query cannot delete an overdue key, so its outcome includes the deadline.
     pub(crate) fn run(&mut self, action: &Action) -> Outcome {
+        let outcome = self.outcome(action);
+        match (self.now, self.deadline) {
+            (None, Some(deadline)) => Outcome::Expiring(deadline, Box::new(outcome)),
+            _ => outcome,
+        }
+    }
+
+    fn outcome(&mut self, action: &Action) -> Outcome {
         self.try_run(action).unwrap_or_else(|failure| failure)
     }
 
     fn try_run(&mut self, action: &Action) -> Result<Outcome, Outcome> {
-        let found = |string: Option<Bytes>| string.map_or(Outcome::Nil, Outcome::String);
         Ok(match action {
             Action::Get => found(self.string()?),
             Action::StringLength => integer(self.string()?.map_or(0, |string| string.len())),
@@ -205,12 +320,10 @@ impl<'a> Draft<'a> {
             Action::Range(first, last) => Outcome::List(
                 self.list()?.map(|list| list.range(*first, *last)).unwrap_or_default(),
             ),
-            Action::Set(value, condition) => integer(self.set(value, *condition)),
-            Action::GetSet(value, condition) => {
-                let old = self.string()?;
-                self.set(value, *condition);
-                found(old)
-            }
+            Action::Set(value, when) => integer(self.set(value, *when, Expiry::Never)),
+            Action::SetExpiring(value, when, expiry) => integer(self.set(value, *when, *expiry)),
+            Action::GetSet(value, when) => self.swap(value, *when, Expiry::Never)?,
+            Action::GetSetExpiring(value, when, expiry) => self.swap(value, *when, *expiry)?,
             Action::GetDelete => {
                 let old = self.string()?;
                 self.delete();
@@ -234,6 +347,28 @@ impl<'a> Draft<'a> {
             }
             Action::Push(end, items) => self.push(*end, items)?,
             Action::Pop(end, count) => self.pop(*end, *count)?,
+            Action::Deadline if self.is_absent() => Outcome::Integer(-2),
+            Action::Deadline => self.deadline.map_or(Outcome::Integer(-1), integer),
+            Action::Expire(expiry, requirement) => integer(self.expire(*expiry, *requirement)),
+            Action::GetExpire(expiry) => {
+                let string = self.string()?;
+                self.expire(*expiry, Requirement::default());
+                found(string)
+            }
+            Action::Remove(count, item) => self.remove(*count, item)?,
+            Action::Trim(first, last) => self.trim(*first, *last)?,
+            Action::Load => match &self.view {
+                View::List(list) => list.load(),
+                View::Absent | View::String(_) => found(self.string()?),
+            },
+            Action::Preview(actions) => {
+                let mut copy = self.clone();
+                actions.iter().fold(Outcome::Nil, |_, action| copy.outcome(action))
+            }
+            Action::Expect(action, fingerprint) => {
+                let is_expected = self.outcome(action).fingerprint() == *fingerprint;
+                if is_expected { Outcome::Nil } else { Outcome::Unexpected }
+            }
         })
     }
 
@@ -253,22 +388,56 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn write(&mut self, view: View<'a>) {
-        *self = Self { view, is_changed: true };
+    fn is_absent(&self) -> bool {
+        matches!(self.view, View::Absent)
     }
 
-    fn set(&mut self, value: &Bytes, condition: Condition) -> bool {
-        let is_absent = matches!(self.view, View::Absent);
-        let holds =
-            condition == Condition::Always || is_absent == (condition == Condition::IfAbsent);
+    fn write(&mut self, view: View<'a>) {
+        self.view = view;
+        self.is_changed = true;
+        if self.is_absent() {
+            self.deadline = None;
+        }
+    }
+
+    fn set(&mut self, value: &Bytes, condition: Condition, expiry: Expiry) -> bool {
+        let holds = condition == Condition::Always
+            || self.is_absent() == (condition == Condition::IfAbsent);
         if holds {
             self.write(View::String(value.clone()));
+            self.expire(expiry, Requirement::default());
         }
         holds
     }
 
+    fn swap(
+        &mut self,
+        value: &Bytes,
+        condition: Condition,
+        expiry: Expiry,
+    ) -> Result<Outcome, Outcome> {
+        let old = self.string()?;
+        self.set(value, condition, expiry);
+        Ok(found(old))
+    }
+
+    fn expire(&mut self, expiry: Expiry, requirement: Requirement) -> bool {
+        let now = self.now.unwrap_or(0);
+        let deadline = expiry.deadline(self.deadline, now);
+        if self.is_absent() || !requirement.allows(self.deadline, deadline) {
+            return false;
+        }
+
+        self.is_changed |= self.deadline.or(deadline).is_some();
+        self.deadline = deadline;
+        if expiry.is_past(now) {
+            self.delete();
+        }
+        true
+    }
+
     fn delete(&mut self) -> bool {
-        let exists = !matches!(self.view, View::Absent);
+        let exists = !self.is_absent();
         if exists {
             self.write(View::Absent);
         }
@@ -288,18 +457,31 @@ impl<'a> Draft<'a> {
     fn pop(&mut self, end: End, count: u64) -> Result<Outcome, Outcome> {
         let Some(list) = self.list()? else { return Ok(Outcome::Nil) };
         let items: Vec<_> = (0..count).map_while(|_| list.pop(end)).collect();
-        if list.len() == 0 {
-            self.view = View::Absent;
-        }
-        self.is_changed |= !items.is_empty();
+        self.finish_removal(!items.is_empty());
         Ok(Outcome::List(items))
     }
-}
 
-/// Accepts only the canonical form, as Redis does.
-fn parse_integer(string: &[u8]) -> Option<i64> {
-    let number: i64 = str::from_utf8(string).ok()?.parse().ok()?;
-    (number.to_string().as_bytes() == string).then_some(number)
+    fn remove(&mut self, count: i64, item: &Bytes) -> Result<Outcome, Outcome> {
+        let removed = self.list()?.map_or(0, |list| list.remove(count, item));
+        self.finish_removal(removed > 0);
+        Ok(integer(removed))
+    }
+
+    fn trim(&mut self, first: i64, last: i64) -> Result<Outcome, Outcome> {
+        if let Some(list) = self.list()? {
+            list.keep(list.positions(first, last));
+            self.finish_removal(true);
+        }
+        Ok(Outcome::Integer(1))
+    }
+
+    /// Records a change of the list, and deletes it if it is empty.
+    fn finish_removal(&mut self, is_changed: bool) {
+        self.is_changed |= is_changed;
+        if matches!(&self.view, View::List(list) if list.len() == 0) {
+            self.delete();
+        }
+    }
 }
 
 #[cfg(test)]

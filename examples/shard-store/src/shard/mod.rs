@@ -166,7 +166,12 @@ impl Shard {
     }
 
     /// Runs a part on the newest values, without changing them.
-    fn evaluate(&self, attempt: &Attempt, part: &Part) -> Result<Evaluated, Refusal> {
+    fn evaluate(
+        &self,
+        attempt: &Attempt,
+        part: &Part,
+        now: Timestamp,
+    ) -> Result<Evaluated, Refusal> {
         self.check_owned(part.keys())?;
         if self.is_expired(attempt) {
             return Err(Refusal::Expired);
@@ -187,14 +192,26 @@ impl Shard {
             drafts.entry(key).or_insert_with(|| self.table.read(key, None).0);
         }
 
+        // An overdue key is deleted first, which is a change for those that watch it.
+        let clock = self.header.clock.last();
+        for (key, draft) in &mut drafts {
+            if draft.set_time(clock.max(now)) && part.watched.iter().any(|(it, _)| it == *key) {
+                return Err(Refusal::Changed(clock.max(now)));
+            }
+        }
+
         let run = |op: &Op| drafts.get_mut(&op.key).expect("a key").run(&op.action);
         let outcomes = within_limit(part.ops.iter().map(run))?;
+        if outcomes.contains(&Outcome::Unexpected) {
+            return Err(Refusal::Changed(Timestamp::ZERO));
+        }
+
         let writes = drafts.into_iter().map(|(key, draft)| (key.clone(), draft.into_patch()));
         Ok((outcomes, writes.collect()))
     }
 
     fn lock(&mut self, attempt: &Attempt, part: &Part, now: Timestamp) -> Result<Reply, Refusal> {
-        let (outcomes, writes) = self.evaluate(attempt, part)?;
+        let (outcomes, writes) = self.evaluate(attempt, part, now)?;
         let at = self.header.clock.tick(now);
         for (key, patch) in writes {
             self.locks.insert(key, Lock { holder: attempt.clone(), at, patch });
@@ -214,7 +231,7 @@ impl Shard {
             return Err(Refusal::Aborted);
         }
 
-        let (outcomes, writes) = self.evaluate(&attempt, part)?;
+        let (outcomes, writes) = self.evaluate(&attempt, part, now)?;
         let at = self.header.clock.tick(now);
         for (key, patch) in writes {
             if let Some(patch) = patch {

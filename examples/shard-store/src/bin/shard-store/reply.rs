@@ -77,6 +77,7 @@ fn plain(outcome: Outcome) -> Reply {
         }
         Outcome::NotAnInteger => Reply::Error(NOT_AN_INTEGER.into()),
         Outcome::Overflow => Reply::Error("ERR increment or decrement would overflow".into()),
+        Outcome::Unexpected | Outcome::Expiring(..) => unreachable!("the store keeps these"),
         Outcome::TooLong => {
             let why = format!("a string has at most {STRING_BYTES_MAX} bytes");
             Reply::Error(Failure::TooLarge(why).to_string())

@@ -5,6 +5,7 @@
 
 pub mod browser;
 mod data;
+mod minio;
 mod poll;
 mod ports;
 mod process;
@@ -14,6 +15,7 @@ pub mod recordings;
 mod rng;
 
 pub use crate::data::{should_regenerate, unpack};
+pub use crate::minio::Minio;
 pub use crate::poll::{
     PATIENCE, eventually, eventually_within, retry_within, until_within, wait_for, wait_for_within,
 };

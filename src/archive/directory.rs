@@ -2,6 +2,7 @@
 
 use core::ops::Range;
 use std::fs::{self, DirBuilder, File};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -82,10 +83,11 @@ pub(super) fn create_file(path: &Path) -> io::Result<Box<dyn Writer>> {
     let path = std::path::absolute(path)?;
     create_parents(&path)?;
 
+    // Unique, because a dropped writer of the same path deletes its file in the background.
     let mut partial = path.clone().into_os_string();
-    partial.push("~");
+    partial.push(format!(".{:016x}~", RandomState::new().hash_one(0_u8)));
     let file =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+        File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
     Ok(Box::new(FileWriter { file, path, partial: Some(partial.into()), unsynced_bytes: 0 }))
 }
 

@@ -1,10 +1,10 @@
-//! The metadata group's state: the owner of each span, and the splits in progress.
+//! The metadata group's state: the owner of each span, and the splits and merges in progress.
 //!
 //! # Invariants
 //!
 //! - Once initialized, every key has exactly one owner.
 //! - A plan is never cancelled, and no group is in two plans.
-//! - A group id is used for one plan only, so it also identifies that plan.
+//! - Each plan has a higher number than all before it. A new shard's id is the number of its plan.
 
 use core::ops::Bound;
 use std::collections::BTreeMap;
@@ -30,6 +30,22 @@ pub struct Plan {
     pub source: Option<GroupId>,
 }
 
+/// A shard that is being merged into the one before it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Merge {
+    /// Above the numbers of earlier merges and the ids of earlier shards, and below later ones.
+    pub number: u64,
+    /// The shard that gives up all its keys.
+    pub source: GroupId,
+    /// The shard that takes them over.
+    pub target: GroupId,
+    /// The keys.
+    pub span: Span,
+    /// Whether the map routes them to the target, so that only the source's removal remains.
+    pub is_published: bool,
+}
+
 /// A change of the [`ShardMap`]. Each may be repeated or delayed, and is ignored if it no longer fits.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[non_exhaustive]
@@ -47,6 +63,12 @@ pub enum MapCommand {
     Publish(GroupId),
     /// Ends the published plan of this target.
     Finish(GroupId),
+    /// Plans to give all of a shard's keys to the shard before it.
+    Merge(GroupId),
+    /// Routes the keys of this source to the target of its merge, which has taken them over.
+    PublishMerge(GroupId),
+    /// Ends the published merge of this source, whose group is retired.
+    FinishMerge(GroupId),
 }
 
 /// The owner of every key.
@@ -55,8 +77,9 @@ pub struct ShardMap {
     version: u64,
     /// Each shard, under its first key.
     owners: BTreeMap<Vec<u8>, GroupId>,
+    /// Each plan, under its number. If that is not its target's id, it is a merge.
     plans: BTreeMap<GroupId, Plan>,
-    /// The number of shards ever planned.
+    /// The number of plans ever made.
     planned: u64,
 }
 
@@ -79,14 +102,30 @@ impl ShardMap {
         shards.map(|((start, group), end)| (*group, Span { start: start.clone(), end }))
     }
 
-    /// Returns the plans in progress.
+    /// Returns the plans for new shards that are in progress.
     pub fn plans(&self) -> impl Iterator<Item = &Plan> {
-        self.plans.values()
+        self.plans.iter().filter(|(number, plan)| **number == plan.target).map(|(_, plan)| plan)
     }
 
-    /// Returns whether a group is the source or the target of a plan.
+    /// Returns the merges in progress.
+    pub fn merges(&self) -> impl Iterator<Item = Merge> {
+        self.plans.iter().filter_map(|(number, plan)| {
+            let source = plan.source.filter(|_| *number != plan.target)?;
+            Some(Merge {
+                number: number.number(),
+                source,
+                target: plan.target,
+                span: plan.span.clone(),
+                is_published: self.owners.get(&plan.span.start) != Some(&source),
+            })
+        })
+    }
+
+    /// Returns whether a group is the source or the target of a plan or of an unpublished merge.
     pub fn is_busy(&self, group: GroupId) -> bool {
+        let mut merges = self.merges().filter(|merge| !merge.is_published);
         self.plans().any(|plan| plan.target == group || plan.source == Some(group))
+            || merges.any(|merge| merge.target == group || merge.source == group)
     }
 
     /// Applies a command, if it still fits.
@@ -119,13 +158,32 @@ impl ShardMap {
                 self.owners.get(&self.plans.get(&target)?.span.start)?;
                 self.plans.remove(&target);
             }
+            MapCommand::Merge(source) => {
+                let (_, span) = self.shards().find(|(group, _)| *group == source)?;
+                let (_, &target) = self.owners.range(..span.start.clone()).next_back()?;
+                (!self.is_busy(source) && !self.is_busy(target)).then_some(())?;
+                let number = self.next_number();
+                self.plans.insert(number, Plan { target, span, source: Some(source) });
+            }
+            MapCommand::PublishMerge(source) => {
+                let merge = self.merges().find(|of| of.source == source && !of.is_published)?;
+                self.owners.remove(&merge.span.start);
+            }
+            MapCommand::FinishMerge(source) => {
+                let merge = self.merges().find(|of| of.source == source && of.is_published)?;
+                self.plans.remove(&GroupId::new(merge.number));
+            }
         }
         Some(())
     }
 
-    fn plan(&mut self, source: Option<GroupId>, span: Span) -> GroupId {
+    fn next_number(&mut self) -> GroupId {
         self.planned += 1;
-        let target = GroupId::new(MAP_GROUP.number() + self.planned);
+        GroupId::new(MAP_GROUP.number() + self.planned)
+    }
+
+    fn plan(&mut self, source: Option<GroupId>, span: Span) -> GroupId {
+        let target = self.next_number();
         self.plans.insert(target, Plan { target, span, source });
         target
     }

@@ -7,6 +7,12 @@ use crate::time::{Interval, Timestamp};
 
 /// A jump of the wall clock against the monotonic one, by more than this, is a step.
 const STEP_MIN: Duration = Duration::from_millis(100);
+/// A new or stepped clock that is ahead by more than this has jumped.
+const JUMP_MIN: Duration = Duration::from_secs(2);
+/// How long a new clock waits for silent hosts, whose clocks may be steady.
+const SILENCE_WAIT: Duration = Duration::from_secs(3);
+/// How long a jump is refused if no steady clock confirms or contradicts it.
+const JUMP_WAIT: Duration = Duration::from_secs(30);
 
 /// The reason not to trust this host's clock.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -16,6 +22,8 @@ pub enum ClockFault {
     Unchecked,
     /// Most of the hosts that answered disagree with it, by at least this much beyond the bounds.
     Skewed(Duration),
+    /// It was stepped or started this far ahead of the time that the cluster had been keeping.
+    Jumped(Duration),
 }
 
 impl fmt::Display for ClockFault {
@@ -29,25 +37,103 @@ impl fmt::Display for ClockFault {
                 "this host's clock differs from the others' by {gap:?} more than the clock bound \
                  allows: synchronize the clocks, or raise the bound"
             ),
+            Self::Jumped(gap) => write!(
+                f,
+                "this host's clock has jumped {} s ahead of the cluster's time: correct it, or if \
+                 it is right, correct the clocks of all other hosts",
+                gap.as_secs()
+            ),
         }
     }
 }
 
 impl std::error::Error for ClockFault {}
 
+/// Another host's answer in a round of [`ClockGuard::compare_peers`].
+#[derive(Clone, Copy, Debug)]
+pub struct PeerReading {
+    /// This host's reading before it asked, the peer's, and this host's after the answer.
+    pub readings: [Interval; 3],
+    /// The peer's [`ClockGuard::is_steady`].
+    pub is_steady: bool,
+}
+
 /// Decides whether this host may use its clock. It does no I/O: ask the other hosts for their
-/// readings a few times a second, and pass each round to [`ClockGuard::compare`].
+/// readings a few times a second, and pass each round to [`ClockGuard::compare_peers`].
 ///
-/// It raises no false alarm while all clocks are within their bounds, however slow the network. It
-/// cannot see an error below the round-trip time, or one that all clocks share.
+/// It reports no skew while all clocks are within their bounds, however slow the network. It
+/// cannot see an error below the round-trip time, or one that all clocks share from their start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClockGuard {
     /// The monotonic time and the clock's reading at the last comparison.
     compared: Option<(Duration, Timestamp)>,
     skew: Option<Duration>,
+    /// The same pair, at the last comparison that accepted the clock.
+    accepted: Option<(Duration, Timestamp)>,
+    /// The reason not to accept a new or stepped clock yet, and the monotonic time when it arose.
+    doubt: Option<(ClockFault, Duration)>,
+}
+
+/// Returns what the clock should read at `monotonic`, given an earlier pair of readings.
+fn expected((then, reading): (Duration, Timestamp), monotonic: Duration) -> Timestamp {
+    reading.after(monotonic.saturating_sub(then))
+}
+
+fn is_stepped(earlier: (Duration, Timestamp), monotonic: Duration, now: Interval) -> bool {
+    let expected = expected(earlier, monotonic);
+    now.latest.since(expected).max(expected.since(now.latest)) > STEP_MIN
 }
 
 impl ClockGuard {
+    /// Returns whether the clock is *steady*: it was once accepted, and has not been stepped since.
+    pub fn is_steady(&self, monotonic: Duration, now: Interval) -> bool {
+        self.accepted.is_some_and(|accepted| !is_stepped(accepted, monotonic, now))
+    }
+
+    /// Like [`ClockGuard::compare`], but also refuses a jump ahead that most clocks share, because
+    /// a [`crate::time::HybridClock`] would never come back from it. `peers` has an entry for each
+    /// other host, which is `None` if it did not answer.
+    ///
+    /// A new or stepped clock is refused while it is over 2 s ahead of all steady ones. If none
+    /// answers, a step ahead is refused for 30 s, and a new clock waits 3 s for silent hosts.
+    pub fn compare_peers(
+        &mut self,
+        monotonic: Duration,
+        now: Interval,
+        peers: &[Option<PeerReading>],
+    ) {
+        let readings: Vec<_> = peers.iter().flatten().map(|peer| peer.readings).collect();
+        if readings.is_empty() && !peers.is_empty() {
+            return;
+        }
+        self.compare(monotonic, now, &readings);
+
+        let since = self.doubt.map_or(monotonic, |(_, since)| since);
+        let waited = monotonic.saturating_sub(since);
+        let steady = peers.iter().flatten().filter(|peer| peer.is_steady);
+        let lead =
+            steady.map(|peer| peer.readings[0].earliest.since(peer.readings[1].latest)).min();
+        let jump = |gap| (gap > JUMP_MIN).then_some(ClockFault::Jumped(gap));
+
+        let fault = if self.is_steady(monotonic, now) {
+            None
+        } else if let Some(lead) = lead {
+            jump(lead)
+        } else if let Some(accepted) = self.accepted {
+            jump(now.latest.since(expected(accepted, monotonic))).filter(|_| waited < JUMP_WAIT)
+        } else if let Some((fault @ ClockFault::Jumped(_), _)) = self.doubt {
+            (readings.len() < peers.len() && waited < JUMP_WAIT).then_some(fault)
+        } else {
+            (readings.len() < peers.len() && waited < SILENCE_WAIT).then_some(ClockFault::Unchecked)
+        };
+
+        // The wait starts again with each contradiction, so that one lost answer does not end it.
+        self.doubt = fault.map(|fault| (fault, if lead.is_some() { monotonic } else { since }));
+        if self.is_steady(monotonic, now) || (fault.is_none() && self.skew.is_none()) {
+            self.accepted = Some((monotonic, now.latest));
+        }
+    }
+
     /// Records one round of readings, which ended at `monotonic`, when this host's clock read
     /// `now`. Each is this host's reading before it asked, the peer's, and this host's after the
     /// answer. Pass none only if there is no other host.
@@ -62,12 +148,10 @@ impl ClockGuard {
 
     /// Checks the reading `now`, taken at `monotonic`.
     pub fn check(&self, monotonic: Duration, now: Interval) -> Result<(), ClockFault> {
-        let (then, reading) = self.compared.ok_or(ClockFault::Unchecked)?;
-        let expected = reading.after(monotonic.saturating_sub(then));
-        if now.latest.since(expected).max(expected.since(now.latest)) > STEP_MIN {
+        if self.compared.is_none_or(|compared| is_stepped(compared, monotonic, now)) {
             return Err(ClockFault::Unchecked);
         }
-        self.skew.map_or(Ok(()), |gap| Err(ClockFault::Skewed(gap)))
+        self.skew.map(ClockFault::Skewed).or(self.doubt.map(|(fault, _)| fault)).map_or(Ok(()), Err)
     }
 }
 

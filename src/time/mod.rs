@@ -26,5 +26,5 @@ mod guard;
 mod hybrid;
 
 pub use self::bounded::{BoundedClock, Interval, SystemClock, commit_wait};
-pub use self::guard::{ClockFault, ClockGuard};
+pub use self::guard::{ClockFault, ClockGuard, PeerReading};
 pub use self::hybrid::{HybridClock, Timestamp};

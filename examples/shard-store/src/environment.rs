@@ -36,6 +36,11 @@ pub trait Environment: Send + Sync + 'static {
     /// Reads the bounded clock, unless it cannot be trusted.
     fn checked_now(&self) -> Result<Interval, ClockFault>;
 
+    /// Returns how far the bounded clock runs ahead of the date, after [`crate::Store::skip_time`].
+    fn skipped(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Reads the monotonic clock.
     fn elapsed(&self) -> Duration;
 
@@ -75,7 +80,7 @@ pub trait Environment: Send + Sync + 'static {
     }
 
     /// Returns whether [`Environment::query_current`] works, and no gateway of a release without
-    /// it serves any more. Rule K10.
+    /// it serves any more. Rule K10. Every other command and query of level 1 needs it too.
     fn allows_current_reads(&self) -> bool {
         false
     }
@@ -94,6 +99,11 @@ pub trait Environment: Send + Sync + 'static {
 
     /// Creates a shard's group, unless it exists.
     fn create(&self, group: GroupId) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Deletes a shard's group for good, unless that is done.
+    fn retire(&self, group: GroupId) -> impl Future<Output = Result<(), Failure>> + Send {
+        async move { Err(Failure::rejected(format!("{group} cannot be retired"))) }
+    }
 
     /// Starts moving replicas to hosts that have too few.
     fn rebalance(&self) -> impl Future<Output = Result<(), Failure>> + Send;

@@ -10,6 +10,7 @@ use paxos::placement::{self, MapCommand, Plan, ShardMap, Shards};
 use paxos::time::Timestamp;
 
 use crate::environment::{Environment, Failure};
+use crate::merge::Timers;
 use crate::shard::{Command, Export, Refusal, Reply, Rows, Step};
 use crate::store::{Store, lock};
 
@@ -20,6 +21,12 @@ const BEGIN_PAUSE: Duration = Duration::from_millis(50);
 const BEGIN_TRIES: u32 = 40;
 /// The passes before the freeze. Each sends only what was written during the one before.
 const EARLY_PASSES: usize = 3;
+/// In place of a plan's number. A new shard needs none, because it adopts a span only once.
+const UNNUMBERED: u64 = 0;
+
+fn missing(source: GroupId) -> Failure {
+    Failure::rejected(format!("this host does not have the span of {source}"))
+}
 
 /// How keys are divided among shards.
 #[derive(Clone, Debug)]
@@ -30,11 +37,12 @@ pub struct Layout {
     pub split_bytes: usize,
 }
 
-/// One host's part in creating, splitting and moving shards.
+/// One host's part in creating, splitting, merging and moving shards.
 #[derive(Debug)]
 pub struct Placer<E> {
     store: Store<E>,
-    layout: Layout,
+    pub(crate) layout: Layout,
+    pub(crate) timers: Mutex<Timers>,
     /// The size at which each shard was last searched in vain for a boundary.
     unsplittable: Mutex<BTreeMap<GroupId, usize>>,
 }
@@ -42,22 +50,56 @@ pub struct Placer<E> {
 impl<E: Environment> Placer<E> {
     /// Runs until it is dropped.
     pub async fn run(store: Store<E>, layout: Layout) {
-        let placer = Self { store, layout, unsplittable: Mutex::default() };
+        let placer =
+            Self { store, layout, timers: Mutex::default(), unsplittable: Mutex::default() };
         loop {
             if let Err(error) = placement::step(&placer, &placer.layout.boundaries).await {
                 tracing::debug!(%error, "a placement step failed; retrying");
+            }
+            if placer.env().allows_current_reads()
+                && let Err(error) = placement::merge_step(&placer).await
+            {
+                tracing::debug!(%error, "a merge failed; retrying");
             }
             placer.env().sleep(STEP_INTERVAL).await;
         }
     }
 
-    fn env(&self) -> &E {
+    pub(crate) fn env(&self) -> &E {
         self.store.environment()
     }
 
-    /// Applies one step. Returns false if the target has adopted its span already.
-    async fn send(&self, group: GroupId, step: Step) -> Result<bool, Failure> {
-        match self.env().execute(group, Command::Handover(step)).await? {
+    /// Returns the number under which a split's steps are sent. Below level 1 they have none.
+    fn number(&self, plan: &Plan) -> u64 {
+        if self.env().allows_current_reads() { plan.target.number() } else { UNNUMBERED }
+    }
+
+    /// Returns the span that a plan has frozen, from this host's replica.
+    pub(crate) fn export(
+        &self,
+        source: GroupId,
+        number: u64,
+        start: &[u8],
+    ) -> Result<Export, Failure> {
+        self.env()
+            .inspect(source, |shard| shard.export(number, start))
+            .flatten()
+            .ok_or_else(|| missing(source))
+    }
+
+    /// Applies one step of a plan. Returns false if the target has adopted its span already.
+    pub(crate) async fn send(
+        &self,
+        group: GroupId,
+        number: u64,
+        step: Step,
+    ) -> Result<bool, Failure> {
+        let command = if number == UNNUMBERED {
+            Command::Handover(step)
+        } else {
+            Command::Planned(number, step)
+        };
+        match self.env().execute(group, command).await? {
             Reply::Refused(Refusal::Adopted) => Ok(false),
             Reply::Refused(refusal) => Err(Failure::rejected(refusal)),
             Reply::Done
@@ -70,12 +112,12 @@ impl<E: Environment> Placer<E> {
 
     async fn begin(&self, target: GroupId, copy: u64) -> Result<bool, Failure> {
         for _ in 1..BEGIN_TRIES {
-            match self.send(target, Step::Begin(copy)).await {
+            match self.send(target, UNNUMBERED, Step::Begin(copy)).await {
                 Err(failure) if !failure.is_unknown => self.env().sleep(BEGIN_PAUSE).await,
                 outcome => return outcome,
             }
         }
-        self.send(target, Step::Begin(copy)).await
+        self.send(target, UNNUMBERED, Step::Begin(copy)).await
     }
 
     /// Sends each chunk once and after the one before it, so the target has a prefix of them.
@@ -89,7 +131,7 @@ impl<E: Environment> Placer<E> {
             if !self.env().leads(source) {
                 return Err(Failure::rejected(format!("{source} has another leader")));
             }
-            self.send(target, Step::Import(copy, chunk)).await?;
+            self.send(target, UNNUMBERED, Step::Import(copy, chunk)).await?;
         }
         Ok(())
     }
@@ -99,20 +141,22 @@ impl<E: Environment> Placer<E> {
         let env = self.env();
         let start = &plan.span.start;
         let groups = (source, plan.target);
-        let missing = || Failure::rejected(format!("this host does not have the span of {source}"));
+        let number = self.number(plan);
         let mut copied = Rows::new();
         for _ in 0..EARLY_PASSES {
-            let rows = env.inspect(source, |shard| shard.rows_from(start)).ok_or_else(missing)?;
+            let rows = env
+                .inspect(source, |shard| shard.rows_from(start))
+                .ok_or_else(|| missing(source))?;
             self.import(groups, copy, Export::early_pass(&copied, &rows)).await?;
             copied = rows;
         }
 
         let frozen_at = env.elapsed();
-        self.send(source, Step::Freeze(start.clone())).await?;
-        let mut export =
-            env.inspect(source, |shard| shard.export(start)).flatten().ok_or_else(missing)?;
+        self.send(source, number, Step::Freeze(start.clone())).await?;
+        let mut export = self.export(source, number, start)?;
         self.import(groups, copy, export.last_pass(&copied)).await?;
-        self.send(plan.target, Step::Adopt(copy, plan.span.clone(), export.clock)).await?;
+        self.send(plan.target, UNNUMBERED, Step::Adopt(copy, plan.span.clone(), export.clock))
+            .await?;
         let frozen_ms = env.elapsed().saturating_sub(frozen_at).as_millis();
         tracing::info!(keys = copied.len(), frozen_ms, "split {source} into {}", plan.target);
         Ok(())
@@ -158,14 +202,14 @@ impl<E: Environment> Shards for Placer<E> {
             return self.split(source, plan, copy).await;
         }
 
-        self.send(plan.target, Step::Adopt(copy, plan.span.clone(), Timestamp::ZERO))
+        self.send(plan.target, UNNUMBERED, Step::Adopt(copy, plan.span.clone(), Timestamp::ZERO))
             .await
             .map(drop)
     }
 
     async fn release(&self, plan: &Plan) -> Result<(), Failure> {
         let Some(source) = plan.source else { return Ok(()) };
-        self.send(source, Step::Release(plan.span.start.clone())).await.map(drop)
+        self.send(source, self.number(plan), Step::Release(plan.span.start.clone())).await.map(drop)
     }
 
     async fn rebalance(&self) -> Result<(), Failure> {

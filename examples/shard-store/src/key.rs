@@ -29,6 +29,11 @@ pub enum Database {
 }
 
 impl Database {
+    /// Returns the database of a stored key.
+    pub fn of(key: &[u8]) -> Self {
+        if key.first().is_none_or(|number| *number == 0) { Self::Hashed } else { Self::Ordered }
+    }
+
     /// Returns the stored key of a name.
     pub fn key(self, name: &[u8]) -> Key {
         match self {
@@ -51,6 +56,11 @@ impl Database {
 /// Returns the name in a stored key.
 pub fn name(key: &Key) -> Bytes {
     key.slice(key.len().min(if key.first() == Some(&0) { HASH_END } else { 1 })..)
+}
+
+/// Returns the hash slot of a key or a boundary in database 0.
+pub fn slot(key: &[u8]) -> Option<u16> {
+    if let [0, high, low, ..] = *key { Some(u16::from_be_bytes([high, low])) } else { None }
 }
 
 /// Returns the `SCAN` cursor of a key of database 0: a number below 2^46.

@@ -14,9 +14,12 @@ pub mod status;
 mod error;
 mod handover;
 mod hosted;
+mod merge;
+mod meter;
 mod overview;
 mod store;
 mod value;
+mod vitals;
 
 pub use self::environment::Environment;
 pub use self::error::StoreError;

@@ -1,5 +1,7 @@
 //! The state of the cluster, for people. Each host gossips the sizes of the shards that it leads.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use paxos::placement::ShardMap;
 use paxos::{GroupId, HostService, ReplicaId};
@@ -9,11 +11,12 @@ use crate::environment::Environment;
 use crate::key;
 use crate::shard::{Shard, Usage};
 use crate::store::Store;
+use crate::vitals::Vitals;
 
 /// The most shards in one load report, which keeps it within gossip's limit.
 const REPORTED_MAX: usize = 2000;
 
-/// A host's load report.
+/// A host's load report. Its [`Vitals`] follow it, where release 3a366149 ignores them.
 #[derive(Debug, Default, Deserialize, Serialize)]
 struct Load {
     clock_fault: Option<String>,
@@ -93,14 +96,24 @@ pub struct SplitRow {
 }
 
 /// Encodes this host's load report.
-pub(crate) fn load(store: &Store<impl Environment>, is_draining: bool) -> Bytes {
+pub(crate) fn load(store: &Store<impl Environment>, is_draining: bool, vitals: &Vitals) -> Bytes {
     let env = store.environment();
     let map = store.map();
     let led = map.shards().map(|(group, _)| group).filter(|group| env.leads(*group));
     let led = led.filter_map(|group| Some((group, env.inspect(group, Shard::usage)?)));
     let clock_fault = env.checked_now().err().map(|fault| fault.to_string());
     let load = Load { clock_fault, is_draining, led: led.take(REPORTED_MAX).collect() };
-    postcard::to_stdvec(&load).expect("a report can be encoded").into()
+    postcard::to_stdvec(&(load, vitals)).expect("a report can be encoded").into()
+}
+
+/// Returns the vitals of the reachable hosts that report them.
+pub(crate) fn vitals(service: &HostService) -> BTreeMap<u16, Vitals> {
+    let reachable = service.gossip().into_iter().filter(|host| host.is_reachable);
+    let reported = reachable.filter_map(|host| {
+        let (_, vitals): (Load, Vitals) = postcard::from_bytes(&host.load).ok()?;
+        Some((host.id.number(), vitals))
+    });
+    reported.collect()
 }
 
 /// Returns whether any host has reported that it is draining.
@@ -127,7 +140,7 @@ impl Overview {
             .map(|host| postcard::from_bytes(&host.load).unwrap_or_default())
             .collect();
 
-        let mut leaders = std::collections::BTreeMap::new();
+        let mut leaders = BTreeMap::new();
         for (host, load) in gossip.iter().zip(&loads).filter(|(host, _)| host.is_reachable) {
             leaders
                 .extend(load.led.iter().map(|(group, usage)| (*group, (host.id.number(), *usage))));

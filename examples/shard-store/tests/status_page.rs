@@ -65,7 +65,7 @@ async fn a_browser_shows_hosts_and_shards_and_treats_keys_as_text() {
         "<title>shard-store: host 1</title>",
         r#"<meta http-equiv="refresh""#,
         &format!("<td>{address}</td><td>yes</td>"),
-        "Shards with a leader: 2 of 2.",
+        "Serving shards: 2 of 2.",
         &format!(r#"<code>db 1 key "{KEY_AS_TEXT}"</code>"#),
     ] {
         assert!(dom.contains(expected), "{expected} is not in {dom}");

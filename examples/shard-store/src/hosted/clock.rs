@@ -1,10 +1,13 @@
 //! A host's bounded clock, and its guard.
 
+use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use paxos::time::{BoundedClock as _, ClockFault, ClockGuard, Interval, SystemClock, Timestamp};
+use paxos::time::{
+    BoundedClock as _, ClockFault, ClockGuard, Interval, PeerReading, SystemClock, Timestamp,
+};
 
 use super::Options;
 use crate::store::lock;
@@ -14,6 +17,7 @@ pub(super) struct Clock {
     system: SystemClock,
     offset_millis: i64,
     origin: Instant,
+    skipped_seconds: AtomicU64,
     /// `None` if the guard is off.
     guard: Option<Mutex<ClockGuard>>,
 }
@@ -24,11 +28,31 @@ impl Clock {
             system: SystemClock::new(options.clock_bound),
             offset_millis: options.clock_offset_millis,
             origin: Instant::now(),
+            skipped_seconds: AtomicU64::new(0),
             guard: options.guards_clock.then(Mutex::default),
         }
     }
 
+    /// Returns the store's time.
     pub(super) fn now(&self) -> Interval {
+        self.with_skip(self.date())
+    }
+
+    pub(super) fn skipped(&self) -> Duration {
+        Duration::from_secs(self.skipped_seconds.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn skip_to(&self, skipped: Duration) {
+        self.skipped_seconds.fetch_max(skipped.as_secs(), Ordering::Relaxed);
+    }
+
+    fn with_skip(&self, date: Interval) -> Interval {
+        let skipped = self.skipped();
+        Interval { earliest: date.earliest.after(skipped), latest: date.latest.after(skipped) }
+    }
+
+    /// Returns the wall clock's reading, which is what hosts compare.
+    pub(super) fn date(&self) -> Interval {
         let now = self.system.now();
         let offset = self.offset_millis.saturating_mul(1000);
         let shift =
@@ -41,16 +65,20 @@ impl Clock {
     }
 
     pub(super) fn checked_now(&self) -> Result<Interval, ClockFault> {
-        let now = self.now();
-        self.guard.iter().try_for_each(|guard| lock(guard).check(self.elapsed(), now))?;
-        Ok(now)
+        let date = self.date();
+        self.guard.iter().try_for_each(|guard| lock(guard).check(self.elapsed(), date))?;
+        Ok(self.with_skip(date))
+    }
+
+    pub(super) fn is_steady(&self, date: Interval) -> bool {
+        self.guard.as_ref().is_some_and(|guard| lock(guard).is_steady(self.elapsed(), date))
     }
 
     /// Records a round of readings, which began at `start`. A step of the clock during the round
     /// therefore leaves it unchecked.
-    pub(super) fn compare(&self, start: (Duration, Interval), readings: &[[Interval; 3]]) {
+    pub(super) fn compare(&self, start: (Duration, Interval), readings: &[Option<PeerReading>]) {
         if let Some(guard) = &self.guard {
-            lock(guard).compare(start.0, start.1, readings);
+            lock(guard).compare_peers(start.0, start.1, readings);
         }
     }
 }

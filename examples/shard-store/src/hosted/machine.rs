@@ -30,6 +30,10 @@ impl Machines {
         machine
     }
 
+    pub(super) fn forget_stopped(&self) {
+        lock(&self.0).retain(|_, shard| shard.strong_count() > 0);
+    }
+
     pub(super) fn find(&self, group: GroupId) -> Option<Machine> {
         lock(&self.0).get(&group)?.upgrade().map(Machine)
     }

@@ -2,10 +2,12 @@
 
 mod clock;
 mod machine;
+mod monitor;
 mod network;
 mod previous_release;
 
 use core::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use futures::FutureExt as _;
 use futures::future::{join_all, join4};
@@ -24,7 +26,8 @@ use crate::environment::Environment as _;
 use crate::handover::{Layout, Placer};
 use crate::key;
 use crate::overview::{self, Overview};
-use crate::store::Store;
+use crate::store::{Store, lock};
+use crate::vitals::Vitals;
 
 const MAP_KIND: &str = "shard-map";
 const SHARD_KIND: &str = "shard";
@@ -66,6 +69,7 @@ impl Options {
 #[derive(Clone, Debug)]
 pub struct Hosted {
     store: Store<Network>,
+    vitals: Arc<Mutex<Vitals>>,
 }
 
 impl Hosted {
@@ -85,6 +89,7 @@ impl Hosted {
             .machine_queries::<Machine>()
             .internal(SHARD_KIND);
 
+        let dir = settings.dir.clone();
         let service = paxos::open_host(settings, kinds).await?;
         let store = Store::new(Network::new(service.clone(), Clock::new(&options), machines));
         let server = store.clone();
@@ -92,13 +97,15 @@ impl Hosted {
             let server = server.clone();
             async move { server.environment().serve(request).await }.boxed()
         });
-        let hosted = Self { store };
+        let hosted = Self { store, vitals: Arc::default() };
         hosted.report_problems();
         let boundaries = key::even_boundaries(options.shards);
         let work = hosted.clone().work(Layout { boundaries, split_bytes: options.split_bytes });
+        let monitored = hosted.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = work => {}
+                () = monitored.monitor(dir) => {}
                 _ = service.stopped() => {}
             }
         });
@@ -129,9 +136,12 @@ impl Hosted {
         let network = self.store.environment();
         let report = async {
             loop {
+                self.follow_skips();
                 self.report_problems();
+                self.report_shards_ahead();
                 let is_draining = self.service().host().is_some_and(Host::is_draining);
-                self.service().publish_load(overview::load(&self.store, is_draining));
+                let vitals = lock(&self.vitals).clone();
+                self.service().publish_load(overview::load(&self.store, is_draining, &vitals));
                 sleep(REPORT_INTERVAL).await;
             }
         };
@@ -179,12 +189,9 @@ impl Hosted {
             if let Some((hosts, own)) = self.service().hosts().zip(self.service().id()) {
                 let peers: Vec<_> =
                     hosts.members().map(|host| host.id).filter(|id| *id != own).collect();
-                let start = (network.elapsed(), network.now());
+                let start = (network.elapsed(), network.clock.date());
                 let asked: Vec<_> = peers.iter().map(|peer| network.read_clock(*peer)).collect();
-                let readings: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-                if !readings.is_empty() || peers.is_empty() {
-                    network.clock.compare(start, &readings);
-                }
+                network.clock.compare(start, &join_all(asked).await);
             }
             sleep(REPORT_INTERVAL).await;
         }

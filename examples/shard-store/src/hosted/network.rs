@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use paxos::app::Replicated;
 use paxos::placement::{MAP_GROUP, MapCommand, ShardMap};
-use paxos::time::{ClockFault, Interval, Timestamp};
+use paxos::time::{ClockFault, Interval, PeerReading, Timestamp};
 use paxos::{
     ClientError, Consistency, Group, GroupId, HostService, Leadership, Node, ReplicaId, Slot,
 };
@@ -42,6 +42,16 @@ pub(super) enum Request {
     Clock,
     /// Replaces `Clock` at level 1, so that a gateway of the previous release cannot start to serve.
     RaisedClock,
+}
+
+/// The answer to [`Request::Clock`], before the [`ClockState`].
+type ClockAnswer = Result<(Timestamp, Timestamp), Failure>;
+
+/// The previous release neither sends nor reads it.
+#[derive(Default, Deserialize, Serialize)]
+struct ClockState {
+    is_steady: bool,
+    skipped: Duration,
 }
 
 /// Asks for a replica's copy of the map.
@@ -108,6 +118,12 @@ impl Network {
         Ok(lock(&self.shards).entry(group).or_insert(shard.with_timeout(COMMAND_TIMEOUT)).clone())
     }
 
+    /// Drops the handles of shards that were merged away.
+    pub(super) fn forget_retired(&self) {
+        lock(&self.shards).retain(|group, _| self.service.placement(*group).is_some());
+        self.machines.forget_stopped();
+    }
+
     pub(super) async fn map_group(&self) -> Result<&Group<ShardMap>, Failure> {
         if let Some(map) = self.map.get() {
             return Ok(map);
@@ -141,13 +157,19 @@ impl Network {
         Ok(())
     }
 
-    /// Returns this host's reading, another's, and this host's again.
-    pub(super) async fn read_clock(&self, host: ReplicaId) -> Result<[Interval; 3], Failure> {
+    /// Reads another host's clock, and adopts the time that it has skipped.
+    pub(super) async fn read_clock(&self, host: ReplicaId) -> Option<PeerReading> {
         let request =
             if self.allows_current_reads() { Request::RaisedClock } else { Request::Clock };
-        let before = self.clock.now();
-        let (earliest, latest) = self.call(host, encode(&request), CLOCK_TIMEOUT).await?;
-        Ok([before, Interval { earliest, latest }, self.clock.now()])
+        let before = self.clock.date();
+        let answer = self.service.call(host, encode(&request), CLOCK_TIMEOUT).await.ok()?;
+        let after = self.clock.date();
+
+        let (answer, rest) = postcard::take_from_bytes::<ClockAnswer>(&answer).ok()?;
+        let (earliest, latest) = answer.ok()?;
+        let ClockState { is_steady, skipped } = postcard::from_bytes(rest).unwrap_or_default();
+        self.clock.skip_to(skipped);
+        Some(PeerReading { readings: [before, Interval { earliest, latest }, after], is_steady })
     }
 
     /// Answers another host's call.
@@ -162,8 +184,12 @@ impl Network {
                 encode(&Err::<(), _>(Failure::rejected("the cluster's level has been raised")))
             }
             Ok(Request::Clock | Request::RaisedClock) => {
-                let now = self.clock.now();
-                encode(&Ok::<(Timestamp, Timestamp), Failure>((now.earliest, now.latest)))
+                let date = self.clock.date();
+                let state = ClockState {
+                    is_steady: self.clock.is_steady(date),
+                    skipped: self.clock.skipped(),
+                };
+                encode(&(ClockAnswer::Ok((date.earliest, date.latest)), state))
             }
             Err(error) => {
                 encode(&Err::<(), _>(Failure::rejected(format!("invalid call: {error}"))))
@@ -220,6 +246,10 @@ impl Environment for Network {
 
     fn checked_now(&self) -> Result<Interval, ClockFault> {
         self.clock.checked_now()
+    }
+
+    fn skipped(&self) -> Duration {
+        self.clock.skipped()
     }
 
     fn elapsed(&self) -> Duration {
@@ -292,6 +322,10 @@ impl Environment for Network {
 
     async fn create(&self, group: GroupId) -> Result<(), Failure> {
         self.service.create(group, SHARD_KIND).await.map_err(Failure::rejected)
+    }
+
+    async fn retire(&self, group: GroupId) -> Result<(), Failure> {
+        self.service.retire(group).await.map_err(Failure::rejected)
     }
 
     async fn rebalance(&self) -> Result<(), Failure> {

@@ -4,14 +4,13 @@
 //! into chunks without regard to records, so a row may be larger than a command.
 
 use std::io;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use paxos::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::table::Row;
-use super::{Decision, Header, Lock, Shard};
+use super::row::Row;
+use super::{Decision, Extension, Header, Lock, Shard};
 use crate::key::Key;
 
 const CHUNK_BYTES: usize = 128 << 10;
@@ -21,9 +20,10 @@ const CHUNK_BYTES: usize = 128 << 10;
 pub(super) enum Record {
     /// Ends a snapshot. Also holds the time of the last deletion that has left no row.
     Header(Header, Timestamp),
-    Row(Key, Option<Arc<Row>>),
+    Row(Key, Option<Row>),
     Lock(Key, Lock),
     Decision(Decision),
+    Extension(Extension),
 }
 
 /// Encodes records on demand.
@@ -50,10 +50,16 @@ pub(super) fn chunks(mut records: impl Iterator<Item = Record>) -> impl Iterator
 impl Shard {
     /// Returns the current state in chunks, which later commands do not affect.
     pub fn snapshot(&self) -> impl Iterator<Item = Bytes> + Send + use<> {
-        let rows =
-            self.table.rows().clone().into_iter().map(|(key, row)| Record::Row(key, Some(row)));
+        let rows = self.rows_from(&[]).into_iter();
+        let rows = rows
+            .map(|entry| Record::Row(Key::copy_from_slice(entry.key()), Some(entry.into_row())));
+        let extension = Some(self.extension.clone()).filter(|it| *it != Extension::default());
         let header = Record::Header(self.header.clone(), self.table.forgotten);
-        chunks(rows.chain(self.transaction_records(&[])).chain([header]))
+        chunks(
+            rows.chain(self.transaction_records(&[]))
+                .chain(extension.map(Record::Extension))
+                .chain([header]),
+        )
     }
 
     /// Returns the locks and decisions of the keys from `start` on.
@@ -80,7 +86,8 @@ impl Shard {
                     self.table.forgotten = forgotten;
                     has_header = true;
                 }
-                Record::Row(key, row) => self.table.put(key, row),
+                Record::Row(key, row) => self.table.put(&key, row),
+                Record::Extension(extension) => self.extension = extension,
                 Record::Lock(key, lock) => drop(self.locks.insert(key, lock)),
                 Record::Decision(decision) => self.record(decision),
             }

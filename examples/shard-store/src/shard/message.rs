@@ -1,5 +1,7 @@
 //! A shard's commands and queries, and their results. Their encoding is a stored and a wire format.
 
+use core::time::Duration;
+
 use bytes::Bytes;
 use paxos::placement::Span;
 use paxos::time::Timestamp;
@@ -55,7 +57,8 @@ pub enum Verdict {
     Forgotten,
 }
 
-/// A change of a shard. Only `Lock` and `Commit` must not be applied twice.
+/// A change of a shard. Only `Lock`, `Commit` and `Clear` must not be applied twice. Those after
+/// `Handover` need level 1.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum Command {
     /// Phase one: runs a part, and locks its keys with its pending writes.
@@ -86,11 +89,28 @@ pub enum Command {
     Finish(Vec<AttemptId>),
     /// Raises the clock, so that nothing more is locked or committed at or below this time.
     Advance(Timestamp),
-    /// A step of a split.
+    /// A step of a split below level 1, which counts as one of plan 0.
     Handover(Step),
+    /// A step of the split or merge with this number.
+    Planned(u64, Step),
+    /// Keeps younger transactions off these keys until this one has run, for a second at most.
+    JoinQueue {
+        /// The transaction's [`AttemptId::start`].
+        start: Timestamp,
+        /// Its keys on this shard.
+        keys: Vec<Key>,
+        /// The gateway's time.
+        now: Timestamp,
+    },
+    /// Gives up the place of the transaction with this start.
+    LeaveQueue(Timestamp),
+    /// Deletes a span's unlocked keys at a timestamp above this one, and returns that timestamp.
+    Clear(Span, Timestamp),
+    /// Records that the store's time is at least this far ahead of the date, and raises the clock.
+    Skip(Duration, Timestamp),
 }
 
-/// A step of handing a span to a new shard.
+/// A step of handing a span to another shard.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum Step {
     /// At the target: starts the copy with this random id, and discards any other.
@@ -103,6 +123,14 @@ pub enum Step {
     Adopt(u64, Span, Timestamp),
     /// At the source: deletes the frozen keys, if they start at this one.
     Release(Vec<u8>),
+    /// At a merge's target: starts the copy with this random id, of the span from this key.
+    BeginMerge(u64, Vec<u8>),
+    /// At a merge's source: stops serving, for good.
+    Close,
+    /// At a merge's target: stores the next bytes of a copy, without using them yet.
+    Stage(u64, Bytes),
+    /// At a merge's target: adds a whole copy and its span to its own, with the source's clock.
+    Absorb(u64, Span, Timestamp),
 }
 
 /// A read of one replica, which need not be current.
@@ -120,6 +148,22 @@ pub enum Query {
     Newest(Vec<Op>),
     /// Returns no outcomes, and a time up to which all of the shard's versions have committed.
     Settled,
+    /// Is refused while one of these keys is locked, or an older transaction waits for it.
+    Turn {
+        /// The transaction's [`AttemptId::start`].
+        start: Timestamp,
+        /// Its keys on this shard.
+        keys: Vec<Key>,
+        /// The gateway's time.
+        now: Timestamp,
+    },
+    /// Is refused with [`Refusal::Changed`] if one of these keys was written after its time.
+    Unchanged(Vec<(Key, Timestamp)>),
+    /// Returns the `Integer` number of keys in a span of one database, with all writes up to a time
+    /// and perhaps later ones.
+    Count(Timestamp, Span),
+    /// Returns no outcomes, and the shard's clock.
+    Clock,
 }
 
 /// The result of a command or a query.
@@ -143,7 +187,7 @@ pub enum Reply {
 #[derive(Clone, Debug, Deserialize, Serialize, thiserror::Error)]
 pub enum Refusal {
     /// The shard does not own one of the keys.
-    #[error("the key's shard is being created or split")]
+    #[error("the key's shard is being created, split or merged")]
     WrongShard,
     /// Another attempt holds this key.
     #[error("a key is locked by another transaction")]
@@ -155,7 +199,7 @@ pub enum Refusal {
     #[error("older transactions keep taking its keys")]
     Aborted,
     /// The shard's clock is past the attempt's deadline.
-    #[error("the shard's clock is seconds ahead of this host's: check the hosts' clocks")]
+    #[error("the shard's clock is ahead of this host's: see `health` in INFO")]
     Expired,
     /// The results are too large.
     #[error("the results are too large")]
@@ -169,7 +213,10 @@ pub enum Refusal {
     /// The target of a handover has adopted its span already.
     #[error("the span is adopted")]
     Adopted,
-    /// Another copy has replaced this one, or its bytes are invalid.
+    /// Another copy or a later plan has replaced this one, or its bytes are invalid.
     #[error("the copy was interrupted")]
     Interrupted,
+    /// An older transaction waits for one of the keys.
+    #[error("too many transactions wait for the same key")]
+    Queued,
 }

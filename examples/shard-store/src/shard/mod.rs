@@ -9,8 +9,11 @@
 //! - Nothing is read or changed outside the span.
 
 mod image;
+mod merge;
 mod message;
+mod queue;
 mod read;
+mod row;
 mod split;
 mod table;
 #[cfg(test)]
@@ -25,12 +28,13 @@ use serde::{Deserialize, Serialize};
 
 pub use self::image::Restore;
 pub use self::message::{Attempt, AttemptId, Command, Part, Query, Refusal, Reply, Step, Verdict};
+use self::queue::Queue;
 pub(crate) use self::split::Export;
 pub(crate) use self::table::Rows;
 use self::table::Table;
 use crate::key::Key;
 use crate::op::{Op, Outcome, RESULT_BYTES_MAX};
-use crate::value::Patch;
+use crate::value::{Draft, Patch};
 
 /// How long a replaced version stays readable. All replicas must agree on it.
 pub const RETENTION: Duration = Duration::from_secs(10);
@@ -66,10 +70,23 @@ struct Header {
     horizon: Timestamp,
 }
 
+/// The state that only commands of level 1 change. Until they do, snapshots leave it out.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+struct Extension {
+    /// The number of the last split or merge that has begun here.
+    plan: u64,
+    /// The time at which it last absorbed a span. Every read reveals it. Rule K12.
+    merged: Timestamp,
+    /// How far the store's time is ahead of the date.
+    skipped: Duration,
+    queue: Queue,
+}
+
 /// The state of one shard. Every prefix of its log gives a state that may be queried.
 #[derive(Debug, Default, Eq, PartialEq)]
 pub struct Shard {
     header: Header,
+    extension: Extension,
     table: Table,
     locks: BTreeMap<Key, Lock>,
     decisions: BTreeMap<AttemptId, Decision>,
@@ -106,9 +123,11 @@ impl Shard {
     /// Applies a command. The result depends only on the state and the command.
     pub fn apply(&mut self, command: Command) -> Reply {
         let reply = match command {
-            Command::Lock { attempt, part, now } => self.lock(&attempt, &part, now),
+            Command::Lock { attempt, part, now } => {
+                self.take_turn(attempt.id, |shard| shard.lock(&attempt, &part, now))
+            }
             Command::Commit { attempt, part, now, locked } => {
-                self.commit(attempt, &part, now, locked)
+                self.take_turn(attempt.id, |shard| shard.commit(attempt, &part, now, locked))
             }
             Command::Abort(attempt) => self.abort(attempt),
             Command::Resolve(id, verdict, keys) => self.resolve(id, verdict, &keys),
@@ -117,7 +136,23 @@ impl Shard {
                 self.header.clock.observe(to);
                 Ok(Reply::Done)
             }
-            Command::Handover(step) => self.hand_over(step).map(|()| Reply::Done),
+            Command::Handover(step) => self.step_of_plan(0, step).map(|()| Reply::Done),
+            Command::Planned(number, step) => self.step_of_plan(number, step).map(|()| Reply::Done),
+            Command::JoinQueue { start, keys, now } => {
+                self.header.clock.observe(now);
+                self.extension.queue.join(start, keys, now);
+                Ok(Reply::Done)
+            }
+            Command::LeaveQueue(start) => {
+                self.extension.queue.leave(start);
+                Ok(Reply::Done)
+            }
+            Command::Clear(span, now) => self.clear(&span, now),
+            Command::Skip(skipped, to) => {
+                self.extension.skipped = self.extension.skipped.max(skipped);
+                self.header.clock.observe(to);
+                Ok(Reply::Done)
+            }
         };
         self.collect_garbage();
         reply.unwrap_or_else(Reply::Refused)
@@ -127,7 +162,28 @@ impl Shard {
     pub fn usage(&self) -> Usage {
         let locks = self.locks.len();
         let decisions = self.decisions.len();
-        Usage { keys: self.table.keys, bytes: self.table.bytes, locks, decisions }
+        Usage { keys: self.table.keys(), bytes: self.table.bytes, locks, decisions }
+    }
+
+    /// Returns the highest timestamp that the shard has issued or seen.
+    pub fn clock(&self) -> Timestamp {
+        self.header.clock.last()
+    }
+
+    /// Returns the time that the store has skipped, as far as this shard knows.
+    pub fn skipped(&self) -> Duration {
+        self.extension.skipped
+    }
+
+    /// Returns up to `limit` unlocked keys whose deadlines are before this millisecond.
+    pub fn overdue(&self, now_millis: u64, limit: usize) -> Vec<Key> {
+        let is_free = |key: &&[u8]| self.owns(key) && !self.locks.contains_key(*key);
+        self.table
+            .overdue(now_millis)
+            .filter(is_free)
+            .take(limit)
+            .map(Key::copy_from_slice)
+            .collect()
     }
 
     /// Returns whether advancing the clock to `now` would drop old versions or decisions.
@@ -161,6 +217,51 @@ impl Shard {
         keys.into_iter().all(|key| self.owns(key)).then_some(()).ok_or(Refusal::WrongShard)
     }
 
+    fn check_owned_span(&self, span: &Span) -> Result<(), Refusal> {
+        let own = self.header.span.as_ref().filter(|own| own.contains(&span.start));
+        let reaches = |own: &Span| own.end.as_ref().is_none_or(|end| !span.contains(end));
+        own.is_some_and(reaches).then_some(()).ok_or(Refusal::WrongShard)
+    }
+
+    fn check_unchanged(&self, watched: &[(Key, Timestamp)]) -> Result<(), Refusal> {
+        for (key, since) in watched {
+            let written = self.table.row(key).written;
+            if written > *since {
+                return Err(Refusal::Changed(written));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a transaction with this start must wait for one of the keys.
+    fn check_turn<'a>(
+        &self,
+        start: Timestamp,
+        keys: impl IntoIterator<Item = &'a Key>,
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
+        for key in keys {
+            if let Some(lock) = self.locks.get(key) {
+                return Err(Refusal::Locked(key.clone(), lock.holder.clone()));
+            }
+            self.extension.queue.check(start, key, now)?;
+        }
+        Ok(())
+    }
+
+    /// Runs an attempt's part, and removes it from the queue unless it must go on waiting.
+    fn take_turn(
+        &mut self,
+        id: AttemptId,
+        run: impl FnOnce(&mut Self) -> Result<Reply, Refusal>,
+    ) -> Result<Reply, Refusal> {
+        let reply = run(self);
+        if !matches!(reply, Err(Refusal::Locked(..) | Refusal::Queued)) {
+            self.extension.queue.leave(id.start);
+        }
+        reply
+    }
+
     fn is_expired(&self, attempt: &Attempt) -> bool {
         self.header.clock.last() > attempt.deadline
     }
@@ -177,20 +278,15 @@ impl Shard {
             return Err(Refusal::Expired);
         }
 
-        for (key, since) in &part.watched {
-            let (_, written) = self.table.read(key, None);
-            if written > *since {
-                return Err(Refusal::Changed(written));
-            }
-        }
+        self.check_unchanged(&part.watched)?;
+        self.check_turn(attempt.id.start, part.keys(), now)?;
 
-        let mut drafts = BTreeMap::new();
+        let mut rows = BTreeMap::new();
         for key in part.keys() {
-            if let Some(lock) = self.locks.get(key) {
-                return Err(Refusal::Locked(key.clone(), lock.holder.clone()));
-            }
-            drafts.entry(key).or_insert_with(|| self.table.read(key, None).0);
+            rows.entry(key).or_insert_with(|| self.table.row(key));
         }
+        let mut drafts = BTreeMap::new();
+        drafts.extend(rows.iter().map(|(key, row)| (*key, Draft::of(&row.value))));
 
         // An overdue key is deleted first, which is a change for those that watch it.
         let clock = self.header.clock.last();
@@ -271,6 +367,17 @@ impl Shard {
         Ok(Reply::Done)
     }
 
+    fn clear(&mut self, span: &Span, now: Timestamp) -> Result<Reply, Refusal> {
+        self.check_owned_span(span)?;
+        let at = self.header.clock.tick(now);
+        if self.table.entries_in(span).next().is_some() {
+            self.table.remove_span(span, self.locks.keys());
+            self.table.forgotten = at;
+            self.header.horizon = at;
+        }
+        Ok(Reply::Outcomes(Vec::new(), at))
+    }
+
     fn finish(&mut self, ids: &[AttemptId]) -> Reply {
         for id in ids {
             if let Some(decision) = self.decisions.remove(id) {
@@ -289,6 +396,7 @@ impl Shard {
 
     fn collect_garbage(&mut self) {
         let now = self.header.clock.last();
+        self.extension.queue.expire(now);
         self.header.horizon = self.header.horizon.max(now.before(RETENTION));
         self.table.prune(self.header.horizon);
 

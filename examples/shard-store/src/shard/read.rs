@@ -34,6 +34,16 @@ impl Shard {
                 Some(lock) => Err(Refusal::Locked(key.clone(), lock.holder.clone())),
                 None => Ok(Reply::Done),
             },
+            Query::Turn { start, keys, now } => self
+                .check_owned(keys)
+                .and_then(|()| self.check_turn(*start, keys, *now))
+                .map(|()| Reply::Done),
+            Query::Unchanged(watched) => {
+                let owned = self.check_owned(watched.iter().map(|(key, _)| key));
+                owned.and_then(|()| self.check_unchanged(watched)).map(|()| Reply::Done)
+            }
+            Query::Count(at, span) => self.count(*at, span),
+            Query::Clock => Ok(Reply::Outcomes(Vec::new(), self.clock())),
             Query::LockedBy(id) => {
                 let held = self.locks.iter().filter(|(_, lock)| lock.holder.id == *id);
                 Ok(Reply::Keys(held.map(|(key, _)| key.clone()).collect()))
@@ -67,13 +77,26 @@ impl Shard {
         let mut locks = ops.iter().filter_map(|op| self.locks.get_key_value(&op.key));
         locks.try_for_each(|lock| check_lock(at, lock))?;
 
-        let mut revealed = Timestamp::ZERO;
+        let mut revealed = self.extension.merged;
         let outcomes = within_limit(ops.iter().map(|op| {
-            let (mut draft, written) = self.table.read(&op.key, Some(at));
+            let row = self.table.row(&op.key);
+            let (mut draft, written) = row.read(at);
             revealed = revealed.max(written);
             draft.run(&op.action)
         }))?;
         Ok(Reply::Outcomes(outcomes, revealed))
+    }
+
+    fn count(&self, at: Timestamp, span: &Span) -> Result<Reply, Refusal> {
+        self.check_owned_span(span)?;
+        self.check_time(at)?;
+        self.locks
+            .iter()
+            .filter(|(key, _)| span.contains(key))
+            .try_for_each(|lock| check_lock(at, lock))?;
+
+        let count = i64::try_from(self.table.count(span)).expect("the keys fit in memory");
+        Ok(Reply::Outcomes(vec![Outcome::Integer(count)], self.clock()))
     }
 
     fn scan(
@@ -93,10 +116,12 @@ impl Shard {
         let mut found = Vec::new();
         let mut bytes = 0;
         let mut revealed = self.table.forgotten;
-        let keys = self.table.rows().range::<[u8], _>(from).map(|(key, _)| key);
+        let entries = self.table.entries_from(&span.start);
 
-        for (visited, key) in keys.take_while(|key| is_wanted(key)).enumerate() {
-            let (mut draft, written) = self.table.read(key, Some(at));
+        for (visited, entry) in entries.take_while(|entry| is_wanted(entry.key())).enumerate() {
+            let key = entry.key();
+            let row = entry.row();
+            let (mut draft, written) = row.read(at);
             let outcome = (draft.run(&Action::Kind) != Outcome::Nil).then(|| draft.run(action));
             bytes += outcome.as_ref().map_or(0, |outcome| key.len() + OVERHEAD + outcome.bytes());
 
@@ -109,7 +134,7 @@ impl Shard {
             }
 
             revealed = revealed.max(written);
-            found.extend(outcome.map(|outcome| (key.clone(), outcome)));
+            found.extend(outcome.map(|outcome| (Key::copy_from_slice(key), outcome)));
         }
 
         // A pending write may create a key that has no row yet.

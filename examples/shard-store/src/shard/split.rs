@@ -1,18 +1,16 @@
 //! A shard's side of a split: freezing and exporting a span, or importing and adopting one.
 
-use core::ops::Bound;
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::Arc;
 
 use bytes::Bytes;
+use paxos::placement::Span;
 use paxos::time::Timestamp;
 
 use super::image::{Record, chunks};
-use super::table::Row;
+use super::row::{Entry, Row};
 use super::{Header, Refusal, Rows, Shard, Step};
 use crate::key::{self, Key};
-use crate::value::Value;
 
 /// The state of a frozen span at one instant.
 #[derive(Debug)]
@@ -24,29 +22,31 @@ pub(crate) struct Export {
 }
 
 /// Returns a row's record, without older versions.
-fn newest(key: &Key, row: &Arc<Row>) -> Record {
+fn newest(entry: &Entry) -> Record {
+    let row = entry.row();
     let bare = || Row { value: row.value.clone(), written: row.written, history: VecDeque::new() };
-    let row = Some(row).filter(|row| row.value != Value::Absent);
-    let row =
-        row.map(|row| if row.history.is_empty() { Arc::clone(row) } else { Arc::new(bare()) });
-    Record::Row(key.clone(), row)
+    Record::Row(Key::copy_from_slice(entry.key()), row.exists().then(bare))
+}
+
+fn deletion(entry: &Entry) -> Record {
+    Record::Row(Key::copy_from_slice(entry.key()), None)
 }
 
 /// Returns the records that turn `copied` into `rows`.
 fn changes(copied: &Rows, rows: &Rows) -> Vec<Record> {
     let mut records = Vec::new();
     let mut old = copied.iter().peekable();
-    for (key, row) in rows {
-        while let Some((deleted, _)) = old.next_if(|(old, _)| *old < key) {
-            records.push(Record::Row(deleted.clone(), None));
+    for entry in rows {
+        while let Some(deleted) = old.next_if(|old| old.key() < entry.key()) {
+            records.push(deletion(deleted));
         }
-        // A key's timestamps only grow, so an equal one means an equal value.
-        if old.next_if(|(old, _)| *old == key).is_none_or(|(_, old)| old.written != row.written) {
-            records.push(newest(key, row));
+        if old.next_if(|old| old.key() == entry.key()).is_none_or(|old| !old.has_version_of(entry))
+        {
+            records.push(newest(entry));
         }
     }
 
-    records.extend(old.map(|(deleted, _)| Record::Row(deleted.clone(), None)));
+    records.extend(old.map(deletion));
     records
 }
 
@@ -70,7 +70,8 @@ impl Shard {
         let mut before = 0;
         let mut last = None;
         let mut best = None;
-        for (key, row) in self.table.rows() {
+        for entry in self.table.entries_from(&[]) {
+            let key = entry.key();
             let at = key::boundary(key);
             if last.replace(at) != Some(at) && before > 0 && span.can_split_at(at) {
                 let smaller = before.min(self.table.bytes - before);
@@ -79,20 +80,20 @@ impl Shard {
                     break;
                 }
             }
-            before += row.bytes(key);
+            before += entry.row().bytes(key);
         }
         best.map(|(_, at)| at.to_vec())
     }
 
     /// Returns the rows from `start` on, which later commands do not affect.
     pub(crate) fn rows_from(&self, start: &[u8]) -> Rows {
-        let rows = self.table.rows().range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
-        rows.map(|(key, row)| (key.clone(), Arc::clone(row))).collect()
+        self.table.entries_from(start).cloned().collect()
     }
 
-    /// Returns the frozen span that begins at `start`, if this replica has it.
-    pub(crate) fn export(&self, start: &[u8]) -> Option<Export> {
-        (self.header.frozen.as_deref() == Some(start)).then(|| Export {
+    /// Returns the span from `start` that this plan has frozen, if this replica has it.
+    pub(crate) fn export(&self, plan: u64, start: &[u8]) -> Option<Export> {
+        let is_frozen = self.extension.plan == plan && self.header.frozen.as_deref() == Some(start);
+        is_frozen.then(|| Export {
             rows: self.rows_from(start),
             transactions: self.transaction_records(start),
             clock: self.header.clock.last(),
@@ -131,9 +132,13 @@ impl Shard {
                     self.header.frozen = Some(at);
                 }
             }
+            Step::BeginMerge(copy, start) => self.begin_merge(copy, &start)?,
+            Step::Close => self.close(),
+            Step::Stage(copy, bytes) => self.stage(copy, &bytes)?,
+            Step::Absorb(copy, span, clock) => self.absorb(copy, span, clock)?,
             Step::Release(at) => {
                 if self.header.frozen.take_if(|frozen| *frozen == at).is_some() {
-                    self.rows_from(&at).into_keys().for_each(|key| self.table.put(key, None));
+                    self.table.remove_span(&Span { start: at.clone(), end: None }, []);
                     self.locks.retain(|key, _| **key < *at);
                     self.decisions.retain(|_, decision| *decision.attempt.home < *at);
                     self.expiry.retain(|(_, id)| self.decisions.contains_key(id));
@@ -143,7 +148,7 @@ impl Shard {
         Ok(())
     }
 
-    fn take_import(&mut self, copy: u64) -> Result<Vec<u8>, Refusal> {
+    pub(super) fn take_import(&mut self, copy: u64) -> Result<Vec<u8>, Refusal> {
         let import = self.header.import.take_if(|(current, _)| *current == copy);
         import.map(|(_, pending)| pending).ok_or(Refusal::Interrupted)
     }

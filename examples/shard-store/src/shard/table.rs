@@ -1,126 +1,136 @@
-//! Versioned values: each key's newest value, and the patches that lead back to its older ones.
+//! A shard's rows, with their sizes and their indexes by time.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use core::ops::Bound;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
+use paxos::placement::Span;
 use paxos::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
-use crate::key::Key;
-use crate::op::OVERHEAD;
-use crate::value::{Draft, Patch, Value};
+use super::row::{Entry, Row, VERSION_BYTES};
+use crate::key::{Database, Key};
+use crate::value::Patch;
 
-/// The bytes counted for an older version, besides its data.
-const VERSION_BYTES: usize = 64;
+/// A copy of rows in the order of their keys, which shares their data with the table.
+pub(crate) type Rows = Vec<Entry>;
 
-/// Rows by key. Shared rows make a copy for a snapshot or a split cheap.
-pub(crate) type Rows = BTreeMap<Key, Arc<Row>>;
+/// Unlike the set itself, it also compares the rows.
+#[derive(Debug, Default, Eq)]
+struct Entries(BTreeSet<Entry>);
 
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Row {
-    /// `Absent` while a deleted key still has older versions.
-    pub(crate) value: Value,
-    pub(crate) written: Timestamp,
-    /// Oldest first: the time of each older version, and the patch from its successor to it.
-    pub(crate) history: VecDeque<(Timestamp, Patch)>,
-}
-
-impl Row {
-    /// Returns the time at which the oldest version was replaced.
-    fn first_replaced(&self) -> Option<Timestamp> {
-        self.history.front().map(|_| self.history.get(1).map_or(self.written, |(at, _)| *at))
-    }
-
-    pub(crate) fn bytes(&self, key: &Key) -> usize {
-        self.key_bytes(key) + self.value.bytes()
-    }
-
-    fn history_bytes(&self) -> usize {
-        self.history.iter().map(|(_, undo)| undo.bytes() + VERSION_BYTES).sum()
-    }
-
-    fn key_bytes(&self, key: &Key) -> usize {
-        usize::from(self.exists()) * (key.len() + OVERHEAD)
-    }
-
-    fn exists(&self) -> bool {
-        !matches!(self.value, Value::Absent)
+impl PartialEq for Entries {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0 && self.0.iter().map(Entry::row).eq(other.0.iter().map(Entry::row))
     }
 }
 
 #[derive(Debug, Default, Eq, PartialEq)]
 pub(crate) struct Table {
-    rows: Rows,
-    /// Each row that has a history, under its [`Row::first_replaced`].
-    expiry: BTreeSet<(Timestamp, Key)>,
+    entries: Entries,
+    /// The key of each row that has a history, under its [`Row::first_replaced`].
+    expiry: BTreeSet<(Timestamp, Entry)>,
+    /// Each key whose newest value has a deadline, under that.
+    deadlines: BTreeSet<(u64, Entry)>,
     /// No deletion that has left no row is later than this.
     pub(super) forgotten: Timestamp,
-    /// The number of existing keys, and their size without older versions.
-    pub(super) keys: usize,
+    /// The number of existing keys in each database.
+    keys: [usize; 2],
+    /// The size of the existing keys, without older versions.
     pub(super) bytes: usize,
     /// The size of the older versions.
     pub(super) history_bytes: usize,
 }
 
 impl Table {
-    pub(crate) fn rows(&self) -> &Rows {
-        &self.rows
+    /// Returns the entries from `start` on, those of recently deleted keys included.
+    pub(super) fn entries_from(&self, start: &[u8]) -> impl Iterator<Item = &Entry> + use<'_> {
+        self.entries.0.range::<[u8], _>((Bound::Included(start), Bound::Unbounded))
     }
 
-    /// Returns a key's value at `at`, and a time at or after which that value was written.
-    pub(super) fn read(&self, key: &[u8], at: Option<Timestamp>) -> (Draft<'_>, Timestamp) {
-        static ABSENT: Value = Value::Absent;
-        let Some(row) = self.rows.get(key) else { return (Draft::of(&ABSENT), self.forgotten) };
-        let mut draft = Draft::of(&row.value);
-        let mut written = row.written;
-        for (earlier, undo) in row.history.iter().rev() {
-            if at.is_none_or(|at| written <= at) {
-                break;
-            }
-            draft.undo(undo);
-            written = *earlier;
-        }
-        (draft, written)
+    pub(super) fn entries_in(&self, span: &Span) -> impl Iterator<Item = &Entry> {
+        self.entries_from(&span.start).take_while(|entry| span.contains(entry.key()))
+    }
+
+    /// Returns a key's row. A key without one is absent since [`Table::forgotten`].
+    pub(super) fn row(&self, key: &[u8]) -> Cow<'_, Row> {
+        let absent = || Cow::Owned(Row { written: self.forgotten, ..Row::default() });
+        self.entries.0.get(key).map_or_else(absent, Entry::row)
+    }
+
+    pub(super) fn keys(&self) -> usize {
+        self.keys.iter().sum()
+    }
+
+    /// Counts the existing keys in a span of one database. It visits only those outside the span.
+    pub(super) fn count(&self, span: &Span) -> usize {
+        let database = Database::of(&span.start);
+        let before = Span { end: Some(span.start.clone()), ..database.span() };
+        let after = span.end.clone().map(|start| Span { start, ..database.span() });
+
+        let outside = after.iter().chain([&before]).flat_map(|span| self.entries_in(span));
+        self.keys[database as usize] - outside.filter(|entry| entry.row().exists()).count()
+    }
+
+    /// Returns the keys whose deadlines are before this millisecond.
+    pub(super) fn overdue(&self, now_millis: u64) -> impl Iterator<Item = &[u8]> {
+        let overdue = self.deadlines.iter().take_while(move |(deadline, _)| *deadline < now_millis);
+        overdue.map(|(_, entry)| entry.key())
     }
 
     /// Adds a version, which must be later than the key's others.
-    pub(super) fn write(&mut self, key: &Key, patch: Patch, at: Timestamp) {
-        let new = || Arc::new(Row { written: self.forgotten.min(at), ..Row::default() });
-        let row = Arc::make_mut(self.rows.entry(key.clone()).or_insert_with(new));
-        let existed = row.exists();
+    pub(super) fn write(&mut self, key: &[u8], patch: Patch, at: Timestamp) {
+        let new = Row { written: self.forgotten.min(at), ..Row::default() };
+        let mut row = self.take(key).unwrap_or(new);
         let old_bytes = row.key_bytes(key);
         let added = patch.bytes();
         let undo = row.value.apply(patch);
         self.bytes = self.bytes + added + row.key_bytes(key) - undo.bytes() - old_bytes;
-        self.keys = self.keys + usize::from(row.exists()) - usize::from(existed);
 
-        if row.history.is_empty() {
+        let is_first = row.history.is_empty();
+        if is_first {
             row.history.reserve_exact(1);
-            self.expiry.insert((at, key.clone()));
         }
 
         self.history_bytes += undo.bytes() + VERSION_BYTES;
         row.history.push_back((row.written, undo));
         row.written = at;
+        self.insert(key, row, is_first.then_some(at));
     }
 
     /// Replaces or removes a whole row.
-    pub(super) fn put(&mut self, key: Key, row: Option<Arc<Row>>) {
-        if let Some(old) = self.rows.remove(&key) {
-            self.keys -= usize::from(old.exists());
-            self.bytes -= old.bytes(&key);
+    pub(super) fn put(&mut self, key: &[u8], row: Option<Row>) {
+        if let Some(old) = self.take(key) {
+            self.bytes -= old.bytes(key);
             self.history_bytes -= old.history_bytes();
             if let Some(at) = old.first_replaced() {
-                self.expiry.remove(&(at, key.clone()));
+                self.expiry.remove(&(at, Entry::new(key, Row::default())));
             }
         }
 
         if let Some(row) = row {
-            self.keys += usize::from(row.exists());
-            self.bytes += row.bytes(&key);
+            self.bytes += row.bytes(key);
             self.history_bytes += row.history_bytes();
-            self.expiry.extend(row.first_replaced().map(|at| (at, key.clone())));
-            self.rows.insert(key, row);
+            let first_replaced = row.first_replaced();
+            self.insert(key, row, first_replaced);
+        }
+    }
+
+    /// Removes the rows of a span with all their versions, except those of the keys in `kept`.
+    pub(super) fn remove_span<'a>(&mut self, span: &Span, kept: impl IntoIterator<Item = &'a Key>) {
+        let kept =
+            kept.into_iter().filter_map(|key| Some((key, self.entries.0.get(&key[..])?.clone())));
+        let kept: Vec<_> = kept.collect();
+
+        let mut ends = self.entries.0.first().into_iter().chain(self.entries.0.last());
+        if ends.all(|entry| span.contains(entry.key())) {
+            *self = Self { forgotten: self.forgotten, ..Self::default() };
+        }
+        for entry in self.entries_in(span).map(Entry::index_key).collect::<Vec<_>>() {
+            self.put(entry.key(), None);
+        }
+
+        for (key, entry) in kept {
+            self.put(key, Some(entry.into_row()));
         }
     }
 
@@ -132,8 +142,8 @@ impl Table {
     /// Drops the versions that no read at `horizon` or later can see.
     pub(super) fn prune(&mut self, horizon: Timestamp) {
         while self.next_expiry().is_some_and(|at| at <= horizon) {
-            let (_, key) = self.expiry.pop_first().expect("there is an entry");
-            let row = Arc::make_mut(self.rows.get_mut(&key).expect("each entry has a row"));
+            let (_, indexed) = self.expiry.pop_first().expect("there is an entry");
+            let mut row = self.take(indexed.key()).expect("each entry has a row");
             while row.first_replaced().is_some_and(|at| at <= horizon)
                 && let Some((_, undo)) = row.history.pop_front()
             {
@@ -141,13 +151,34 @@ impl Table {
             }
 
             if let Some(at) = row.first_replaced() {
-                self.expiry.insert((at, key));
+                self.insert(indexed.key(), row, Some(at));
             } else if row.exists() {
-                row.history = VecDeque::new();
+                row.history.shrink_to_fit();
+                self.insert(indexed.key(), row, None);
             } else {
                 self.forgotten = self.forgotten.max(row.written);
-                self.rows.remove(&key);
             }
         }
+    }
+
+    /// Removes a row. The caller updates the sizes and `expiry`.
+    fn take(&mut self, key: &[u8]) -> Option<Row> {
+        let row = self.entries.0.take(key)?.into_row();
+        self.keys[Database::of(key) as usize] -= usize::from(row.exists());
+        if let Some(deadline) = row.value.deadline() {
+            self.deadlines.remove(&(deadline, Entry::new(key, Row::default())));
+        }
+        Some(row)
+    }
+
+    /// Adds a row, and lists it in `expiry` under this time, if any. The caller updates the sizes.
+    fn insert(&mut self, key: &[u8], row: Row, expiry: Option<Timestamp>) {
+        self.keys[Database::of(key) as usize] += usize::from(row.exists());
+        let deadline = row.value.deadline();
+        let entry = Entry::new(key, row);
+
+        self.deadlines.extend(deadline.map(|deadline| (deadline, entry.index_key())));
+        self.expiry.extend(expiry.map(|at| (at, entry.index_key())));
+        self.entries.0.insert(entry);
     }
 }

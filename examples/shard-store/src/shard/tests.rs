@@ -51,7 +51,7 @@ fn old_versions_are_readable_until_they_are_collected() {
 
     shard.apply(Command::Advance(at(13 * SECOND)));
     assert!(get(&shard, SECOND + 1).is_err_and(|why| why.contains("TooOld")));
-    assert_eq!((shard.table.rows().len(), shard.usage()), (0, Usage::default()));
+    assert_eq!((shard.rows_from(&[]).len(), shard.usage()), (0, Usage::default()));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn split_moves_a_row_larger_than_a_command_and_the_source_refuses_its_keys() {
     let refused = write(&mut source, "z", set("late"), 10);
     assert!(matches!(refused, Reply::Refused(Refusal::WrongShard)), "{refused:?}");
 
-    let mut export = source.export(&start).expect("it is frozen");
+    let mut export = source.export(0, &start).expect("it is frozen");
     let clock = export.clock;
     step(&mut target, Step::Begin(2));
     for chunk in Export::early_pass(&Rows::new(), &copied).chain(export.last_pass(&copied)) {
@@ -96,7 +96,7 @@ fn appends_to_a_long_string_keep_a_bounded_history() {
         write(&mut shard, "a", Action::Append("x".into()), micros);
     }
 
-    assert!(shard.table.rows()[&b"a"[..]].history.len() <= 20);
+    assert!(shard.table.row(b"a").history.len() <= 20);
     assert!(read(&shard, "a", Action::Get, 5).is_err_and(|why| why.contains("TooOld")));
     assert_eq!(read(&shard, "a", Action::StringLength, 99), Ok(Outcome::Integer((400 << 10) + 97)));
 }
@@ -109,4 +109,96 @@ fn one_large_key_does_not_split_off_its_small_neighbours() {
     assert_eq!(shard.split_key(1000), None);
     write(&mut shard, "c", Action::Append(vec![0; 500].into()), 3);
     assert_eq!(shard.split_key(1000), Some(b"b".to_vec()));
+}
+
+/// Splits a shard at `m` under this plan, and returns the new one.
+fn split(source: &mut Shard, plan: u64) -> Shard {
+    source.apply(Command::Planned(plan, Step::Freeze(b"m".into())));
+    let mut export = source.export(plan, b"m").expect("it is frozen");
+    let mut target = Shard::default();
+    step(&mut target, Step::Begin(1));
+    for chunk in export.last_pass(&Rows::new()) {
+        step(&mut target, Step::Import(1, chunk));
+    }
+
+    step(&mut target, Step::Adopt(1, Span { start: b"m".into(), end: None }, export.clock));
+    source.apply(Command::Planned(plan, Step::Release(b"m".into())));
+    target
+}
+
+/// Merges the shards of [`split`] again, and returns the target's commands.
+fn merge(source: &mut Shard, target: &mut Shard, plan: u64) -> Vec<Command> {
+    source.apply(Command::Planned(plan, Step::Close));
+    let mut export = source.export(plan, b"m").expect("it is closed");
+    let mut steps = vec![Step::BeginMerge(1, b"m".into())];
+    steps.extend(export.last_pass(&Rows::new()).map(|chunk| Step::Stage(1, chunk)));
+    steps.push(Step::Absorb(1, Span { start: b"m".into(), end: None }, export.clock));
+
+    let commands: Vec<_> = steps.into_iter().map(|step| Command::Planned(plan, step)).collect();
+    for command in &commands {
+        assert!(matches!(target.apply(command.clone()), Reply::Done));
+    }
+    commands
+}
+
+#[test]
+fn late_steps_of_earlier_plans_do_not_move_a_boundary_that_came_back() {
+    let mut low = whole_shard();
+    write(&mut low, "z", set("1"), 1);
+    let mut high = split(&mut low, 3);
+    let late = merge(&mut high, &mut low, 4);
+
+    step(&mut low, Step::Freeze(b"m".into()));
+    low.apply(Command::Planned(3, Step::Freeze(b"m".into())));
+    assert!(low.owns(b"z") && !high.owns(b"z"));
+
+    low.apply(Command::Planned(5, Step::Freeze(b"m".into())));
+    low.apply(Command::Planned(3, Step::Release(b"m".into())));
+    assert_eq!(split(&mut low, 5).usage().keys, 1);
+    for command in late {
+        low.apply(command);
+    }
+    assert!(!low.owns(b"z"));
+}
+
+#[test]
+fn merged_versions_do_not_count_as_settled_before_the_merge() {
+    let time =
+        |reply| if let Reply::Outcomes(_, time) = reply { time } else { panic!("{reply:?}") };
+    let mut low = whole_shard();
+    let mut high = split(&mut low, 3);
+    low.apply(Command::Advance(at(100)));
+    let settled = time(low.query(&Query::Settled));
+
+    write(&mut high, "z", set("delayed"), 50);
+    merge(&mut high, &mut low, 4);
+    let get = Op { key: "z".into(), action: Action::Get };
+    assert!(time(low.query(&Query::Newest(vec![get]))) > settled);
+}
+
+#[test]
+fn clear_leaves_locked_keys_and_is_a_change_for_watches_and_snapshots() {
+    let mut shard = whole_shard();
+    let push = Action::Push(End::Back, vec!["item".into()]);
+    write(&mut shard, "a", set("1"), 1);
+    write(&mut shard, "list", push.clone(), 2);
+    let id = AttemptId { start: at(3), nonce: 0 };
+    let attempt = Attempt { id, home: "elsewhere".into(), deadline: at(SECOND) };
+    let part = Part { ops: vec![Op { key: "list".into(), action: push }], watched: Vec::new() };
+    shard.apply(Command::Lock { attempt, part, now: at(3) });
+
+    shard.apply(Command::Clear(Span::default(), at(5)));
+    shard.apply(Command::Resolve(id, Verdict::Committed(at(6)), vec!["list".into()]));
+    assert_eq!(read(&shard, "list", Action::ListLength, 6), Ok(Outcome::Integer(2)));
+    assert_eq!(shard.usage().keys, 1);
+    assert!(read(&shard, "a", Action::Get, 4).is_err_and(|why| why.contains("TooOld")));
+    assert!(shard.check_unchanged(&[("a".into(), at(4))]).is_err());
+}
+
+#[test]
+fn small_row_is_one_allocation_of_little_more_than_its_data() {
+    let mut shard = whole_shard();
+    write(&mut shard, "key", Action::Append(vec![0; 100].into()), 1_800_000_000 * SECOND);
+    assert_eq!(size_of::<row::Entry>(), 16);
+    assert!(matches!(&shard.rows_from(&[])[0], row::Entry::Packed(bytes) if bytes.len() <= 128));
 }

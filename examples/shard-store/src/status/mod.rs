@@ -4,12 +4,13 @@
 //! |---|---|
 //! | `/` | The page, which reloads itself. |
 //! | `/paused` | The page without reloading, for screen readers and for copying text. |
-//! | `/status.json` | The [`Overview`](crate::Overview). |
+//! | `/status.json` | The [`Overview`](crate::Overview), with the verdict, the merges and each host's measurements. |
 //! | `/readyz`, `/livez`, `/metrics` | The library's [`Probes`]. |
 //!
 //! There is no authentication, and the boundaries of shards reveal keys.
 
 mod page;
+mod report;
 
 use axum::extract::State;
 use axum::http::header::{
@@ -22,17 +23,19 @@ use axum::{Json, Router};
 use paxos::admin::Probes;
 use tokio::net::TcpListener;
 
+use self::report::Report;
 use crate::Hosted;
 
 /// Serves the status page until the future is dropped.
 pub async fn serve(listener: TcpListener, hosted: Hosted) {
     let html = |refreshes| {
         get(move |State(hosted): State<Hosted>| async move {
-            respond(Html(page::render(&hosted.overview(), refreshes)))
+            respond(Html(page::render(&Report::collect(&hosted), refreshes)))
         })
     };
 
-    let json = get(|State(hosted): State<Hosted>| async move { respond(Json(hosted.overview())) });
+    let json =
+        get(|State(hosted): State<Hosted>| async move { respond(Json(Report::collect(&hosted))) });
     let routes = Router::new().route("/", html(true)).route("/paused", html(false));
     let routes = Probes::PATHS.iter().fold(routes, |routes, path| routes.route(path, get(probe)));
     let routes = routes.route("/status.json", json).with_state(hosted);

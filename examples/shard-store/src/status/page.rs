@@ -1,18 +1,53 @@
-//! Renders an [`Overview`] as HTML. All variable text passes through [`escape`].
+//! Renders a [`Report`] as HTML. All variable text passes through [`escape`].
 
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use bytesize::ByteSize;
+
+use super::report::{MergeRow, Report, State};
 use crate::shard::Usage;
+use crate::vitals::Vitals;
 use crate::{HostRow, Overview, ShardRow, SplitRow};
 
 const STYLE: &str = include_str!("style.css");
 const REFRESH_SECONDS: u32 = 2;
 /// The columns that are aligned to the right.
-const QUANTITIES: [&str; 5] = ["Replicas", "Leaders", "Keys", "Bytes", "Locks"];
+const QUANTITIES: [&str; 11] = [
+    "Replicas",
+    "Leaders",
+    "Keys",
+    "Size",
+    "Locks",
+    "Memory",
+    "Disk free",
+    "Requests/s",
+    "Failures/s",
+    "Median",
+    "99th percentile",
+];
 
 enum Cell {
     Text(String),
     Key(String),
     /// Text that needs the operator's attention.
     Problem(String),
+    List(Vec<Cell>),
+}
+
+impl Cell {
+    fn html(&self) -> String {
+        match self {
+            Self::Text(text) => escape(text),
+            Self::Key(key) => format!("<code>{}</code>", escape(key)),
+            Self::Problem(text) => format!("<strong>{}</strong>", escape(text)),
+            Self::List(cells) => cells.iter().map(Self::html).collect::<Vec<_>>().join(", "),
+        }
+    }
+}
+
+fn size(bytes: u64) -> String {
+    ByteSize(bytes).to_string()
 }
 
 fn text(value: impl ToString + Copy) -> Cell {
@@ -28,11 +63,11 @@ fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
-    let Overview { own, hosts, shards, splits } = overview;
-    let title = own.map_or("shard-store: waiting to join a cluster".to_owned(), |id| {
-        format!("shard-store: host {id}")
-    });
+pub(super) fn render(report: &Report, refreshes: bool) -> String {
+    let title =
+        report.overview.own.map_or("shard-store: waiting to join a cluster".to_owned(), |id| {
+            format!("shard-store: host {id}")
+        });
     let (refresh, toggle) = if refreshes {
         let refresh = format!(r#"<meta http-equiv="refresh" content="{REFRESH_SECONDS}">"#);
         (refresh, r#"<a href="paused">Pause updates</a>"#)
@@ -40,37 +75,15 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
         (String::new(), r#"<a href="./">Resume updates</a>"#)
     };
 
-    let reachable = hosts.iter().filter(|host| host.is_reachable).count();
-    let led = shards.iter().filter(|shard| shard.leader.is_some()).count();
-    let degraded = match shards.iter().filter(|shard| shard.is_degraded()).count() {
-        0 => String::new(),
-        count => format!(" <strong>Degraded shards, with too few voters: {count}.</strong>"),
+    let (class, state) = match report.verdict.state {
+        State::Healthy => ("healthy", "Healthy"),
+        State::Degraded => ("degraded", "Degraded"),
+        State::PartlyDown => ("down", "Partly down"),
+        State::Down => ("down", "Down"),
     };
-
-    let under_replicated = match overview.under_replicated() {
-        0 => String::new(),
-        count => format!(" <strong>Shards with an unreachable voter: {count}.</strong>"),
-    };
-
-    let host_count = hosts.len();
-    let shard_count = shards.len();
-    let host_columns = ["Host", "Address", "Reachable", "Replicas", "Leaders", "Clock guard"];
-    let shard_columns = ["Shard", "From", "Before", "Leader", "Voters", "Keys", "Bytes", "Locks"];
-    let sections = [
-        section("Hosts", host_columns, hosts.iter().map(host_row)),
-        section(
-            "Splits in progress",
-            ["New shard", "Source", "From"],
-            splits.iter().map(split_row),
-        ),
-        section(
-            "Moves in progress",
-            ["Shard", "Voters", "Target"],
-            shards.iter().filter_map(move_row),
-        ),
-        section("Shards", shard_columns, shards.iter().map(shard_row)),
-    ]
-    .concat();
+    let reason = escape(&report.verdict.reason);
+    let summary = summary(report);
+    let sections = sections(report);
 
     format!(
         r#"<!doctype html>
@@ -85,7 +98,8 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
 <body>
 <main>
 <h1>{title}</h1>
-<p>Reachable hosts: {reachable} of {host_count}. Shards with a leader: {led} of {shard_count}.{degraded}{under_replicated}
+<p class="verdict {class}" role="status"><b>{state}:</b> {reason}.</p>
+<p>{summary}
 {toggle} &middot; <a href="status.json">JSON</a></p>
 {sections}</main>
 </body>
@@ -94,14 +108,131 @@ pub(super) fn render(overview: &Overview, refreshes: bool) -> String {
     )
 }
 
-fn host_row(host: &HostRow) -> [Cell; 6] {
+fn summary(report: &Report) -> String {
+    let Overview { hosts, shards, .. } = &report.overview;
+    let reachable = hosts.iter().filter(|host| host.is_reachable).count();
+    let serving = shards.iter().filter(|shard| report.outage(shard).is_none()).count();
+    let mut sentences = vec![
+        format!("Reachable hosts: {reachable} of {}.", hosts.len()),
+        format!("Serving shards: {serving} of {}.", shards.len()),
+    ];
+
+    if let Some(usages) = shards.iter().map(|shard| shard.usage).collect::<Option<Vec<_>>>() {
+        let keys: usize = usages.iter().map(|usage| usage.keys).sum();
+        let bytes = size(usages.iter().map(|usage| usage.bytes as u64).sum());
+        sentences.push(format!("Keys: {keys}, in {bytes}."));
+    }
+
+    sentences.push(format!("Cluster level: {}.", report.level));
+    if report.skipped_seconds > 0 {
+        let skipped = humantime::format_duration(Duration::from_secs(report.skipped_seconds));
+        sentences.push(format!("Skipped time: {skipped}."));
+    }
+    sentences.join(" ")
+}
+
+fn sections(report: &Report) -> String {
+    let Overview { hosts, shards, splits, .. } = &report.overview;
+    let host_columns =
+        ["Host", "Address", "Reachable", "Version", "Replicas", "Leaders", "Clock guard"];
+    let load_columns =
+        ["Host", "Requests/s", "Failures/s", "Median", "99th percentile", "Memory", "Disk free"];
+    let shard_columns =
+        ["Shard", "State", "From", "Before", "Leader", "Voters", "Keys", "Size", "Locks"];
+
+    [
+        section("Problems", ["Hosts", "Cause", "Remedy"], problem_rows(report)),
+        section("Hosts", host_columns, hosts.iter().map(|host| host_row(report, host))),
+        section(
+            "Load in the last second",
+            load_columns,
+            report.vitals.iter().map(|(id, vitals)| load_row(*id, vitals)),
+        ),
+        section(
+            "Splits in progress",
+            ["New shard", "Source", "From"],
+            splits.iter().map(split_row),
+        ),
+        section(
+            "Merges in progress",
+            ["Shard", "Into", "From"],
+            report.merges.iter().map(merge_row),
+        ),
+        section(
+            "Moves in progress",
+            ["Shard", "Voters", "Target"],
+            shards.iter().filter_map(move_row),
+        ),
+        section("Shards", shard_columns, shards.iter().map(|shard| shard_row(report, shard))),
+    ]
+    .concat()
+}
+
+/// Lists each problem once, with the hosts that report it. Warnings come last.
+fn problem_rows(report: &Report) -> impl Iterator<Item = [Cell; 3]> {
+    let mut hosts = BTreeMap::<_, Vec<_>>::new();
+    for (id, vitals) in &report.vitals {
+        for problem in &vitals.problems {
+            hosts
+                .entry((!problem.is_unready(), &problem.cause, &problem.remedy))
+                .or_default()
+                .push(*id);
+        }
+    }
+
+    hosts.into_iter().map(|((is_warning, cause, remedy), hosts)| {
+        let cause = if is_warning { text(cause) } else { Cell::Problem(cause.clone()) };
+        [Cell::Text(host_list(&hosts)), cause, text(remedy)]
+    })
+}
+
+fn host_row(report: &Report, host: &HostRow) -> [Cell; 7] {
     let yes = text(if host.is_draining { "yes, draining" } else { "yes" });
     let (reachable, clock) = match (host.is_reachable, &host.clock_fault) {
         (false, _) => (Cell::Problem("no".into()), text("unknown")),
         (true, Some(fault)) => (yes, Cell::Problem(fault.clone())),
         (true, None) => (yes, text("ok")),
     };
-    [text(host.id), text(&host.address), reachable, text(host.replicas), text(host.leaders), clock]
+
+    let version = match report.vitals.get(&host.id) {
+        Some(vitals) => Cell::Text(format!("{}, level {}", vitals.version, vitals.level)),
+        None if host.is_reachable && report.level == 0 => text("an earlier release"),
+        None => text("unknown"),
+    };
+    [
+        text(host.id),
+        text(&host.address),
+        reachable,
+        version,
+        text(host.replicas),
+        text(host.leaders),
+        clock,
+    ]
+}
+
+fn load_row(id: u16, vitals: &Vitals) -> [Cell; 7] {
+    let traffic = vitals.traffic;
+    let millis =
+        |micros: u64| Cell::Text(format!("{}.{:02} ms", micros / 1000, micros % 1000 / 10));
+    let disk = vitals.disk.map(|of| format!("{} of {}", size(of.free_bytes), size(of.total_bytes)));
+    let failures = match traffic.failures_per_second {
+        0 => text(0),
+        rate => Cell::Problem(rate.to_string()),
+    };
+
+    [
+        text(id),
+        text(traffic.requests_per_second),
+        failures,
+        traffic.median_micros.map_or(text("idle"), millis),
+        traffic.p99_micros.map_or(text("idle"), millis),
+        vitals.memory_bytes.map(size).map_or(text("unknown"), Cell::Text),
+        disk.map_or(text("unknown"), Cell::Text),
+    ]
+}
+
+fn merge_row(merge: &MergeRow) -> [Cell; 3] {
+    [text(merge.source), text(merge.target), Cell::Key(merge.start.clone())]
 }
 
 fn split_row(split: &SplitRow) -> [Cell; 3] {
@@ -115,29 +246,30 @@ fn move_row(shard: &ShardRow) -> Option<[Cell; 3]> {
     Some([text(shard.group), Cell::Text(voters), Cell::Text(target)])
 }
 
-fn shard_row(shard: &ShardRow) -> [Cell; 8] {
+fn shard_row(report: &Report, shard: &ShardRow) -> [Cell; 9] {
     let usage = |field: fn(Usage) -> usize| shard.usage.map(field).map_or(text("unknown"), text);
-    let count = shard.voters.len();
-    let voters = host_list(&shard.voters);
-    let voters = if shard.is_degraded() {
-        Cell::Problem(format!("{voters} (only {count} of {})", shard.replicas))
-    } else {
-        Cell::Text(voters)
+    let voter = |id: &u16| {
+        if report.is_reachable(*id) { text(id) } else { Cell::Problem(format!("{id} (down)")) }
     };
+    let mut voters: Vec<_> = shard.voters.iter().map(voter).collect();
+    if shard.is_degraded() {
+        voters.push(Cell::Problem(format!("only {} of {}", voters.len(), shard.replicas)));
+    }
 
     [
         text(shard.group),
+        report.outage(shard).map_or(text("serving"), |reason| Cell::Problem(reason.into())),
         Cell::Key(shard.start.clone()),
         shard.end.clone().map_or(text("the end"), Cell::Key),
         shard.leader.map_or(Cell::Problem("none".into()), text),
-        voters,
+        Cell::List(voters),
         usage(|usage| usage.keys),
-        usage(|usage| usage.bytes),
+        shard.usage.map_or(text("unknown"), |usage| Cell::Text(size(usage.bytes as u64))),
         usage(|usage| usage.locks),
     ]
 }
 
-/// Renders a heading and a table whose first column names each row.
+/// Renders a heading and a table whose first column names each row, or nothing without rows.
 fn section<const N: usize>(
     title: &'static str,
     columns: [&'static str; N],
@@ -146,11 +278,7 @@ fn section<const N: usize>(
     let classes =
         columns.map(|name| if QUANTITIES.contains(&name) { r#" class="number""# } else { "" });
     let render_cell = |(column, cell): (usize, &Cell)| {
-        let content = match cell {
-            Cell::Text(text) => escape(text),
-            Cell::Key(key) => format!("<code>{}</code>", escape(key)),
-            Cell::Problem(text) => format!("<strong>{}</strong>", escape(text)),
-        };
+        let content = cell.html();
         match column {
             0 => format!(r#"<th scope="row">{content}</th>"#),
             _ => format!("<td{}>{content}</td>", classes[column]),
@@ -164,7 +292,7 @@ fn section<const N: usize>(
     let id = title.to_lowercase().replace(' ', "-");
     let heading = format!(r#"<h2 id="{id}">{title}</h2>"#);
     if body.is_empty() {
-        return format!("<section>{heading}<p>None.</p></section>\n");
+        return String::new();
     }
 
     let header = |(name, class)| format!(r#"<th scope="col"{class}>{name}</th>"#);
@@ -212,14 +340,24 @@ mod tests {
             splits: vec![SplitRow { source: Some(7), target: 8, start: "<i>split".into() }],
         };
 
-        let page = render(&overview, true);
+        let vitals = Vitals {
+            version: "<i>version".into(),
+            memory_bytes: Some(3 << 20),
+            problems: vec![paxos::Problem::warning("name", "<i>cause", "<i>remedy")],
+            ..Vitals::default()
+        };
+        let report = Report { overview, vitals: [(1, vitals)].into(), ..Report::default() };
+
+        let page = render(&Report { verdict: report.judge(), ..report }, true);
         for expected in [
-            "Reachable hosts: 1 of 2. Shards with a leader: 0 of 1. <strong>Degraded shards",
+            "<b>Down:</b> 1 of 1 shards cannot serve (no quorum).",
+            "Reachable hosts: 1 of 2. Serving shards: 0 of 1.",
             "<strong>&lt;i&gt;skewed</strong>",
-            "Shards with an unreachable voter: 1.",
+            "<td>&lt;i&gt;cause</td>",
+            "3.0 MiB",
             "<strong>no</strong>",
             "<td>yes, draining</td>",
-            "<strong>1, 2, 3 (only 3 of 5)</strong>",
+            "1, <strong>2 (down)</strong>, <strong>3 (down)</strong>, <strong>only 3 of 5<",
             "8</th><td>7</td><td><code>&lt;i&gt;split</code>",
             "7</th><td>1, 2, 3</td><td>1, 2, 4</td>",
             "<code>&lt;i&gt;&amp;amp;</code>",
@@ -232,7 +370,7 @@ mod tests {
 
     #[test]
     fn a_host_without_a_cluster_says_so_and_a_paused_page_does_not_reload() {
-        let page = render(&Overview::default(), false);
+        let page = render(&Report::default(), false);
         assert!(
             page.contains("waiting to join a cluster") && !page.contains("http-equiv"),
             "{page}"

@@ -3,6 +3,10 @@
 //! It keeps nothing that correctness depends on, so it may stop at any moment.
 
 mod advance;
+mod bulk;
+mod contention;
+mod pipeline;
+mod queue;
 mod read;
 mod recovery;
 mod snapshot;
@@ -20,9 +24,13 @@ use paxos::placement::{ShardMap, Span};
 use paxos::time::{Interval, Timestamp};
 
 use self::advance::Advances;
+pub(crate) use self::bulk::AHEAD_MAX;
+use self::contention::Reservation;
+use self::queue::Queue;
 use crate::environment::Environment;
 use crate::error::StoreError;
 use crate::key::Key;
+use crate::meter::Meter;
 use crate::op::{Action, KEY_BYTES_MAX, OVERHEAD, Op, Outcome, TRANSACTION_BYTES_MAX};
 use crate::shard::{AttemptId, Part};
 
@@ -43,6 +51,7 @@ pub struct Session {
     floor: Timestamp,
     watched: BTreeMap<Key, Timestamp>,
     watched_bytes: usize,
+    reservation: Option<Arc<Reservation>>,
 }
 
 impl Session {
@@ -68,6 +77,8 @@ struct Inner<E> {
     advances: Mutex<BTreeMap<GroupId, Advances>>,
     /// Committed attempts whose locks are released, until their homes are told.
     finished: Mutex<Vec<(Key, AttemptId)>>,
+    queue: Queue,
+    meter: Meter,
 }
 
 /// A handle to the store. Cheap to clone.
@@ -120,6 +131,13 @@ impl Backoff {
         Self { pause: PAUSE_MIN, until: env.elapsed() + RETRY_TIMEOUT, is_retry: false }
     }
 
+    /// Pauses for a fraction of a wait that began at `began`, so that its end is noticed soon.
+    /// Returns whether there is time left.
+    async fn poll(&self, env: &impl Environment, began: Duration) -> bool {
+        env.sleep((env.elapsed().saturating_sub(began) / 16).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        env.elapsed() < self.until
+    }
+
     /// Pauses, and returns whether there is time for another try.
     async fn pause(&mut self, env: &impl Environment) -> bool {
         env.sleep(self.pause).await;
@@ -132,8 +150,8 @@ impl Backoff {
 impl<E: Environment> Store<E> {
     /// Creates a gateway. Also run [`Store::maintain`] and [`crate::Placer::run`].
     pub fn new(env: E) -> Self {
-        let (map, advances, finished) = Default::default();
-        Self(Arc::new(Inner { env, map, advances, finished }))
+        let (map, advances, finished, queue, meter) = Default::default();
+        Self(Arc::new(Inner { env, map, advances, finished, queue, meter }))
     }
 
     /// Returns its environment.
@@ -153,7 +171,7 @@ impl<E: Environment> Store<E> {
         session: &mut Session,
         ops: Vec<Op>,
     ) -> Result<Vec<Outcome>, StoreError> {
-        self.run(session, Part { ops, watched: Vec::new() }).await
+        self.run(session, Part { ops, watched: Vec::new() }, false).await
     }
 
     /// Like [`Store::execute`], but fails with [`StoreError::Conflict`] if a watched key has
@@ -165,7 +183,7 @@ impl<E: Environment> Store<E> {
     ) -> Result<Vec<Outcome>, StoreError> {
         let watched = session.watched.iter().map(|(key, since)| (key.clone(), *since)).collect();
         session.unwatch();
-        self.run(session, Part { ops, watched }).await
+        self.run(session, Part { ops, watched }, false).await
     }
 
     /// Watches keys for writes after now. Later reads see every write to them up to this time.
@@ -205,7 +223,13 @@ impl<E: Environment> Store<E> {
         self.answer(session, StoreError::Unavailable, work).await
     }
 
-    async fn run(&self, session: &mut Session, whole: Part) -> Result<Vec<Outcome>, StoreError> {
+    /// Runs a request. If its operations `are_separate`, reads need an order but no common snapshot.
+    async fn run(
+        &self,
+        session: &mut Session,
+        whole: Part,
+        are_separate: bool,
+    ) -> Result<Vec<Outcome>, StoreError> {
         let watched = whole.watched.iter().map(|(key, _)| watch_bytes(key));
         let bytes: usize = whole.ops.iter().map(Op::bytes).chain(watched).sum();
         if bytes > TRANSACTION_BYTES_MAX || whole.keys().any(|key| key.len() > KEY_BYTES_MAX) {
@@ -215,12 +239,12 @@ impl<E: Environment> Store<E> {
         let floor = session.floor;
         let is_stale = session.allows_stale_reads;
         if whole.watched.is_empty() && whole.ops.iter().all(Op::is_read) {
-            let work = self.retry(|backoff| self.try_read(&whole, floor, is_stale, backoff));
+            let work =
+                self.retry(|backoff| self.try_read(&whole, floor, is_stale, are_separate, backoff));
             return self.answer(session, StoreError::Unavailable, work).await;
         }
 
-        let start = self.0.env.now().latest;
-        let work = self.retry(|backoff| self.try_write(&whole, start, floor, backoff));
+        let work = self.write(&whole, floor, session.reservation.take());
         self.answer(session, StoreError::Unknown, work).await?.ok_or(StoreError::Conflict)
     }
 
@@ -234,18 +258,25 @@ impl<E: Environment> Store<E> {
         let env = &self.0.env;
         let work = async {
             let (result, revealed) = work.await?;
-            while let Some(left) = env.now().wait_for(revealed) {
-                env.sleep(left).await;
-            }
+            self.commit_wait(revealed).await;
             session.floor = session.floor.max(revealed);
             Ok(result)
         };
 
-        match select(pin!(work), pin!(env.sleep(REQUEST_TIMEOUT))).await {
+        let began = env.elapsed();
+        let result = match select(pin!(work), pin!(env.sleep(REQUEST_TIMEOUT))).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => {
                 Err(late(format!("a shard did not answer within {REQUEST_TIMEOUT:?}")))
             }
+        };
+        self.0.meter.record(env.elapsed().saturating_sub(began), result.is_err());
+        result
+    }
+
+    async fn commit_wait(&self, at: Timestamp) {
+        while let Some(left) = self.0.env.now().wait_for(at) {
+            self.0.env.sleep(left).await;
         }
     }
 
@@ -254,8 +285,18 @@ impl<E: Environment> Store<E> {
     where
         F: Future<Output = Result<T, Setback>>,
     {
+        self.retry_with(Backoff::new(&self.0.env), once).await
+    }
+
+    async fn retry_with<T, F>(
+        &self,
+        mut backoff: Backoff,
+        once: impl Fn(Backoff) -> F,
+    ) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, Setback>>,
+    {
         let env = &self.0.env;
-        let mut backoff = Backoff::new(env);
         loop {
             let reason = match once(Backoff { pause: PAUSE_MIN, ..backoff }).await {
                 Ok(result) => return Ok(result),
@@ -272,6 +313,10 @@ impl<E: Environment> Store<E> {
         }
     }
 
+    pub(crate) fn meter(&self) -> &Meter {
+        &self.0.meter
+    }
+
     pub(crate) fn learn(&self, map: &ShardMap) {
         let mut known = lock(&self.0.map);
         if map.version() > known.version() {
@@ -285,6 +330,12 @@ impl<E: Environment> Store<E> {
 
     fn owner(&self, key: &[u8]) -> Result<GroupId, Setback> {
         lock(&self.0.map).owner(key).ok_or_else(no_shards)
+    }
+
+    /// Returns the shard that owns all of these keys, if one does.
+    fn only_owner<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> Option<GroupId> {
+        let map = self.map();
+        map.owner(keys.next()?).filter(|first| keys.all(|key| map.owner(key) == Some(*first)))
     }
 
     /// Divides a request among the shards.

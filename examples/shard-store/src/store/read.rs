@@ -25,6 +25,7 @@ impl<E: Environment> Store<E> {
         whole: &Part,
         floor: Timestamp,
         is_stale: bool,
+        are_separate: bool,
         backoff: Backoff,
     ) -> Result<(Vec<Outcome>, Timestamp), Setback> {
         let now = self.now()?.latest;
@@ -35,6 +36,15 @@ impl<E: Environment> Store<E> {
         if let [(group, part, _)] = &parts[..]
             && !is_stale
             && let Some(found) = self.read_current(*group, part).await?
+        {
+            return Ok(found);
+        }
+
+        if are_separate
+            && parts.len() > 1
+            && !is_stale
+            && self.0.env.allows_current_reads()
+            && let Some(found) = Box::pin(self.read_unchanged(&parts)).await?
         {
             return Ok(found);
         }
@@ -51,7 +61,7 @@ impl<E: Environment> Store<E> {
     }
 
     /// Reads one shard without a command. Returns `None` if the read needs a timestamp. Rule K7.
-    async fn read_current(
+    pub(super) async fn read_current(
         &self,
         group: GroupId,
         part: &Part,
@@ -151,7 +161,7 @@ impl<E: Environment> Store<E> {
     }
 
     /// Asks a replica until its snapshot at `at` is final.
-    async fn read_shard(
+    pub(super) async fn read_shard(
         &self,
         group: GroupId,
         query: &Query,

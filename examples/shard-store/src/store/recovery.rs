@@ -56,18 +56,18 @@ impl<E: Environment> Store<E> {
         key: Key,
         holder: Attempt,
         waiter: Option<AttemptId>,
-        mut backoff: Backoff,
+        backoff: Backoff,
     ) -> Result<(), Setback> {
         let env = &self.0.env;
         let is_older = waiter.is_some_and(|id| id < holder.id);
-        let patience = env.elapsed() + PATIENCE;
+        let began = env.elapsed();
         let query = Query::Unlocked(key.clone());
-        while backoff.pause(env).await {
+        while backoff.poll(env, began).await {
             let reply = env.query(group, &query).await.map_err(Setback::retry)?;
             if !matches!(reply, Reply::Refused(Refusal::Locked(_, now)) if now.id == holder.id) {
                 return Ok(());
             }
-            if is_older || env.elapsed() > patience {
+            if is_older || env.elapsed() > began + PATIENCE {
                 let verdict = self.try_abort(&holder).await?;
                 let held = env.query(group, &Query::LockedBy(holder.id)).await;
                 let Ok(Reply::Keys(keys)) = held else { continue };
@@ -141,7 +141,7 @@ impl<E: Environment> Store<E> {
         }
     }
 
-    fn send_later(&self, group: GroupId, command: Command) {
+    pub(super) fn send_later(&self, group: GroupId, command: Command) {
         let store = self.clone();
         self.0.env.spawn(Box::pin(async move { drop(store.0.env.execute(group, command).await) }));
     }

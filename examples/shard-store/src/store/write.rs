@@ -26,7 +26,27 @@ use crate::shard::{Attempt, AttemptId, Command, Part, Refusal, Reply, Verdict};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The outcomes, or `None` if a watched key has changed, and the timestamp that this reveals.
-type Written = (Option<Vec<Outcome>>, Timestamp);
+pub(super) type Written = (Option<Vec<Outcome>>, Timestamp);
+
+/// What all attempts of a transaction have in common.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Write<'a> {
+    pub(super) whole: &'a Part,
+    /// One of its keys, whose shard decides it.
+    pub(super) home: &'a Key,
+    pub(super) start: Timestamp,
+    /// It commits above this time.
+    pub(super) floor: Timestamp,
+    /// Whether an attempt waits for keys that are taken, or else ends.
+    pub(super) waits: bool,
+}
+
+impl<'a> Write<'a> {
+    pub(super) fn new(whole: &'a Part, start: Timestamp, floor: Timestamp) -> Self {
+        let home = whole.keys().next().expect("a write has a key");
+        Self { whole, home, start, floor, waits: true }
+    }
+}
 
 /// The reason why a shard did not lock or commit.
 enum Stop {
@@ -50,14 +70,14 @@ impl<E: Environment> Store<E> {
     /// Makes one attempt.
     pub(super) async fn try_write(
         &self,
-        whole: &Part,
-        start: Timestamp,
-        floor: Timestamp,
+        write: Write<'_>,
         backoff: Backoff,
     ) -> Result<Written, Setback> {
+        let Write { whole, start, floor, .. } = write;
+        let backoff = write.waits.then_some(backoff);
         let now = self.now()?.latest.max(floor);
         let mut others = self.route(whole)?;
-        let home = whole.keys().next().expect("a write has a key").clone();
+        let home = write.home.clone();
         let first = others.iter().position(|(_, part, _)| part.keys().any(|key| *key == home));
         let (group, part, positions) = others.swap_remove(first.expect("each key is in a part"));
         let id = AttemptId { start, nonce: self.0.env.random() };
@@ -95,7 +115,7 @@ impl<E: Environment> Store<E> {
         parts: Vec<Routed>,
         now: Timestamp,
         all: &mut [Outcome],
-        backoff: Backoff,
+        backoff: Option<Backoff>,
     ) -> Result<Timestamp, Stop> {
         let locks = parts.into_iter().map(|(group, part, positions)| async move {
             let lock = Command::Lock { attempt: attempt.clone(), part, now };
@@ -112,19 +132,22 @@ impl<E: Environment> Store<E> {
         Ok(highest)
     }
 
-    /// Sends a `Lock` or a `Commit`, and again whenever a lock that refused it is gone.
+    /// Sends a `Lock` or a `Commit`. With a `backoff`, it waits for keys that are taken and sends
+    /// it again.
     async fn submit(
         &self,
         group: GroupId,
         id: AttemptId,
         command: Command,
-        backoff: Backoff,
+        backoff: Option<Backoff>,
     ) -> Result<(Vec<Outcome>, Timestamp), Stop> {
         loop {
             match self.0.env.execute(group, command.clone()).await {
                 Ok(Reply::Outcomes(outcomes, at)) => return Ok((outcomes, at)),
-                Ok(Reply::Refused(Refusal::Locked(key, holder))) => {
-                    let waited = self.wait_for_lock(group, key, holder, Some(id), backoff).await;
+                Ok(Reply::Refused(taken @ (Refusal::Locked(..) | Refusal::Queued))) => {
+                    let backoff = backoff.ok_or_else(|| Stop::Refused(Setback::retry(&taken)))?;
+                    let waited =
+                        Box::pin(self.wait_for_keys(group, id, &command, taken, backoff)).await;
                     waited.map_err(Stop::Refused)?;
                 }
                 Ok(Reply::Refused(Refusal::Changed(at))) => return Err(Stop::Changed(at)),
@@ -133,6 +156,27 @@ impl<E: Environment> Store<E> {
                 Err(failure) => return Err(Stop::Refused(Setback::Retry(failure.reason))),
             }
         }
+    }
+
+    /// Waits after a refusal: in the shard's queue, or below level 1 for the one lock.
+    async fn wait_for_keys(
+        &self,
+        group: GroupId,
+        id: AttemptId,
+        command: &Command,
+        refusal: Refusal,
+        backoff: Backoff,
+    ) -> Result<(), Setback> {
+        if let Refusal::Locked(key, holder) = refusal
+            && !self.0.env.allows_current_reads()
+        {
+            return self.wait_for_lock(group, key, holder, Some(id), backoff).await;
+        }
+
+        let (Command::Lock { part, .. } | Command::Commit { part, .. }) = command else {
+            unreachable!("only a part waits for keys");
+        };
+        self.wait_in_queue(group, id, part, backoff).await
     }
 
     /// Handles a `Commit` whose reply was lost. One without locks leaves no decision to ask for.

@@ -6,4 +6,5 @@ mod commands;
 mod process;
 mod released_data;
 mod scans;
+mod shards;
 mod transactions;

@@ -7,7 +7,7 @@ use shard_store::{Environment as _, Session, StoreError};
 
 use crate::{Run, SECOND};
 
-fn ops(names: &[&str], action: &Action) -> Vec<Op> {
+pub(crate) fn ops(names: &[&str], action: &Action) -> Vec<Op> {
     let op =
         |name: &&str| Op { key: Database::Hashed.key(name.as_bytes()), action: action.clone() };
     names.iter().map(op).collect()
@@ -15,14 +15,17 @@ fn ops(names: &[&str], action: &Action) -> Vec<Op> {
 
 impl Run {
     /// Runs requests on the last host, for a second.
-    fn complete<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
+    pub(crate) fn complete<T: Send + 'static>(
+        &mut self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         let (task, result) = work.remote_handle();
         self.hosts[2].spawn(task.boxed());
         self.run_for(SECOND);
         result.now_or_never().expect("the requests end")
     }
 
-    fn request(&mut self, ops: Vec<Op>) -> Vec<Outcome> {
+    pub(crate) fn request(&mut self, ops: Vec<Op>) -> Vec<Outcome> {
         let store = self.stores[2].clone();
         let result =
             self.complete(async move { store.execute(&mut Session::default(), ops).await });
@@ -41,7 +44,7 @@ impl Run {
         }));
     }
 
-    fn commands(&self) -> usize {
+    pub(crate) fn commands(&self) -> usize {
         self.hosts[0].world().groups.values().map(|group| group.log.len()).sum()
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! `SEEDS` sets the number of seeds and `FIRST_SEED` the first one.
 
+mod contention;
 mod current_reads;
 mod executor;
 mod workload;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use paxos::core::sim::Rng;
+use paxos::placement::MapCommand;
 use paxos::sim::transactions::{Isolation, Outcome, check_appends, check_bank};
 use shard_store::{Environment as _, Layout, Placer, Store, key};
 
@@ -79,15 +81,17 @@ impl Run {
 
     fn client(&mut self, store: &Store<Host>) -> Client {
         let (history, rng) = (Arc::clone(&self.history), self.rng.fork());
-        Client { store: store.clone(), history, rng, lists: self.lists }
+        Client { store: store.clone(), history, rng, lists: self.lists, pipelines: false }
     }
 
     fn start(&mut self, id: usize) -> Store<Host> {
         let (host, store) = (self.hosts[id].clone(), Store::new(self.hosts[id].clone()));
         host.spawn(store.clone().maintain().boxed());
         host.spawn(Placer::run(store.clone(), self.layout.clone()).boxed());
-        for _ in 0..2 {
-            host.spawn(self.client(&store).run(self.think, self.faults_end).boxed());
+        let keeps_bound = u128::from(self.error_max) <= host.world().bound.as_micros();
+        for pipelines in [false, false, keeps_bound] {
+            let client = Client { pipelines, ..self.client(&store) };
+            host.spawn(client.run(self.think, self.faults_end).boxed());
         }
         self.set_clock(id);
         store
@@ -127,9 +131,25 @@ impl Run {
         }
     }
 
+    /// Plans to merge any shard, as a delayed command may. A large one is soon split again, often
+    /// at the same key.
+    fn merge_a_shard(&mut self) {
+        let host = self.hosts[0].clone();
+        let shards: Vec<_> = self.stores[0].map().shards().map(|(group, _)| group).collect();
+        if shards.len() > 1 && host.allows_current_reads() {
+            let merge = MapCommand::Merge(*self.rng.pick(&shards[1..]));
+            self.hosts[0].spawn(async move { drop(host.map(Some(merge)).await) }.boxed());
+        }
+    }
+
     fn locks_and_decisions(&self) -> (usize, usize) {
         let world = self.hosts[0].world();
-        let usages = world.groups.values().map(|group| group.newest.usage());
+        let map = world.maps.last().expect("there is a map");
+        let groups = world
+            .groups
+            .iter()
+            .filter(|(id, _)| !map.merges().any(|of| of.is_published && of.source == **id));
+        let usages = groups.map(|(_, group)| group.newest.usage());
         usages.fold((0, 0), |sum, usage| (sum.0 + usage.locks, sum.1 + usage.decisions))
     }
 
@@ -141,6 +161,7 @@ impl Run {
             let gap = self.rng.duration(Duration::ZERO, self.faults_end / 5);
             self.run_for(gap);
             self.inject_fault();
+            self.merge_a_shard();
         }
         let mut world = self.hosts[0].world();
         (world.fault_rate, world.rotation, world.is_cut_off) = (0, [0; HOSTS], [false; HOSTS]);
@@ -156,6 +177,7 @@ impl Run {
         let has_garbage = host.world().groups.values().any(|group| group.newest.has_garbage(now));
         require(!has_garbage, "an old version is never collected")?;
         require(store.map().plans().next().is_none(), "a split never ends")?;
+        require(store.map().merges().next().is_none(), "a merge never ends")?;
         let (requests, result) = self.client(&store).final_requests().remote_handle();
         host.spawn(requests.boxed());
         self.run_for(SECOND * 8);
@@ -180,6 +202,7 @@ fn simulate(skew: u64, isolation: Isolation, seeds: u64) -> usize {
     let first = setting("FIRST_SEED", 0);
     let (mut not_strict, mut commits, mut unknown, mut transfers, mut shards) = (0, 0, 0, 0, 0);
     let mut current_reads = 0;
+    let mut merges = 0;
     for seed in first..first + setting("SEEDS", seeds) {
         let mut run = Run::new(seed, skew);
         let recovered = run.run();
@@ -196,15 +219,17 @@ fn simulate(skew: u64, isolation: Isolation, seeds: u64) -> usize {
         commits += count(Outcome::Committed);
         unknown += count(Outcome::Unknown);
         current_reads += run.hosts[0].world().current_reads;
+        merges += run.hosts[0].world().retired.len();
         transfers += history.transfers;
         shards += run.stores[0].map().shards().count();
     }
     println!(
         "skew {skew}: {commits} list transactions committed, {unknown} unknown, {transfers} \
-         transfers, {current_reads} current reads, {shards} shards, {not_strict} seeds not \
-         strictly serializable"
+         transfers, {current_reads} current reads, {shards} shards, {merges} merges, \
+         {not_strict} seeds not strictly serializable"
     );
     assert!(commits > 0 && transfers > 0 && current_reads > 0, "the clients did nothing");
+    assert!(merges > 0, "no shard was merged");
     not_strict
 }
 

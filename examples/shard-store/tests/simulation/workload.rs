@@ -30,6 +30,8 @@ pub(crate) struct Client {
     pub(crate) history: Arc<Mutex<History>>,
     pub(crate) rng: Rng,
     pub(crate) lists: u64,
+    /// Whether to send lists' operations as pipelines, whose reads are atomic only with good clocks.
+    pub(crate) pipelines: bool,
 }
 
 fn account(number: u64) -> Key {
@@ -105,6 +107,9 @@ impl Client {
         let (from, mut session) = (self.rng.below(ACCOUNTS), Session::default());
         let to = (from + self.rng.between(1, ACCOUNTS - 1)) % ACCOUNTS;
         session.allows_stale_reads = self.rng.chance(200);
+        if self.rng.chance(200) {
+            self.store.reserve(&mut session, vec![account(from), account(to)]).await?;
+        }
         self.store.watch(&mut session, vec![account(from), account(to)]).await?;
         let paying = balance(from, &self.store.execute(&mut session, vec![get(from)]).await?[0]);
         let paid = balance(to, &self.store.execute(&mut session, vec![get(to)]).await?[0]);
@@ -158,7 +163,8 @@ impl Client {
         // It stays unknown if this host crashes.
         let (start, outcome) = (self.now(), transactions::Outcome::Unknown);
         self.history().appends.push(Transaction { start, end: start, outcome, actions });
-        let result = self.store.execute(&mut Session::default(), ops).await;
+        let commands: Vec<_> = ops.chunks(if self.pipelines { 1 } else { ops.len() }).collect();
+        let result = self.store.execute_batch(&mut Session::default(), &commands).await;
         let (end, mut history) = (self.now(), self.history());
         let record = &mut history.appends[place];
         record.end = end;

@@ -4,7 +4,7 @@
 //! beyond its timeout or applied without a reply; a replica may lag, or go back after a restart;
 //! and several hosts may believe that they lead a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ impl Group {
 pub(crate) struct World {
     pub(crate) rng: Rng,
     pub(crate) groups: BTreeMap<GroupId, Group>,
+    pub(crate) retired: BTreeSet<GroupId>,
     /// Every version of the map, and the one that each host has.
     pub(crate) maps: Vec<ShardMap>,
     known_map: [usize; HOSTS],
@@ -72,6 +73,7 @@ impl World {
         Self {
             rng,
             groups: BTreeMap::new(),
+            retired: BTreeSet::new(),
             maps: vec![ShardMap::default()],
             known_map: [0; HOSTS],
             rotation: [0; HOSTS],
@@ -211,7 +213,9 @@ impl Environment for Host {
             Some((group.newest.apply(command), group.log.len()))
         };
         let (reply, slot) = self.replicate(append).await?;
-        self.world().groups.get_mut(&id).expect("it has applied").catch_up(self.id, slot);
+        if let Some(group) = self.world().groups.get_mut(&id) {
+            group.catch_up(self.id, slot);
+        }
         Ok(reply)
     }
 
@@ -234,7 +238,8 @@ impl Environment for Host {
 
         let mut world = self.world();
         world.current_reads += 1;
-        Ok(world.groups.get_mut(&id).expect("it has a log").catch_up(self.id, index).query(&query))
+        let group = world.groups.get_mut(&id).ok_or_else(|| Failure::rejected("it is retired"))?;
+        Ok(group.catch_up(self.id, index).query(&query))
     }
 
     fn allows_current_reads(&self) -> bool {
@@ -268,7 +273,19 @@ impl Environment for Host {
     }
 
     async fn create(&self, group: GroupId) -> Result<(), Failure> {
-        self.replicate(move |world| Some(_ = world.groups.entry(group).or_default())).await
+        self.replicate(move |world| {
+            (!world.retired.contains(&group)).then(|| _ = world.groups.entry(group).or_default())
+        })
+        .await
+    }
+
+    async fn retire(&self, group: GroupId) -> Result<(), Failure> {
+        let retire = move |world: &mut World| {
+            world.groups.remove(&group);
+            world.retired.insert(group);
+            Some(())
+        };
+        self.replicate(retire).await
     }
 
     async fn rebalance(&self) -> Result<(), Failure> {

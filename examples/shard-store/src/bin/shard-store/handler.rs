@@ -1,7 +1,7 @@
 //! Executes the requests of one client connection on the store.
 //!
-//! Consecutive pipelined commands on keys run as one transaction, so they share its log writes and
-//! its commit wait. Any other command that uses the store's session ends such a batch.
+//! Consecutive pipelined commands on keys run in batches, which share log writes and a commit
+//! wait. Any other command that uses the store's session ends such a batch.
 //!
 //! # Invariants
 //!
@@ -23,7 +23,7 @@ use resp_server::multi::Queue;
 use resp_server::resp::Reply;
 use resp_server::session::SessionCommand;
 use shard_store::key::{Database, Key};
-use shard_store::op::{Op, Outcome, TRANSACTION_BYTES_MAX};
+use shard_store::op::{Op, Outcome};
 use shard_store::{Session, StoreError};
 
 use crate::command::{self, Data, Request};
@@ -31,6 +31,9 @@ use crate::host::Gateway;
 use crate::info;
 use crate::reply::failure;
 use crate::scan::Scan;
+
+/// The size of a batch, unless its only command is larger.
+const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// A command that a transaction can queue.
 #[derive(Debug)]
@@ -64,6 +67,22 @@ impl Step {
     fn error(text: impl Into<String>) -> Self {
         Self::ready(Reply::Error(text.into()))
     }
+}
+
+/// Returns the operations of each command that may be in the next batch. There is at least one.
+fn next_batch(plan: &VecDeque<Step>, commands_max: usize) -> Vec<&[Op]> {
+    let mut commands = Vec::new();
+    let mut bytes = 0;
+    for step in plan.iter().take(commands_max) {
+        let Step::Command(command) = step else { break };
+        let ops = if let Command::Data(data) = command { &data.ops[..] } else { &[] };
+        bytes += ops.iter().map(Op::bytes).sum::<usize>();
+        if bytes > BATCH_BYTES_MAX && !commands.is_empty() {
+            break;
+        }
+        commands.push(ops);
+    }
+    commands
 }
 
 /// The state of one connection.
@@ -235,25 +254,6 @@ impl StoreHandler {
         self.has_failed_watch = false;
     }
 
-    /// Returns the number of commands in the next batch, which is at least one, and its operations.
-    fn next_batch(&self, commands_max: usize) -> (usize, Vec<Op>) {
-        let mut commands = 0;
-        let mut ops = Vec::new();
-        let mut bytes = 0;
-        for step in self.plan.iter().take(commands_max) {
-            let Step::Command(command) = step else { break };
-            if let Command::Data(data) = command {
-                bytes += data.ops.iter().map(Op::bytes).sum::<usize>();
-                if bytes > TRANSACTION_BYTES_MAX && commands > 0 {
-                    break;
-                }
-                ops.extend_from_slice(&data.ops);
-            }
-            commands += 1;
-        }
-        (commands, ops)
-    }
-
     /// Runs and answers the commands at the front of the plan, of which the first has operations.
     async fn run_batch(
         &mut self,
@@ -261,13 +261,15 @@ impl StoreHandler {
         batches: &mut Batches,
     ) -> io::Result<()> {
         let (commands, mut outcomes) = loop {
-            let (commands, ops) = self.next_batch(batches.commands_max);
+            let store = self.gateway.hosted.store();
+            let batch = next_batch(&self.plan, batches.commands_max);
+            let commands = store.batch_length(&batch);
             if batches.has_failed {
                 let why = "an earlier command of this pipeline failed";
                 break (commands, Err(Failure::Busy(why.into()).to_string()));
             }
 
-            match self.gateway.hosted.store().execute(&mut self.session, ops).await {
+            match store.execute_batch(&mut self.session, &batch[..commands]).await {
                 Err(StoreError::TooLarge) if commands > 1 => batches.commands_max = commands / 2,
                 Err(error) => {
                     batches.has_failed = error != StoreError::TooLarge;

@@ -74,5 +74,6 @@ fn sharding(section: Section, Gateway { hosted, .. }: &Gateway) -> Section {
         .line("shards_led", own.map_or(0, |host| host.leaders))
         .line("moves", shards.iter().filter(|shard| shard.moving_to.is_some()).count())
         .line("splits", overview.splits.len())
+        .line("merges", hosted.store().map().merges().count())
         .line("locks", usages().map(|usage| usage.locks).sum::<usize>())
 }

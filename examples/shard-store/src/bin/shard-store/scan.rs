@@ -39,9 +39,11 @@ pub(crate) enum Scan {
     /// `RANGE`, with its limit.
     Range(Span, usize),
     /// `DBSIZE`.
-    Count(Span),
+    Count(Database),
     /// `FLUSHDB` or `FLUSHALL`.
     Flush(Span),
+    /// `SKIPTIME`.
+    SkipTime,
 }
 
 /// The `MATCH` and `TYPE` options.
@@ -72,7 +74,8 @@ impl Scan {
                 let pattern = Some(pattern(&call.exactly::<1>()?[0])?);
                 Self::Keys(span, Filter { pattern, kind: None })
             }
-            b"DBSIZE" => call.exactly::<0>().map(|_| Self::Count(span))?,
+            b"DBSIZE" => call.exactly::<0>().map(|_| Self::Count(call.database))?,
+            b"SKIPTIME" => call.exactly::<0>().map(|_| Self::SkipTime)?,
             b"FLUSHDB" | b"FLUSHALL" => {
                 let is_mode =
                     |mode| matches!(uppercase(mode, &mut [0; NAME_MAX]), b"SYNC" | b"ASYNC");
@@ -135,17 +138,11 @@ impl Scan {
                     }
                 }
             }
-            Self::Count(span) => {
-                pages.rest = Some(span);
-                let mut count = 0;
-                while let Some(entries) = pages.next(PAGE_KEYS, &Action::Kind).await? {
-                    count += i64::try_from(entries.len()).expect("a page is short");
-                }
-                return Ok((Reply::Integer(count), 0));
-            }
-            Self::Flush(span) => {
-                pages.rest = Some(span);
-                return pages.delete_all().await.map(|()| (Reply::OK, 0));
+            Self::Count(database) => return Ok((Reply::Integer(pages.count(database).await?), 0)),
+            Self::Flush(span) => return pages.delete_all(span).await.map(|()| (Reply::OK, 0)),
+            Self::SkipTime => {
+                let skipped = gateway.hosted.store().skip_time().await.map_err(failure)?;
+                return Ok((Reply::Integer(skipped.as_secs().cast_signed()), 0));
             }
         }
         Ok((Reply::Array(items.replies), items.bytes))
@@ -257,12 +254,32 @@ impl Pages<'_> {
         Ok((entries, self.rest.take().map_or(0, |rest| cursors.add(rest.start))))
     }
 
-    async fn delete_all(&mut self) -> Result<(), String> {
+    async fn count(&mut self, database: Database) -> Result<i64, String> {
+        // Keys that fit in one page are counted in one snapshot.
+        let counted =
+            self.gateway.hosted.store().count(self.session, database).await.map_err(failure)?;
+        if let Some(count) = counted.filter(|count| count.unsigned_abs() > PAGE_KEYS as u64) {
+            return Ok(count);
+        }
+
+        self.rest = Some(database.span());
+        let mut count = 0;
+        while let Some(entries) = self.next(PAGE_KEYS, &Action::Kind).await? {
+            count += i64::try_from(entries.len()).expect("a page is short");
+        }
+        Ok(count)
+    }
+
+    async fn delete_all(&mut self, span: Span) -> Result<(), String> {
         let interrupted = |reason: String| {
             format!(
                 "UNKNOWN some keys may be deleted and others not; repeat the command ({reason})"
             )
         };
+        let cleared = self.gateway.hosted.store().clear(self.session, &span).await;
+        cleared.map_err(|error| interrupted(error.to_string()))?;
+
+        self.rest = Some(span);
         while let Some(entries) = self.next(PAGE_KEYS, &Action::Kind).await.map_err(interrupted)? {
             let longest = entries.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
             for chunk in entries.chunks(TRANSACTION_BYTES_MAX / (longest + 2 * OVERHEAD)) {

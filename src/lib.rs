@@ -171,6 +171,7 @@ mod options;
 mod pipeline;
 mod priority;
 mod problem;
+mod replica_ids;
 #[cfg(all(test, feature = "service"))]
 mod serde_tests;
 mod shared;

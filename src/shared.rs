@@ -402,6 +402,27 @@ impl Shared {
         self.published(|published| published.membership.clone())
     }
 
+    /// Returns the host of a member, or `replica` itself if it is none.
+    #[cfg(feature = "service")]
+    pub(crate) fn host_of(&self, replica: ReplicaId) -> ReplicaId {
+        use crate::replica_ids::{RETURNED_ID_MIN, host_of};
+
+        if replica < RETURNED_ID_MIN {
+            return replica;
+        }
+        self.published(|published| {
+            let mut members = published.memberships.iter().flat_map(|(_, known)| known.members());
+            members.find(|member| member.id == replica).map_or(replica, host_of)
+        })
+    }
+
+    /// Returns the host of the leader, if one is known.
+    #[cfg(feature = "service")]
+    pub(crate) fn leader_host(&self) -> Option<ReplicaId> {
+        let ballot = self.events.borrow().leader?;
+        Some(self.host_of(ballot.leader()))
+    }
+
     pub(crate) fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
         self.published(|published| published.memberships.clone())
     }

@@ -23,6 +23,8 @@ const RUN_GAP_MAX: u64 = 1024;
 /// One group's logged state, with locations in place of values.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
+    /// The replica's id, unless it is that of the log's owner.
+    pub(crate) returned: Option<ReplicaId>,
     pub(crate) promised: Option<Ballot>,
     pub(crate) committed: Slot,
     pub(crate) trimmed: Slot,

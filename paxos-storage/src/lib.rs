@@ -62,6 +62,7 @@ mod replay;
 #[cfg(feature = "ctl")]
 pub mod report;
 mod retired;
+mod returns;
 mod scan;
 mod shared;
 #[cfg(feature = "sim")]

@@ -7,22 +7,26 @@ use paxos_core::port::{Format, StorageError};
 
 use crate::layout::Owner;
 use crate::retired::Retired;
+use crate::returns::{RETURNED_ID_MIN, Returns};
 
-/// Checks that these groups are the owner's, and that their ids were never used in its storage.
+/// Checks that these replicas are the owner's or return to it, and never existed in its storage.
 pub(crate) fn check_new(
     formats: &[Format],
     owner: Owner,
     retired: &Retired,
+    returns: &Returns,
     exists: impl Fn(GroupId) -> bool,
 ) -> Result<(), StorageError> {
     let mut seen = BTreeSet::new();
     for Format { cluster, group, replica, .. } in formats {
-        let why = if (*cluster, *replica) != (owner.cluster, owner.replica) {
+        let is_return = *replica >= RETURNED_ID_MIN && *replica > owner.replica;
+        let latest = returns.get(group).map_or(owner.replica, |latest| latest.replica);
+        let why = if *cluster != owner.cluster || *replica != owner.replica && !is_return {
             format!(
                 "it is for cluster {cluster}, {replica}, and the storage belongs to cluster {}, {}",
                 owner.cluster, owner.replica
             )
-        } else if retired.contains(*group) {
+        } else if retired.contains(*group) && *replica <= latest {
             "its id is retired, and an empty replica would have forgotten its promises; choose a \
              new id"
                 .to_owned()

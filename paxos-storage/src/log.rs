@@ -194,11 +194,10 @@ impl<F: FileSystem> Log<F> {
 
     /// Buffers and indexes the records of batches that have the same origin.
     fn gather(&mut self, origin: Origin, batches: &[WriteBatch]) -> Result<(), StorageError> {
-        let owner = Owner { cluster: origin.cluster, replica: origin.replica };
         let group = self.groups.get_mut(&origin.group);
-        let Some(group) =
-            group.filter(|_| owner == self.owner && origin.incarnation == self.incarnation)
-        else {
+        let replica = group.as_ref().and_then(|group| group.returned).unwrap_or(self.owner.replica);
+        let is_own = origin.cluster == self.owner.cluster && origin.replica == replica;
+        let Some(group) = group.filter(|_| is_own && origin.incarnation == self.incarnation) else {
             return Err(StorageError::Mismatch {
                 what: format!(
                     "a write batch of cluster {}, {}, {}, incarnation {} was given to the log \
@@ -208,7 +207,7 @@ impl<F: FileSystem> Log<F> {
                     origin.group,
                     origin.incarnation,
                     self.owner.cluster,
-                    self.owner.replica,
+                    replica,
                     self.incarnation
                 ),
             });

@@ -21,6 +21,7 @@ use paxos_core::port::{
 use crate::layout::Owner;
 use crate::lifecycle::{check_new, check_one_left};
 use crate::retired::Retired;
+use crate::returns::{Position, Return, Returns};
 use group::Group;
 use snapshots::MemorySnapshots;
 
@@ -48,6 +49,7 @@ struct MemoryLog {
     lose_after: Option<usize>,
     groups: BTreeMap<GroupId, Group>,
     retired: Retired,
+    returns: Returns,
 }
 
 impl MemoryStorage {
@@ -62,6 +64,7 @@ impl MemoryStorage {
                 lose_after: None,
                 groups: BTreeMap::from([(format.group, Group::new(format))]),
                 retired: Retired::default(),
+                returns: Returns::new(),
             })),
             generation: 0,
         }
@@ -145,8 +148,9 @@ impl Storage for MemoryStorage {
 
         for batch in &batches {
             let origin = batch.origin();
-            let ours = Owner { cluster: origin.cluster, replica: origin.replica } == log.owner
-                && log.groups.contains_key(&origin.group)
+            let replica = log.groups.get(&origin.group).map(|group| group.format.replica);
+            let ours = origin.cluster == log.owner.cluster
+                && Some(origin.replica) == replica
                 && Some(origin.incarnation) == log.last;
             if !ours {
                 log.generation += 1;
@@ -193,7 +197,17 @@ impl Storage for MemoryStorage {
 
     fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
         let mut log = self.running()?;
-        check_new(formats, log.owner, &log.retired, |group| log.groups.contains_key(&group))?;
+        check_new(formats, log.owner, &log.retired, &log.returns, |group| {
+            log.groups.contains_key(&group)
+        })?;
+
+        let owner = log.owner.replica;
+        for format in formats.iter().filter(|format| format.replica != owner) {
+            let latest = Return { replica: format.replica, start: Position::default() };
+            log.retired.remove(format.group);
+            log.returns.insert(format.group, latest);
+        }
+
         let incarnation = log.last.expect("a running log was recovered");
         log.groups.extend(formats.iter().map(|format| (format.group, Group::new(format.clone()))));
         Ok(formats.iter().map(|format| Recovered::formatted(format.clone(), incarnation)).collect())

@@ -6,8 +6,8 @@
 //! - META is replaced atomically.
 //! - A directory is formatted exactly if META exists, and has a group exactly if META lists it.
 //! - An incarnation is durable in META before it writes anything else.
-//! - No group has a retired id, and a retired id stays retired.
-//! - META has the log's format version unless it needs [`EXTENDED_VERSION`].
+//! - No group has a retired id, and an id stays retired until a new replica of its group returns.
+//! - META has the log's format version unless it needs [`EXTENDED_VERSION`] or [`RETURNS_VERSION`].
 
 use std::io;
 use std::path::Path;
@@ -21,6 +21,7 @@ use paxos_core::port::{Format, Start};
 use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
 use crate::layout::{META, Owner, VERSION};
 use crate::retired::Retired;
+use crate::returns::{Position, Return, Returns};
 
 /// The temporary name of META's replacement.
 pub(crate) const META_TMP: &str = "META.tmp";
@@ -28,6 +29,8 @@ pub(crate) const META_TMP: &str = "META.tmp";
 const MAGIC: [u8; 8] = *b"PAXOSMET";
 /// The version of a META that has retired ids or exceeds [`PLAIN_LEN_MAX`].
 pub(crate) const EXTENDED_VERSION: u16 = 8;
+/// The version of a META to which a replica has returned.
+pub(crate) const RETURNS_VERSION: u16 = 9;
 /// The size limit for both copies together.
 pub(crate) const LEN_MAX: usize = 8 << 20;
 /// That limit in the log's format version.
@@ -36,6 +39,7 @@ const FIXED_LEN: usize = 48;
 /// The size of a group without its membership, and of a range of retired ids.
 const GROUP_LEN: usize = 16;
 const RANGE_LEN: usize = 16;
+const RETURN_LEN: usize = 26;
 /// Encodes "no incarnation yet". Boot counters start at 1.
 const NEVER_STARTED: Incarnation = Incarnation::new(0, 0);
 
@@ -64,9 +68,11 @@ impl MetaGroup {
 /// The contents of META.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Meta {
-    /// The groups in the order they were added. Never empty, and all have the same owner.
+    pub(crate) owner: Owner,
+    /// The groups in the order they were added. Never empty.
     pub(crate) groups: Vec<Arc<MetaGroup>>,
     pub(crate) retired: Retired,
+    pub(crate) returns: Returns,
     /// The last incarnation, or `None` if the directory was never started.
     pub(crate) last: Option<Incarnation>,
     /// The newest segment that must exist for the log to be intact. Lags behind the actual newest
@@ -87,7 +93,15 @@ impl Meta {
     /// Returns the META of a newly formatted directory.
     pub(crate) fn formatted(format: &Format) -> Self {
         let groups = vec![MetaGroup::new(format.clone(), 1)];
-        Self { groups, retired: Retired::default(), last: None, newest: 1 }
+        let owner = Owner { cluster: format.cluster, replica: format.replica };
+        Self {
+            owner,
+            groups,
+            retired: Retired::default(),
+            returns: Returns::new(),
+            last: None,
+            newest: 1,
+        }
     }
 
     /// Returns the format of the first group.
@@ -96,8 +110,7 @@ impl Meta {
     }
 
     pub(crate) fn owner(&self) -> Owner {
-        let Format { cluster, replica, .. } = *self.format();
-        Owner { cluster, replica }
+        self.owner
     }
 
     /// Returns the size of one copy without the retired ids.
@@ -106,15 +119,26 @@ impl Meta {
         FIXED_LEN + groups.sum::<usize>() + 4
     }
 
-    /// Returns whether this META needs [`EXTENDED_VERSION`].
+    /// Returns whether this META needs at least [`EXTENDED_VERSION`].
     pub(crate) fn is_extended(&self) -> bool {
-        !self.retired.is_empty() || 2 * self.plain_len() > PLAIN_LEN_MAX
+        !self.retired.is_empty() || !self.returns.is_empty() || 2 * self.plain_len() > PLAIN_LEN_MAX
+    }
+
+    fn version(&self) -> u16 {
+        if !self.returns.is_empty() {
+            RETURNS_VERSION
+        } else if self.is_extended() {
+            EXTENDED_VERSION
+        } else {
+            VERSION
+        }
     }
 
     /// Returns the size of both copies.
     pub(crate) fn encoded_len(&self) -> usize {
         let retired = 4 + RANGE_LEN * self.retired.ranges().len();
-        2 * (self.plain_len() + if self.is_extended() { retired } else { 0 })
+        let returns = if self.returns.is_empty() { 0 } else { 4 + RETURN_LEN * self.returns.len() };
+        2 * (self.plain_len() + returns + if self.is_extended() { retired } else { 0 })
     }
 
     /// Encodes both copies.
@@ -126,7 +150,7 @@ impl Meta {
         let Owner { cluster, replica } = self.owner();
         let last = self.last.unwrap_or(NEVER_STARTED);
         let count = u32::try_from(self.groups.len()).expect("groups are bounded by their bytes");
-        let version = if self.is_extended() { EXTENDED_VERSION } else { VERSION };
+        let version = self.version();
         let mut out = Vec::with_capacity(self.encoded_len() / 2);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&version.to_le_bytes());
@@ -145,13 +169,24 @@ impl Meta {
             out.extend_from_slice(membership);
         }
 
-        if version == EXTENDED_VERSION {
+        if version >= EXTENDED_VERSION {
             let ranges = self.retired.ranges();
             let count = u32::try_from(ranges.len()).expect("ranges are bounded by their bytes");
             out.extend_from_slice(&count.to_le_bytes());
             for range in ranges {
                 out.extend_from_slice(&range.start().number().to_le_bytes());
                 out.extend_from_slice(&range.end().number().to_le_bytes());
+            }
+        }
+
+        if version == RETURNS_VERSION {
+            let count = u32::try_from(self.returns.len()).expect("they are bounded by their bytes");
+            out.extend_from_slice(&count.to_le_bytes());
+            for (group, Return { replica, start }) in &self.returns {
+                out.extend_from_slice(&group.number().to_le_bytes());
+                out.extend_from_slice(&replica.number().to_le_bytes());
+                out.extend_from_slice(&start.sequence.to_le_bytes());
+                out.extend_from_slice(&start.lsn.to_le_bytes());
             }
         }
 
@@ -200,7 +235,7 @@ impl Meta {
         }
 
         let version = rest.get_u16_le();
-        if version != VERSION && version != EXTENDED_VERSION {
+        if !(VERSION..=RETURNS_VERSION).contains(&version) {
             return Err(MetaError::Version(version));
         }
 
@@ -224,10 +259,19 @@ impl Meta {
         let retired = retired
             .filter(|retired| !groups.iter().any(|group| retired.contains(group.format.group)))
             .ok_or_else(|| damaged("its list of retired ids is invalid"))?;
+        let returns =
+            if version == RETURNS_VERSION { take_returns(&mut rest) } else { Some(Returns::new()) };
+        let returns = returns.ok_or_else(|| damaged("its list of returns is truncated"))?;
         if groups.is_empty() || !rest.is_empty() {
             return Err(damaged("its length is wrong"));
         }
-        Ok(Self { groups, retired, last, newest })
+
+        for group in &mut groups {
+            if let Some(latest) = returns.get(&group.format.group) {
+                Arc::make_mut(group).format.replica = latest.replica;
+            }
+        }
+        Ok(Self { owner: Owner { cluster, replica }, groups, retired, returns, last, newest })
     }
 
     /// Reads a directory's META, or returns `None` if it is missing.
@@ -292,4 +336,17 @@ fn take_retired(rest: &mut &[u8]) -> Option<Retired> {
     let count = rest.try_get_u32_le().ok()?;
     let range = |_| Some((rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?));
     Retired::from_ranges((0..count).map(range).collect::<Option<_>>()?)
+}
+
+/// Parses each group's latest returned replica.
+fn take_returns(rest: &mut &[u8]) -> Option<Returns> {
+    let count = rest.try_get_u32_le().ok()?;
+    let entry = |_| {
+        let group = GroupId::new(rest.try_get_u64_le().ok()?);
+        let replica = ReplicaId::new(rest.try_get_u16_le().ok()?);
+        let sequence = rest.try_get_u64_le().ok()?;
+        let lsn = rest.try_get_u64_le().ok()?;
+        Some((group, Return { replica, start: Position { sequence, lsn } }))
+    };
+    (0..count).map(entry).collect()
 }

@@ -28,6 +28,7 @@ use crate::locations::{Holds, Location};
 use crate::log::{Chunk, Log, LogInit, Moved, is_moved};
 use crate::meta::{Meta, MetaGroup};
 use crate::options::WalOptions;
+use crate::returns::EarlierReplicas;
 use crate::scan::{Damage, Reading, Scan, end_of};
 use crate::spare::Spares;
 use crate::verdict::{Ending, Successor, Verdict, Vouched, judge};
@@ -97,13 +98,15 @@ pub(crate) fn read<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
 
 /// Like [`read`], but also accepts a refused directory.
 pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Found, StorageError> {
+    let earlier = EarlierReplicas::of(meta);
     let mut reading = Reading {
         fs,
         dir,
         owner: meta.owner(),
         boot: meta.last.map_or(0, Incarnation::boot),
         groups: empty(meta),
-        retired: &meta.retired,
+        retired: &earlier.retired,
+        earlier: &earlier,
         segments: Segments::default(),
         runs: Vec::new(),
         oldest: 0,
@@ -114,7 +117,7 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
     let mut tail = reading.read_all(&sequences, meta.newest)?;
     let Reading { groups, mut segments, runs, .. } = reading;
     let (retired, groups): (BTreeMap<_, _>, _) =
-        groups.into_iter().partition(|(id, _)| meta.retired.contains(*id));
+        groups.into_iter().partition(|(id, _)| earlier.retired.contains(*id));
     for group in retired.into_values() {
         group.release(&mut segments);
     }
@@ -209,7 +212,12 @@ pub(crate) fn found<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<()
 
 /// Returns an empty state for each group in META.
 fn empty(meta: &Meta) -> BTreeMap<GroupId, Group> {
-    meta.groups.iter().map(|founded| (founded.format.group, Group::default())).collect()
+    let empty = |id| {
+        let mut group = Group::default();
+        group.returned = meta.returns.get(&id).map(|latest| latest.replica);
+        (id, group)
+    };
+    meta.groups.iter().map(|founded| empty(founded.format.group)).collect()
 }
 
 fn open_spares<F: FileSystem>(

@@ -32,6 +32,22 @@ impl Retired {
         self.0.insert(before.map_or(id, |(first, _)| *first), last);
     }
 
+    pub(crate) fn remove(&mut self, group: GroupId) {
+        let id = group.number();
+        let range = self.0.range(..=id).next_back().filter(|(_, last)| id <= **last);
+        let Some((&first, &last)) = range else { return };
+
+        self.0.remove(&first);
+        self.0.extend((first < id).then(|| (first, id - 1)));
+        self.0.extend((id < last).then(|| (id + 1, last)));
+    }
+
+    /// Returns the highest id that is not in the set.
+    pub(crate) fn highest_absent(&self) -> GroupId {
+        let top = self.0.last_key_value().filter(|(_, last)| **last == u64::MAX);
+        GroupId::new(top.map_or(u64::MAX, |(first, _)| first.saturating_sub(1)))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -57,6 +73,13 @@ mod tests {
         assert_eq!(Retired::from_ranges(ranges).as_ref(), Some(&retired));
         let found: Vec<_> = (0..10).filter(|id| retired.contains(GroupId::new(*id))).collect();
         assert_eq!(found, [0, 1, 3, 4, 5, 7]);
+        assert_eq!(retired.highest_absent(), GroupId::new(u64::MAX - 2));
+
+        for id in [0, 4, 6, 7, u64::MAX] {
+            retired.remove(GroupId::new(id));
+        }
+        let ranges = vec![(1, 1), (3, 3), (5, 5), (u64::MAX - 1, u64::MAX - 1)];
+        assert_eq!(Retired::from_ranges(ranges), Some(retired));
     }
 
     #[test]

@@ -31,6 +31,7 @@ use crate::layout::{
 };
 use crate::locations::{Holds, Location};
 use crate::retired::Retired;
+use crate::returns::EarlierReplicas;
 use crate::verdict::Ending;
 
 /// A segment starts with a checkpoint and its copy.
@@ -203,6 +204,7 @@ pub(crate) struct Reading<'a, F> {
     /// The groups in META, and the retired ones that have appeared in the log so far.
     pub(crate) groups: BTreeMap<GroupId, Group>,
     pub(crate) retired: &'a Retired,
+    pub(crate) earlier: &'a EarlierReplicas,
     pub(crate) segments: Segments,
     pub(crate) runs: Vec<(SegmentHead, End)>,
     /// The oldest segment still needed, according to the log.
@@ -250,7 +252,7 @@ impl<F: FileSystem> Reading<'_, F> {
             let rest = bytes.get(offset as usize..).unwrap_or_default();
             let record = take_record(rest, salt).filter(|record| record.head.lsn == missing);
             let found = if let Some(record) = record {
-                (offset, record)
+                (offset, self.earlier.relabel(head.sequence, record))
             } else if let Some(version) = foreign_version(rest, salt) {
                 let path = self.path(head.sequence);
                 let what = format!("{}, offset {offset}: record {missing}", path.display());
@@ -312,6 +314,7 @@ impl<F: FileSystem> Reading<'_, F> {
         let salt = head.salt();
         let missing = scan.end.lsn + 1;
         let first = find_record(rest, salt, &plausible(rest, missing));
+        let first = first.map(|(at, record)| (at, self.earlier.relabel(head.sequence, record)));
         if first.is_some() && !*looked_ahead {
             *looked_ahead = true;
             scan.vouched = scan.vouched.max(look_ahead(rest, salt, missing).vouched);
@@ -572,9 +575,10 @@ impl<F: FileSystem> Reading<'_, F> {
                 let checkpoint = Checkpoint::decode(record.payload)?;
                 self.oldest = self.oldest.max(checkpoint.oldest);
                 for state in &checkpoint.groups {
-                    self.track_if_retired(state.group);
-                    self.observe(state.group, state.progress, 0);
-                    let group = self.groups.get_mut(&state.group)?;
+                    let id = self.earlier.group_at(state.group, sequence, head.lsn);
+                    self.track_if_retired(id);
+                    self.observe(id, state.progress, 0);
+                    let group = self.groups.get_mut(&id)?;
                     group.restore(state, &mut self.segments);
                 }
 

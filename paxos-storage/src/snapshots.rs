@@ -23,7 +23,7 @@ mod reader;
 mod removal;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -144,6 +144,11 @@ impl<F: FileSystem> Snapshots<F> {
         if !files.is_empty() {
             kept.removal.add(&kept.fs, &kept.dir, files);
         }
+    }
+
+    /// Durably removes what is left of these retired groups.
+    pub(crate) fn purge(&self, groups: &BTreeSet<GroupId>) -> Result<(), StorageError> {
+        self.kept().purge(groups)
     }
 
     fn kept(&self) -> MutexGuard<'_, StoreState<F>> {

@@ -27,7 +27,7 @@ use crate::fs::{FileSystem, RealFs, is_full};
 use crate::layout::{META, Owner, VERSION};
 use crate::lifecycle::check_new;
 use crate::log::Log;
-use crate::meta::{EXTENDED_VERSION, LEN_MAX, META_TMP, Meta, MetaError, MetaGroup};
+use crate::meta::{LEN_MAX, META_TMP, Meta, MetaError, MetaGroup, RETURNS_VERSION};
 use crate::options::WalOptions;
 use crate::private::parent_of;
 use crate::replay;
@@ -234,12 +234,16 @@ impl<F: FileSystem> Wal<F> {
         );
 
         if self.meta.groups.iter().any(|founded| founded.format.group == format.group)
+            && !self.meta.returns.contains_key(&format.group)
             || self.meta.owner() != (Owner { cluster: format.cluster, replica: format.replica })
         {
             return check_format(&self.dir, &self.meta, format);
         }
 
-        check_new(core::slice::from_ref(format), self.meta.owner(), &self.meta.retired, |_| false)?;
+        let Meta { owner, retired, returns, .. } = &self.meta;
+        check_new(core::slice::from_ref(format), *owner, retired, returns, |group| {
+            returns.contains_key(&group)
+        })?;
         let since = self.meta.last.map_or(0, Incarnation::boot).saturating_add(1);
         let mut meta = self.meta.clone();
         meta.groups.push(MetaGroup::new(format.clone(), since));
@@ -452,7 +456,8 @@ impl<F: FileSystem> Storage for Wal<F> {
         }
     }
 
-    /// Also refused while the disk is full, and when META has reached its size limit.
+    /// Also refused while the disk is full, and when META has reached its size limit. The first
+    /// replica that returns raises META's format version to 9.
     fn create_groups(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
         self.create(formats)
     }
@@ -551,7 +556,7 @@ pub(crate) fn read_meta<F: FileSystem>(fs: &F, dir: &Path) -> Result<Option<Meta
     let meta = Meta::read(fs, dir).map_err(|error| match error {
         MetaError::Io(source) => failed("cannot read META in", dir)(source),
         MetaError::Version(version) => {
-            unknown_version(dir.display(), version, format!("{VERSION} and {EXTENDED_VERSION}"))
+            unknown_version(dir.display(), version, format!("{VERSION} to {RETURNS_VERSION}"))
         }
         MetaError::Damaged(why) => corrupt(dir.join(META).display(), why),
     })?;
@@ -595,7 +600,9 @@ fn self_test() -> Result<(), StorageError> {
 /// members, or has retired it.
 fn check_format(dir: &Path, meta: &Meta, format: &Format) -> Result<(), StorageError> {
     let owner = Owner { cluster: format.cluster, replica: format.replica };
-    if owner == meta.owner() && meta.retired.contains(format.group) {
+    let is_retired =
+        meta.retired.contains(format.group) || meta.returns.contains_key(&format.group);
+    if owner == meta.owner() && is_retired {
         return Ok(());
     }
 

@@ -7,6 +7,7 @@ use paxos_core::membership::Membership;
 use paxos_core::port::DiskSpace;
 
 use crate::problem::Problem;
+use crate::replica_ids::host_of;
 use crate::shared::Shared;
 use crate::status::{Leadership, Pace, Published};
 
@@ -26,7 +27,7 @@ pub(crate) struct Diagnosis {
     pub(crate) leader: LeaderContact,
     pub(crate) is_caught_up: bool,
     pub(crate) is_stopped: bool,
-    /// The other members that are unreachable or behind.
+    /// The hosts of the other members that are unreachable or behind.
     pub(crate) missing: Vec<ReplicaId>,
     /// Whether the replica votes, and the other live voters are no quorum.
     pub(crate) is_needed: bool,
@@ -57,14 +58,17 @@ impl Diagnosis {
 
             let own = published.status.replica;
             let is_live = |id| progress.live_peers.contains(&id);
-            let members = published.membership.members().map(|member| member.id);
+            let members = published.membership.members();
             Self {
                 problems,
                 leader,
                 is_caught_up: progress.pace == Pace::Current
                     && published.snapshots.receiving.is_none(),
                 is_stopped: false,
-                missing: members.filter(|id| *id != own && !is_live(*id)).collect(),
+                missing: members
+                    .filter(|member| member.id != own && !is_live(member.id))
+                    .map(host_of)
+                    .collect(),
                 is_needed: published.memberships.iter().any(|(_, membership)| {
                     membership.voter_index(own).is_some() && !has_quorum(membership, is_live)
                 }),

@@ -43,7 +43,7 @@ pub struct GroupReport {
     /// The hosts that should be its voters, if its members have yet to be changed to them.
     #[serde(with = "plain")]
     pub moving_to: Option<Vec<ReplicaId>>,
-    /// The ballot of the leader that this replica knows.
+    /// The ballot of the leader that this replica knows, with the id of the leader's host.
     #[serde(with = "plain")]
     pub ballot: Option<Ballot>,
     /// The last slot that this replica has applied.

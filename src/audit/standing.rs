@@ -59,10 +59,25 @@ fn lock(record: &Mutex<Record>) -> MutexGuard<'_, Record> {
     record.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn dir_of(data_dir: &Path, group: GroupId) -> PathBuf {
+    data_dir.join("audit").join(group.number().to_string())
+}
+
 impl Standing {
+    /// Removes the record of a retired replica, so that the next one does not inherit it.
+    #[cfg(feature = "service")]
+    pub(crate) async fn remove(data_dir: &Path, group: GroupId) -> io::Result<()> {
+        let dir = dir_of(data_dir, group);
+        let remove = move || match fs::remove_file(dir.join(RECORD_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| File::open(dir)?.sync_all()),
+        };
+        spawn_blocking(remove).await?
+    }
+
     /// Reads a group's record. If it is damaged, the replica serves only after the next audit.
     pub(crate) fn load(data_dir: &Path, group: GroupId, problems: Problems) -> Arc<Self> {
-        let dir = data_dir.join("audit").join(group.number().to_string());
+        let dir = dir_of(data_dir, group);
         let path = dir.join(RECORD_FILE);
         let record = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Record::default()),

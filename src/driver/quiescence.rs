@@ -16,6 +16,7 @@ use paxos_core::port::DiskSpace;
 use crate::driver::Driver;
 use crate::driver::slowdown::Slowdown;
 use crate::pipeline::waiters::Waiter;
+use crate::replica_ids::{host_in, host_of};
 use crate::shared::Closing;
 use crate::switch::GroupLink;
 use crate::wire::quiescence::{Agreement, Due, Newest};
@@ -75,7 +76,8 @@ fn balanced_priority(
     own: ReplicaId,
     membership: &Membership,
 ) -> Priority {
-    let mut voters: Vec<_> = membership.voters().iter().map(|voter| voter.id).collect();
+    let own = host_in(membership, own);
+    let mut voters: Vec<_> = membership.voters().iter().map(host_of).collect();
     voters.sort_unstable();
 
     let mut digits = group.number();
@@ -342,6 +344,7 @@ impl<W: Waiter> Driver<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica_ids::member_on;
 
     #[test]
     fn balancing_spreads_leaders_evenly_with_all_hosts_and_with_one_down() {
@@ -357,6 +360,17 @@ mod tests {
                 assert_eq!(leaders.iter().filter(|leader| **leader == id).count(), 600 / up.len());
             }
         }
+    }
+
+    #[test]
+    fn returned_replica_has_the_rank_of_its_host() {
+        let [one, two, returned] = [1, 2, 40_000].map(ReplicaId::new);
+        let first = Membership::voters_only([one, two]).expect("valid voters");
+        let voters = vec![member_on(one, returned), member_on(two, two)];
+        let later = Membership::majority(voters).expect("valid voters");
+
+        let of = |id, members| balanced_priority(Priority::new(0), GroupId::new(2), id, members);
+        assert_eq!([of(returned, &later), of(two, &later)], [of(one, &first), of(two, &first)]);
     }
 
     #[test]

@@ -156,9 +156,8 @@ impl<M: StateMachine> GroupBuilder<M> {
         });
         let Prepared { journal, recovered, snapshot_init, session_state, workers } =
             prepared.await?;
-        let members = recovered.format.membership.members().map(|member| member.id);
 
-        let (mut port, link) = switch.connect(group, members);
+        let (mut port, link) = switch.connect(&recovered.format);
         port.counts_all_groups = is_main;
         let environment = Environment {
             catalog,
@@ -192,7 +191,7 @@ impl<M: StateMachine> GroupBuilder<M> {
         let scheduler = &host.resources().scheduler;
         let applying = scheduler.spawn_applier(Box::pin(applying));
 
-        let mut supervisor = Supervisor::new(host.id(), shared, workers);
+        let mut supervisor = Supervisor::new(node.identity.replica, shared, workers);
         // Removal from group 0 is removal from the cluster.
         supervisor.set_hosted(group != GroupId::default());
         let driving = scheduler.run_driver(driver.run().in_current_span(), is_main);

@@ -26,6 +26,7 @@ use crate::metrics::Meters;
 use crate::node::{NodeIdentity, control};
 use crate::options::NodeOptions;
 use crate::priority::prioritized;
+use crate::replica_ids::replica_in;
 use crate::shared::{Closing, Shared};
 use crate::status::{Leadership, NodeStatus};
 use crate::switch::Switch;
@@ -65,7 +66,7 @@ struct Inner {
 
 /// A process's share of many groups: one transport, one log, and a fixed number of threads.
 ///
-/// The host's replica id is its id in every group. The addresses and keys of all hosts come from
+/// A group's first replica here has the host's id. The addresses and keys of all hosts come from
 /// the membership of group 0, or from [`Host::set_hosts`]; other groups need only ids.
 ///
 /// Clones are cheap. Dropping the last one stops every group immediately, like a crash; prefer
@@ -202,7 +203,7 @@ impl Host {
     /// same members. Concurrent calls share one write.
     ///
     /// The founders of a group all pass the same membership. A host that joins later passes the one
-    /// that [`crate::Node::reconfigure`] made. A host cannot rejoin a group that it has left.
+    /// that [`crate::Node::reconfigure`] made. The id of a replica that has left cannot rejoin.
     ///
     /// # Errors
     ///
@@ -213,8 +214,24 @@ impl Host {
     ///
     /// The group may be created even if the future is dropped.
     pub async fn create(&self, group: GroupId, membership: Membership) -> Result<(), HostError> {
-        let format = Format { cluster: self.cluster(), group, replica: self.id(), membership };
-        self.resources().store.create(format).await
+        let Resources { store, switch, config, .. } = self.resources();
+        let replica = replica_in(&membership, self.id());
+
+        // A thread that is stuck in a retired replica's work must not act on its successor.
+        while replica != self.id()
+            && store.replica_of(group).is_none()
+            && (switch.is_connected(group) || store.has_snapshot_work(group))
+            && !switch.is_closed()
+        {
+            sleep(config.heartbeat_interval).await;
+        }
+        store.create(Format { cluster: self.cluster(), group, replica, membership }).await
+    }
+
+    /// Returns the id of the replica that the storage holds of a group.
+    #[cfg(feature = "service")]
+    pub(crate) fn replica_of(&self, group: GroupId) -> Option<ReplicaId> {
+        self.resources().store.replica_of(group)
     }
 
     /// Returns a builder for the node of a group that exists on this host.
@@ -238,7 +255,9 @@ impl Host {
     pub async fn retire(&self, group: GroupId) -> Result<(), HostError> {
         let running = self.0.started().get(&group).map(|(_, shared)| Arc::clone(shared));
         // A refusal to retire the only group must not stop it.
-        if let Some(shared) = running.filter(|_| self.resources().switch.counts().running > 1) {
+        let switch = &self.resources().switch;
+        let may_stop = switch.counts().running > 1 || !switch.is_connected(group);
+        if let Some(shared) = running.filter(|_| may_stop) {
             close(&shared, Closing::AtOnce).await;
         }
 

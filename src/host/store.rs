@@ -28,6 +28,7 @@ use crate::mailbox::permits::Permits;
 use crate::mailbox::{JobQueue, WorkerEvent};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
+use crate::replica_ids::host_in;
 use crate::snapshot::rate_limit::SharedRate;
 use crate::worker::journal::{Job, Journal, Recovery};
 
@@ -106,6 +107,16 @@ impl Store {
         self.0.journal.queues().groups()
     }
 
+    /// Returns the id of the replica that the storage holds of a group.
+    pub(crate) fn replica_of(&self, group: GroupId) -> Option<ReplicaId> {
+        self.0.journal.queues().replica_of(group)
+    }
+
+    /// Returns whether the snapshot threads still serve a group.
+    pub(crate) fn has_snapshot_work(&self, group: GroupId) -> bool {
+        self.0.snapshots.serves(group)
+    }
+
     /// Returns whether an id is retired. The first call for an id that the storage does not hold
     /// blocks until the storage call in progress has returned.
     pub(crate) fn is_retired(&self, group: GroupId) -> bool {
@@ -116,14 +127,14 @@ impl Store {
     /// one write. If the future is dropped, the group may still be created.
     pub(crate) async fn create(&self, format: Format) -> Result<(), HostError> {
         let (cluster, replica, _) = self.identity();
-        if (format.cluster, format.replica) != (cluster, replica) {
+        if format.cluster != cluster || host_in(&format.membership, format.replica) != replica {
             return Err(refusal(format!(
                 "cannot create {} for cluster {}, {}: this host is cluster {cluster}, {replica}",
                 format.group, format.cluster, format.replica
             )));
         }
 
-        if !format.membership.contains(replica) {
+        if !format.membership.contains(format.replica) {
             return Err(HostError::NotAMember(format.group));
         }
 

@@ -29,7 +29,9 @@ use crate::history::{Checkpoints, HistoryCheck};
 use crate::machine::{SnapshotError, StateMachine};
 use crate::mailbox::{Image, WorkerEvent, apply_queue};
 use crate::metrics::Meters;
-use crate::node::machine_checks::{check_applied, implements_restore, last_stored};
+use crate::node::machine_checks::{
+    check_applied, implements_restore, last_stored, may_inherit_state,
+};
 use crate::node::{Node, NodeIdentity};
 use crate::options::NodeOptions;
 use crate::priority::prioritized;
@@ -224,7 +226,9 @@ pub(crate) async fn prepare<M: StateMachine>(
     let Restored { session_state, mut snapshot_init, store } =
         restore_at_startup(snapshots, &mut recovered, machine, bounds, ReadMode::BlockingPool)
             .await?;
-    check_applied(machine, last_slot)?;
+    if !may_inherit_state(&recovered) {
+        check_applied(machine, last_slot)?;
+    }
 
     let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
     // Later slots are counted when they are replayed.

@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::error::{MakeSnapshotError, ReconfigureError, TransferError, TrimLogError};
 use crate::mailbox::{Control, OpenSnapshot};
+use crate::replica_ids::replica_in;
 use crate::shared::{Closing, Shared};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::Changed;
@@ -33,6 +34,7 @@ pub(crate) async fn reconfigure_from(
 }
 
 /// Requests a leadership transfer, to the best voter if `to` is `None`, and waits for the outcome.
+/// The id of a host stands for the replica there.
 pub(crate) async fn transfer(
     shared: &Shared,
     to: Option<ReplicaId>,
@@ -40,6 +42,8 @@ pub(crate) async fn transfer(
     if shared.closing() != Closing::No {
         return Err(TransferError::Stopped);
     }
+
+    let to = to.map(|id| shared.published(|published| replica_in(&published.membership, id)));
     let outcome = shared.request_transfer(to);
     shared.unless_stopped(outcome).await.unwrap_or(Err(TransferError::Stopped))
 }

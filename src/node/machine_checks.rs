@@ -6,6 +6,7 @@ use paxos_core::port::Recovered;
 
 use crate::error::StartError;
 use crate::machine::StateMachine;
+use crate::replica_ids::is_returned;
 
 /// Returns the highest slot that the storage holds anything for.
 ///
@@ -21,6 +22,14 @@ pub(crate) fn last_stored(recovered: &Recovered) -> Slot {
         recovered.lost.last().copied(),
     ];
     slots.into_iter().flatten().fold(recovered.committed, Slot::max)
+}
+
+/// Returns whether a returned replica has yet to pass the membership that added it. Until then, a
+/// durable state machine may be ahead of the log, with slots that the earlier replica applied.
+pub(crate) fn may_inherit_state(recovered: &Recovered) -> bool {
+    let joined = recovered.format.membership.epoch();
+    is_returned(&recovered.format)
+        && recovered.governs.iter().all(|known| known.membership.epoch() <= joined)
 }
 
 /// Refuses a state machine that claims slots beyond [`last_stored`]: the node would skip the

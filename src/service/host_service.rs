@@ -17,6 +17,7 @@ use crate::host::Host;
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::problem::Problems;
+use crate::replica_ids::RETURNED_ID_MIN;
 use crate::service::app_group::AppGroup;
 use crate::service::calls;
 use crate::service::error::{OperationError, ServiceError};
@@ -154,8 +155,9 @@ impl HostService {
     ///
     /// # Errors
     ///
-    /// Fails if `from` is not one of the group's voters, or if `to` is not a host or was in the group
-    /// before. Repeating a move is not an error.
+    /// Fails if `from` is not one of the group's voters, or if `to` is not a host. An upgraded
+    /// cluster refuses a host that the group has left until its level is raised. Repeating a move is
+    /// not an error.
     ///
     /// # Cancel safety
     ///
@@ -201,7 +203,7 @@ impl HostService {
 
     /// Runs the [handler](HostService::serve_calls) of a host, which may be this one, at most once,
     /// and returns its reply. Calls are not ordered. A request or a reply may have up to
-    /// [`crate::CALL_BYTES_MAX`] bytes.
+    /// [`crate::CALL_BYTES_MAX`] bytes. The id of a replica stands for [its host](Self::host_of).
     ///
     /// # Errors
     ///
@@ -218,7 +220,7 @@ impl HostService {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let switch = &self.host().ok_or(CallError::Unreachable(host))?.resources().switch;
-        calls::call(switch, host, calls::APPLICATION, request, timeout).await
+        calls::call(switch, self.host_of(host), calls::APPLICATION, request, timeout).await
     }
 
     /// Sets the load report that [gossip](HostService::gossip) carries to the other hosts. One above
@@ -281,7 +283,16 @@ impl HostService {
         catalog.entries().map(|(group, entry)| entry.placement(group)).collect()
     }
 
-    /// Returns this host's id, which is its replica id in every group, once it is a member.
+    /// Returns the host of a replica that a [`Node`] of any group names, as its leader for example.
+    ///
+    /// The two ids are equal, unless the group has left that host and returned. An id that this
+    /// host's copy of the catalog does not know is returned unchanged.
+    pub fn host_of(&self, replica: ReplicaId) -> ReplicaId {
+        let groups = self.state.groups.get().filter(|_| replica >= RETURNED_ID_MIN);
+        groups.map_or(replica, |groups| groups.catalog().host_of(replica))
+    }
+
+    /// Returns this host's id, once it is a member.
     pub fn id(&self) -> Option<ReplicaId> {
         self.state.format.get().map(|format| format.replica)
     }

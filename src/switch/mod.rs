@@ -6,6 +6,7 @@
 //!
 //! # Invariants
 //!
+//! - A frame reaches only the replica that it is addressed to, never a later one of its group.
 //! - A group sees `Up` for a peer before the first frame of that link.
 //! - A group that does not take its frames delays the others only once the frames queued for all
 //!   groups exceed [`QUEUED_BYTES_MAX`].
@@ -22,6 +23,8 @@ mod pacer;
 mod port;
 mod route;
 mod state;
+#[cfg(test)]
+mod tests;
 
 #[cfg(feature = "service")]
 pub(crate) use self::calls::Incoming;
@@ -34,9 +37,9 @@ use core::task::{Context, Poll};
 use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
+use paxos_core::ids::{GroupId, Incarnation};
 use paxos_core::membership::Member;
-use paxos_core::port::{Released, Transport, TransportCounters};
+use paxos_core::port::{Format, Released, Transport, TransportCounters};
 use tokio::sync::oneshot;
 
 use self::state::State;
@@ -136,14 +139,15 @@ impl Switch {
         turn
     }
 
-    /// Connects a group that has these other members. Call it once per group.
-    pub(crate) fn connect(
-        &self,
-        group: GroupId,
-        peers: impl Iterator<Item = ReplicaId>,
-    ) -> (GroupPort, GroupLink) {
-        let notice = self.lock().add_route(group, peers);
-        (GroupPort::new(self.clone(), group), GroupLink::new(self.clone(), group, notice))
+    /// Connects a replica. Any earlier one of its group must have dropped its port.
+    pub(crate) fn connect(&self, format: &Format) -> (GroupPort, GroupLink) {
+        let Format { group, replica, .. } = *format;
+        let notice = self.lock().add_route(format);
+        (GroupPort::new(self.clone(), group, replica), GroupLink::new(self.clone(), group, notice))
+    }
+
+    pub(crate) fn is_connected(&self, group: GroupId) -> bool {
+        self.lock().routes.contains_key(&group)
     }
 
     /// Sets the hosts to keep links with, including this one.
@@ -157,7 +161,7 @@ impl Switch {
     pub(crate) fn set_learned_addresses(
         &self,
         membership: &paxos_core::membership::Membership,
-        learned: &std::collections::BTreeMap<ReplicaId, String>,
+        learned: &std::collections::BTreeMap<paxos_core::ids::ReplicaId, String>,
     ) {
         let mut state = self.lock();
         if state.learned != *learned {

@@ -8,7 +8,9 @@ use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
 use paxos_core::membership::{FormerMember, Member};
 use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
 
+use crate::replica_ids::{RETURNED_ID_MIN, host_of};
 use crate::switch::Switch;
+use crate::wire::envelope::Envelope;
 use crate::wire::liveness::Liveness;
 use crate::wire::quiescence::Reach;
 
@@ -19,6 +21,7 @@ use crate::wire::quiescence::Reach;
 pub(crate) struct GroupPort {
     switch: Switch,
     group: GroupId,
+    replica: ReplicaId,
     /// A transport may rely on a poll after each send.
     has_sent: bool,
     counters: TransportCounters,
@@ -27,10 +30,11 @@ pub(crate) struct GroupPort {
 }
 
 impl GroupPort {
-    pub(super) fn new(switch: Switch, group: GroupId) -> Self {
+    pub(super) fn new(switch: Switch, group: GroupId, replica: ReplicaId) -> Self {
         Self {
             switch,
             group,
+            replica,
             has_sent: false,
             counters: TransportCounters::default(),
             counts_all_groups: false,
@@ -44,7 +48,7 @@ impl GroupPort {
 
 impl Transport for GroupPort {
     fn replica(&self) -> ReplicaId {
-        self.switch.lock().replica
+        self.replica
     }
 
     fn start(&mut self, _: Incarnation) {
@@ -55,14 +59,19 @@ impl Transport for GroupPort {
         let bytes = frame.len() as u64;
         let mut guard = self.switch.lock();
         let state = &mut *guard;
-        let sent = match (&mut state.transport, state.peers.get_mut(&to)) {
+        let returned = (to >= RETURNED_ID_MIN).then(|| state.routes.get(&self.group)?.peer(to));
+        let host = returned.flatten().map_or(to, |peer| peer.host);
+        let hosts = Envelope { from: state.replica, to: host };
+        let frame = Envelope { from: self.replica, to }.wrap(hosts, frame);
+
+        let sent = match (&mut state.transport, state.peers.get_mut(&host)) {
             (Some(transport), Some(peer)) if peer.link.is_some() => {
                 if state.is_in_round && peer.lanes.can_collect(&frame) {
                     peer.lanes.collect(self.group, frame);
                     Sent::Queued
                 } else {
                     self.has_sent = true;
-                    peer.lanes.send(transport.as_mut(), (self.group, to), frame)
+                    peer.lanes.send(transport.as_mut(), (self.group, host), frame)
                 }
             }
             _ => Sent::Down,
@@ -75,7 +84,7 @@ impl Transport for GroupPort {
             }
             Sent::Full => {
                 self.counters.refused_full += 1;
-                state.flush(to);
+                state.flush(host);
             }
             Sent::Down => self.counters.refused_down += 1,
             Sent::TooLarge => {}
@@ -110,8 +119,7 @@ impl Transport for GroupPort {
         let mut state = self.switch.lock();
         let own = state.replica;
         if let Some(route) = state.routes.get_mut(&self.group) {
-            let others = members.iter().filter(|member| member.id != own);
-            others.for_each(|member| route.add_peer(member.id));
+            route.add_members(own, members.iter());
         }
         if self.lists_hosts() {
             state.set_hosts(members);
@@ -132,14 +140,22 @@ impl Transport for GroupPort {
             return state.transport.as_ref().map_or(Ok(()), |transport| transport.admits(members));
         }
 
+        for member in members.iter().filter(|member| member.id >= RETURNED_ID_MIN) {
+            let host = host_of(member);
+            if members.iter().any(|other| other.id != member.id && host_of(other) == host) {
+                return Err(format!("{host} is the host of {}; choose another host", member.id));
+            }
+        }
+
         let (Some(hosts), Some(route)) = (&state.hosts, state.routes.get(&self.group)) else {
             return Ok(());
         };
 
         // A current member may be a host that is gone, and about to be replaced.
-        let is_unknown =
-            |id: &ReplicaId| hosts.iter().all(|host| host.id != *id) && route.peer(*id).is_none();
-        let unknown = members.iter().map(|member| member.id).find(is_unknown);
+        let is_unknown = |id: &ReplicaId| {
+            hosts.iter().all(|host| host.id != *id) && route.peer_on(*id).is_none()
+        };
+        let unknown = members.iter().map(host_of).find(is_unknown);
         unknown
             .map_or(Ok(()), |id| Err(format!("{id} is not one of the hosts; add the host first")))
     }
@@ -151,7 +167,9 @@ impl Transport for GroupPort {
     }
 
     fn frame_bytes_max(&self) -> usize {
-        self.switch.lock().transport.as_ref().map_or(usize::MAX, |shared| shared.frame_bytes_max())
+        let state = self.switch.lock();
+        let limit = state.transport.as_ref().map_or(usize::MAX, |shared| shared.frame_bytes_max());
+        if self.lists_hosts() { limit } else { limit.saturating_sub(Envelope::LEN) }
     }
 }
 
@@ -217,7 +235,7 @@ impl GroupLink {
         }
 
         for &id in peers {
-            let reach = state.peers.get(&id).map(|peer| {
+            let reach = route.host_of(id).and_then(|host| state.peers.get(&host)).map(|peer| {
                 let stopped_in = route.peer(id).and_then(|peer| peer.stopped_in);
                 let liveness = peer.liveness.as_ref();
                 let running = liveness.filter(|_| stopped_in != Some(peer.incarnation));
@@ -240,7 +258,7 @@ impl GroupLink {
         let state = &mut *guard;
         if let Some(route) = state.routes.get_mut(&self.group).filter(|route| !route.is_quiescent) {
             route.is_quiescent = true;
-            route.leader = leader;
+            route.leader = leader.and_then(|id| route.host_of(id));
             route.inbox.shrink_to_fit();
             state.busy -= usize::from(core::mem::take(&mut route.is_busy));
             state.quiescent += 1;

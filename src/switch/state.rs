@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Time};
 use paxos_core::membership::Member;
-use paxos_core::port::{Channel, Released, Transport, TransportEvent};
+use paxos_core::port::{Channel, Format, Frame, Released, Transport, TransportEvent};
 
 use crate::clock::{Alarm, Clock};
 use crate::switch::calls::Calls;
@@ -17,10 +17,11 @@ use crate::switch::pacer::Pacer;
 use crate::switch::route::{Link, Route};
 use crate::switch::{QUEUED_BYTES_MAX, SwitchOptions};
 use crate::wire::call_frame::CallFrame;
+use crate::wire::envelope::Envelope;
 use crate::wire::liveness::Liveness;
 use crate::wire::stretch::Stretch;
 use crate::wire::switch_frame::{
-    HostHeartbeat, SwitchFrame, announced_host, announces_stretches, group_of,
+    HostHeartbeat, Stopped, SwitchFrame, announced_host, announces_stretches, group_of,
 };
 
 /// The number of events routed before other tasks get the lock and the thread.
@@ -194,8 +195,12 @@ impl State {
         }
     }
 
-    fn on_frame(&mut self, from: ReplicaId, channel: Channel, bytes: Bytes) {
+    fn on_frame(&mut self, from: ReplicaId, channel: Channel, mut bytes: Bytes) {
+        let hosts = Envelope { from, to: self.replica };
+        let (envelope, channel) = Envelope::take(channel, &mut bytes).unwrap_or((hosts, channel));
         let Some(group) = group_of(channel, &bytes) else { return };
+        let is_receiver = |route: &Route| route.replica == envelope.to;
+
         if channel == Channel::Host {
             if let Some(call) = CallFrame::decode(&bytes) {
                 return self.on_call(from, call);
@@ -217,21 +222,28 @@ impl State {
                     }
                     return;
                 }
-                Some((_, SwitchFrame::Offer(offer))) if !self.routes.contains_key(&group) => {
+                Some((_, SwitchFrame::Offer(offer)))
+                    if !self.routes.get(&group).is_some_and(is_receiver) =>
+                {
                     let absent =
                         SwitchFrame::Absent { epoch: offer.epoch, sequence: offer.sequence };
-                    return self.send_own(from, group, &absent);
+                    let frame = absent.encode(group, self.incarnation);
+                    return self
+                        .send_frame(from, envelope.reversed().wrap(hosts.reversed(), frame));
                 }
                 Some(_) | None => {}
             }
         }
 
-        // A frame never creates a group.
+        // A frame never creates a group. Rule Z12.
         let Some(route) = self.routes.get_mut(&group) else { return };
-        route.add_peer(from);
+        if !is_receiver(route) || !route.add_peer(envelope.from, from) {
+            return;
+        }
+
         route.update_links(self.link_changes, |id| link_of(&self.peers, id));
         self.queued_bytes += bytes.len();
-        route.push(TransportEvent::Frame { from, channel, bytes });
+        route.push(TransportEvent::Frame { from: envelope.from, channel, bytes });
     }
 
     /// Notes that a linked peer is a host of many groups, and returns the state of its heartbeats.
@@ -249,9 +261,10 @@ impl State {
         let Some(liveness) = self.liveness_of(from, origin) else { return };
         liveness.on_heartbeat(heartbeat, now);
 
-        for group in &heartbeat.stopped {
+        for Stopped { group, returned } in &heartbeat.stopped {
             if let Some(route) = self.routes.get_mut(group)
-                && let Some(peer) = route.peers.iter_mut().find(|peer| peer.id == from)
+                && let Some(peer) = route.peers.iter_mut().find(|peer| peer.host == from)
+                && peer.id == returned.unwrap_or(from)
                 && peer.stopped_in.replace(origin) != Some(origin)
             {
                 Self::notify_route(&mut self.pacer, *group, route, Some(from));
@@ -304,9 +317,9 @@ impl State {
                     let heartbeat = SwitchFrame::Heartbeat(liveness.next_heartbeat(now));
                     if liveness.knows_stretch && self.stretch.factor() > 1 {
                         let stretch = SwitchFrame::Stretch(self.stretch.factor());
-                        self.send_own(id, GroupId::default(), &stretch);
+                        self.send_own(id, &stretch);
                     }
-                    self.send_own(id, GroupId::default(), &heartbeat);
+                    self.send_own(id, &heartbeat);
                 }
             }
 
@@ -319,10 +332,14 @@ impl State {
         self.alarm.set(due);
     }
 
-    fn send_own(&mut self, to: ReplicaId, group: GroupId, frame: &SwitchFrame) {
+    fn send_own(&mut self, to: ReplicaId, frame: &SwitchFrame) {
+        self.send_frame(to, frame.encode(GroupId::default(), self.incarnation));
+    }
+
+    fn send_frame(&mut self, to: ReplicaId, frame: Frame) {
         if let Some(transport) = &mut self.transport {
             // Heartbeats and offers are repeated.
-            let _ = transport.send(to, frame.encode(group, self.incarnation));
+            let _ = transport.send(to, frame);
         }
     }
 
@@ -344,6 +361,7 @@ impl State {
 
         for (group, lane) in known.lanes.flush(transport.as_mut(), peer) {
             if let Some(route) = self.routes.get_mut(&group) {
+                let peer = route.peer_on(peer).map_or(peer, |replica| replica.id);
                 route.push(TransportEvent::Drained { peer, lane });
             }
         }
@@ -353,7 +371,7 @@ impl State {
     /// Tells the groups that have this peer, or all groups, to look at their host again.
     pub(super) fn notify_groups(&mut self, peer: Option<ReplicaId>) {
         for (group, route) in &self.routes {
-            if peer.is_none_or(|id| route.peer(id).is_some()) {
+            if peer.is_none_or(|id| route.peer_on(id).is_some()) {
                 Self::notify_route(&mut self.pacer, *group, route, peer);
             }
         }
@@ -396,15 +414,14 @@ impl State {
         }
     }
 
-    pub(super) fn add_route(
-        &mut self,
-        group: GroupId,
-        peers: impl Iterator<Item = ReplicaId>,
-    ) -> Arc<AtomicBool> {
-        let mut route = Route::new();
-        peers.filter(|id| *id != self.replica).for_each(|id| route.add_peer(id));
+    pub(super) fn add_route(&mut self, format: &Format) -> Arc<AtomicBool> {
+        let mut route = Route::new(format.replica);
+        route.add_members(self.replica, format.membership.members());
         let notice = Arc::clone(&route.notice);
-        assert!(self.routes.insert(group, route).is_none(), "a group is connected once");
+        assert!(
+            self.routes.insert(format.group, route).is_none(),
+            "a group has one replica at a time"
+        );
         notice
     }
 
@@ -415,10 +432,11 @@ impl State {
         self.quiescent -= usize::from(route.is_quiescent);
         self.busy -= usize::from(route.is_busy);
 
+        let returned = (route.replica != self.replica).then_some(route.replica);
         for peer in &route.peers {
-            let liveness = self.peers.get_mut(&peer.id).and_then(|peer| peer.liveness.as_mut());
+            let liveness = self.peers.get_mut(&peer.host).and_then(|peer| peer.liveness.as_mut());
             if let Some(liveness) = liveness {
-                liveness.on_group_stopped(group);
+                liveness.on_group_stopped(Stopped { group, returned });
             }
         }
 

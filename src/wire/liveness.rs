@@ -11,9 +11,9 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use paxos_core::ids::{GroupId, Incarnation, Time};
+use paxos_core::ids::{Incarnation, Time};
 
-use crate::wire::switch_frame::HostHeartbeat;
+use crate::wire::switch_frame::{HostHeartbeat, Stopped};
 
 /// With more unacknowledged notices of stopped groups than this, ending the epoch is cheaper.
 const STOPPED_MAX: usize = 1024;
@@ -40,8 +40,8 @@ pub(crate) struct Liveness {
     is_congested: bool,
     /// Whether the current nonce has been part of an epoch.
     is_established: bool,
-    /// Stopped groups, each with the first heartbeat that names it.
-    stopped: Vec<(GroupId, u64)>,
+    /// Stopped replicas, each with the first heartbeat that names it.
+    stopped: Vec<(Stopped, u64)>,
     /// Whether the peer understands announcements of a stretch.
     pub(crate) knows_stretch: bool,
     /// The stretch that the peer last announced, and the sequence number of its newest heartbeat then.
@@ -109,9 +109,9 @@ impl Liveness {
     }
 
     /// Tells the peer that a group has stopped here.
-    pub(crate) fn on_group_stopped(&mut self, group: GroupId) {
+    pub(crate) fn on_group_stopped(&mut self, notice: Stopped) {
         if self.stopped.len() < STOPPED_MAX {
-            self.stopped.push((group, self.sequence + 1));
+            self.stopped.push((notice, self.sequence + 1));
         } else {
             self.end();
         }
@@ -132,7 +132,7 @@ impl Liveness {
             self.sent.pop_back();
         }
 
-        let stopped = self.stopped.iter().map(|(group, _)| *group).collect();
+        let stopped = self.stopped.iter().map(|(notice, _)| *notice).collect();
         let sequence = self.sequence;
         let echo = (self.peer, self.received.0);
         let nonce = self.nonce;
@@ -167,6 +167,8 @@ impl Liveness {
 
 #[cfg(test)]
 mod tests {
+    use paxos_core::ids::GroupId;
+
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_millis(500);
@@ -254,12 +256,13 @@ mod tests {
     fn stopped_group_is_repeated_until_it_is_echoed() {
         let (mut one, mut other) = connected();
         let group = GroupId::new(7);
-        one.on_group_stopped(group);
-        assert_eq!(one.next_heartbeat(at(150)).stopped, [group]);
+        let notice = Stopped { group, returned: None };
+        one.on_group_stopped(notice);
+        assert_eq!(one.next_heartbeat(at(150)).stopped, [notice]);
         one.on_heartbeat(&other.next_heartbeat(at(150)), at(150));
 
         let repeated = one.next_heartbeat(at(200));
-        assert_eq!(repeated.stopped, [group]);
+        assert_eq!(repeated.stopped, [notice]);
         other.on_heartbeat(&repeated, at(200));
         one.on_heartbeat(&other.next_heartbeat(at(250)), at(250));
         assert_eq!(one.next_heartbeat(at(300)).stopped, []);
@@ -268,7 +271,9 @@ mod tests {
     #[test]
     fn too_many_stopped_groups_end_the_epoch() {
         let (mut one, _) = connected();
-        (0..=STOPPED_MAX as u64).for_each(|id| one.on_group_stopped(GroupId::new(id)));
+        (0..=STOPPED_MAX as u64).for_each(|id| {
+            one.on_group_stopped(Stopped { group: GroupId::new(id), returned: None })
+        });
         assert_eq!(one.epoch(at(100)), None);
     }
 }

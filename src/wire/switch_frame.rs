@@ -4,7 +4,7 @@
 //! never panics and never allocates by a claimed length.
 
 use bytes::{Buf, BufMut, BytesMut};
-use paxos_core::ids::{GroupId, Incarnation};
+use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
 use paxos_core::port::{Channel, CoalesceKey, Frame, Lane};
 
 use crate::wire::frame::VERSION;
@@ -20,6 +20,8 @@ const OFFER: u8 = 32;
 const ABSENT: u8 = 33;
 const HEARTBEAT: u8 = 34;
 const STRETCH: u8 = 48;
+/// A heartbeat whose stop notices name replicas.
+const HEARTBEAT_WITH_IDS: u8 = 57;
 
 /// A frame between two hosts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -56,8 +58,23 @@ pub(crate) struct HostHeartbeat {
     pub(crate) echo: (Incarnation, u64),
     /// The sender's half of the liveness epoch.
     pub(crate) nonce: u64,
-    /// Groups that have stopped on the sender.
-    pub(crate) stopped: Vec<GroupId>,
+    /// The replicas that have stopped on the sender.
+    pub(crate) stopped: Vec<Stopped>,
+}
+
+impl HostHeartbeat {
+    fn kind(&self) -> u8 {
+        let has_ids = self.stopped.iter().any(|notice| notice.returned.is_some());
+        if has_ids { HEARTBEAT_WITH_IDS } else { HEARTBEAT }
+    }
+}
+
+/// The notice that a replica has stopped. Rule Z5.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Stopped {
+    pub(crate) group: GroupId,
+    /// The replica's id, unless it is that of its host.
+    pub(crate) returned: Option<ReplicaId>,
 }
 
 impl SwitchFrame {
@@ -66,7 +83,7 @@ impl SwitchFrame {
         let (kind, sequence) = match self {
             Self::Offer(offer) => (OFFER, offer.sequence),
             Self::Absent { sequence, .. } => (ABSENT, *sequence),
-            Self::Heartbeat(heartbeat) => (HEARTBEAT, heartbeat.sequence),
+            Self::Heartbeat(heartbeat) => (heartbeat.kind(), heartbeat.sequence),
             Self::Stretch(factor) => (STRETCH, u64::from(*factor)),
         };
         let mut bytes = BytesMut::with_capacity(56);
@@ -85,14 +102,19 @@ impl SwitchFrame {
             Self::Absent { epoch, .. } => bytes.put_u64_le(*epoch),
             Self::Stretch(_) => {}
             Self::Heartbeat(HostHeartbeat { echo, nonce, stopped, .. }) => {
-                let stopped = stopped.iter().map(|group| group.number());
-                for word in [echo.0.bits(), echo.1, *nonce].into_iter().chain(stopped) {
+                for word in [echo.0.bits(), echo.1, *nonce] {
                     bytes.put_u64_le(word);
+                }
+                for notice in stopped {
+                    bytes.put_u64_le(notice.group.number());
+                    if kind == HEARTBEAT_WITH_IDS {
+                        bytes.put_u16_le(notice.returned.map_or(0, ReplicaId::number));
+                    }
                 }
             }
         }
 
-        let key = (kind == HEARTBEAT).then_some(CoalesceKey(u64::MAX));
+        let key = matches!(self, Self::Heartbeat(_)).then_some(CoalesceKey(u64::MAX));
         Frame { lane: Lane::Control, key, channel: Channel::Host, chunks: vec![bytes.freeze()] }
     }
 
@@ -107,12 +129,18 @@ impl SwitchFrame {
                 Self::Offer(Offer { epoch, sequence, accepted, wants_reply: rest[0] == 1 })
             }
             (ABSENT, 8) => Self::Absent { epoch: rest.get_u64_le(), sequence },
-            (HEARTBEAT, length @ 24..) if length.is_multiple_of(8) => {
+            (HEARTBEAT | HEARTBEAT_WITH_IDS, 24..) => {
                 let echo = (Incarnation::from_bits(rest.get_u64_le()), rest.get_u64_le());
                 let nonce = rest.get_u64_le();
-                let words = rest.as_chunks().0.iter();
-                let stopped = words.map(|word| GroupId::new(u64::from_le_bytes(*word))).collect();
-                Self::Heartbeat(HostHeartbeat { sequence, echo, nonce, stopped })
+                let mut stopped = Vec::new();
+                while !rest.is_empty() {
+                    let group = GroupId::new(rest.try_get_u64_le().ok()?);
+                    let id = if kind == HEARTBEAT { 0 } else { rest.try_get_u16_le().ok()? };
+                    stopped
+                        .push(Stopped { group, returned: (id != 0).then(|| ReplicaId::new(id)) });
+                }
+                let heartbeat = HostHeartbeat { sequence, echo, nonce, stopped };
+                (heartbeat.kind() == kind).then_some(Self::Heartbeat(heartbeat))?
             }
             (STRETCH, 0) if sequence <= STRETCH_MAX.into() => Self::Stretch(sequence as u32),
             _ => return None,

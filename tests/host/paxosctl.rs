@@ -109,7 +109,10 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     operator.lists("--replica 4", &[1]).await;
     operator.lists("--state moving", &[]).await;
     assert_eq!(operator.json("status --group 1 .").await["nodes"].as_array().unwrap().len(), 3);
-    operator.refuses("add --group 1 --replica 3 .", "cannot rejoin").await;
+    operator.prints("add --group 1 --replica 3 .", "moving to the voters 1,2,3,4").await;
+    operator.lists("--replica 3", &[1, 2, 3, 4, 5, 6]).await;
+    operator.prints("remove --group 1 --replica 3 .", "moving to the voters 1,2,4").await;
+    operator.lists("--replica 3", &[2, 3, 4, 5, 6]).await;
     operator.prints("remove --replica 3 1", "replica 3 was removed").await;
     assert!(hosts.remove(2).stopped().await.to_string().contains("removed"));
     operator.lists("--replica 4", &[1, 2, 3, 4, 5, 6]).await;

@@ -4,19 +4,27 @@
 //!
 //! - The log's own records, such as checkpoints, never belong to a group that has been removed.
 
-use paxos_core::ids::GroupId;
+use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::port::StorageError;
 
 use super::Log;
 use crate::fs::FileSystem;
 use crate::index::Group;
 use crate::layout::record_len;
+use crate::returns::Position;
 
 impl<F: FileSystem> Log<F> {
     /// Adds an empty group, which must already be durable in META.
-    pub(crate) fn add_group(&mut self, group: GroupId) {
-        self.groups.insert(group, Group::default());
+    pub(crate) fn add_group(&mut self, group: GroupId, replica: ReplicaId) {
+        let mut added = Group::default();
+        added.returned = (replica != self.owner.replica).then_some(replica);
+        self.groups.insert(group, added);
         self.writer.add_group(group);
+    }
+
+    /// Returns a position above every record so far, and not above any later one.
+    pub(crate) fn next_position(&self) -> Position {
+        Position { sequence: self.current.sequence, lsn: self.writer.end.lsn + 1 }
     }
 
     /// Removes groups that META lists as retired, and frees the segments that only they needed. At

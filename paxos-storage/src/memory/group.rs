@@ -13,7 +13,7 @@ use super::snapshots::Images;
 
 #[derive(Debug)]
 pub(super) struct Group {
-    format: Format,
+    pub(super) format: Format,
     pub(super) refused: Option<(ReplicaId, Incarnation)>,
     promised: Option<Ballot>,
     committed: Slot,

@@ -1,8 +1,9 @@
 //! Removes the files that no group needs.
 //!
-//! The directory is listed only at startup. Afterwards the files of a group become suspects before
-//! its state changes, and a cleanup checks only those.
+//! The directory is listed only at startup and when a replica returns. Otherwise the files of a
+//! group become suspects before its state changes, and a cleanup checks only those.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use paxos_core::ids::GroupId;
@@ -41,6 +42,25 @@ impl<F: FileSystem> StoreState<F> {
             self.suspects.remove(&name.to_string());
         }
         self.clear()
+    }
+
+    /// Durably removes the manifests and notes of retired groups. An image without a manifest is
+    /// never read.
+    pub(super) fn purge(&mut self, groups: &BTreeSet<GroupId>) -> Result<(), StorageError> {
+        // The job could otherwise remove the next replica's note.
+        self.removal.wait();
+        if !self.fs.exists(&self.dir).map_err(failed("cannot access", &self.dir))? {
+            return Ok(());
+        }
+
+        let mut files = self.fs.list(&self.dir).map_err(failed("cannot list", &self.dir))?;
+        files.retain(|file| match Name::parse(file) {
+            Some(Name::Manifest { at, .. }) => groups.contains(&at.group),
+            Some(Name::Image(_)) => false,
+            None => note::group_of(file).is_some_and(|group| groups.contains(&group)),
+        });
+        remove_files(&self.fs, &self.dir, files.iter())?;
+        self.fs.sync_dir(&self.dir).map_err(failed("cannot sync", &self.dir))
     }
 
     /// Removes the suspects that are not needed.

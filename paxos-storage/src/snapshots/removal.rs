@@ -44,14 +44,19 @@ impl Removal {
             drop((own_fs, running));
         }));
     }
+
+    /// Waits until the job has ended.
+    pub(super) fn wait(&self) {
+        if let Some(ended) = &self.ended {
+            let _ = ended.recv();
+        }
+    }
 }
 
 impl Drop for Removal {
     /// Waits for the job, so that it does not outlive the directory lock.
     fn drop(&mut self) {
-        if let Some(ended) = &self.ended {
-            let _ = ended.recv();
-        }
+        self.wait();
     }
 }
 

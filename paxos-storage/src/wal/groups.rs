@@ -5,6 +5,7 @@
 //!
 //! - One replacement of META creates or retires all groups of a call.
 //! - A group is in META before its first record, and retired in META before any of its data goes.
+//! - An earlier replica's snapshots are durably gone before a returning one is in META.
 //! - A refused call changes nothing, and does not poison the log.
 
 use std::collections::BTreeSet;
@@ -17,12 +18,15 @@ use crate::error::failed;
 use crate::fs::{FileSystem, is_full};
 use crate::lifecycle::{check_new, check_one_left};
 use crate::meta::{LEN_MAX, META_TMP, Meta, MetaGroup};
+use crate::returns::Return;
 
 impl<F: FileSystem> Wal<F> {
     pub(super) fn create(&mut self, formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
         let mut meta = self.meta.clone();
         let log = self.running()?;
-        check_new(formats, meta.owner(), &meta.retired, |group| log.group(group).is_some())?;
+        check_new(formats, meta.owner(), &meta.retired, &meta.returns, |group| {
+            log.group(group).is_some()
+        })?;
 
         if formats.is_empty() {
             return Ok(Vec::new());
@@ -33,17 +37,39 @@ impl<F: FileSystem> Wal<F> {
             return Err(self.disk_full());
         }
 
+        let start = log.next_position();
+        let mut returning = BTreeSet::new();
+        for format in formats.iter().filter(|format| format.replica != meta.owner.replica) {
+            meta.retired.remove(format.group);
+            meta.returns.insert(format.group, Return { replica: format.replica, start });
+            // No later segment may get this number again.
+            meta.newest = start.sequence;
+            returning.insert(format.group);
+        }
+        self.purge_snapshots(&returning)?;
+
         let incarnation = meta.last.expect("a running log has an incarnation");
         let since = incarnation.boot();
         meta.groups.extend(formats.iter().map(|format| MetaGroup::new(format.clone(), since)));
         self.replace_meta(meta)?;
 
         if let Phase::Running { log, snapshots, .. } = &mut self.phase {
-            let groups = || formats.iter().map(|format| format.group);
-            groups().for_each(|group| log.add_group(group));
-            snapshots.add_groups(groups());
+            for format in formats {
+                log.add_group(format.group, format.replica);
+            }
+            snapshots.add_groups(formats.iter().map(|format| format.group));
         }
         Ok(formats.iter().map(|format| Recovered::formatted(format.clone(), incarnation)).collect())
+    }
+
+    /// A failure is a refusal, because the snapshot store fails independently of the log.
+    fn purge_snapshots(&self, groups: &BTreeSet<GroupId>) -> Result<(), StorageError> {
+        let (Phase::Running { snapshots, .. }, Some(group)) = (&self.phase, groups.first()) else {
+            return Ok(());
+        };
+        snapshots.purge(groups).map_err(|error| StorageError::Mismatch {
+            what: format!("cannot create {group} while an earlier replica has snapshots: {error}"),
+        })
     }
 
     pub(super) fn retire(&mut self, groups: &[GroupId]) -> Result<(), StorageError> {

@@ -91,10 +91,10 @@ fn a_newer_version_in_any_header_is_refused() {
     let end = meta.len() - 4;
     let own = u16::from_le_bytes([meta[8], meta[9]]);
     let said = format!("format version {}, and this release reads {own}", own + 1);
-    // META has one version more than the segments.
-    let error = refusal("/data/META".as_ref(), resealed(resealed(meta, 8, end), 8, end));
+    // META has two versions more than the segments.
+    let error = refusal("/data/META".as_ref(), (0..3).fold(meta, |meta, _| resealed(meta, 8, end)));
     assert!(matches!(error, StorageError::Mismatch { .. }), "{error}");
-    assert!(error.to_string().contains("version 9, and this release reads 7 and 8"), "{error}");
+    assert!(error.to_string().contains("version 10, and this release reads 7 to 9"), "{error}");
 
     let path = newest_segment(&fs);
     let segment = fs.contents(&path).unwrap();

@@ -46,7 +46,7 @@ impl<S: Storage> Running<S> {
         Ok(running)
     }
 
-    fn add(&mut self, groups: Vec<Recovered>) {
+    pub(crate) fn add(&mut self, groups: Vec<Recovered>) {
         for group in groups {
             self.batches.insert(group.format.group.number(), batches_of(&group));
             self.recovered.insert(group.format.group.number(), group);

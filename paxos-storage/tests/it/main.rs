@@ -25,6 +25,7 @@ mod lifecycle;
 mod many_groups;
 mod memory;
 mod program;
+mod returns;
 mod same_round;
 mod scripts;
 mod simulated;

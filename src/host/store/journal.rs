@@ -27,6 +27,7 @@ use crate::error::{StartError, StopReason, panic_message};
 use crate::host::error::HostError;
 use crate::mailbox::WorkerEvent;
 use crate::metrics::Meters;
+use crate::replica_ids::{host_in, is_returned};
 use crate::snapshot::log_bytes::STEP_BYTES;
 
 /// A round stops reading after this many reads, or once they returned this many bytes.
@@ -111,7 +112,7 @@ impl SharedJournal {
             return Err(StartError::Unfit("a host's storage must hold at least one group"));
         };
 
-        let identity = (format.cluster, format.replica, *incarnation);
+        let identity = (format.cluster, host_in(&format.membership, format.replica), *incarnation);
         worker.storage.watch_shutdown(Arc::clone(&self.shutdown));
         worker.register(groups, &self.queues);
         worker.check_budget(&self.queues);
@@ -301,7 +302,7 @@ impl Worker {
         let mut new: BTreeMap<GroupId, Format> = BTreeMap::new();
         for (format, _) in &requests {
             let exists = lock(queues).check_existing(format).is_some();
-            if !exists && !self.storage.is_retired(format.group) {
+            if !exists && (is_returned(format) || !self.storage.is_retired(format.group)) {
                 new.entry(format.group).or_insert_with(|| format.clone());
             }
         }

@@ -46,6 +46,7 @@ fn member_ids(membership: &Membership) -> MemberIds {
 }
 
 struct Group {
+    replica: ReplicaId,
     founders: MemberIds,
     /// Taken when the group is attached.
     stored: Option<Box<Stored>>,
@@ -108,6 +109,10 @@ impl Queues {
         self.groups.keys().copied().collect()
     }
 
+    pub(super) fn replica_of(&self, group: GroupId) -> Option<ReplicaId> {
+        self.groups.get(&group).map(|group| group.replica)
+    }
+
     /// Returns whether an id is retired, if that is known without asking the storage.
     pub(super) fn is_retired(&self, group: GroupId) -> Option<bool> {
         if self.groups.contains_key(&group) {
@@ -130,6 +135,7 @@ impl Queues {
         let id = format.group;
         let founders = member_ids(&format.membership);
         let group = Group {
+            replica: format.replica,
             founders,
             stored: Some(Box::new(stored)),
             done: None,

@@ -167,6 +167,10 @@ impl SnapshotPool {
         (Box::new(GroupQueue(link)), end)
     }
 
+    pub(super) fn serves(&self, group: GroupId) -> bool {
+        lock(&self.pool.state).groups.contains_key(&group)
+    }
+
     /// Ends each thread after its turn. Unfinished work is dropped.
     pub(super) fn close(&self) {
         lock(&self.pool.state).is_closed = true;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use paxos_core::ballot::Ballot;
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
 
 use crate::admin::{
@@ -38,7 +39,8 @@ fn report(placement: Placement, node: Option<Started>) -> GroupReport {
 
     match node.map(|node| node.map(|node| node.shared())) {
         Some(Ok(shared)) => {
-            report.ballot = shared.events.borrow().leader;
+            let ballot = shared.events.borrow().leader;
+            report.ballot = ballot.map(|of| Ballot::new(of.round(), shared.host_of(of.leader())));
             report.applied = shared.applied();
             report.quiescent = shared.published(|published| published.is_quiescent);
             report.stopped = shared.stopped.borrow().as_ref().map(ToString::to_string);

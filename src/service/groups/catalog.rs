@@ -6,11 +6,12 @@
 //! # Invariants
 //!
 //! - A listed membership was chosen by its group, or is its first one. No earlier one is needed.
-//! - A retired id stays retired, and a host that has left a group is never its target again. So a
+//! - A retired id stays retired, and a replica that has left a group is never a member again. So a
 //!   host may act on either fact however old its copy of the catalog is.
 //! - Every target is a host, and a host's load is the number of targets that name it.
 
 mod plan;
+mod returns;
 mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use paxos_core::ids::{Epoch, GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 use serde::{Deserialize, Serialize};
 
+use self::returns::{IdOwners, ReplicaIds};
 use self::roster::Roster;
 use crate::app::{App, Context};
 use crate::service::groups::GroupError;
@@ -77,11 +79,14 @@ pub(in crate::service) enum Command {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(in crate::service) struct Entry {
     pub(super) kind: String,
+    /// The last membership that was reported, with each replica's host in its place.
     pub(super) membership: Membership,
+    #[serde(default, skip_serializing_if = "ReplicaIds::is_empty")]
+    ids: ReplicaIds,
     pub(super) target: BTreeSet<ReplicaId>,
     /// The size of the target while there are enough hosts.
     replicas: usize,
-    /// The hosts that were members once, and are not any more.
+    /// The hosts that the group has left, and for which it has no new replica id.
     left: BTreeSet<ReplicaId>,
     /// The entry's key in [`Catalog::changes`].
     version: u64,
@@ -94,6 +99,8 @@ pub(in crate::service) struct Catalog {
     loads: BTreeMap<ReplicaId, u64>,
     groups: BTreeMap<GroupId, Entry>,
     retired: BTreeSet<GroupId>,
+    #[serde(default, skip_serializing_if = "IdOwners::is_empty")]
+    id_owners: IdOwners,
     /// Each id, retired or not, under the number of its latest change.
     changes: BTreeMap<u64, GroupId>,
     /// `None` until the upgrade.
@@ -181,12 +188,6 @@ impl Catalog {
         self.changes.range(seen + 1..).map(|(version, group)| (*version, *group))
     }
 
-    /// Returns whether this host's replica of the group will never be needed again.
-    pub(super) fn is_obsolete(&self, group: GroupId, host: ReplicaId) -> bool {
-        self.retired.contains(&group)
-            || self.groups.get(&group).is_some_and(|entry| entry.left.contains(&host))
-    }
-
     fn set_hosts(&mut self, epoch: Epoch, hosts: &BTreeSet<ReplicaId>) {
         if self.hosts_epoch >= Some(epoch) {
             return;
@@ -243,7 +244,11 @@ impl Catalog {
         let membership = Membership::voters_only(target.iter().copied())
             .map_err(|error| GroupError::Refused(format!("cannot create {group}: {error}")))?;
         let left = BTreeSet::new();
-        self.store(group, Some(Entry { kind, membership, target, replicas, left, version: 0 }));
+        let ids = ReplicaIds::default();
+        self.store(
+            group,
+            Some(Entry { kind, membership, ids, target, replicas, left, version: 0 }),
+        );
         Ok(())
     }
 
@@ -275,9 +280,10 @@ impl Catalog {
             (_, Some(to)) if !self.loads.contains_key(&to) => {
                 refuse(format!("{to} is not one of the hosts; start the host first"))
             }
-            (_, Some(to)) if entry.left.contains(&to) => {
-                refuse(format!("{to} has left {group} and cannot rejoin it; choose another host"))
-            }
+            (_, Some(to)) if entry.left.contains(&to) => refuse(format!(
+                "{to} has left {group} and cannot rejoin it; choose another host, or upgrade \
+                 every host and run `paxosctl raise`"
+            )),
             (Some(from), None) if entry.target.len() == 1 => {
                 refuse(format!("{from} is the last voter of {group}; retire the group instead"))
             }
@@ -298,9 +304,11 @@ impl Catalog {
         let older =
             self.groups.get(&group).filter(|old| old.membership.epoch() < membership.epoch());
         let Some(mut entry) = older.cloned() else { return };
-        let before = entry.membership.members().map(|member| member.id);
-        entry.left.extend(before.filter(|host| !membership.contains(*host)));
-        entry.membership = membership;
+        entry.list(membership, self.is_elastic());
+        if self.is_elastic() {
+            entry.renew_ids(&mut self.id_owners);
+        }
+
         self.complete_target(group, &mut entry, &[]);
         self.store(group, Some(entry));
     }

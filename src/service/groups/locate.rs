@@ -37,9 +37,10 @@ impl Groups {
 
     /// Records whether the local replica is joining or leaving, according to its group or the catalog.
     pub(super) fn note_transition(&self, group: GroupId, node: &Shared) {
-        let own = self.host.id();
+        let host = self.host.id();
+        let own = node.published(|published| published.status.replica);
         let membership = node.membership();
-        let is_wanted = self.catalog().entry(group).is_ok_and(|entry| entry.target.contains(&own));
+        let is_wanted = self.catalog().entry(group).is_ok_and(|entry| entry.target.contains(&host));
         let is_replaced = membership.joining().iter().any(|new| new.replaces == Some(own));
 
         node.set_transition(if membership.joining().iter().any(|new| new.id == own) {

@@ -91,7 +91,10 @@ impl Groups {
         let entry = catalog.entry(group).ok()?;
         let step = match membership.epoch().cmp(&entry.membership.epoch()) {
             core::cmp::Ordering::Greater => Step::Report,
-            core::cmp::Ordering::Equal => Step::Change(next_change(&membership, &entry.target)?),
+            core::cmp::Ordering::Equal => {
+                let change = next_change(&entry.membership, &entry.target)?;
+                Step::Change(entry.with_replica_ids(change)?)
+            }
             core::cmp::Ordering::Less => return None,
         };
         Some((membership, step))

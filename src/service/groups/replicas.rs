@@ -9,6 +9,7 @@
 //!   storage refuses an id that it holds or has retired, so a replica that has voted is never
 //!   replaced by an empty one.
 //! - A replica is retired only if the catalog calls it obsolete, never because it is not listed.
+//! - A group has one task at a time, so a replica is retired before its successor is created.
 
 use core::ops::Deref;
 use core::time::Duration;
@@ -17,12 +18,13 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use futures::FutureExt as _;
-use paxos_core::ids::GroupId;
+use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::port::StorageError;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::audit::Standing;
 use crate::error::{ClientError, Rejection, panic_message};
 use crate::host::{Host, HostError};
 use crate::service::groups::catalog::{Entry, check_id};
@@ -48,14 +50,18 @@ const ATTEMPTS_MAX: u32 = 3;
 pub(super) type Started = Result<Arc<dyn AnyNode>, GroupError>;
 
 /// A replica that this host should have.
-#[derive(Default)]
 struct Replica {
+    id: ReplicaId,
     /// `None` until the first attempt to start it has ended.
     node: watch::Sender<Option<Started>>,
     entry_changed: Notify,
 }
 
 impl Replica {
+    fn new(id: ReplicaId) -> Arc<Self> {
+        Arc::new(Self { id, node: watch::Sender::new(None), entry_changed: Notify::new() })
+    }
+
     async fn started(&self) -> Started {
         let mut node = self.node.subscribe();
         let started = node.wait_for(Option::is_some).await.ok().and_then(|node| node.clone());
@@ -66,8 +72,10 @@ impl Replica {
 struct Local {
     /// The number of the last change of the catalog that was acted on.
     seen_version: u64,
-    /// The groups that the storage held at startup, until they have a task.
-    stored: BTreeSet<GroupId>,
+    /// The replicas that the storage held at startup, until they have a task.
+    stored: BTreeMap<GroupId, ReplicaId>,
+    /// The groups whose task is retiring an obsolete replica.
+    retiring: BTreeSet<GroupId>,
     replicas: BTreeMap<GroupId, Arc<Replica>>,
     /// `None` once the host is stopping.
     tasks: Option<JoinSet<()>>,
@@ -109,10 +117,12 @@ impl Groups {
         kinds: Kinds,
         settings: Settings,
     ) -> Self {
-        let stored = host.groups().into_iter().collect();
+        let with_id = |group| Some((group, host.replica_of(group)?));
+        let stored = host.groups().into_iter().filter_map(with_id).collect();
         let local = Local {
             seen_version: 0,
             stored,
+            retiring: BTreeSet::new(),
             replicas: BTreeMap::new(),
             tasks: Some(JoinSet::new()),
         };
@@ -184,6 +194,11 @@ impl Groups {
         self: &Arc<Self>,
         mut command: Command,
     ) -> Result<(), GroupError> {
+        if let Command::Move { from, to, .. } = &mut command {
+            for id in from.iter_mut().chain(to) {
+                *id = self.catalog().host_of(*id);
+            }
+        }
         let _in_flight = self.screen(&mut command).await?;
 
         let mut attempts = 1;
@@ -236,8 +251,13 @@ impl Groups {
         let find = || self.local().replicas.get(&group).cloned();
         let mut replica = find();
         if replica.is_none() {
-            if !self.catalog().is_obsolete(group, self.host.id()) {
-                self.refresh().await?;
+            if !matches!(self.catalog().entry(group), Err(GroupError::Retired(_))) {
+                let refreshed = self.refresh().await;
+                // Without a current catalog, a group that has left counts as still being elsewhere.
+                let own = self.host.id();
+                if !self.catalog().is_obsolete(group, own, own) {
+                    refreshed?;
+                }
             }
             replica = find();
         }
@@ -290,31 +310,43 @@ impl Groups {
     /// Starts or wakes the task of each local replica whose entry has changed.
     fn act_on_changes(self: &Arc<Self>) {
         let mut local = self.local();
-        let Local { seen_version, stored, replicas, tasks: Some(tasks) } = &mut *local else {
-            return;
-        };
+        let Some(tasks) = &mut local.tasks else { return };
         while tasks.try_join_next().is_some() {}
 
         let catalog = self.catalog();
-        let own = self.host.id();
-        for (version, group) in catalog.changes_after(*seen_version) {
-            if core::mem::replace(seen_version, version) == 0 {
+        for (version, group) in catalog.changes_after(local.seen_version) {
+            if core::mem::replace(&mut local.seen_version, version) == 0 {
                 self.has_grown.send_replace(true);
             }
+            self.act_on(group, &catalog, &mut local);
+        }
+    }
 
-            let is_obsolete = catalog.is_obsolete(group, own);
-            let known =
-                if is_obsolete { replicas.remove(&group) } else { replicas.get(&group).cloned() };
-            if let Some(replica) = known {
-                replica.entry_changed.notify_one();
-            } else if is_obsolete {
-                if stored.remove(&group) {
-                    tasks.spawn(Arc::clone(self).retire(group));
-                }
-            } else if catalog.entry(group).is_ok_and(|entry| entry.membership.contains(own)) {
-                let replica = Arc::clone(replicas.entry(group).or_default());
-                tasks.spawn(Arc::clone(self).run_replica(group, replica, stored.remove(&group)));
+    fn act_on(self: &Arc<Self>, group: GroupId, catalog: &Catalog, local: &mut Local) {
+        let Local { stored, retiring, replicas, tasks: Some(tasks), .. } = local else { return };
+        if retiring.contains(&group) {
+            return;
+        }
+
+        let own = self.host.id();
+        let stored_id = stored.get(&group).copied();
+        let listed_id = catalog.entry(group).ok().and_then(|entry| entry.replica_on(own));
+        if let Some(replica) = replicas.get(&group) {
+            replica.entry_changed.notify_one();
+            if catalog.is_obsolete(group, own, replica.id) {
+                replicas.remove(&group);
+                retiring.insert(group);
             }
+        } else if stored_id.is_some_and(|id| catalog.is_obsolete(group, own, id)) {
+            stored.remove(&group);
+            retiring.insert(group);
+            tasks.spawn(Arc::clone(self).retire(group));
+        } else if let Some(id) = listed_id.filter(|_| stored_id <= listed_id) {
+            // A stored replica with a higher id waits until this copy of the catalog lists it.
+            let replica = Replica::new(id);
+            replicas.insert(group, Arc::clone(&replica));
+            stored.remove(&group);
+            tasks.spawn(Arc::clone(self).run_replica(group, replica, stored_id.is_some()));
         }
     }
 
@@ -335,7 +367,7 @@ impl Groups {
 
         let shared = node.as_ref().ok().map(|node| node.shared());
         replica.node.send_replace(Some(node));
-        while !self.catalog().is_obsolete(group, self.host.id()) {
+        while !self.catalog().is_obsolete(group, self.host.id(), replica.id) {
             let Some(shared) = &shared else {
                 replica.entry_changed.notified().await;
                 continue;
@@ -354,15 +386,27 @@ impl Groups {
     /// replica counts as failed and its creation is retried.
     async fn create_replica(&self, group: GroupId, replica: &Replica) -> Result<(), GroupError> {
         let failed = |reason| GroupError::Failed { group, reason };
+        let behind = || GroupError::Unavailable("this host's copy is behind".to_owned());
+        if replica.id != self.host.id() {
+            // An old copy may name a retired id, and the storage's refusal would count as a fault.
+            drop(self.log.barrier().await);
+            if let Some(dir) = &self.settings.dir {
+                let removed = Standing::remove(dir, group).await;
+                removed.map_err(|error| failed(format!("cannot remove its old audit: {error}")))?;
+            }
+        }
+
         let mut pause = CREATE_PAUSE_MIN;
         loop {
-            let membership = self.catalog().entry(group)?.membership.clone();
+            let membership = self.catalog().entry(group)?.chosen_membership().clone();
+            if !membership.contains(replica.id) {
+                return Err(behind());
+            }
+
             let refusal = match self.host.create(group, membership).await {
                 Ok(()) => return Ok(()),
                 // The replica is obsolete, and this copy of the catalog may be yet to say so.
-                Err(HostError::Retired(_) | HostError::NotAMember(_)) => {
-                    return Err(GroupError::Unavailable("this host's copy is behind".to_owned()));
-                }
+                Err(HostError::Retired(_) | HostError::NotAMember(_)) => return Err(behind()),
                 Err(HostError::Storage(error))
                     if matches!(*error, StorageError::Mismatch { .. }) =>
                 {
@@ -395,6 +439,7 @@ impl Groups {
         starting.catch_unwind().await.unwrap_or_else(panicked).map_err(failed)
     }
 
+    /// Retires the stored replica, and starts its successor if the group has returned meanwhile.
     async fn retire(self: Arc<Self>, group: GroupId) {
         match self.host.retire(group).await {
             Ok(()) => tracing::info!("retired this host's replica of {group}"),
@@ -402,5 +447,10 @@ impl Groups {
                 tracing::error!(%error, "cannot retire {group}; this is tried again after a restart");
             }
         }
+
+        let mut local = self.local();
+        local.replicas.remove(&group);
+        local.retiring.remove(&group);
+        self.act_on(group, &self.catalog(), &mut local);
     }
 }

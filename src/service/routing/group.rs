@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures::TryFutureExt as _;
 use futures::future::Either;
-use paxos_core::ballot::Ballot;
 use paxos_core::ids::{GroupId, ReplicaId, SessionId};
 
 use super::target::{Hosted, Pinned, Target};
@@ -223,7 +222,7 @@ impl<T: GroupType> Group<T> {
     /// last request, and a remote client returns `None`.
     pub fn leader(&self) -> Option<ReplicaId> {
         match (self.target.replica(), &*self.target) {
-            (Some(replica), _) => replica.shared.events.borrow().leader.map(Ballot::leader),
+            (Some(replica), _) => replica.shared.leader_host(),
             (None, Target::Hosted(hosted)) => hosted.state.routing.hint(self.id),
             (None, _) => None,
         }

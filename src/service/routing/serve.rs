@@ -4,7 +4,6 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use paxos_core::ballot::Ballot;
 use paxos_core::ids::GroupId;
 
 use super::frame::{self, Description, OVERHEAD_BYTES, Origin, Reply};
@@ -65,7 +64,7 @@ pub(super) async fn execute(
         let executor = (kind.executor)(&groups.kinds, &*node);
         executor.execute(request, Requester { bucket, removes_defaults: true }).await
     };
-    let leader = shared.events.borrow().leader.map(Ballot::leader);
+    let leader = shared.leader_host();
     Reply { leader, outcome }
 }
 

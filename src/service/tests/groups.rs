@@ -8,6 +8,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 
 use super::*;
 use crate::app::Replicated;
+use crate::service::groups::Command;
 use crate::service::{AppGroup, GroupError, HostService, Kinds, OperationError, open_host};
 
 /// A second type of state, which starts at its group's id.
@@ -219,17 +220,11 @@ async fn fourth_host_gets_new_groups_and_those_of_a_removed_host() {
     let [b] = site.ready_hosts([1]).await;
     let has_fourth = a.placement(group(4)).unwrap().voters.contains(&ids[1]);
     stores(&b, 2..=3 + u64::from(has_fourth)).await;
-    assert!(a.move_replica(group(1), ids[3], ids[1]).await.is_err());
 
-    // Group 1 cannot return to the second host, so the third is removed only once it is down.
-    let refusal = async || {
-        let reason = a.remove_host(ids[2]).await.unwrap_err().to_string();
-        reason.contains("too few replicas").then_some(reason)
-    };
-    let reason = eventually("the refusal", refusal).await;
-    assert!(
-        reason.starts_with("group 1 would") && reason.ends_with(&format!(": {}", ids[1].number()))
-    );
+    // Group 1 is left with the first and the fourth host.
+    let shrink = Command::Move { group: group(1), from: Some(ids[2]), to: None };
+    settled(async || a.groups().await?.execute(shrink.clone()).await).await.unwrap();
+    eventually("the move", async || (!a.placement(group(1))?.is_moving).then_some(())).await;
     c.shutdown().await.unwrap();
     eventually("the removal", async || {
         drop(a.remove_host(ids[2]).await);

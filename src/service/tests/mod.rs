@@ -19,6 +19,7 @@ mod host_changes;
 mod large_states;
 mod mistakes;
 mod overload;
+mod returns;
 mod rollouts;
 mod routing;
 mod snapshots;

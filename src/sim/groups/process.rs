@@ -151,8 +151,7 @@ where
         let group = groups.get_mut(&id).expect("only known groups are created");
         group.monitor.iter_mut().for_each(|monitor| monitor.started(&recovered));
 
-        let members = recovered.format.membership.members().map(|member| member.id);
-        let (port, link) = self.switch.connect(id, members);
+        let (port, link) = self.switch.connect(&recovered.format);
         let endpoint = Endpoint {
             clock: self.clock.clone(),
             wire: self.wire.clone(),

@@ -12,13 +12,17 @@ fn frames_round_trip_and_truncated_ones_are_rejected() {
     let origin = Incarnation::from_bits(77);
     let offer = Offer { epoch: 1, sequence: 2, accepted: 3, wants_reply: true };
     let heartbeat = HostHeartbeat { sequence: 4, echo: (origin, 5), nonce: 6, stopped: vec![] };
-    let stopping = HostHeartbeat { stopped: vec![GROUP], ..heartbeat.clone() };
+    let first = Stopped { group: GROUP, returned: None };
+    let later = Stopped { returned: Some(ReplicaId::new(40_000)), ..first };
+    let with_ids = HostHeartbeat { stopped: vec![first, later], ..heartbeat.clone() };
+    let stopping = HostHeartbeat { stopped: vec![first], ..heartbeat.clone() };
     for frame in [
         SwitchFrame::Offer(offer),
         SwitchFrame::Absent { epoch: 8, sequence: 9 },
         SwitchFrame::Stretch(12),
         SwitchFrame::Heartbeat(heartbeat),
         SwitchFrame::Heartbeat(stopping),
+        SwitchFrame::Heartbeat(with_ids),
     ] {
         let bytes = frame.encode(GROUP, origin).chunks.concat();
         assert_eq!(group_of(Channel::Host, &bytes), Some(GROUP));

@@ -16,6 +16,7 @@ impl Catalog {
 
     pub(super) fn upgrade(&mut self) {
         self.roster.get_or_insert_default();
+        self.allow_returns();
         self.complete_targets(&[]);
     }
 }

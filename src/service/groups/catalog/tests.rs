@@ -114,7 +114,7 @@ fn replacement_takes_over_all_replicas_and_a_removal_spreads_them() {
 fn replica_is_obsolete_only_after_a_report_and_its_host_never_returns() {
     let mut catalog = Catalog::of(&[1, 2, 3], 1);
     catalog.hosts(2, &[1, 2, 3, 4]);
-    assert!(!catalog.is_obsolete(ONE, id(4)), "it may have joined since");
+    assert!(!catalog.is_obsolete(ONE, id(4), id(4)), "it may have joined since");
 
     let first = catalog.entry(ONE).unwrap().membership.clone();
     let joined = first.changed(Change::Replace { old: id(3), new: Member::new(id(4)) }).unwrap();
@@ -125,9 +125,12 @@ fn replica_is_obsolete_only_after_a_report_and_its_host_never_returns() {
 
     for (membership, is_done) in [(&joined, false), (&promoted, true), (&joined, true)] {
         catalog.run(Command::Report { group: ONE, membership: membership.clone() }).unwrap();
-        assert_eq!(catalog.is_obsolete(ONE, id(3)), is_done);
+        assert_eq!(catalog.is_obsolete(ONE, id(3), id(3)), is_done);
         assert_eq!(catalog.entry(ONE).unwrap().placement(ONE).is_moving, !is_done);
-        assert!(!catalog.is_obsolete(ONE, id(4)) && !catalog.is_obsolete(GroupId::new(2), id(3)));
+        assert!(
+            !catalog.is_obsolete(ONE, id(4), id(4))
+                && !catalog.is_obsolete(GroupId::new(2), id(3), id(3))
+        );
     }
 
     assert!(catalog.shift(Some(4), Some(3)).unwrap_err().to_string().contains("cannot rejoin"));

@@ -329,7 +329,7 @@ impl Environment for Network {
     }
 
     async fn rebalance(&self) -> Result<(), Failure> {
-        // A drained host may be about to leave, and shards cannot return to hosts that they have left.
+        // A drained host may be about to leave.
         if crate::overview::has_draining_host(&self.service) {
             return Ok(());
         }

@@ -96,6 +96,8 @@ pub(crate) struct Shared {
     pub(crate) is_catalog: AtomicBool,
     /// The results of audits, if the node takes part in them.
     pub(crate) standing: OnceLock<Arc<Standing>>,
+    /// The name of the application, for backups.
+    pub(crate) application: OnceLock<String>,
     /// Whether the apply task is waiting for the snapshot that repairs its state.
     pub(crate) is_repairing: AtomicBool,
     /// The number of clients created.
@@ -151,6 +153,7 @@ impl Shared {
             level_hold: Hold::default(),
             is_catalog: AtomicBool::new(false),
             standing: OnceLock::new(),
+            application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
             owners: AtomicU64::new(0),
             published: Mutex::new(published),

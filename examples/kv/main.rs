@@ -122,6 +122,9 @@ fn init(options: &InitOptions) -> Result<(), String> {
     let lease = options.lease;
     let backup = options.from.as_ref().map(Backup::open).transpose();
     let backup = backup.map_err(|error| error.to_string())?;
+    if let Some(backup) = &backup {
+        backup.check_application("kv").map_err(|error| error.to_string())?;
+    }
     setup::init(&options.dir, Plan { hosts: &hosts, base_port, lease, from: backup.as_ref() })?;
 
     let dir = options.dir.display();

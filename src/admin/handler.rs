@@ -23,7 +23,7 @@ use crate::admin::report::{
     StatusReport, TransferReport, TrimReport,
 };
 use crate::admin::wire::{Answer, Fault, FaultCode, Request};
-use crate::backup::{BackupError, live};
+use crate::backup::{BackupError, Progress, live};
 use crate::error::{
     ClientError, MakeSnapshotError, RaiseError, ReconfigureError, Rejection, TransferError,
     TrimLogError,
@@ -45,6 +45,12 @@ pub(crate) trait Target: Send + Sync {
     fn handler(self: Arc<Self>) -> Result<Arc<Handler>, Fault>;
     fn health_report(&self) -> HealthReport;
     fn metrics(&self) -> String;
+    /// Executes a request that reports its progress.
+    fn run_long(
+        self: Arc<Self>,
+        request: Request,
+        progress: Progress,
+    ) -> BoxFuture<'static, Answer>;
 }
 
 /// Carries out changes and transfers on whichever node is the leader. Errors are messages.
@@ -98,6 +104,10 @@ impl Target for Handler {
     fn metrics(&self) -> String {
         prometheus::text(self.identity, &self.shared)
     }
+
+    fn run_long(self: Arc<Self>, request: Request, _: Progress) -> BoxFuture<'static, Answer> {
+        async move { self.answer(request).await }.boxed()
+    }
 }
 
 impl Handler {
@@ -149,7 +159,8 @@ impl Handler {
             (Request::Export { .. }, Some(groups)) if !groups.has_only_main_group() => {
                 error_answer(
                     false,
-                    &"a backup holds one group, and this cluster has several: name one with --group",
+                    &"a file holds one group, and this cluster has several: use `paxosctl backup`, \
+                      or name one with --group",
                 )
             }
             (request, _) => return Routed::Node(request, None),
@@ -215,6 +226,8 @@ impl Handler {
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,
             Request::Groups
+            | Request::Backup { .. }
+            | Request::RecoverGroups(_)
             | Request::Drain
             | Request::Undrain
             | Request::Retire

@@ -14,6 +14,7 @@
 //! - A request with any unknown part is refused.
 
 mod alarm;
+mod backups;
 mod change;
 mod connection;
 mod diagnosis;
@@ -31,6 +32,7 @@ mod socket;
 mod wire;
 
 pub use alarm::AlarmReport;
+pub use backups::{BackupReport, LostGroupReport, RecoveryRequest};
 pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
 #[cfg(feature = "service")]

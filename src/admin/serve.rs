@@ -21,6 +21,7 @@ use crate::admin::options::{AdminError, AdminOptions};
 use crate::admin::probes::ProbeResponse;
 use crate::admin::socket::Socket;
 use crate::admin::wire::{Answer, Fault, FaultCode, Request};
+use crate::backup::Progress;
 use crate::machine::StateMachine;
 use crate::node::Node;
 
@@ -173,6 +174,9 @@ impl Connection {
                 Some(Input::Request(Request::Metrics)) => {
                     self.send(&Answer::Metrics(target.metrics())).await?;
                 }
+                Some(Input::Request(
+                    request @ (Request::Backup { .. } | Request::RecoverGroups(_)),
+                )) => self.run_long(target, request).await?,
                 Some(Input::Request(request)) => match Arc::clone(target).handler() {
                     Err(fault) => self.send(&Answer::Error(fault)).await?,
                     Ok(handler) => match handler.route(request).await {
@@ -220,6 +224,21 @@ impl Connection {
                         "closing the connection: no request within the idle timeout".to_owned();
                     return Ok(Some(Input::Fault(Fault { code: FaultCode::Idle, reason })));
                 }
+            }
+        }
+    }
+
+    /// Reports a request's progress, and then its answer. It runs to its end even if the client leaves.
+    async fn run_long(&mut self, target: &Arc<dyn Target>, request: Request) -> io::Result<()> {
+        let progress = Progress::default();
+        let mut running = Arc::clone(target).run_long(request, progress.clone());
+        loop {
+            if let Ok(answer) = timeout(Progress::INTERVAL, &mut running).await {
+                return self.send(&answer).await;
+            }
+            if let Err(error) = self.send(&Answer::Progress(progress.to_string())).await {
+                running.await;
+                return Err(error);
             }
         }
     }

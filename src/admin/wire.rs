@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::admin::alarm::AlarmReport;
+use crate::admin::backups::{BackupReport, LostGroupReport, RecoveryRequest};
 use crate::admin::change::ChangeRequest;
 use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
 use crate::admin::health::HealthReport;
@@ -80,12 +81,19 @@ pub enum Request {
         /// The request.
         request: Box<Self>,
     },
+    /// Backs up the whole cluster.
+    Backup {
+        /// The destination as the node sees it, or `None` for its setting `backup.url`.
+        url: Option<String>,
+    },
+    /// Reports or replaces the groups that have lost their quorum.
+    RecoverGroups(RecoveryRequest),
 }
 
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 16] = [
+const VERBS: [(&str, ParseArguments); 18] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -105,6 +113,11 @@ const VERBS: [(&str, ParseArguments); 16] = [
         let ExportArguments { file } = arguments(rest)?;
         Ok(Request::Export { file })
     }),
+    ("backup", |rest| {
+        let BackupArguments { url } = arguments(rest)?;
+        Ok(Request::Backup { url })
+    }),
+    ("recover-groups", |rest| arguments(rest).map(Request::RecoverGroups)),
     ("change", |rest| arguments(rest).map(Request::Change)),
     ("raise", |rest| {
         let RaiseArguments { level } = arguments(rest)?;
@@ -138,6 +151,12 @@ struct TrimArguments {
 #[serde(deny_unknown_fields)]
 struct ExportArguments {
     file: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BackupArguments {
+    url: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -180,6 +199,13 @@ impl Request {
             Self::Export { file } => {
                 line.insert("file".to_owned(), file.as_str().into());
             }
+            Self::Backup { url } => {
+                line.insert("url".to_owned(), url.clone().into());
+            }
+            Self::RecoverGroups(request) => {
+                let request = serde_json::to_value(request).expect("a request always serializes");
+                line.extend(request.as_object().cloned().unwrap_or_default());
+            }
             Self::Change(change) => {
                 let change = serde_json::to_value(change);
                 let change = change.expect("a change always serializes");
@@ -217,6 +243,8 @@ impl Request {
             Self::Trim { .. } => "trim",
             Self::ClearAlarm => "clear-alarm",
             Self::Export { .. } => "export",
+            Self::Backup { .. } => "backup",
+            Self::RecoverGroups(_) => "recover-groups",
             Self::Change(_) => "change",
             Self::Raise { .. } => "raise",
             Self::Groups => "groups",
@@ -316,6 +344,12 @@ pub enum Answer {
     Retired(RetireReport),
     /// The request failed, or its outcome is unknown.
     Error(Fault),
+    /// The progress of a backup or a recovery, sent every second until its answer.
+    Progress(String),
+    /// The answer to [`Request::Backup`], sent once the backup is complete.
+    BackedUp(BackupReport),
+    /// The answer to [`Request::RecoverGroups`].
+    LostGroups(Vec<LostGroupReport>),
 }
 
 /// An error answer.

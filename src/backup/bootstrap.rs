@@ -8,6 +8,7 @@
 use std::hash::{BuildHasher, RandomState};
 
 use paxos_core::bootstrap::{Bootstrap, rebase_snapshot};
+use paxos_core::durable::WriteBatch;
 use paxos_core::ids::{ClusterId, Slot};
 use paxos_core::port::{Recovered, SnapshotStore, SnapshotWriter, Storage, StorageError};
 use paxos_core::session::{Bounds, SessionTable};
@@ -34,11 +35,27 @@ pub struct Founded {
     pub last: Slot,
 }
 
+/// The part of a storage that a bootstrap writes to.
+pub(crate) trait LogWriter {
+    fn snapshot_store(&mut self) -> Option<Box<dyn SnapshotStore>>;
+    fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError>;
+}
+
+impl<S: Storage> LogWriter for S {
+    fn snapshot_store(&mut self) -> Option<Box<dyn SnapshotStore>> {
+        self.snapshots()
+    }
+
+    fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
+        self.persist(vec![batch]).map(drop)
+    }
+}
+
 /// Bootstraps `storage` with the data that `copy` supplies, which comes from the cluster `old`.
-pub(crate) fn found<S: Storage>(
-    storage: &mut S,
+pub(crate) fn found(
+    storage: &mut impl Storage,
     old: ClusterId,
-    copy: impl FnOnce(&mut Bootstrapper<'_, S>) -> Result<(), BackupError>,
+    copy: impl FnOnce(&mut Bootstrapper<'_>) -> Result<(), BackupError>,
 ) -> Result<Founded, BackupError> {
     // The nonce distinguishes the incarnations of copies of a directory.
     let nonce = RandomState::new().hash_one(0_u64) as u32;
@@ -52,30 +69,39 @@ pub(crate) fn found<S: Storage>(
         return Err(BackupError::SameCluster(cluster));
     }
 
+    let filled = fill(storage, recovered, copy)?;
+    let snapshot = filled.snapshot.as_ref().map(SnapshotInfo::of);
+    Ok(Founded { cluster, snapshot, last: filled.committed })
+}
+
+/// Fills an empty replica with the data that `copy` supplies. Returns its state, as the storage
+/// would recover it.
+pub(crate) fn fill(
+    storage: &mut dyn LogWriter,
+    empty: Recovered,
+    copy: impl FnOnce(&mut Bootstrapper<'_>) -> Result<(), BackupError>,
+) -> Result<Recovered, BackupError> {
     let mut bootstrapper = Bootstrapper {
         storage,
-        recovered: Some(recovered),
+        filled: empty.clone(),
+        recovered: Some(empty),
         image: None,
         store: None,
-        snapshot: None,
         bootstrap: None,
     };
     copy(&mut bootstrapper)?;
-
-    let snapshot = bootstrapper.snapshot;
-    let last = bootstrapper.end()?;
-    Ok(Founded { cluster, snapshot, last })
+    bootstrapper.end()
 }
 
 /// A [`Sink`] that writes to the storage being bootstrapped.
-pub(crate) struct Bootstrapper<'a, S> {
-    storage: &'a mut S,
+pub(crate) struct Bootstrapper<'a> {
+    storage: &'a mut dyn LogWriter,
+    filled: Recovered,
     /// The storage's initial state, until `begin` consumes it.
     recovered: Option<Recovered>,
     image: Option<PendingImage>,
     /// Kept alive for the snapshot writer.
     store: Option<Box<dyn SnapshotStore>>,
-    snapshot: Option<SnapshotInfo>,
     bootstrap: Option<Bootstrap>,
 }
 
@@ -86,7 +112,7 @@ struct PendingImage {
     head: HeadReader,
 }
 
-impl<S: Storage> Bootstrapper<'_, S> {
+impl Bootstrapper<'_> {
     fn begin(
         &mut self,
         snapshot: Option<(&SnapshotMeta, &SessionTable)>,
@@ -104,22 +130,22 @@ impl<S: Storage> Bootstrapper<'_, S> {
         Ok(self.bootstrap.as_mut().expect("bootstrapping has begun"))
     }
 
-    fn end(mut self) -> Result<Slot, BackupError> {
+    fn end(mut self) -> Result<Recovered, BackupError> {
         self.bootstrap()?;
         let bootstrap = self.bootstrap.take().expect("bootstrapping has begun");
         let (last, batch) = bootstrap.finish();
         if let Some(batch) = batch {
-            let _durable = self.storage.persist(vec![batch])?;
+            self.storage.write(batch)?;
         }
-        Ok(last)
+        Ok(Recovered { committed: last, ..self.filled })
     }
 }
 
-impl<S: Storage> Sink for Bootstrapper<'_, S> {
+impl Sink for Bootstrapper<'_> {
     fn snapshot_meta(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
         let format = &self.recovered.as_ref().expect("the snapshot comes first").format;
         let meta = rebase_snapshot(meta, format.group, &format.membership);
-        let mut store = self.storage.snapshots().ok_or(BackupError::NoSnapshots)?;
+        let mut store = self.storage.snapshot_store().ok_or(BackupError::NoSnapshots)?;
         let writer = store.create(meta.group)?;
         self.image = Some(PendingImage { head: HeadReader::new(&meta), meta, writer });
         self.store = Some(store);
@@ -140,11 +166,18 @@ impl<S: Storage> Sink for Bootstrapper<'_, S> {
             what: format!("the image of the snapshot of {}: {why}", meta.slot),
         })?;
         writer.finish(&meta)?;
-        self.snapshot = Some(SnapshotInfo::of(&meta));
+
+        self.filled.trimmed = meta.slot;
+        self.filled.clock = meta.clock;
+        self.filled.snapshot = Some(meta.clone());
         self.begin(Some((&meta, &table)))
     }
 
     fn value(&mut self, slot: Slot, value: Value) -> Result<(), BackupError> {
+        if let Value::Batch(batch) = &value {
+            self.filled.clock = self.filled.clock.max(batch.clock());
+        }
+
         let bootstrap = self.bootstrap()?;
         assert_eq!(slot, bootstrap.next(), "values arrive in slot order");
         bootstrap.fill(value);
@@ -152,7 +185,7 @@ impl<S: Storage> Sink for Bootstrapper<'_, S> {
         if bootstrap.gathered_bytes() >= BATCH_BYTES
             && let Some(batch) = bootstrap.take_batch()
         {
-            let _durable = self.storage.persist(vec![batch])?;
+            self.storage.write(batch)?;
         }
         Ok(())
     }

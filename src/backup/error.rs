@@ -7,7 +7,7 @@ use paxos_core::bootstrap::BootstrapError;
 use paxos_core::ids::ClusterId;
 use paxos_core::port::StorageError;
 
-use crate::backup::info::VERSION;
+use crate::backup::info::{UNNAMED_VERSION, VERSION};
 use crate::error::MakeSnapshotError;
 
 /// An error writing, reading or restoring a backup.
@@ -36,8 +36,8 @@ pub enum BackupError {
     },
     /// The file has an unsupported format version.
     #[error(
-        "{path} has backup format version {version}, but this release reads version {VERSION}: \
-         use the release that wrote it"
+        "{path} has backup format version {version}, but this release reads versions \
+         {UNNAMED_VERSION} and {VERSION}: use the release that wrote it"
     )]
     Version {
         /// The file's path.
@@ -63,6 +63,14 @@ pub enum BackupError {
     /// The node could not take a snapshot.
     #[error("cannot take a snapshot: {0}")]
     Snapshot(#[source] MakeSnapshotError),
+    /// The backup holds the data of another application.
+    #[error("the backup is of {found}, not of {expected:?}: restore it with its own application")]
+    OtherApplication {
+        /// A description of the backup's owner.
+        found: String,
+        /// The application that tried to restore it.
+        expected: String,
+    },
 }
 
 impl BackupError {

@@ -20,7 +20,9 @@ use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
 use paxos_core::value::Value;
 
 use crate::backup::error::{BackupError, failed};
-use crate::backup::info::{BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, VERSION};
+use crate::backup::info::{
+    BackupInfo, BackupOrigin, BackupSource, PIECE_BYTES, UNNAMED_VERSION, VERSION,
+};
 use crate::backup::sink::Sink;
 use crate::snapshot::status::SnapshotInfo;
 
@@ -34,6 +36,7 @@ const SNAPSHOT_META: u8 = 1;
 const IMAGE: u8 = 2;
 const VALUE: u8 = 3;
 const END: u8 = 4;
+const APPLICATION: u8 = 5;
 
 fn check_of(parts: &[&[u8]]) -> u128 {
     let mut hasher = ImageHasher::new();
@@ -43,10 +46,10 @@ fn check_of(parts: &[&[u8]]) -> u128 {
     hasher.finish().0
 }
 
-fn encode_head(origin: BackupOrigin) -> [u8; HEAD_LEN] {
+fn encode_head(origin: BackupOrigin, version: u16) -> [u8; HEAD_LEN] {
     let mut out = Vec::with_capacity(HEAD_LEN);
     out.put_slice(&MAGIC);
-    out.put_u16_le(VERSION);
+    out.put_u16_le(version);
     out.put_u8(match origin.source {
         BackupSource::Running => 1,
         BackupSource::Stopped => 2,
@@ -64,46 +67,114 @@ fn encode_head(origin: BackupOrigin) -> [u8; HEAD_LEN] {
     out.try_into().expect("the header has a fixed length")
 }
 
+/// Encodes a backup into a buffer, which its owner empties.
+#[derive(Debug)]
+pub(crate) struct Encoder {
+    out: Vec<u8>,
+    info: BackupInfo,
+    image_bytes: u64,
+    check: u128,
+}
+
+impl Encoder {
+    pub(crate) fn new(origin: BackupOrigin, application: Option<&str>) -> Self {
+        let version = if application.is_some() { VERSION } else { UNNAMED_VERSION };
+        let head = encode_head(origin, version);
+        let check = head.last_chunk().expect("the header ends with its checksum");
+        let mut encoder = Self {
+            out: head.to_vec(),
+            info: BackupInfo { origin, snapshot: None, values: 0, last: Slot::ZERO, file_bytes: 0 },
+            image_bytes: 0,
+            check: u128::from_le_bytes(*check),
+        };
+
+        if let Some(application) = application {
+            encoder.piece(APPLICATION, 0, application.as_bytes());
+        }
+        encoder
+    }
+
+    pub(crate) fn snapshot_meta(&mut self, meta: &SnapshotMeta) {
+        self.info.snapshot = Some(SnapshotInfo::of(meta));
+        self.info.last = meta.slot;
+        self.piece(SNAPSHOT_META, 0, &encode_snapshot_meta(meta));
+    }
+
+    pub(crate) fn image(&mut self, bytes: &[u8]) {
+        for piece in bytes.chunks(PIECE_BYTES) {
+            self.piece(IMAGE, self.image_bytes, piece);
+            self.image_bytes += piece.len() as u64;
+        }
+    }
+
+    fn value(&mut self, slot: Slot, value: &Value) {
+        let encoded = encode_value(value);
+        let mut payload = Vec::with_capacity(VALUE_HEAD_LEN + encoded.len());
+        payload.put_u8(value_kind(value));
+        payload.put_bytes(0, VALUE_HEAD_LEN - 1);
+        payload.put_slice(&encoded);
+
+        self.piece(VALUE, slot.number(), &payload);
+        self.info.values += 1;
+        self.info.last = slot;
+    }
+
+    pub(crate) fn end(&mut self) {
+        self.piece(END, self.info.last.number(), &[]);
+    }
+
+    /// Returns the bytes that were encoded since the last call.
+    pub(crate) fn take(&mut self) -> Vec<u8> {
+        self.info.file_bytes += self.out.len() as u64;
+        core::mem::take(&mut self.out)
+    }
+
+    fn piece(&mut self, kind: u8, at: u64, payload: &[u8]) {
+        let start = self.out.len();
+        self.out.put_u8(kind);
+        self.out.put_bytes(0, 3);
+        self.out.put_u32_le(u32::try_from(payload.len()).expect("a value is far below 4 GiB"));
+        self.out.put_u64_le(at);
+
+        self.check = check_of(&[&self.check.to_le_bytes(), &self.out[start..], payload]);
+        self.out.put_u128_le(self.check);
+        self.out.put_slice(payload);
+    }
+}
+
 /// A writer of a backup file.
 #[derive(Debug)]
 pub(crate) struct Writer {
     path: PathBuf,
     unfinished: PathBuf,
     out: Option<BufWriter<File>>,
-    info: BackupInfo,
-    image_bytes: u64,
-    check: u128,
+    encoder: Encoder,
 }
 
 impl Writer {
     /// Creates a temporary file beside `path`, which must not exist.
-    pub(crate) fn create(path: &Path, origin: BackupOrigin) -> Result<Self, BackupError> {
+    pub(crate) fn create(
+        path: &Path,
+        origin: BackupOrigin,
+        application: Option<&str>,
+    ) -> Result<Self, BackupError> {
         if fs::symlink_metadata(path).is_ok() {
             return Err(BackupError::Exists { path: path.to_owned() });
         }
 
         let unfinished = unfinished(path)?;
         let file = create_locked(&unfinished).map_err(failed("cannot create", &unfinished))?;
-        let info =
-            BackupInfo { origin, snapshot: None, values: 0, last: Slot::ZERO, file_bytes: 0 };
-        let mut writer = Self {
+        let writer = Self {
             path: path.to_owned(),
             unfinished,
             out: Some(BufWriter::with_capacity(PIECE_BYTES, file)),
-            info,
-            image_bytes: 0,
-            check: 0,
+            encoder: Encoder::new(origin, application),
         };
 
         // Another writer may have finished since the first check.
         if fs::symlink_metadata(path).is_ok() {
             return Err(BackupError::Exists { path: path.to_owned() });
         }
-
-        let head = encode_head(origin);
-        writer.check =
-            u128::from_le_bytes(*head.last_chunk().expect("the header ends with its checksum"));
-        writer.put(&head)?;
         Ok(writer)
     }
 
@@ -115,7 +186,9 @@ impl Writer {
 
     /// Writes the end marker, fsyncs the file, and durably renames it to its final path.
     pub(crate) fn finish(mut self) -> Result<BackupInfo, BackupError> {
-        self.piece(END, self.info.last.number(), &[])?;
+        self.encoder.end();
+        self.write_encoded()?;
+
         let out = self.out.take().expect("only `finish` takes the file");
         let file = out.into_inner().map_err(io::IntoInnerError::into_error);
         let synced = file.and_then(|file| file.sync_all().map(|()| file));
@@ -134,26 +207,12 @@ impl Writer {
         let parent = parent.unwrap_or(Path::new("."));
         let synced = File::open(parent).and_then(|parent| parent.sync_all());
         synced.map_err(failed("cannot fsync", parent))?;
-        Ok(self.info)
+        Ok(self.encoder.info)
     }
 
-    fn piece(&mut self, kind: u8, at: u64, payload: &[u8]) -> Result<(), BackupError> {
-        let mut head = Vec::with_capacity(PIECE_HEAD_LEN);
-        head.put_u8(kind);
-        head.put_bytes(0, 3);
-        head.put_u32_le(u32::try_from(payload.len()).expect("a value is far below 4 GiB"));
-        head.put_u64_le(at);
-        self.check = check_of(&[&self.check.to_le_bytes(), &head, payload]);
-        head.put_u128_le(self.check);
-        self.put(&head)?;
-        self.put(payload)
-    }
-
-    fn put(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
+    fn write_encoded(&mut self) -> Result<(), BackupError> {
         let out = self.out.as_mut().expect("only `finish` takes the file");
-        out.write_all(bytes).map_err(failed("cannot write", &self.unfinished))?;
-        self.info.file_bytes += bytes.len() as u64;
-        Ok(())
+        out.write_all(&self.encoder.take()).map_err(failed("cannot write", &self.unfinished))
     }
 }
 
@@ -166,17 +225,13 @@ impl Drop for Writer {
 
 impl Sink for Writer {
     fn snapshot_meta(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
-        self.info.snapshot = Some(SnapshotInfo::of(meta));
-        self.info.last = meta.slot;
-        self.piece(SNAPSHOT_META, 0, &encode_snapshot_meta(meta))
+        self.encoder.snapshot_meta(meta);
+        self.write_encoded()
     }
 
     fn image(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
-        for piece in bytes.chunks(PIECE_BYTES) {
-            self.piece(IMAGE, self.image_bytes, piece)?;
-            self.image_bytes += piece.len() as u64;
-        }
-        Ok(())
+        self.encoder.image(bytes);
+        self.write_encoded()
     }
 
     fn image_end(&mut self) -> Result<(), BackupError> {
@@ -184,15 +239,8 @@ impl Sink for Writer {
     }
 
     fn value(&mut self, slot: Slot, value: Value) -> Result<(), BackupError> {
-        let encoded = encode_value(&value);
-        let mut payload = Vec::with_capacity(VALUE_HEAD_LEN + encoded.len());
-        payload.put_u8(value_kind(&value));
-        payload.put_bytes(0, VALUE_HEAD_LEN - 1);
-        payload.put_slice(&encoded);
-        self.piece(VALUE, slot.number(), &payload)?;
-        self.info.values += 1;
-        self.info.last = slot;
-        Ok(())
+        self.encoder.value(slot, &value);
+        self.write_encoded()
     }
 }
 
@@ -284,7 +332,7 @@ impl<R: Read> Reader<'_, R> {
         }
 
         let version = head.get_u16_le();
-        if version != VERSION {
+        if version != VERSION && version != UNNAMED_VERSION {
             return Err(BackupError::Version { path: self.path.to_owned(), version });
         }
 
@@ -304,7 +352,7 @@ impl<R: Read> Reader<'_, R> {
             _ => return Err(self.damaged("the header names an unknown kind of source")),
         };
         let origin = BackupOrigin { source, cluster, group, replica };
-        if encode_head(origin) != bytes.as_ref() {
+        if encode_head(origin, version) != bytes.as_ref() {
             return Err(self.damaged("the header does not match its checksum"));
         }
         Ok(origin)
@@ -338,6 +386,11 @@ pub(crate) fn read(
     let mut reader = Reader { path, input, offset: 0, check: 0 };
     let origin = reader.head()?;
     let mut piece = reader.piece()?;
+    if piece.kind == APPLICATION {
+        sink.application(&String::from_utf8_lossy(&piece.payload));
+        piece = reader.piece()?;
+    }
+
     let mut snapshot = None;
     let mut last = Slot::ZERO;
 

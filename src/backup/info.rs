@@ -7,7 +7,9 @@ use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use crate::snapshot::status::SnapshotInfo;
 
 /// The version of the backup file format.
-pub(crate) const VERSION: u16 = 3;
+pub(crate) const VERSION: u16 = 4;
+/// The version of a file that names no application.
+pub(crate) const UNNAMED_VERSION: u16 = 3;
 
 /// The chunk size for reading and writing.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;

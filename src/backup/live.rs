@@ -67,10 +67,11 @@ pub(crate) async fn export(
     let path = file.clone();
     let mut stopped = shared.stopped.subscribe();
     let watched = stopped.clone();
+    let application = shared.application.get().cloned();
     let guard = shared.delay_end();
 
     let written = on_thread(&file, move || {
-        let mut writer = Writer::create(&path, origin)?;
+        let mut writer = Writer::create(&path, origin, application.as_deref())?;
         let mut reader = UntilShutdown { reader: snapshot.reader.as_mut(), stopped: &watched };
         match copy_snapshot(&mut reader, &snapshot.meta, &mut writer) {
             Ok(()) => writer.finish(),

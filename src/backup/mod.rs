@@ -11,18 +11,21 @@
 //! - A new cluster always has a new id.
 //! - Existing files are never overwritten.
 
-mod bootstrap;
+pub(crate) mod bootstrap;
 mod error;
-mod file;
+pub(crate) mod file;
 #[cfg(feature = "wal")]
 mod in_place;
 mod info;
 pub(crate) mod live;
+#[cfg(feature = "service")]
+pub(crate) mod online;
+mod progress;
 #[cfg(feature = "wal")]
-mod recover;
-mod sink;
+pub(crate) mod recover;
+pub(crate) mod sink;
 #[cfg(feature = "wal")]
-mod stopped;
+pub(crate) mod stopped;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +33,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use paxos_core::ids::Slot;
+use paxos_core::ids::{GroupId, Slot};
 use paxos_core::port::Storage;
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
@@ -42,10 +45,11 @@ use crate::backup::sink::Sink;
 pub use bootstrap::Founded;
 pub use error::BackupError;
 pub use info::{BackupInfo, BackupOrigin, BackupSource};
+pub use progress::Progress;
 #[cfg(feature = "wal")]
 pub use recover::{Recovery, RecoveryError, Survey, SurveyFacts, survey};
 #[cfg(feature = "wal")]
-pub use stopped::export_stopped;
+pub use stopped::{export_stopped, export_stopped_group};
 
 /// A verified backup file, from which a new cluster can be bootstrapped.
 ///
@@ -75,6 +79,7 @@ pub use stopped::export_stopped;
 pub struct Backup {
     path: PathBuf,
     info: BackupInfo,
+    application: Option<String>,
 }
 
 impl Backup {
@@ -84,8 +89,11 @@ impl Backup {
     ///
     /// Fails if the file is unreadable, damaged, or of another format version.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, BackupError> {
-        struct Discard;
-        impl Sink for Discard {
+        struct NameOnly(Option<String>);
+        impl Sink for NameOnly {
+            fn application(&mut self, name: &str) {
+                self.0 = Some(name.to_owned());
+            }
             fn snapshot_meta(&mut self, _: &SnapshotMeta) -> Result<(), BackupError> {
                 Ok(())
             }
@@ -101,8 +109,29 @@ impl Backup {
         }
 
         let path = path.as_ref();
-        let info = Self::read_into(path, &mut Discard)?;
-        Ok(Self { path: path.to_owned(), info })
+        let mut name = NameOnly(None);
+        let info = Self::read_into(path, &mut name)?;
+        Ok(Self { path: path.to_owned(), info, application: name.0 })
+    }
+
+    /// Returns the setting `application` of the node that was backed up, if it had one.
+    pub fn application(&self) -> Option<&str> {
+        self.application.as_deref()
+    }
+
+    /// Checks that the backup may be one of the main group of the application `expected`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it names another application, or holds another group.
+    pub fn check_application(&self, expected: &str) -> Result<(), BackupError> {
+        let group = self.info.origin.group;
+        let found = match self.application() {
+            Some(name) if name != expected => format!("the application {name:?}"),
+            _ if group != GroupId::default() => format!("{group} of a cluster of many groups"),
+            _ => return Ok(()),
+        };
+        Err(BackupError::OtherApplication { found, expected: expected.to_owned() })
     }
 
     /// Returns a summary of the backup's contents.
@@ -122,15 +151,15 @@ impl Backup {
     /// on an I/O error. Discard the directory after an error or a crash. To make that automatic,
     /// format it in a `storage::StagedDir` and commit it at the end, as `kv init` does.
     pub fn found(&self, storage: &mut impl Storage) -> Result<Founded, BackupError> {
-        bootstrap::found(storage, self.info.origin.cluster, |sink| {
-            let info = Self::read_into(&self.path, sink)?;
-            if info == self.info {
-                return Ok(());
-            }
-            Err(BackupError::Damaged {
-                what: format!("{} has changed since it was opened", self.path.display()),
-            })
-        })
+        bootstrap::found(storage, self.info.origin.cluster, |sink| self.copy_to(sink))
+    }
+
+    pub(crate) fn copy_to(&self, sink: &mut impl Sink) -> Result<(), BackupError> {
+        if Self::read_into(&self.path, sink)? == self.info {
+            return Ok(());
+        }
+        let what = format!("{} has changed since it was opened", self.path.display());
+        Err(BackupError::Damaged { what })
     }
 
     fn read_into(path: &Path, sink: &mut impl Sink) -> Result<BackupInfo, BackupError> {

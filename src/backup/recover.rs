@@ -130,7 +130,7 @@ impl Paths {
 #[derive(Debug)]
 pub struct Survey {
     paths: Paths,
-    inspection: Inspection,
+    pub(crate) inspection: Inspection,
     recovered: Recovered,
     found: SurveyFacts,
 }
@@ -220,7 +220,7 @@ pub fn survey(dir: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
 }
 
 /// Returns the committed slots that are in neither the log nor the snapshot.
-fn missing(recovered: &Recovered) -> Vec<Slot> {
+pub(crate) fn missing(recovered: &Recovered) -> Vec<Slot> {
     let covered = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
     let lost = recovered.lost.iter().copied();
     lost.filter(|slot| (covered.next()..=recovered.committed).contains(slot)).collect()
@@ -337,7 +337,20 @@ impl Survey {
     ///
     /// Fails if the old log is damaged or the new one cannot be written. A failed or interrupted
     /// recovery can be run again, and may then get a different cluster id.
-    pub fn recover(mut self, options: WalOptions) -> Result<Recovery, RecoveryError> {
+    pub fn recover(self, options: WalOptions) -> Result<Recovery, RecoveryError> {
+        self.recover_with(options, |survey, wal, _| {
+            found(wal, survey.found.cluster, |sink| {
+                copy_directory(&mut survey.inspection, &survey.recovered, Extent::Survivor, sink)
+            })
+        })
+    }
+
+    /// Like [`Survey::recover`], with the contents that `fill` writes to the new log.
+    pub(crate) fn recover_with(
+        mut self,
+        options: WalOptions,
+        fill: impl FnOnce(&mut Self, &mut Wal, &Format) -> Result<Founded, BackupError>,
+    ) -> Result<Recovery, RecoveryError> {
         let paths = self.paths.clone();
         let old = self.found.cluster;
         let membership = self.single_member()?;
@@ -359,11 +372,7 @@ impl Survey {
         let replica = self.found.replica;
         let format = Format { cluster: fresh_cluster(), group, replica, membership };
         let mut wal = Wal::format(&staging, &format, options)?;
-        let inspection = &mut self.inspection;
-        let recovered = &self.recovered;
-        let founded = found(&mut wal, old, |sink| {
-            copy_directory(inspection, recovered, Extent::Survivor, sink)
-        })?;
+        let founded = fill(&mut self, &mut wal, &format)?;
         drop(wal);
 
         if is_beside {

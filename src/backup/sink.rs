@@ -10,6 +10,8 @@ use crate::backup::info::PIECE_BYTES;
 
 /// A consumer of a backup's contents: snapshot metadata, the image, then the values, in that order.
 pub(crate) trait Sink {
+    /// Receives the name of the application, if the backup has one.
+    fn application(&mut self, _name: &str) {}
     /// Starts a snapshot. Its image follows.
     fn snapshot_meta(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError>;
     /// Receives the next chunk of the image.

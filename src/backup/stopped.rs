@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use paxos_core::bootstrap::{known_prefix, salvage};
-use paxos_core::ids::Slot;
+use paxos_core::ids::{GroupId, Slot};
 use paxos_core::port::{LoadRange, Recovered, StorageError};
 use paxos_storage::inspect::Inspection;
 use paxos_storage::private;
@@ -40,7 +40,28 @@ pub fn export_stopped(
     dir: impl AsRef<Path>,
     file: impl AsRef<Path>,
 ) -> Result<BackupInfo, BackupError> {
+    export_stopped_group(dir.as_ref(), None, None, file.as_ref())
+}
+
+/// Like [`export_stopped`], for any group of the directory, and with the name of its application.
+///
+/// # Errors
+///
+/// As [`export_stopped`], and if the directory has no replica of the group.
+pub fn export_stopped_group(
+    dir: &Path,
+    group: Option<GroupId>,
+    application: Option<&str>,
+    file: &Path,
+) -> Result<BackupInfo, BackupError> {
     let mut inspection = Inspection::open(dir)?;
+    if let Some(group) = group
+        && !inspection.turn_to(group)
+    {
+        let what = format!("{} has no replica of {group}", dir.display());
+        return Err(StorageError::Mismatch { what }.into());
+    }
+
     let recovered = inspection.recovered()?;
     if known_prefix(&recovered) == Slot::ZERO {
         return Err(BackupError::Snapshot(MakeSnapshotError::Nothing));
@@ -51,7 +72,7 @@ pub fn export_stopped(
     let group = format.group;
     let replica = format.replica;
     let origin = BackupOrigin { source: BackupSource::Stopped, cluster, group, replica };
-    let mut writer = Writer::create(file.as_ref(), origin)?;
+    let mut writer = Writer::create(file, origin, application)?;
     let unfinished = writer.unfinished_path();
     private::inherit_owner(unfinished).map_err(failed("cannot set the owner of", unfinished))?;
     copy_directory(&mut inspection, &recovered, Extent::Committed, &mut writer)?;

@@ -71,7 +71,7 @@ impl Sink for Recorder {
 fn written(image: Option<&[u8]>, values: u64) -> (tempfile::TempDir, PathBuf, BackupInfo) {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("b");
-    let mut writer = Writer::create(&path, origin()).unwrap();
+    let mut writer = Writer::create(&path, origin(), None).unwrap();
     let mut last = 0;
     if let Some(image) = image {
         last = 40;
@@ -172,7 +172,7 @@ fn detects_missing_duplicated_and_swapped_pieces() {
     let good = std::fs::read(&path).unwrap();
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("b");
-    let mut writer = Writer::create(&path, origin()).unwrap();
+    let mut writer = Writer::create(&path, origin(), None).unwrap();
     for slot in 1..=3 {
         writer.value(Slot::new(slot), value(slot + 1)).unwrap();
     }
@@ -196,7 +196,7 @@ fn detects_missing_duplicated_and_swapped_pieces() {
     // An image that does not match its metadata.
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("b");
-    let mut writer = Writer::create(&path, origin()).unwrap();
+    let mut writer = Writer::create(&path, origin(), None).unwrap();
     writer.snapshot_meta(&meta_of(40, &[1; 10])).unwrap();
     writer.image(&[2; 10]).unwrap();
     writer.image_end().unwrap();
@@ -211,9 +211,9 @@ fn detects_missing_duplicated_and_swapped_pieces() {
 fn second_writer_to_the_same_path_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("b");
-    let mut first = Writer::create(&path, origin()).unwrap();
+    let mut first = Writer::create(&path, origin(), None).unwrap();
     first.value(Slot::new(1), value(1)).unwrap();
-    assert!(matches!(Writer::create(&path, origin()), Err(BackupError::Io { .. })));
+    assert!(matches!(Writer::create(&path, origin(), None), Err(BackupError::Io { .. })));
     first.value(Slot::new(2), value(2)).unwrap();
 
     let info = first.finish().unwrap();
@@ -224,20 +224,20 @@ fn second_writer_to_the_same_path_is_refused() {
 fn never_overwrites_a_file_or_publishes_an_unfinished_one() {
     let (scratch, path, _) = written(None, 1);
     let before = std::fs::read(&path).unwrap();
-    assert!(matches!(Writer::create(&path, origin()), Err(BackupError::Exists { .. })));
+    assert!(matches!(Writer::create(&path, origin(), None), Err(BackupError::Exists { .. })));
 
     let other = scratch.path().join("other");
-    let writer = Writer::create(&other, origin()).unwrap();
+    let writer = Writer::create(&other, origin(), None).unwrap();
     std::fs::write(&other, "of somebody else").unwrap();
     assert!(matches!(writer.finish(), Err(BackupError::Exists { .. })));
     assert_eq!(std::fs::read(&other).unwrap(), b"of somebody else");
-    drop(Writer::create(&scratch.path().join("third"), origin()).unwrap());
+    drop(Writer::create(&scratch.path().join("third"), origin(), None).unwrap());
 
     let names = std::fs::read_dir(scratch.path()).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(names.count(), 2, "abandoned files are removed");
     assert_eq!(std::fs::read(&path).unwrap(), before);
 
-    let missing = Writer::create(&scratch.path().join("no/such"), origin());
+    let missing = Writer::create(&scratch.path().join("no/such"), origin(), None);
     assert!(matches!(missing, Err(BackupError::Io { .. })));
 
     #[cfg(unix)]

@@ -37,7 +37,7 @@ const DRAIN_RETRIES: u32 = 4;
 /// The storage, switch, clock and settings that a host's groups share.
 #[derive(Debug)]
 pub(crate) struct Resources {
-    pub(super) store: Store,
+    pub(crate) store: Store,
     pub(crate) switch: Switch,
     pub(super) scheduler: Scheduler,
     pub(crate) clock: Arc<dyn Clock>,

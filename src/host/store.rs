@@ -174,6 +174,21 @@ impl Store {
         })
     }
 
+    /// Runs `work` between two rounds of the journal, while all groups wait. Blocks.
+    #[cfg(feature = "service")]
+    pub(crate) fn with_storage<T>(
+        &self,
+        work: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        self.0.journal.with_storage(work)
+    }
+
+    /// Lets a node attach to a group that was created through [`Store::with_storage`]. Blocks.
+    #[cfg(feature = "service")]
+    pub(crate) fn register(&self, group: paxos_core::port::Recovered) -> Result<(), StorageError> {
+        self.0.journal.register(group)
+    }
+
     /// Serves a group's snapshot jobs on the shared threads, within the host's limits. The
     /// result resolves when the group's driver has ended and `store` is dropped.
     pub(crate) fn start_snapshots(

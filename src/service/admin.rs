@@ -3,7 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::admin::{AdminOptions, AdminServing, Fault, FaultCode, Handler, HealthReport, Target};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use crate::admin::{
+    AdminOptions, AdminServing, Answer, Fault, FaultCode, Handler, HealthReport, Request, Target,
+};
+use crate::backup::Progress;
+use crate::service::backups;
 use crate::service::error::ServiceError;
 use crate::service::forward::AdminForward;
 use crate::service::state::State;
@@ -48,5 +55,17 @@ impl Target for State {
 
     fn metrics(&self) -> String {
         self.prometheus()
+    }
+
+    fn run_long(
+        self: Arc<Self>,
+        request: Request,
+        progress: Progress,
+    ) -> BoxFuture<'static, Answer> {
+        async move {
+            let answer = backups::answer_admin(&self, request, &progress).await;
+            answer.unwrap_or_else(|reason| Answer::Error(Fault { code: FaultCode::Failed, reason }))
+        }
+        .boxed()
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::error::panic_message;
 use crate::service::state::State;
-use crate::service::{gossip, routing};
+use crate::service::{backups, gossip, routing};
 use crate::switch::{CallError, Incoming, Switch};
 use crate::wire::call_frame::CallKind;
 
@@ -23,6 +23,7 @@ pub(super) const GOSSIP: u64 = 1;
 pub(super) const CENSUS: u64 = 2;
 pub(super) const CONDITIONS: u64 = 3;
 pub(super) const ROUTING: u64 = 4;
+pub(super) const BACKUPS: u64 = 9;
 
 type Handler = Arc<dyn Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
@@ -82,6 +83,9 @@ pub(super) async fn serve(state: Arc<State>, switch: Switch) {
         match (call.request.service, slot) {
             (APPLICATION, Slot::Serving(handler)) => {
                 handlers.spawn(run(handler, call, switch.clone()));
+            }
+            (BACKUPS, _) => {
+                handlers.spawn(backups::answer_call(Arc::clone(&state), call));
             }
             (GOSSIP, _) => {
                 let reply = gossip::answer_call(&state, &call.request.body);

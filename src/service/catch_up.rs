@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use crate::service::backups;
 use crate::service::running::Running;
 use crate::service::state::{Phase, State};
 
@@ -21,6 +22,7 @@ pub(super) async fn catch_up(state: &State, node: &Running) {
     while !(is_settled() && node.barrier().await.is_ok() && is_settled()) {
         sleep(POLL_PAUSE).await;
     }
+    backups::wait_for_restore(state).await;
     while let Some(groups) = state.catalog_groups()
         && groups.wait_for_replicas().await.is_err()
     {

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/pending/   key.pem, until the node is a member
 //! DIR/replica/   key.pem, node.json, served, the log in data/, and conflict if it lost one
+//! DIR/replica/restore/   what a restore or a recovery has yet to do
 //! ```
 //!
 //! With a storage adapter, `storage.json` and `storage/` take the place of `data/`.
@@ -30,8 +31,8 @@ use serde::{Deserialize, Serialize};
 use crate::service::error::ServiceError;
 use crate::service::profile::{Millis, Names, Origin, Source, wall_millis};
 
-const PENDING: &str = "pending";
-const REPLICA: &str = "replica";
+pub(super) const PENDING: &str = "pending";
+pub(super) const REPLICA: &str = "replica";
 const KEY: &str = "key.pem";
 const RECORD: &str = "node.json";
 /// An empty file, last modified when the replica last knew a leader.
@@ -187,7 +188,7 @@ impl Directory {
         Ok(dir)
     }
 
-    fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ServiceError> {
+    pub(super) fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ServiceError> {
         let text = fs::read(self.path.join(REPLICA).join(name));
         let text = text.map_err(|error| self.damaged(name, &error))?;
 
@@ -398,7 +399,7 @@ fn made_private(key: PathBuf) -> PathBuf {
     key
 }
 
-fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> {
+pub(super) fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> {
     let temporary = dir.join(name).with_extension("tmp");
     // A leftover of an interrupted write. If it cannot be removed, creating it fails too.
     let _ = fs::remove_file(&temporary);
@@ -410,7 +411,7 @@ fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()>
 }
 
 /// Creates a directory and its missing parents, each durably.
-fn create_durably(dir: &Path) -> io::Result<()> {
+pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     if dir.exists() {
         return Ok(());
     }

@@ -258,7 +258,9 @@ impl HostService {
     /// Fails if the group has no replica here, if that could not start, or if `M` is not the state
     /// machine of its kind.
     pub async fn node<M: StateMachine>(&self, group: GroupId) -> Result<Arc<Node<M>>, GroupError> {
-        let node: Arc<dyn Any + Send + Sync> = self.groups().await?.node(group).await?;
+        let groups = self.groups().await?;
+        let group = self.current_id(group);
+        let node: Arc<dyn Any + Send + Sync> = groups.node(group).await?;
         node.downcast().map_err(|_| {
             let kind = self.placement(group).map(|found| found.kind).unwrap_or_default();
             let wanted = type_name::<M>();
@@ -271,6 +273,7 @@ impl HostService {
     /// Returns where a group runs, according to this host's copy of the catalog.
     pub fn placement(&self, group: GroupId) -> Option<Placement> {
         let catalog = self.state.groups.get()?.catalog();
+        let group = catalog.current_id(group);
         Some(catalog.entry(group).ok()?.placement(group))
     }
 

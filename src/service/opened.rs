@@ -33,6 +33,7 @@ pub(super) fn open_directory(
     let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
     let directory = Directory::lock(path)?;
     let (stored, key, format) = if let Some(record) = directory.record()? {
+        check_restored_application(&directory, &record, settings)?;
         check_groups(&directory, &record, is_host, has_catalog)?;
         directory.check_no_conflict()?;
         storage::check_kind(&directory, settings)?;
@@ -84,6 +85,23 @@ pub(super) fn open_directory(
     let served_at = directory.served_at();
     let directory = Arc::new(directory);
     Ok((Opened { directory, key, format, record, served_at, may_be_copy }, credentials))
+}
+
+/// Refuses a directory that was restored from the backup of another application.
+fn check_restored_application(
+    directory: &Directory,
+    record: &Record,
+    settings: &Settings,
+) -> Result<(), ServiceError> {
+    match (&record.names.application, &settings.application) {
+        (Some(stored), own) if record.is_unstarted && own.as_ref() != Some(stored) => {
+            Err(directory.failed(&format!(
+                "it holds a backup of the application {stored:?}; start it with a program whose \
+                 setting `application` has that name"
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Refuses a directory whose groups this program cannot run.

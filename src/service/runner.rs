@@ -19,6 +19,7 @@ use crate::admin::AdminServing;
 use crate::error::{StopReason, panic_message};
 use crate::problem::{Problem, Problems};
 use crate::service::admin::serve_admin;
+use crate::service::backups::{self, DumpSlot, OpenImages};
 use crate::service::calls::{self, HandlerSlot};
 use crate::service::catch_up::catch_up;
 use crate::service::certificates::{self, Role};
@@ -79,6 +80,7 @@ impl Drop for StopGuard {
             groups.host.abort();
         }
         self.state.handler.close();
+        self.state.dump.close();
         self.state.endpoint.close();
         self.state.phase.send_replace(Phase::Stopped(self.error.clone()));
     }
@@ -154,6 +156,9 @@ fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) ->
         running: OnceLock::new(),
         groups: OnceLock::new(),
         handler: HandlerSlot::default(),
+        dump: DumpSlot::default(),
+        open_images: OpenImages::default(),
+        recovering: tokio::sync::Mutex::default(),
         routing: Routing::new(settings),
         gossip: Gossip::new(),
         rotation: Rotation::default(),
@@ -386,7 +391,14 @@ impl Runner {
 
         let (running, groups) = launch.start(&self.settings, storage, transport).await?;
         let state = &self.state;
-        let groups = state.groups.get_or_init(|| Arc::new(groups));
+        let groups = Arc::new(groups);
+        groups.name_application(&running.shared());
+        let restoring = backups::begin_restore(state, &groups, &running, &self.opened.directory);
+        if let Some(restoring) = restoring.await? {
+            self.tasks.spawn(restoring.finish());
+        }
+
+        let groups = state.groups.get_or_init(|| groups);
         let switch = &groups.host.resources().switch;
         self.tasks.spawn(Arc::clone(groups).run());
         self.tasks.spawn(calls::serve(Arc::clone(state), switch.clone()));

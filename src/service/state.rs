@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::error::StopReason;
 use crate::problem::Problems;
 use crate::remote::server::options::ServeOptions;
+use crate::service::backups::{DumpSlot, OpenImages};
 use crate::service::calls::HandlerSlot;
 use crate::service::conflict::is_outdated_contact;
 use crate::service::discovery::Discovery;
@@ -68,6 +69,10 @@ pub(super) struct State {
     pub(super) groups: OnceLock<Arc<Groups>>,
     /// Answers the calls of other hosts.
     pub(super) handler: HandlerSlot,
+    pub(super) dump: DumpSlot,
+    pub(super) open_images: OpenImages,
+    /// Lets this host bootstrap one successor of a lost group at a time.
+    pub(super) recovering: tokio::sync::Mutex<()>,
     pub(super) routing: Routing,
     pub(super) gossip: Gossip,
     pub(super) rotation: Rotation,

@@ -2,6 +2,7 @@
 //! threads and sockets of the process.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod backups;
 mod destinations;
 #[cfg(target_os = "linux")]
 mod footprint;

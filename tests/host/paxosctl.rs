@@ -10,11 +10,11 @@ use tokio::process::Command;
 use super::{Counter, create, eventually, settings, start};
 
 /// Runs `paxosctl` in a directory of hosts.
-struct Operator<'a>(&'a Path);
+pub(super) struct Operator<'a>(pub(super) &'a Path);
 
 impl Operator<'_> {
     /// Returns the exit code and all output.
-    async fn run(&self, line: &str) -> (i32, String) {
+    pub(super) async fn run(&self, line: &str) -> (i32, String) {
         let mut command = Command::from(testkit::command(env!("CARGO_BIN_EXE_paxosctl")));
         let output = command.args(line.split(' ')).current_dir(self.0).output().await.unwrap();
         (
@@ -24,7 +24,7 @@ impl Operator<'_> {
     }
 
     /// Repeats a command until it succeeds and prints `expected`.
-    async fn prints(&self, line: &str, expected: &str) -> String {
+    pub(super) async fn prints(&self, line: &str, expected: &str) -> String {
         let run = async || {
             let (code, text) = self.run(line).await;
             (code == 0 && text.contains(expected)).then_some(text)
@@ -32,11 +32,13 @@ impl Operator<'_> {
         eventually(&format!("`{line}` to print {expected:?}"), run).await
     }
 
-    async fn json(&self, line: &str) -> Value {
-        serde_json::from_str(&self.prints(&format!("{line} --json"), "{").await).unwrap()
+    pub(super) async fn json(&self, line: &str) -> Value {
+        let text = self.prints(&format!("{line} --json"), "{").await;
+        // Lines of progress may follow.
+        serde_json::Deserializer::from_str(&text).into_iter().next().unwrap().unwrap()
     }
 
-    async fn refuses(&self, line: &str, expected: &str) {
+    pub(super) async fn refuses(&self, line: &str, expected: &str) {
         let (code, text) = self.run(line).await;
         assert!(code != 0 && text.contains(expected), "{line}: {code}, {text}");
     }
@@ -132,8 +134,9 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     .await;
     hosts.pop().unwrap().shutdown().await.unwrap();
     operator.prints("groups 1", "! replica 4 is unreachable").await;
-    operator.refuses("recover 3", "belongs to a host of many groups").await;
-    operator.refuses("export 3 stopped.backup", "only from a running host").await;
+    operator.refuses("recover 3", "nothing was changed").await;
+    operator.refuses("export 3 stopped.backup", "with --group").await;
+    operator.prints("export --group 1 4 stopped.backup", "backup of cluster").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -198,12 +198,32 @@ fn export_writes_only_the_backup_to_standard_output() {
     for output in [of_running, of_stopped] {
         let file = site.scratch.path().join("backup");
         fs::write(&file, &output.stdout).unwrap();
-        paxos::backup::Backup::open(&file).unwrap();
+        assert_eq!(paxos::backup::Backup::open(&file).unwrap().application(), Some("kv"));
         assert!(String::from_utf8_lossy(&output.stdout).contains("the-exported-value"));
     }
     let mut names = fs::read_dir(site.dir(1)).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(names.find(|name| name.to_string_lossy().contains("export")), None);
     assert_eq!(ask("export", &site.dir(1), &["-", "--json"]).status.code(), Some(2));
+}
+
+#[test]
+fn init_refuses_the_backup_of_another_application() {
+    let site = Site::new();
+    let mut nodes = [1, 2, 3].map(|node| site.start(node));
+    site.wait_for_answer(1, "SET kept 1", &Answer::ok());
+    done("snapshot", &site.dir(1), &[]);
+    nodes[0].kill();
+    let log = site.dir(1).join("replica/data");
+    let file = site.scratch.path().join("backup");
+    paxos::backup::export_stopped_group(&log, None, Some("shard-store"), &file).unwrap();
+
+    let mut init = testkit::command(binary());
+    let mut init = Process::spawn(
+        init.arg("init").arg(site.dir(4)).args(["--replicas", "1", "--from"]).arg(file),
+    );
+    assert_eq!(init.wait(), 1);
+    assert!(init.output().contains("of the application \"shard-store\""), "{}", init.output());
+    assert!(!site.dir(4).exists());
 }
 
 #[test]

@@ -86,6 +86,7 @@ async fn load(path: &Path) -> Result<Store, String> {
 
 async fn load_export(path: &Path) -> Result<Store, String> {
     let backup = Backup::open(path).map_err(|error| error.to_string())?;
+    backup.check_application("consistent-core").map_err(|error| error.to_string())?;
     let storage = memory_storage(ClusterId::new(!backup.info().origin.cluster.bits()));
     backup.found(&mut storage.clone()).map_err(|error| error.to_string())?;
 

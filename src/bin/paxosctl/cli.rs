@@ -14,7 +14,7 @@ Examples:
   paxosctl status /var/lib/kv
   paxosctl members /var/lib/kv
   paxosctl transfer-leader /var/lib/kv
-  paxosctl export /var/lib/kv monday.backup
+  paxosctl backup /var/lib/kv /mnt/backups
 
 See `paxosctl VERB --help` for a verb's options and examples.";
 
@@ -61,13 +61,19 @@ paxosctl snapshot /var/lib/kv
 paxosctl clear-alarm /var/lib/kv
 paxosctl trim /var/lib/kv
 paxosctl trim --slot 120000 /var/lib/kv
+paxosctl backup /var/lib/kv /mnt/backups
+paxosctl backup /var/lib/kv s3://backups/kv
 paxosctl export /var/lib/kv monday.backup
 paxosctl export kv-data/1/data monday.backup
 paxosctl log inspect /var/lib/kv
 paxosctl log inspect --json kv-data/1/data
 paxosctl log show --slot 2207 /var/lib/kv
 paxosctl restore monday.backup /var/lib/kv --address 10.0.0.1:7101
+paxosctl restore s3://backups/kv /var/lib/kv --address 10.0.0.1:7101
+paxosctl recover-groups /var/lib/kv
+paxosctl recover-groups /var/lib/kv --yes-lose-what-only-others-have
 paxosctl recover /var/lib/kv
+paxosctl recover /var/lib/kv --with /mnt/second-survivor
 paxosctl recover /var/lib/kv --yes-lose-what-only-others-have
 paxosctl secret";
 
@@ -275,8 +281,17 @@ mod tests {
         assert_eq!(verb("log inspect x"), Verb::Log(LogVerb::Inspect(dir())));
 
         let given = verb("recover x --yes-lose-what-only-others-have");
-        assert_eq!(given, Verb::Recover { yes: true, target: dir() });
-        assert_eq!(verb("recover x"), Verb::Recover { yes: false, target: dir() });
+        let recover = |yes| {
+            let others = Vec::new();
+            Verb::Recover(crate::recover::Arguments {
+                yes,
+                allow_empty: false,
+                target: dir(),
+                others,
+            })
+        };
+        assert_eq!(given, recover(true));
+        assert_eq!(verb("recover x"), recover(false));
     }
 
     #[test]

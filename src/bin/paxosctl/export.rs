@@ -57,17 +57,17 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
         }
     });
 
-    let is_main_group = match target.group {
-        Some(group) => group == GroupId::default() && !nodes::is_host_directory(node),
+    let is_one_group = match target.group {
+        Some(group) => group != GroupId::default() || !nodes::is_host_directory(node),
         None => !nodes::has_several_groups(node),
     };
     match exported {
         // The replica is probably stopped. If it is not, it still holds the directory's lock.
-        Err(Failure::NoAnswer(why)) if !is_main_group => Err(Failure::NoAnswer(format!(
-            "a group is exported only from a running host, except a main group (--group 0): {why}"
+        Err(Failure::NoAnswer(why)) if !is_one_group => Err(Failure::NoAnswer(format!(
+            "name one of the application's groups with --group to export a stopped host: {why}"
         ))),
         Err(Failure::NoAnswer(why)) if directory::is_data(node) => {
-            match export_directory(node, file) {
+            match export_directory(node, target.group, file) {
                 Err(BackupError::Storage(StorageError::AlreadyOpen { .. })) => {
                     let why = format!("{why}; the node is running and may still write the backup");
                     Err(Failure::NoAnswer(why))
@@ -119,16 +119,23 @@ fn remove_abandoned(dir: &Path) {
 }
 
 /// Makes `file` absolute, because the node has its own working directory.
-fn absolute(file: &str) -> Result<String, Failure> {
+pub(crate) fn absolute(file: &str) -> Result<String, Failure> {
     let path = std::path::absolute(Path::new(file));
     let path = path.map_err(|error| Failure::Failed(format!("cannot resolve {file}: {error}")))?;
     let text = path.to_str().map(ToOwned::to_owned);
     text.ok_or_else(|| Failure::Usage(format!("{} is not UTF-8", path.display())))
 }
 
-fn export_directory(node: &str, file: &str) -> Result<ExportReport, BackupError> {
+fn export_directory(
+    node: &str,
+    group: Option<GroupId>,
+    file: &str,
+) -> Result<ExportReport, BackupError> {
     let began = Instant::now();
-    let info = backup::export_stopped(directory::data(node), file)?;
+    let record = nodes::record(node);
+    let application = record["names"]["application"].as_str();
+    let info =
+        backup::export_stopped_group(&directory::data(node), group, application, Path::new(file))?;
     let took: Duration = began.elapsed();
     Ok(ExportReport::of(file, &info, took))
 }

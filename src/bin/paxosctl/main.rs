@@ -6,6 +6,7 @@
 mod alarm;
 mod args;
 mod ask;
+mod backup;
 #[cfg(feature = "service")]
 mod backups;
 mod change;
@@ -19,8 +20,10 @@ mod members;
 mod metrics;
 mod nodes;
 mod outcome;
+mod progress;
 mod raise;
 mod recover;
+mod recover_groups;
 #[cfg(feature = "service")]
 mod restore;
 mod retire;
@@ -30,6 +33,8 @@ mod secret;
 mod slot;
 mod snapshot;
 mod status;
+#[cfg(feature = "service")]
+mod survivors;
 mod transfer;
 mod trim;
 mod verbs;
@@ -93,13 +98,15 @@ fn run() -> Result<(), Failure> {
         Verb::Snapshot(target) => snapshot::run(&target),
         Verb::ClearAlarm(target) => alarm::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),
+        Verb::Backup { target, url } => backup::run(&target, url),
         Verb::Export { target, file } => export::run(&target, &file),
         Verb::Log(LogVerb::Inspect(target)) => log::run(&target),
         #[cfg(feature = "service")]
         Verb::Log(LogVerb::Show(target)) => slot::run(&target),
         #[cfg(feature = "service")]
-        Verb::Restore { file, dir, address } => restore::run(&file, &dir, &address),
-        Verb::Recover { yes, target } => recover::run(&target, yes),
+        Verb::Restore { backup, dir, address } => restore::run(&backup, &dir, &address),
+        Verb::Recover(arguments) => recover::run(&arguments),
+        Verb::RecoverGroups(arguments) => recover_groups::run(&arguments),
         #[cfg(feature = "service")]
         Verb::Secret { client } => secret::run(client),
     }

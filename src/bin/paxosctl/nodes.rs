@@ -54,7 +54,8 @@ pub(crate) fn is_host_directory(node: &str) -> bool {
 
 /// Returns whether the directory's cluster has groups other than a main one.
 pub(crate) fn has_several_groups(node: &str) -> bool {
-    is_host_directory(node) || directory::data(node).join("../has-groups").exists()
+    let exists = |name| directory::data(node).join(name).exists();
+    is_host_directory(node) || exists("../has-groups") || exists("../restore/plan.json")
 }
 
 /// Returns the settings that a directory remembers, or null if it has none.

@@ -1,48 +1,60 @@
-//! `recover`: turns a survivor's directory into a new one-replica cluster.
+//! `recover`: turns survivors' directories into a new one-replica cluster.
 //!
 //! It changes nothing unless the confirmation flag is given.
 
+use clap::Args;
 use paxos::backup::{self, Recovery, RecoveryError, Survey};
 use paxos::storage::WalOptions;
 use paxos::storage::report::directory;
 use serde_json::{Value, json};
 
 use crate::args::{Directory, YES};
-use crate::nodes;
 use crate::outcome::{Failure, print_line};
+use crate::{nodes, progress};
+
+#[derive(Args, Debug, Eq, PartialEq)]
+pub(crate) struct Arguments {
+    /// Perform the recovery, instead of only reporting what it would do
+    #[arg(long = YES.trim_start_matches('-'))]
+    pub(crate) yes: bool,
+    /// Replace each group that has no survivor with an empty one
+    #[arg(long)]
+    pub(crate) allow_empty: bool,
+    #[command(flatten)]
+    pub(crate) target: Directory,
+    /// The directory of another stopped survivor, or a copy of it (repeatable)
+    #[arg(long = "with", value_name = "DIR")]
+    pub(crate) others: Vec<String>,
+}
 
 /// Returns options with small segments. The node later opens the directory with its own options.
-fn options() -> WalOptions {
+pub(crate) fn options() -> WalOptions {
     WalOptions { segment_bytes: 4 << 20, spares: 1, ..WalOptions::default() }
 }
 
-fn failed(error: &RecoveryError) -> Failure {
+pub(crate) fn failed(error: &RecoveryError) -> Failure {
     let unfinished = matches!(error, RecoveryError::Unfinished { .. });
     let action = if unfinished { format!(": run this again with {YES}") } else { String::new() };
     Failure::Failed(format!("{error}{action}"))
 }
 
-pub(crate) fn run(target: &Directory, yes: bool) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let target = &arguments.target;
+    let yes = arguments.yes;
     let path = &target.dir;
-    if nodes::is_host_directory(path) {
-        return Err(Failure::Failed(format!(
-            "{path} belongs to a host of many groups, and recovery would keep only their catalog; \
-             nothing was changed. Bring a majority of the hosts back"
-        )));
-    }
-    if nodes::has_several_groups(path) {
-        return Err(Failure::Failed(format!(
-            "{path} belongs to a cluster with several groups, and recovery would keep only the main \
-             one; nothing was changed. Bring a majority of the hosts back. To continue with the main \
-             group alone, restore the backup that `paxosctl export --group 0` makes of this directory"
-        )));
-    }
-
     let dir = directory::data(path);
     if yes && let Some(ended) = Recovery::resume(&dir).map_err(|error| failed(&error))? {
         print_recovery(&ended, target.json);
         return Ok(());
     }
+
+    if nodes::has_several_groups(path) || !arguments.others.is_empty() {
+        #[cfg(feature = "service")]
+        return crate::survivors::recover(arguments).map(|done| print_recovery(&done, target.json));
+        #[cfg(not(feature = "service"))]
+        return Err(Failure::Failed("this needs a paxosctl with the feature `service`".to_owned()));
+    }
+
     let survey = backup::survey(&dir).map_err(|error| failed(&error))?;
     if !target.json {
         print_line(survey.words());
@@ -54,7 +66,11 @@ pub(crate) fn run(target: &Directory, yes: bool) -> Result<(), Failure> {
         let why = format!("nothing was changed; to recover, run: paxosctl recover {path} {YES}");
         return Err(Failure::Failed(why));
     }
-    let recovery = survey.recover(options()).map_err(|error| failed(&error))?;
+
+    let recovery = progress::run(|progress| {
+        progress.set_step("writing the new log");
+        survey.recover(options()).map_err(|error| failed(&error))
+    })?;
     print_recovery(&recovery, target.json);
     Ok(())
 }
@@ -96,7 +112,7 @@ fn print_recovery(recovery: &Recovery, json: bool) {
     }
 
     print_line(format_args!("{dir} now belongs to the new cluster {cluster}"));
-    if let Some(last) = last {
+    if let Some(last) = last.filter(|last| *last > 0) {
         print_line(format_args!("its log has {last} slots, and this replica is its only voter"));
     }
     if let Some(kept) = kept {

@@ -1,16 +1,44 @@
 //! `restore`: creates the first node of a new cluster from a backup.
 
+use std::error::Error;
 use std::path::Path;
 
-use paxos::GroupId;
-use paxos::backup::Backup;
+use paxos::archive::StoredBackup;
+use paxos::backup::{Backup, Progress};
+use paxos::{GroupId, Settings, service};
 
 use crate::outcome::{Failure, print_line};
+use crate::progress;
 
-pub(crate) fn run(file: &str, dir: &str, address: &str) -> Result<(), Failure> {
-    let backup = Backup::open(file).map_err(|error| Failure::Failed(error.to_string()))?;
-    let restored = paxos::service::restore(&backup, Path::new(dir), address);
-    let cluster = restored.map_err(|error| Failure::Failed(error.to_string()))?;
+type Outcome = Result<(), Box<dyn Error>>;
+
+pub(crate) fn run(backup: &str, dir: &str, address: &str) -> Result<(), Failure> {
+    let is_cluster = backup.contains("://") || Path::new(backup).is_dir();
+    let restore = if is_cluster { restore_cluster } else { restore_file };
+    progress::run(|progress| restore(backup, dir, address, progress))
+        .map_err(|error| Failure::Failed(error.to_string()))?;
+
+    print_line("start it as usual; the other nodes join it when they start, empty or restored too");
+    Ok(())
+}
+
+fn restore_cluster(url: &str, dir: &str, address: &str, progress: &Progress) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let backup = runtime.block_on(StoredBackup::find(url, &Settings::backup_from_env()?))?;
+    let restoring = service::restore_stored(&backup, Path::new(dir), address, progress);
+    let cluster = runtime.block_on(restoring)?;
+
+    let url = backup.url();
+    print_line(format_args!("{dir} is the only voter of the new cluster {cluster}, from {url}"));
+    Ok(())
+}
+
+fn restore_file(file: &str, dir: &str, address: &str, progress: &Progress) -> Outcome {
+    progress.set_step(format!("verifying {file}"));
+    let backup = Backup::open(file)?;
+    progress.set_step(format!("writing {dir}"));
+    let cluster = service::restore(&backup, Path::new(dir), address)?;
+
     let last = backup.info().last;
     print_line(format_args!("{dir} is the only voter of the new cluster {cluster}, up to {last}"));
     let group = backup.info().origin.group;
@@ -19,6 +47,5 @@ pub(crate) fn run(file: &str, dir: &str, address: &str) -> Result<(), Failure> {
             "the backup holds {group}, which is now the main group: pass its state to `paxos::open`"
         ));
     }
-    print_line("start it as usual; the other nodes join it when they start, empty or restored too");
     Ok(())
 }

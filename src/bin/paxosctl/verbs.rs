@@ -304,12 +304,24 @@ pub(crate) enum Verb {
         target: OneNode,
     },
 
-    /// Back up a running node or a stopped replica's directory
+    /// Back up a whole running cluster, and print the backup's URL
+    ///
+    /// The node collects all groups and writes the files itself, with its own `backup.*` settings.
+    /// The backup has every write that was acknowledged before this command.
+    #[command(verbatim_doc_comment)]
+    Backup {
+        #[command(flatten)]
+        target: OneHost,
+        /// A directory, or an S3 bucket's URL [default: the node's `backup.url`]
+        url: Option<String>,
+    },
+
+    /// Write one group of a running or stopped node to a file
     ///
     /// A running node takes a snapshot of everything it has applied, and writes the file itself.
     /// If NODE is a stopped replica's directory, the backup holds its newest snapshot and all
     /// committed slots after it. Only the file's owner can read it. To restore it, run
-    /// `kv init NEW --replicas 3 --from FILE`.
+    /// `paxosctl restore`, or `kv init NEW --replicas 3 --from FILE`.
     #[command(verbatim_doc_comment, mut_arg("timeout", default("600")))]
     Export {
         #[command(flatten)]
@@ -324,22 +336,24 @@ pub(crate) enum Verb {
 
     /// Turn a survivor into a new cluster after a majority is permanently lost
     ///
-    /// First run it without the flag on every survivor, to see what would be kept and what may be
-    /// lost. Choose the survivor that accepted values at the highest ballot (the line `kept too`),
-    /// and break ties by the highest committed slot.
+    /// Stop all survivors, and name the others with --with. First run it without the flag, to see
+    /// what would be kept and what may be lost. Replicas of the low-level API cannot be combined:
+    /// choose the one that accepted values at the highest ballot (the line `kept too`), and break
+    /// ties by the highest committed slot.
     ///
     /// With the flag, the directory becomes a new cluster with a new id and this replica as its only
     /// voter. The old directory is kept. If the command is interrupted, run it again. Never start
     /// the other replicas' directories again. A node of `paxos::open` or `kv run` then starts as
     /// usual. For `kv serve`, run `kv adopt DIR/I` first.
     #[command(verbatim_doc_comment)]
-    Recover {
-        /// Perform the recovery, instead of only reporting what it would do
-        #[arg(long = args::YES.trim_start_matches('-'))]
-        yes: bool,
-        #[command(flatten)]
-        target: Directory,
-    },
+    Recover(crate::recover::Arguments),
+
+    /// Replace the groups of a running cluster that have permanently lost their majority
+    ///
+    /// Without the flag, it only lists them. With it, each gets a successor with a new id and the
+    /// data of its most advanced survivor. If group 0 has no quorum either, use `recover`.
+    #[command(verbatim_doc_comment)]
+    RecoverGroups(crate::recover_groups::Arguments),
 
     /// List the complete backups in a directory or a bucket, oldest first
     ///
@@ -386,13 +400,13 @@ pub(crate) enum Verb {
     },
     /// Create the first node of a new cluster from a backup
     ///
-    /// This is for nodes of `paxos::open` or `kv run`. Stop the old cluster first. The other nodes
-    /// join the restored one when they start with empty directories.
+    /// Stop the old cluster first. The other nodes join the restored one when they start with
+    /// empty directories. A bucket's endpoint and keys come from the environment, as for a node.
     #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     Restore {
-        /// A backup written by `paxosctl export`
-        file: String,
+        /// The URL of a backup, a destination for its newest one, or a file of `paxosctl export`
+        backup: String,
         /// The node's directory, which must not hold a replica
         dir: String,
         /// The address at which its peers reach the node

@@ -207,6 +207,21 @@ impl SharedJournal {
         is_retired
     }
 
+    #[cfg(feature = "service")]
+    pub(super) fn with_storage<T>(
+        &self,
+        work: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        work(self.worker().as_mut().ok_or(StorageError::Poisoned)?.storage.as_mut())
+    }
+
+    #[cfg(feature = "service")]
+    pub(super) fn register(&self, recovered: Recovered) -> Result<(), StorageError> {
+        let mut worker = self.worker();
+        worker.as_mut().ok_or(StorageError::Poisoned)?.register(vec![recovered], &self.queues);
+        Ok(())
+    }
+
     /// Refuses further work. The journal ends when the queued work is done.
     pub(super) fn close(&self) {
         self.shutdown.store(true, Ordering::Relaxed);

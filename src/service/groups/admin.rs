@@ -73,6 +73,7 @@ impl GroupAdmin for Groups {
     }
 
     fn handler(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<Handler, Fault>> {
+        let group = self.current_id(group);
         async move { Ok(self.node(group).await.map_err(|error| fault(&error))?.handler()) }.boxed()
     }
 
@@ -82,6 +83,7 @@ impl GroupAdmin for Groups {
         from: Option<ReplicaId>,
         to: Option<ReplicaId>,
     ) -> BoxFuture<'static, Result<MoveReport, Fault>> {
+        let group = self.current_id(group);
         let moving = async move {
             self.execute(Command::Move { group, from, to }).await?;
             let target = self.catalog().entry(group)?.placement(group).target;

@@ -11,6 +11,7 @@
 //! - Every target is a host, and a host's load is the number of targets that name it.
 
 mod plan;
+pub(super) mod restore;
 mod returns;
 mod roster;
 
@@ -20,6 +21,7 @@ use paxos_core::ids::{Epoch, GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 use serde::{Deserialize, Serialize};
 
+use self::restore::{RestoreStep, Restores};
 use self::returns::{IdOwners, ReplicaIds};
 use self::roster::Roster;
 use crate::app::{App, Context};
@@ -73,6 +75,7 @@ pub(in crate::service) enum Command {
     },
     /// Makes the catalog [elastic](Catalog::is_elastic). It follows the raise of the library level.
     Upgrade,
+    Restore(RestoreStep),
 }
 
 /// A group that is not retired.
@@ -106,6 +109,8 @@ pub(in crate::service) struct Catalog {
     /// `None` until the upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     roster: Option<Roster>,
+    #[serde(default, skip_serializing_if = "Restores::is_empty")]
+    restores: Restores,
 }
 
 impl App for Catalog {
@@ -122,12 +127,15 @@ impl Catalog {
         match command {
             Command::Hosts { epoch, hosts } => self.set_hosts(epoch, &hosts),
             Command::Create { group, kind, replicas, avoid } => {
-                self.create(group, kind, replicas, &avoid)?;
+                self.create(self.id_to_create(group)?, kind, replicas, &avoid)?;
             }
-            Command::Retire(group) => self.retire(group)?,
-            Command::Move { group, from, to } => self.move_replica(group, from, to)?,
+            Command::Retire(group) => self.retire(self.current_id(group))?,
+            Command::Move { group, from, to } => {
+                self.move_replica(self.current_id(group), from, to)?;
+            }
             Command::Report { group, membership } => self.report(group, membership),
             Command::Upgrade => self.upgrade(),
+            Command::Restore(step) => self.apply_restore(step)?,
         }
         Ok(())
     }

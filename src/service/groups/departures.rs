@@ -37,6 +37,7 @@ fn depends_on(catalog: &Catalog, command: &Command, departing: &[ReplicaId]) -> 
         Command::Create { .. }
         | Command::Hosts { .. }
         | Command::Upgrade
+        | Command::Restore(_)
         | Command::Retire(_)
         | Command::Report { .. } => return false,
     };

@@ -70,7 +70,7 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
     let unavailable = Problem::warning(
         "groups_unavailable",
         "the live voters are no quorum",
-        "start their hosts from the old directories, and see `paxosctl groups`",
+        "start their hosts from the old directories, or see `paxosctl recover-groups`",
     );
     let under_replicated = Problem::warning(
         "groups_under_replicated",

@@ -94,6 +94,7 @@ fn executor<M: StateMachine>(kinds: &Kinds, node: &dyn AnyNode) -> Box<dyn Execu
 pub struct Kinds {
     by_name: BTreeMap<String, Kind>,
     pub(in crate::service) level: u32,
+    pub(in crate::service) is_dumped: bool,
     /// The [`QueryHandler`] of each type of app.
     query_handlers: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
     /// The [`QueryCodec`] of each type of state machine that serves queries.
@@ -117,6 +118,12 @@ impl Kinds {
     /// main group declares it in [`App::level`] instead.
     pub fn level(self, level: u32) -> Self {
         Self { level, ..self }
+    }
+
+    /// Declares that a backup holds the application's own [`crate::service::Dump`] in place of the
+    /// created groups. Every host must then call [`crate::HostService::serve_dumps`].
+    pub fn dumped(self) -> Self {
+        Self { is_dumped: true, ..self }
     }
 
     /// Registers a kind that runs an [`App`]. [`crate::HostService::group`] returns its groups.

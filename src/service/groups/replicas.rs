@@ -93,7 +93,7 @@ pub(in crate::service) struct GroupZero {
 /// A running host, with its copy of the catalog and its replicas.
 pub(in crate::service) struct Groups {
     pub(in crate::service) host: Host,
-    pub(super) settings: Settings,
+    pub(in crate::service) settings: Settings,
     /// The node of group 0.
     pub(in crate::service) hosts: Arc<Shared>,
     pub(super) moves: Semaphore,
@@ -102,7 +102,7 @@ pub(in crate::service) struct Groups {
     pub(in crate::service) kinds: Kinds,
     /// The main group's node, if the cluster has one.
     pub(in crate::service) main: Option<Arc<dyn AnyNode>>,
-    pub(super) log: Box<dyn CatalogLog>,
+    pub(in crate::service) log: Box<dyn CatalogLog>,
     /// Whether the catalog has ever listed a group.
     pub(in crate::service) has_grown: watch::Sender<bool>,
     catalog: Arc<RwLock<Catalog>>,
@@ -152,6 +152,11 @@ impl Groups {
     /// Borrows this host's copy of the catalog. Its commands wait meanwhile.
     pub(in crate::service) fn catalog(&self) -> impl Deref<Target = Catalog> {
         self.catalog.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the catalog of a host that has stopped.
+    pub(in crate::service) fn into_catalog(self) -> Catalog {
+        core::mem::take(&mut self.catalog.write().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn local(&self) -> MutexGuard<'_, Local> {
@@ -366,6 +371,9 @@ impl Groups {
         }
 
         let shared = node.as_ref().ok().map(|node| node.shared());
+        if let Some(shared) = &shared {
+            self.name_application(shared);
+        }
         replica.node.send_replace(Some(node));
         while !self.catalog().is_obsolete(group, self.host.id(), replica.id) {
             let Some(shared) = &shared else {

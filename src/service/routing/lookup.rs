@@ -38,6 +38,7 @@ impl HostService {
     ///
     /// Fails if the group does not exist, or if `T` is not the type of its kind on this host.
     pub async fn group<T: GroupType>(&self, group: GroupId) -> Result<Group<T>, GroupError> {
+        let group = self.current_id(group);
         let node_type = TypeId::of::<Node<T::Machine>>();
         let Some(channel) = self.channel(group, node_type, type_name::<T::Machine>()).await? else {
             return Ok(Group::pinned(&self.state, self.node(group).await?));
@@ -100,6 +101,8 @@ impl HostService {
 }
 
 pub(super) fn running_node<M: StateMachine>(state: &State, group: GroupId) -> Option<Arc<Node<M>>> {
-    let node: Arc<dyn Any + Send + Sync> = state.groups.get()?.running(group)?;
+    let groups = state.groups.get()?;
+    let successor = || groups.running(groups.current_id(group));
+    let node: Arc<dyn Any + Send + Sync> = groups.running(group).or_else(successor)?;
     node.downcast().ok()
 }

@@ -40,6 +40,7 @@ impl Route for Router {
         let deadline = after(Instant::now(), timeout);
         let groups = self.state.groups.get().filter(|groups| groups.hosts.closing() == Closing::No);
         let groups = groups.ok_or(ClientError::Rejected(Rejection::Stopped))?;
+        let group = groups.current_id(group);
         let hosts = self.hosts(groups, group, deadline).await.map_err(ClientError::Rejected)?;
 
         let mut rejection = Rejection::Unreachable;

@@ -1,0 +1,36 @@
+//! The progress of a long operation.
+
+use core::fmt;
+use core::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The progress of a backup, a restore or a recovery. Clones share it, so one can be displayed
+/// while the operation updates another.
+#[derive(Clone, Debug, Default)]
+pub struct Progress {
+    step: Arc<Mutex<String>>,
+    pub(crate) bytes: Arc<AtomicU64>,
+}
+
+impl Progress {
+    /// The time between two reports of a node to an admin client.
+    pub const INTERVAL: Duration = Duration::from_secs(1);
+
+    /// Describes the current step.
+    pub fn set_step(&self, step: impl Into<String>) {
+        *self.step.lock().unwrap_or_else(PoisonError::into_inner) = step.into();
+    }
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let step = self.step.lock().unwrap_or_else(PoisonError::into_inner);
+        f.write_str(if step.is_empty() { "starting" } else { &step })?;
+
+        match self.bytes.load(Ordering::Relaxed) >> 20 {
+            0 => Ok(()),
+            mebibytes => write!(f, " ({mebibytes} MiB copied)"),
+        }
+    }
+}

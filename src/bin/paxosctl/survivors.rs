@@ -1,0 +1,67 @@
+//! `recover` for several survivors or several groups.
+
+use std::path::PathBuf;
+
+use paxos::ReplicaId;
+use paxos::backup::Recovery;
+use paxos::service::{SurvivingGroup, Survivors};
+use paxos::storage::report::directory;
+use serde_json::{Value, json};
+
+use crate::args::YES;
+use crate::outcome::{Failure, print_line};
+use crate::progress;
+use crate::recover::{Arguments, failed, options};
+use crate::recover_groups::{LOSSES, numbers};
+
+pub(crate) fn recover(arguments: &Arguments) -> Result<Recovery, Failure> {
+    let dir = node_directory(&arguments.target.dir);
+    let others: Vec<_> = arguments.others.iter().map(|other| node_directory(other)).collect();
+    let survivors = progress::run(|progress| Survivors::inspect(&dir, &others, progress));
+    let survivors = survivors.map_err(|error| failed(&error))?;
+
+    if !arguments.target.json {
+        survivors.groups().iter().map(describe).for_each(print_line);
+        print_line(LOSSES);
+        print_line("the other hosts must never start from their old directories again");
+    } else if !arguments.yes {
+        print_line(json!({ "groups": survivors.groups().iter().map(to_json).collect::<Value>() }));
+    }
+    if !arguments.yes {
+        return Err(Failure::Failed(format!("nothing was changed; to recover, add {YES}")));
+    }
+
+    progress::run(|progress| survivors.recover(options(), arguments.allow_empty, progress))
+        .map_err(|error| failed(&error))
+}
+
+/// Returns the node's directory, also if `named` is its log.
+fn node_directory(named: &str) -> PathBuf {
+    let log = std::path::absolute(directory::data(named)).unwrap_or_default();
+    let node = log.ancestors().nth(2).filter(|_| log.ends_with("replica/data"));
+    node.map_or_else(|| named.into(), ToOwned::to_owned)
+}
+
+fn describe(found: &SurvivingGroup) -> String {
+    let SurvivingGroup { group, voters, survivors, committed, last, .. } = found;
+    let voters = numbers(voters);
+    if survivors.is_empty() {
+        return format!("{group}, of hosts {voters}: no survivor");
+    }
+
+    let survivors = numbers(survivors);
+    format!(
+        "{group}, of hosts {voters}: kept from {survivors} up to {last}, committed to {committed}"
+    )
+}
+
+fn to_json(found: &SurvivingGroup) -> Value {
+    let ids = |hosts: &[ReplicaId]| hosts.iter().map(|host| host.number()).collect::<Value>();
+    json!({
+        "group": found.group.number(),
+        "voters": ids(&found.voters),
+        "survivors": ids(&found.survivors),
+        "committed": found.committed.number(),
+        "last": found.last.number(),
+    })
+}

@@ -1,0 +1,78 @@
+//! The calls between hosts for backups and recoveries (docs/formats/host.md).
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use paxos_core::ids::{GroupId, ReplicaId};
+use serde::{Deserialize, Serialize};
+
+use super::{images, lost_groups, text};
+use crate::service::calls::{self, BACKUPS};
+use crate::service::groups::Groups;
+use crate::service::state::State;
+use crate::switch::Incoming;
+
+/// The time for a call that copies a whole state. It fails earlier if the host becomes unreachable.
+const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The first byte of a reply. The result or the error's message follows.
+const SUCCESS: u8 = 0;
+const FAILURE: u8 = 1;
+
+#[derive(Deserialize, Serialize)]
+pub(super) enum Call {
+    /// Opens a current snapshot under a random number. Returns its metadata, or nothing if the
+    /// group has applied nothing.
+    Open { group: GroupId, image: u64 },
+    /// Returns the next bytes of that snapshot.
+    Read { image: u64 },
+    /// Returns the state of the host's replica.
+    Probe(GroupId),
+    /// Replaces a lost group with a copy of the host's replica, and returns the new id.
+    Recover(GroupId),
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Bytes {
+    postcard::to_extend(value, Vec::new()).expect("ids and numbers can be encoded").into()
+}
+
+pub(super) async fn ask(groups: &Groups, host: ReplicaId, call: Call) -> Result<Bytes, String> {
+    let limit = match call {
+        Call::Open { .. } | Call::Recover(_) => COPY_TIMEOUT,
+        Call::Read { .. } | Call::Probe(_) => SHORT_TIMEOUT,
+    };
+    let switch = &groups.host.resources().switch;
+    let reply = calls::call(switch, host, BACKUPS, encode(&call), limit).await.map_err(text)?;
+
+    match reply.split_first() {
+        Some((&SUCCESS, _)) => Ok(reply.slice(1..)),
+        Some((_, reason)) => Err(format!("on {host}: {}", String::from_utf8_lossy(reason))),
+        None => Err(format!("{host} sent an empty reply")),
+    }
+}
+
+pub(super) fn reply(groups: &Groups, call: &Incoming, outcome: Result<Bytes, String>) {
+    let body = match outcome {
+        Ok(result) => [&[SUCCESS], &result[..]].concat(),
+        Err(reason) => [&[FAILURE], reason.as_bytes()].concat(),
+    };
+    groups.host.resources().switch.answer(call, Ok(body.into()));
+}
+
+pub(in crate::service) async fn answer_call(state: Arc<State>, call: Incoming) {
+    let groups = state.groups.get().expect("only a running host serves calls");
+    let outcome = match postcard::from_bytes(&call.request.body) {
+        Ok(Call::Open { group, image }) => {
+            return images::serve(&state.open_images, groups, group, image, call).await;
+        }
+        Ok(Call::Read { image }) => state.open_images.read(image).await,
+        Ok(Call::Probe(group)) => Ok(encode(&lost_groups::probe(groups, group))),
+        Ok(Call::Recover(group)) => {
+            lost_groups::replace_with_survivor(&state, group).await.map(|new| encode(&new))
+        }
+        Err(error) => Err(format!("invalid call: {error}")),
+    };
+    reply(groups, &call, outcome);
+}

@@ -1,0 +1,217 @@
+//! Replaces the groups that have lost their quorum, while group 0 still has one. Rules B9 and B10.
+
+use std::sync::Arc;
+
+use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+
+use super::calls::{Call, ask};
+use super::images::open_snapshot;
+use super::layout::founder_format;
+use super::{down_hosts, running_groups, text};
+use crate::admin::{Diagnosis, LeaderContact, LostGroupReport, RecoveryRequest};
+use crate::backup::online::{copy_survivor, create_group};
+use crate::backup::{Backup, Progress};
+use crate::catalog;
+use crate::mailbox::OpenSnapshot;
+use crate::service::groups::{Groups, RestoreStep};
+use crate::service::state::State;
+
+/// A running replica. The greater of two without a leader is the more advanced.
+#[derive(Clone, Copy, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) struct ReplicaState {
+    has_leader: bool,
+    committed: Slot,
+    uncommitted: usize,
+}
+
+/// The data that a successor starts with.
+enum Seed {
+    Survivor(Option<OpenSnapshot>),
+    File(Backup),
+    Empty,
+}
+
+/// Returns the state of this host's replica, unless it has none that has received any data.
+pub(super) fn probe(groups: &Groups, group: GroupId) -> Option<ReplicaState> {
+    let node = groups.running(group)?.shared();
+    let status = node.status().replica;
+    let state = ReplicaState {
+        has_leader: Diagnosis::of(&node).leader == LeaderContact::Connected,
+        committed: status.committed,
+        uncommitted: status.votes_held + status.values_ahead,
+    };
+
+    let is_empty_joiner = status.committed == Slot::ZERO && status.epoch > Epoch::FIRST;
+    (state.has_leader || !is_empty_joiner).then_some(state)
+}
+
+/// Describes a group if it has lost its quorum.
+async fn examine(state: &State, group: GroupId) -> Result<Option<LostGroupReport>, String> {
+    let groups = running_groups(state)?;
+    let placement = groups.catalog().entry(group).map_err(text)?.placement(group);
+    let up = state.up_members();
+    let lost: Vec<_> = placement.voters.iter().copied().filter(|host| !up.contains(host)).collect();
+    if lost.len() * 2 < placement.voters.len() {
+        return Ok(None);
+    }
+
+    let mut best: Option<(ReplicaState, ReplicaId)> = None;
+    for host in groups.hosts_of(group).await.map_err(text)? {
+        if up.contains(&host) {
+            let reply = ask(groups, host, Call::Probe(group)).await?;
+            let replica: Option<ReplicaState> = postcard::from_bytes(&reply).map_err(text)?;
+            best = best.max(replica.map(|replica| (replica, host)));
+        }
+    }
+
+    let has_leader = best.is_some_and(|(replica, _)| replica.has_leader);
+    Ok((!has_leader).then(|| LostGroupReport {
+        group,
+        kind: placement.kind,
+        lost,
+        survivor: best.map(|(_, host)| host),
+        committed: best.map_or(Slot::ZERO, |(replica, _)| replica.committed),
+        successor: None,
+        error: None,
+    }))
+}
+
+/// Finds the lost groups, and replaces them if the request is confirmed.
+pub(super) async fn recover(
+    state: &State,
+    request: &RecoveryRequest,
+    progress: &Progress,
+) -> Result<Vec<LostGroupReport>, String> {
+    let groups = running_groups(state)?;
+    if request.file.is_some() && request.only.is_none() {
+        return Err("name the group that the file is for".to_owned());
+    }
+    groups.refresh().await.map_err(|error| {
+        format!("{error}. If group 0 has lost its quorum too, use `paxosctl recover`")
+    })?;
+
+    let all = || groups.catalog().entries().map(|(group, _)| group).collect();
+    let mut reports = Vec::new();
+    for group in request.only.map_or_else(all, |group| vec![groups.current_id(group)]) {
+        reports.extend(examine(state, group).await?);
+    }
+    if !reports.is_empty() && groups.hosts.level().library < catalog::LEVEL {
+        return Err("this cluster's level was not raised after its upgrade, so its groups cannot \
+                    be replaced while it runs; stop all hosts and use `paxosctl recover`"
+            .to_owned());
+    }
+
+    let total = reports.len();
+    for (done, report) in reports.iter_mut().enumerate().filter(|_| request.confirmed) {
+        progress.set_step(format!("recovering {}, {} of {total}", report.group, done + 1));
+        match recover_one(state, request, report).await {
+            Ok(successor) => report.successor = Some(successor),
+            Err(error) => report.error = Some(error),
+        }
+    }
+    Ok(reports)
+}
+
+async fn recover_one(
+    state: &State,
+    request: &RecoveryRequest,
+    report: &LostGroupReport,
+) -> Result<GroupId, String> {
+    let groups = running_groups(state)?;
+    let group = report.group;
+    let seed = match (&request.file, report.survivor) {
+        (Some(file), _) => Seed::File(open_file(groups, group, file.clone()).await?),
+        (None, Some(host)) => {
+            let reply = ask(groups, host, Call::Recover(group)).await?;
+            groups.refresh().await.map_err(text)?;
+            return postcard::from_bytes(&reply).map_err(text);
+        }
+        (None, None) if request.allow_empty => {
+            check_no_voter_is_up(state, groups, group)?;
+            Seed::Empty
+        }
+        (None, None) => return Err("no replica of it runs; use --from or --allow-empty".to_owned()),
+    };
+    replace(state, group, seed).await
+}
+
+/// Protects the data of a survivor that is still starting, or has stopped.
+fn check_no_voter_is_up(state: &State, groups: &Groups, group: GroupId) -> Result<(), String> {
+    let voters = groups.catalog().entry(group).map_err(text)?.placement(group).voters;
+    match state.up_members().into_iter().find(|host| voters.contains(host)) {
+        Some(host) => Err(format!("{host} stores a replica that is not running; check its health")),
+        None => Ok(()),
+    }
+}
+
+/// Verifies a backup file, and that it is one of `group`.
+async fn open_file(groups: &Groups, group: GroupId, file: String) -> Result<Backup, String> {
+    let backup = spawn_blocking(|| Backup::open(file)).await.map_err(text)?.map_err(text)?;
+    let origin = backup.info().origin;
+    if origin.cluster != groups.host.cluster() || groups.current_id(origin.group) != group {
+        return Err(format!("the file holds {} of cluster {}", origin.group, origin.cluster));
+    }
+    Ok(backup)
+}
+
+pub(super) async fn replace_with_survivor(
+    state: &State,
+    group: GroupId,
+) -> Result<GroupId, String> {
+    let node = running_groups(state)?.running(group).ok_or("the replica has stopped")?;
+    let snapshot = open_snapshot(&node.shared()).await?;
+    replace(state, group, Seed::Survivor(snapshot)).await
+}
+
+/// Bootstraps a successor of `old` on this host, and lists it in place of `old`.
+async fn replace(state: &State, old: GroupId, seed: Seed) -> Result<GroupId, String> {
+    let groups = running_groups(state)?;
+    let _turn = state.recovering.lock().await;
+    groups.refresh().await.map_err(text)?;
+    let new = groups.catalog().unused_ids().next().expect("ids do not run out");
+    groups.restore_step(RestoreStep::Reserve { old, new, founder: groups.host.id() }).await?;
+
+    if let Err(error) = bootstrap(state, groups, old, new, seed).await {
+        // Frees the space. Otherwise that happens at a restart after the next attempt.
+        let _retired = groups.host.retire(new).await;
+        return Err(error);
+    }
+
+    let avoid = down_hosts(state, groups);
+    groups.restore_step(RestoreStep::Replace { old, new, avoid }).await?;
+    tracing::warn!("forced recovery: {new} replaces {old}, and may lack acknowledged writes");
+    Ok(new)
+}
+
+/// Creates the replica of `new`. Fails if `old` has made progress or has a quorum again.
+async fn bootstrap(
+    state: &State,
+    groups: &Arc<Groups>,
+    old: GroupId,
+    new: GroupId,
+    seed: Seed,
+) -> Result<(), String> {
+    let committed = async || {
+        let report = examine(state, old).await?.ok_or("it has a quorum again")?;
+        Ok::<_, String>(report.committed)
+    };
+    let before = committed().await?;
+
+    let host = groups.host.clone();
+    let format = founder_format(host.cluster(), new, host.id());
+    let creating = spawn_blocking(move || {
+        create_group(&host, format, |sink| match seed {
+            Seed::Survivor(snapshot) => copy_survivor(&host, old, snapshot, sink),
+            Seed::File(backup) => backup.copy_to(sink),
+            Seed::Empty => Ok(()),
+        })
+    });
+    creating.await.map_err(text)?.map_err(text)?;
+
+    if committed().await? != before {
+        return Err("it has committed more slots meanwhile; try again".to_owned());
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! Creates the first node of a new cluster from a backup.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
+use paxos_core::membership::{Member, Membership};
+use paxos_core::port::Format;
+
+use super::GROUP_ZERO;
+use super::layout::{COPY_DIR, FirstLog, Layout, RESTORE_DIR, group_file};
+use crate::archive::{ArchiveError, BackupOptions, Destination, StoredBackup};
+use crate::backup::bootstrap::Bootstrapper;
+use crate::backup::{Backup, BackupError, Progress};
+use crate::service::directory::{Directory, PENDING, Record, create_durably};
+use crate::service::error::ServiceError;
+use crate::service::plan::canonical;
+use crate::service::profile::{Names, Source};
+use crate::service::runner::blocking;
+use crate::settings::Settings;
+
+/// Fills an empty directory from a backup, as the only member of a new cluster, which peers reach
+/// at `address`. Blocks on the disk.
+///
+/// Start that node as usual, with the codec of the old cluster. The other nodes join it when they
+/// start, with empty directories or restored from the same backup. It waits while a peer still runs
+/// the old cluster.
+///
+/// # Errors
+///
+/// Fails if the address is invalid, the directory is in use or holds a replica, or the backup cannot
+/// be read. The call can then be repeated.
+pub fn restore(backup: &Backup, dir: &Path, address: &str) -> Result<ClusterId, ServiceError> {
+    let info = backup.info();
+    let contents = Contents {
+        cluster: info.origin.cluster,
+        application: backup.application().map(ToOwned::to_owned),
+        codec: None,
+        layout: Layout { position: info.last.number(), has_main: true, ..Layout::default() },
+    };
+
+    let first = FirstNode::prepare(dir, address)?;
+    first.create(contents, &Progress::default(), |_, sink| backup.copy_to(sink))
+}
+
+/// Like [`restore`], for the backup of a whole cluster. The directory needs space for all of it,
+/// and for a second copy of its largest group.
+///
+/// The node hands the groups to the other hosts once they have joined. No host is ready before that.
+///
+/// # Errors
+///
+/// As [`restore`].
+pub async fn restore_stored(
+    backup: &StoredBackup,
+    dir: &Path,
+    address: &str,
+    progress: &Progress,
+) -> Result<ClusterId, ServiceError> {
+    let manifest = backup.manifest();
+    let layout = serde_json::from_value(manifest.layout.clone()).map_err(|error| {
+        let reason = format!("the backup needs the release that wrote it: {error}");
+        ServiceError::directory(dir, &reason)
+    })?;
+    let contents = Contents {
+        cluster: backup.id().cluster(),
+        application: manifest.application.clone(),
+        codec: Some(manifest.codec.clone()),
+        layout,
+    };
+
+    let path = dir.to_owned();
+    let address = address.to_owned();
+    let first = blocking(move || FirstNode::prepare(&path, &address)).await?;
+    let copy = download(backup, &first.home.join(RESTORE_DIR).join(COPY_DIR), progress).await;
+    let copy = copy.map_err(|error| first.directory.failed(&error))?;
+
+    let progress = progress.clone();
+    let move_group = move |group, sink: &mut Bootstrapper<'_>| {
+        let missing = || BackupError::Damaged { what: format!("the backup lacks {group}") };
+        let path = copy.path(&group_file(group)).ok_or_else(missing)?;
+        Backup::open(&path)?.copy_to(sink)?;
+
+        // If this fails, the file goes when the restore is finished.
+        let _removed = fs::remove_file(path);
+        Ok(())
+    };
+    blocking(move || first.create(contents, &progress, move_group)).await
+}
+
+/// Makes a verified copy of the backup in `dir`.
+async fn download(
+    backup: &StoredBackup,
+    dir: &Path,
+    progress: &Progress,
+) -> Result<StoredBackup, ArchiveError> {
+    let options = BackupOptions::default();
+    let destination = Destination::open(&dir.to_string_lossy(), &options)?;
+    progress.set_step(format!("fetching and verifying {} MiB", backup.manifest().bytes() >> 20));
+
+    for file in &backup.manifest().files {
+        let mut input = backup.read(&file.name).await?;
+        input.count_in(Arc::clone(&progress.bytes));
+        let mut output = destination.create(backup.id(), &file.name, file.bytes).await?;
+        while let Some(piece) = input.next().await? {
+            output.write(&piece).await?;
+        }
+        output.finish().await?;
+    }
+
+    destination.commit(backup.id(), backup.manifest()).await?;
+    StoredBackup::find(&destination.url_of(backup.id()), &options).await
+}
+
+/// What a backup says about itself.
+struct Contents {
+    cluster: ClusterId,
+    application: Option<String>,
+    codec: Option<String>,
+    layout: Layout,
+}
+
+/// A locked directory that holds no replica yet.
+struct FirstNode {
+    directory: Directory,
+    /// The directory that one rename turns into the replica's.
+    home: PathBuf,
+    format: Format,
+}
+
+impl FirstNode {
+    fn prepare(dir: &Path, address: &str) -> Result<Self, ServiceError> {
+        Settings::default().advertise(address).check()?;
+        let directory = Directory::lock(dir)?;
+        if directory.record()?.is_some() {
+            return Err(directory.failed(&"it holds a replica; restore into an empty directory"));
+        }
+
+        let key = directory.pending_key()?.pin();
+        let replica = ReplicaId::new(1);
+        let member = Member { id: replica, addresses: vec![canonical(address)], keys: vec![key] };
+        let membership =
+            Membership::majority(vec![member]).map_err(|error| directory.failed(&error))?;
+        // The key is random and belongs to this directory, so no other cluster has this id.
+        let (first, _) = key.split_first_chunk().expect("a pin has 32 bytes");
+        let cluster = ClusterId::new(u128::from_le_bytes(*first));
+        let format = Format { cluster, group: GROUP_ZERO, replica, membership };
+
+        let home = dir.join(PENDING);
+        let files = home.join(RESTORE_DIR);
+        let cleared = if files.exists() { fs::remove_dir_all(&files) } else { Ok(()) };
+        cleared.and_then(|()| create_durably(&files)).map_err(|error| directory.failed(&error))?;
+        Ok(Self { directory, home, format })
+    }
+
+    fn create(
+        self,
+        contents: Contents,
+        progress: &Progress,
+        copy: impl FnMut(GroupId, &mut Bootstrapper<'_>) -> Result<(), BackupError>,
+    ) -> Result<ClusterId, ServiceError> {
+        let Self { directory, home, format } = &self;
+        let Contents { cluster: old, application, codec, layout } = contents;
+        let source = Source::Backup { cluster: old, last: Slot::new(layout.position) };
+        let record = Record {
+            codec,
+            is_host: !layout.has_main,
+            names: Names { cluster: None, application },
+            ..Record::default().unstarted(format.cluster, source)
+        };
+
+        directory.create_replica(format, &record, Settings::default().wal, |wal| {
+            let filled = FirstLog { wal, format, home, old }.fill(layout, progress, copy);
+            filled.map(drop).map_err(|error| directory.failed(&error))
+        })?;
+        Ok(format.cluster)
+    }
+}

@@ -1,0 +1,302 @@
+//! Finishes a restore or a recovery on its first host, which stores all groups: lists them in the
+//! new catalog, waits until they have spread, and loads the application's dump.
+//!
+//! # Invariants
+//!
+//! - The catalog records the restore before the application or another host can use it (rule B8).
+//! - Every step may be repeated, and the plan is deleted only after the catalog has recorded the end.
+
+use core::time::Duration;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::layout::{COPY_DIR, DUMP_FILE, PLAN_FILE, Plan, RESTORE_DIR};
+use super::{down_hosts, text};
+use crate::admin::{Answer, Request};
+use crate::archive::{BackupOptions, StoredBackup};
+use crate::backup::Progress;
+use crate::problem::Problem;
+use crate::service::catch_up::POLL_PAUSE;
+use crate::service::directory::{Directory, REPLICA};
+use crate::service::error::ServiceError;
+use crate::service::forward::AdminForward;
+use crate::service::groups::{GroupSpec, Groups, RestoreStage, RestoreStep};
+use crate::service::host_service::HostService;
+use crate::service::reporter::Reporter;
+use crate::service::runner::blocking;
+use crate::service::running::Running;
+use crate::service::state::{Phase, State};
+
+const PROBLEM: &str = "restoring";
+/// The restore goes ahead without the missing peers once no host has joined for this long.
+const JOIN_PATIENCE: Duration = Duration::from_secs(20);
+/// The most groups, and bytes of their snapshots, that start on the first host before they spread.
+const WAVE_GROUPS_MAX: usize = 256;
+const WAVE_BYTES_MAX: u64 = 512 << 20;
+/// The most retired ids in one command.
+const RETIRED_MAX: usize = 1024;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+impl HostService {
+    /// Returns whether this host knows that its cluster is not being restored. It stays true.
+    pub fn is_restored(&self) -> bool {
+        let Some(groups) = self.state.groups.get() else { return false };
+        let has_caught_up = matches!(*self.state.phase.borrow(), Phase::Serving);
+
+        // A restore is recorded before the first host is.
+        let catalog = groups.catalog();
+        (has_caught_up || catalog.host_count() > 0) && !catalog.is_restoring()
+    }
+
+    /// Waits until [`HostService::is_restored`], even if the host stops. Cancel safe.
+    pub async fn restored(&self) {
+        while !self.is_restored() {
+            sleep(POLL_PAUSE).await;
+        }
+    }
+}
+
+fn report(state: &State, progress: &str) {
+    let cause = format!("the cluster is being restored: {progress}");
+    let remedy = "start all hosts, and keep the restored one running";
+    state.problems.report(Problem::unready(PROBLEM, cause, remedy));
+}
+
+/// Keeps a host whose catalog is current from becoming ready while a restore is in progress.
+pub(in crate::service) async fn wait_for_restore(state: &State) {
+    while state.groups.get().is_some_and(|groups| groups.catalog().is_restoring()) {
+        if state.problems.list().iter().all(|problem| problem.name != PROBLEM) {
+            report(state, "the restored host shows the progress");
+        }
+        sleep(POLL_PAUSE).await;
+    }
+    state.problems.clear(PROBLEM);
+}
+
+/// Records the directory's restore in the catalog, if it has one, and returns the remaining work.
+/// Call it before the host is available to the application and to joiners.
+pub(in crate::service) async fn begin_restore(
+    state: &Arc<State>,
+    groups: &Arc<Groups>,
+    running: &Running,
+    directory: &Arc<Directory>,
+) -> Result<Option<Restoring>, ServiceError> {
+    let home = directory.path().join(REPLICA);
+    let Some(plan) = read_plan(Arc::clone(directory), running).await? else { return Ok(None) };
+    let restoring = Restoring {
+        state: Arc::clone(state),
+        groups: Arc::clone(groups),
+        home,
+        plan,
+        progress: Progress::default(),
+    };
+
+    if !restoring.plan.has_begun
+        && let Err(reason) = restoring.begin(running).await
+    {
+        // The caller may open the directory again at once.
+        groups.host.shutdown().await;
+        return Err(directory.failed(&format!("cannot restore its groups: {reason}")));
+    }
+    Ok(Some(restoring))
+}
+
+/// Returns this cluster's plan. Deletes the files of a restore that has none.
+async fn read_plan(
+    directory: Arc<Directory>,
+    running: &Running,
+) -> Result<Option<Plan>, ServiceError> {
+    let cluster = running.identity.cluster;
+    blocking(move || {
+        let dir = directory.path().join(REPLICA).join(RESTORE_DIR);
+        if dir.join(PLAN_FILE).try_exists().map_err(|error| directory.failed(&error))? {
+            let plan: Plan = directory.read_json(&format!("{RESTORE_DIR}/{PLAN_FILE}"))?;
+            if plan.cluster == cluster {
+                return Ok(Some(plan));
+            }
+        }
+
+        // There is usually no such directory.
+        let _removed = fs::remove_dir_all(dir);
+        Ok(None)
+    })
+    .await
+}
+
+pub(in crate::service) struct Restoring {
+    state: Arc<State>,
+    groups: Arc<Groups>,
+    home: PathBuf,
+    plan: Plan,
+    progress: Progress,
+}
+
+impl Restoring {
+    /// This host is still the only voter, so it needs no other.
+    async fn begin(&self, running: &Running) -> Result<(), String> {
+        let layout = &self.plan.layout;
+        if !self.groups.has_catalog() {
+            return Err("start a program that passes their kinds to `paxos::open_with`".to_owned());
+        }
+        if layout.has_dump && !self.groups.kinds.is_dumped {
+            return Err("the backup is a dump, and this program loads none".to_owned());
+        }
+        for spec in &layout.groups {
+            self.groups.kinds.find(&spec.kind)?;
+        }
+
+        // The main group may have a long log to replay.
+        while running.barrier().await.is_err_and(|error| error.is_retryable())
+            && running.shared().stopped.borrow().is_none()
+        {
+            sleep(POLL_PAUSE).await;
+        }
+
+        if layout.has_main {
+            self.groups.log.enable().await.map_err(text)?;
+        } else {
+            let handler = running.admin_handler(Box::new(AdminForward(Arc::clone(&self.state))));
+            let raise = Request::Raise { level: layout.level };
+            if let Answer::Error(fault) = handler.answer(raise).await {
+                return Err(format!("they need level {}: {fault}", layout.level));
+            }
+        }
+        self.enter(RestoreStage::Listing).await?;
+
+        let plan = Plan { has_begun: true, ..self.plan.clone() };
+        let home = self.home.clone();
+        blocking(move || Ok(plan.store(&home))).await.map_err(text)?.map_err(text)
+    }
+
+    async fn enter(&self, stage: RestoreStage) -> Result<(), String> {
+        self.groups.restore_step(RestoreStep::Enter(stage)).await
+    }
+
+    /// Runs until the restore is finished.
+    pub(in crate::service) async fn finish(self) {
+        let work = async {
+            let mut reporter = Reporter::default();
+            while let Err(error) = self.try_finish().await {
+                reporter.warn(&format!("cannot finish the restore yet: {error}"));
+                self.progress.set_step(format!("retrying after an error: {error}"));
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        let show_progress = async {
+            loop {
+                sleep(Progress::INTERVAL).await;
+                if self.groups.catalog().is_restoring() {
+                    report(&self.state, &self.progress.to_string());
+                }
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            () = show_progress => {}
+        }
+
+        self.state.problems.clear(PROBLEM);
+        tracing::info!("the restore is complete");
+
+        let dir = self.home.join(RESTORE_DIR);
+        // If this fails, the next start tries again.
+        let _removed = blocking(move || Ok(fs::remove_dir_all(dir))).await;
+    }
+
+    async fn try_finish(&self) -> Result<(), String> {
+        self.groups.refresh().await.map_err(text)?;
+        let stage = self.groups.catalog().restore_stage();
+        if stage == Some(RestoreStage::Done) {
+            return Ok(());
+        }
+
+        if stage == Some(RestoreStage::Listing) {
+            self.wait_for_hosts().await;
+            self.list_groups().await?;
+        }
+        if self.plan.layout.has_dump {
+            self.enter(RestoreStage::Loading).await?;
+            self.load_dump().await?;
+        }
+        self.enter(RestoreStage::Done).await
+    }
+
+    async fn wait_for_hosts(&self) {
+        let discovery = &self.state.discovery;
+        let expected = discovery.expected_peers.max(discovery.peers.len());
+        let mut joined = 0;
+        let mut joined_at = Instant::now();
+        while joined == 0 || (joined < expected && joined_at.elapsed() < JOIN_PATIENCE) {
+            self.progress.set_step(format!("{joined} of {expected} hosts have joined"));
+            sleep(POLL_PAUSE).await;
+
+            let count = self.groups.catalog().host_count();
+            if core::mem::replace(&mut joined, count) != count {
+                joined_at = Instant::now();
+            }
+        }
+    }
+
+    /// Lists the groups in waves, so that this host never needs the memory for all of them.
+    async fn list_groups(&self) -> Result<(), String> {
+        let layout = &self.plan.layout;
+        for retired in layout.retired.chunks(RETIRED_MAX) {
+            self.groups.restore_step(RestoreStep::Retired(retired.to_vec())).await?;
+        }
+
+        let mut listed = 0;
+        while listed < layout.groups.len() {
+            let mut bytes = 0;
+            let fitting = self.plan.sizes.iter().skip(listed).take_while(|size| {
+                bytes += **size;
+                bytes <= WAVE_BYTES_MAX
+            });
+            let count = fitting.take(WAVE_GROUPS_MAX).count().max(1);
+
+            let wave = layout.groups.iter().skip(listed).take(count).cloned().collect();
+            listed += count;
+            self.spread(wave, listed).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists some groups, which makes `listed` in all, and waits until they have their voters.
+    async fn spread(&self, mut wave: Vec<GroupSpec>, listed: usize) -> Result<(), String> {
+        let founder = self.groups.host.id();
+        let avoid = down_hosts(&self.state, &self.groups);
+        let mut steps = Vec::new();
+        for spec in wave.iter().cloned() {
+            let step = RestoreStep::List { spec, founder, avoid: avoid.clone() };
+            steps.push(self.groups.restore_step(step));
+        }
+        try_join_all(steps).await?;
+
+        let total = self.plan.layout.groups.len();
+        while !wave.is_empty() {
+            let done = listed - wave.len();
+            self.progress.set_step(format!("{done} of {total} groups are replicated"));
+            sleep(POLL_PAUSE).await;
+
+            let catalog = self.groups.catalog();
+            wave.retain(|spec| {
+                catalog.entry(spec.group).is_ok_and(|entry| entry.placement(spec.group).is_moving)
+            });
+        }
+        Ok(())
+    }
+
+    async fn load_dump(&self) -> Result<(), String> {
+        let dump = self.state.dump.get()?;
+        let dir = self.home.join(RESTORE_DIR).join(COPY_DIR);
+        let copy = StoredBackup::find(&dir.to_string_lossy(), &BackupOptions::default()).await;
+        let mut input = copy.map_err(text)?.read(DUMP_FILE).await.map_err(text)?;
+
+        self.progress.set_step("loading the application's dump");
+        input.count_in(Arc::clone(&self.progress.bytes));
+        dump.load(input).await.map_err(text)
+    }
+}

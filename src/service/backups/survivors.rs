@@ -1,0 +1,274 @@
+//! Recovers a cluster whose group 0 has lost its quorum, from the directories of its stopped
+//! survivors. Rule B11.
+
+use std::path::{Path, PathBuf};
+
+use paxos_core::bootstrap::{known_prefix, salvage};
+use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
+use paxos_core::port::{Recovered, StorageError};
+use paxos_storage::WalOptions;
+use paxos_storage::inspect::Inspection;
+
+use super::layout::{FirstLog, Layout, PLAN_FILE, Plan, RESTORE_DIR};
+use super::{GROUP_ZERO, stored_catalog};
+use crate::backup::recover::missing;
+use crate::backup::stopped::{Extent, copy_directory};
+use crate::backup::{Progress, Recovery, RecoveryError, Survey, survey};
+use crate::service::directory::{Directory, REPLICA};
+use crate::service::groups::Catalog;
+
+/// What the survivors hold of one group.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct SurvivingGroup {
+    /// The group's id.
+    pub group: GroupId,
+    /// The hosts of its voters.
+    pub voters: Vec<ReplicaId>,
+    /// The hosts whose replicas are used. If there are none, its data is lost.
+    pub survivors: Vec<ReplicaId>,
+    /// The last slot that one of them knows to be committed.
+    pub committed: Slot,
+    /// The last slot that is kept.
+    pub last: Slot,
+}
+
+/// The directories of a cluster's stopped nodes. They stay locked and unmodified while this exists.
+///
+/// Every method blocks on the disk, and must not be called in an asynchronous task.
+#[derive(Debug)]
+pub struct Survivors {
+    directory: Directory,
+    first: Survey,
+    others: Vec<Inspection>,
+    layout: Layout,
+    groups: Vec<SurvivingGroup>,
+}
+
+fn refusal(reason: impl ToString) -> RecoveryError {
+    StorageError::Mismatch { what: super::text(reason) }.into()
+}
+
+impl Survivors {
+    /// Inspects the node directory `dir`, which is to become the first of the new cluster, and
+    /// those of the other survivors, or copies of them.
+    ///
+    /// # Errors
+    ///
+    /// As [`crate::backup::survey`], and if the directories belong to different clusters.
+    pub fn inspect(
+        dir: &Path,
+        others: &[PathBuf],
+        progress: &Progress,
+    ) -> Result<Self, RecoveryError> {
+        progress.set_step(format!("reading {}", dir.display()));
+        let directory = lock(dir)?;
+        let record = directory.record().map_err(refusal)?.unwrap_or_default();
+        let first = survey(directory.log())?;
+
+        let cluster = first.facts().cluster;
+        let plan = directory.read_json::<Plan>(&format!("{RESTORE_DIR}/{PLAN_FILE}"));
+        if plan.is_ok_and(|plan| plan.cluster == cluster) {
+            let dir = dir.display();
+            return Err(refusal(format!("{dir} is restored or recovered already; start its node")));
+        }
+
+        let mut inspections = Vec::new();
+        for other in others {
+            progress.set_step(format!("reading {}", other.display()));
+            let inspection = Inspection::open(lock(other)?.log())?;
+            if inspection.format().cluster != cluster {
+                return Err(refusal(format!("{} is not of cluster {cluster}", other.display())));
+            }
+            inspections.push(inspection);
+        }
+
+        progress.set_step("reading the catalog of groups");
+        let layout = Layout { has_main: !record.is_host, ..Layout::default() };
+        let mut survivors =
+            Self { directory, first, others: inspections, layout, groups: Vec::new() };
+        let catalog = survivors.read_catalog()?;
+        survivors.plan(&catalog)?;
+        Ok(survivors)
+    }
+
+    /// Returns all groups in ascending order, starting with group 0.
+    pub fn groups(&self) -> &[SurvivingGroup] {
+        &self.groups
+    }
+
+    fn read_catalog(&mut self) -> Result<Catalog, RecoveryError> {
+        let merged = merge(&mut self.first, &mut self.others, GROUP_ZERO)?;
+        let Merged { inspection, recovered, .. } =
+            merged.ok_or_else(|| refusal("no survivor has an intact group 0; restore a backup"))?;
+
+        let read = if self.layout.has_main {
+            stored_catalog::read_embedded(inspection, &recovered).map(|catalog| (catalog, 0))
+        } else {
+            stored_catalog::read_dedicated(inspection, &recovered)
+        };
+        let (catalog, level) = read.map_err(refusal)?;
+        if catalog.is_restoring() {
+            return Err(refusal("the cluster's restore never finished; restore the backup again"));
+        }
+
+        self.layout.level = level;
+        Ok(catalog)
+    }
+
+    /// Describes each group, and gives an empty successor to those without a survivor.
+    fn plan(&mut self, catalog: &Catalog) -> Result<(), RecoveryError> {
+        self.describe(GROUP_ZERO, self.first.facts().voters.clone())?;
+        self.layout.retired = catalog.retired_ids();
+
+        let mut unused_ids = catalog.unused_ids();
+        for (mut spec, (group, entry)) in catalog.specs().into_iter().zip(catalog.entries()) {
+            if self.describe(group, entry.placement(group).voters)?.survivors.is_empty() {
+                spec.group = unused_ids.next().expect("ids do not run out");
+                self.layout.retired.push((group, Some(spec.group)));
+            }
+            self.layout.groups.push(spec);
+        }
+        Ok(())
+    }
+
+    fn describe(
+        &mut self,
+        group: GroupId,
+        voters: Vec<ReplicaId>,
+    ) -> Result<&SurvivingGroup, RecoveryError> {
+        let merged = merge(&mut self.first, &mut self.others, group)?;
+        let recovered = merged.as_ref().map(|merged| &merged.recovered);
+        let committed = recovered.map_or(Slot::ZERO, known_prefix);
+        let last = recovered.and_then(|recovered| salvage(recovered).pop());
+        let last = last.map_or(committed, |kept| kept.slot);
+
+        let survivors = merged.map(|merged| merged.hosts).unwrap_or_default();
+        self.groups.push(SurvivingGroup { group, voters, survivors, committed, last });
+        Ok(self.groups.last().expect("it was just added"))
+    }
+
+    /// Like [`Survey::recover`], with the data of all survivors and all groups. The other
+    /// directories are not changed.
+    ///
+    /// # Errors
+    ///
+    /// As [`Survey::recover`], and if a group has no survivor, unless `allow_empty` is set.
+    pub fn recover(
+        self,
+        options: WalOptions,
+        allow_empty: bool,
+        progress: &Progress,
+    ) -> Result<Recovery, RecoveryError> {
+        let Self { directory, first, mut others, layout, groups } = self;
+        let mut lost = groups.iter().filter(|group| group.survivors.is_empty());
+        if !allow_empty && let Some(SurvivingGroup { group, .. }) = lost.next() {
+            return Err(refusal(format!(
+                "{group} and {} other groups have no survivor, so nothing was changed; add the \
+                 directories of more survivors, or pass --allow-empty to lose their data",
+                lost.count()
+            )));
+        }
+
+        let home = &directory.path().join(REPLICA);
+        first.recover_with(options, |first, wal, format| {
+            let log = FirstLog { wal, format, home, old: first.facts().cluster };
+            log.fill(layout, progress, |group, sink| {
+                // The id of an empty successor may be that of an unfinished one (rule B5).
+                let is_listed = groups.binary_search_by_key(&group, |listed| listed.group).is_ok();
+                let merged = merge(first, &mut others, group)?.filter(|_| is_listed);
+                merged.map_or(Ok(()), |Merged { inspection, recovered, .. }| {
+                    copy_directory(inspection, &recovered, Extent::Survivor, sink)
+                })
+            })
+        })
+    }
+}
+
+fn lock(dir: &Path) -> Result<Directory, RecoveryError> {
+    if !Directory::holds_replica(dir) {
+        return Err(refusal(format!("{} is not the directory of a node", dir.display())));
+    }
+    Directory::lock(dir).map_err(refusal)
+}
+
+/// The replica of a group with the longest committed prefix, with the later votes of all others.
+struct Merged<'a> {
+    inspection: &'a mut Inspection,
+    recovered: Recovered,
+    hosts: Vec<ReplicaId>,
+}
+
+fn merge<'a>(
+    first: &'a mut Survey,
+    others: &'a mut [Inspection],
+    group: GroupId,
+) -> Result<Option<Merged<'a>>, StorageError> {
+    let mut hosts = Vec::new();
+    let mut replicas = Vec::new();
+    for inspection in [&mut first.inspection].into_iter().chain(others) {
+        inspection.turn_to(GROUP_ZERO);
+        let host = inspection.format().replica;
+        if inspection.turn_to(group) {
+            let recovered = inspection.recovered()?;
+            let is_empty_joiner = known_prefix(&recovered) == Slot::ZERO
+                && recovered.format.membership.epoch() > Epoch::FIRST;
+            if !is_empty_joiner && missing(&recovered).is_empty() {
+                hosts.push(host);
+                replicas.push((inspection, recovered));
+            }
+        }
+    }
+    hosts.sort_unstable();
+    hosts.dedup();
+
+    replicas.sort_by_key(|(_, recovered)| known_prefix(recovered));
+    let Some((inspection, mut recovered)) = replicas.pop() else { return Ok(None) };
+    for (_, other) in replicas {
+        add_votes(&mut recovered, other);
+    }
+    Ok(Some(Merged { inspection, recovered, hosts }))
+}
+
+fn add_votes(recovered: &mut Recovered, other: Recovered) {
+    recovered.chosen.extend(other.chosen);
+    recovered.votes.extend(other.votes);
+    // `salvage` keeps the last vote that it finds for a slot.
+    recovered.votes.sort_by_key(|vote| (vote.slot, vote.ballot));
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos_core::ballot::Ballot;
+    use paxos_core::bootstrap::SalvageReason;
+    use paxos_core::ids::{ClusterId, Incarnation};
+    use paxos_core::port::RecoveredVote;
+    use paxos_core::value::Value;
+
+    use super::super::layout::founder_format;
+    use super::*;
+
+    #[test]
+    fn vote_with_the_highest_ballot_of_any_survivor_is_kept() {
+        let replica = ReplicaId::new(1);
+        let ballot = |round| Ballot::new(round, replica);
+        let survivor = |committed, votes: &[(u64, u64)]| {
+            let format = founder_format(ClusterId::new(1), GROUP_ZERO, replica);
+            let vote = |&(slot, round)| RecoveredVote {
+                slot: Slot::new(slot),
+                ballot: ballot(round),
+                value: Value::Noop,
+            };
+            Recovered {
+                committed: Slot::new(committed),
+                votes: votes.iter().map(vote).collect(),
+                ..Recovered::formatted(format, Incarnation::first(0))
+            }
+        };
+
+        let mut recovered = survivor(5, &[(6, 3), (7, 1)]);
+        add_votes(&mut recovered, survivor(4, &[(5, 2), (6, 2), (7, 2), (8, 2)]));
+        let kept: Vec<_> = salvage(&recovered).iter().map(|kept| kept.grounds).collect();
+        assert_eq!(kept, [3, 2, 2].map(|round| SalvageReason::Accepted(ballot(round))));
+    }
+}

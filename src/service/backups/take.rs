@@ -1,0 +1,219 @@
+//! Takes a backup of a running cluster. This host reads every group from one of its replicas, and
+//! writes all files itself.
+
+use core::hash::BuildHasher as _;
+use core::time::Duration;
+use std::hash::RandomState;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use futures::{StreamExt as _, stream};
+use paxos_core::codec::decode_snapshot_meta;
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use tokio::time::sleep;
+
+use super::calls::{Call, ask};
+use super::layout::{DUMP_FILE, Layout, group_file};
+use super::{GROUP_ZERO, running_groups, text};
+use crate::archive::{BackupId, Destination, FileEntry, Manifest, Upload};
+use crate::backup::file::Encoder;
+use crate::backup::{BackupOrigin, BackupSource, Progress};
+use crate::service::groups::{GroupError, Groups};
+use crate::service::profile::wall_millis;
+use crate::service::state::State;
+
+/// The number of groups that are copied at once.
+const COPIES_MAX: usize = 4;
+/// How often a group's hosts are tried, and the pause between those rounds.
+const ROUNDS: u32 = 2;
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// Writes a backup, or nothing. If the future is dropped, files without a manifest may remain.
+pub(in crate::service) async fn take(
+    state: &Arc<State>,
+    destination: &Destination,
+    progress: &Progress,
+) -> Result<BackupId, String> {
+    let groups = running_groups(state)?;
+    groups.refresh().await.map_err(|error| format!("a backup needs a quorum: {error}"))?;
+    if groups.catalog().is_restoring() {
+        return Err("the cluster is being restored; wait until it is ready".to_owned());
+    }
+
+    let id = BackupId::new(groups.host.cluster());
+    let written = Job { state, groups, destination, id: &id, progress }.write().await;
+    if written.is_err()
+        && let Err(error) = destination.delete(&id).await
+    {
+        tracing::debug!(%error, "cannot delete the files of a failed backup");
+    }
+
+    destination.commit(&id, &written?).await.map_err(text)?;
+    Ok(id)
+}
+
+enum CopyError {
+    /// Another replica may do better.
+    Source(String),
+    Destination(String),
+}
+
+impl CopyError {
+    fn destination(error: impl ToString) -> Self {
+        Self::Destination(text(error))
+    }
+}
+
+/// A group's file, and the last slot in it.
+type Copied = (FileEntry, Slot);
+
+struct Job<'a> {
+    state: &'a State,
+    groups: &'a Arc<Groups>,
+    destination: &'a Destination,
+    id: &'a BackupId,
+    progress: &'a Progress,
+}
+
+impl Job<'_> {
+    /// Writes all files except the manifest.
+    async fn write(&self) -> Result<Manifest, String> {
+        let mut layout = Layout {
+            has_main: !self.state.is_host,
+            has_dump: self.groups.kinds.is_dumped,
+            ..Layout::default()
+        };
+        let mut files = Vec::new();
+
+        // The main group goes first, so that the backup has every group that it refers to.
+        if layout.has_main {
+            self.progress.set_step("copying the main group");
+            let (file, last) = self.copy(GROUP_ZERO).await?.expect("group 0 is never retired");
+            layout.position = last.number();
+            files.push(file);
+        }
+        if layout.has_dump {
+            files.push(self.write_dump().await?);
+        } else {
+            files.extend(self.copy_created(&mut layout).await?);
+        }
+
+        layout.level = self.groups.hosts.level().machine;
+        if !layout.is_only_main() {
+            layout.position = wall_millis(SystemTime::now()).unsigned_abs();
+        }
+
+        Ok(Manifest {
+            application: self.groups.settings.application.clone(),
+            cluster_name: self.groups.settings.cluster_name.clone(),
+            codec: self.state.codec.to_owned(),
+            files,
+            layout: serde_json::to_value(layout).map_err(text)?,
+        })
+    }
+
+    async fn create(&self, name: &str, bytes_hint: u64) -> Result<Upload, String> {
+        let mut upload = self.destination.create(self.id, name, bytes_hint).await.map_err(text)?;
+        upload.count_in(Arc::clone(&self.progress.bytes));
+        Ok(upload)
+    }
+
+    async fn write_dump(&self) -> Result<FileEntry, String> {
+        self.progress.set_step("writing the application's dump");
+        let dump = self.state.dump.get()?;
+        let mut upload = self.create(DUMP_FILE, 0).await?;
+        dump.dump(&mut upload).await.map_err(text)?;
+        upload.finish().await.map_err(text)
+    }
+
+    /// Copies the groups of the catalog, and adds them to `layout`.
+    async fn copy_created(&self, layout: &mut Layout) -> Result<Vec<FileEntry>, String> {
+        self.groups.refresh().await.map_err(text)?;
+        let specs = {
+            let catalog = self.groups.catalog();
+            layout.retired = catalog.retired_ids();
+            catalog.specs()
+        };
+
+        let total = specs.len();
+        let copies = specs.into_iter().map(|spec| async { (self.copy(spec.group).await, spec) });
+        let mut copies = stream::iter(copies).buffered(COPIES_MAX);
+        let mut files = Vec::new();
+        loop {
+            self.progress.set_step(format!("{} of {total} groups are copied", files.len()));
+            let Some((outcome, spec)) = copies.next().await else { return Ok(files) };
+            if let Some((file, _)) = outcome? {
+                files.push(file);
+                layout.groups.push(spec);
+            } else {
+                layout.retired.push((spec.group, None));
+            }
+        }
+    }
+
+    /// Copies a group from the first host that can serve it. Returns `None` if it has been retired.
+    async fn copy(&self, group: GroupId) -> Result<Option<Copied>, String> {
+        let mut reasons = Vec::new();
+        for round in 0..ROUNDS {
+            sleep(ROUND_PAUSE * round).await;
+            let mut hosts = match self.hosts_of(group).await {
+                Err(GroupError::Retired(_)) if self.groups.current_id(group) == group => {
+                    return Ok(None);
+                }
+                hosts => hosts.map_err(text)?,
+            };
+            hosts.sort_by_key(|host| *host != self.groups.host.id());
+
+            reasons.clear();
+            for host in hosts {
+                match self.copy_from(host, group).await {
+                    Ok(copied) => return Ok(Some(copied)),
+                    Err(CopyError::Source(reason)) => reasons.push(reason),
+                    Err(CopyError::Destination(reason)) => return Err(reason),
+                }
+            }
+        }
+        Err(format!("cannot back up {group}: {}", reasons.join("; ")))
+    }
+
+    async fn hosts_of(&self, group: GroupId) -> Result<Vec<ReplicaId>, GroupError> {
+        if group == GROUP_ZERO {
+            return Ok(self.state.up_members());
+        }
+        self.groups.hosts_of(group).await
+    }
+
+    async fn copy_from(&self, host: ReplicaId, group: GroupId) -> Result<Copied, CopyError> {
+        // `RandomState` is the standard library's only source of randomness.
+        let image = RandomState::new().hash_one(0_u8);
+        let opened = ask(self.groups, host, Call::Open { group, image }).await;
+        let opened = opened.map_err(CopyError::Source)?;
+        let meta = (!opened.is_empty()).then(|| decode_snapshot_meta(&opened)).transpose();
+        let meta = meta.map_err(|error| CopyError::Source(text(error)))?;
+
+        let cluster = self.groups.host.cluster();
+        let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica: host };
+        let mut encoder = Encoder::new(origin, self.groups.settings.application.as_deref());
+        let bytes = meta.as_ref().map_or(0, |meta| meta.bytes);
+        let mut upload =
+            self.create(&group_file(group), bytes).await.map_err(CopyError::Destination)?;
+
+        if let Some(meta) = &meta {
+            encoder.snapshot_meta(meta);
+            loop {
+                let piece = ask(self.groups, host, Call::Read { image }).await;
+                let piece = piece.map_err(CopyError::Source)?;
+                if piece.is_empty() {
+                    break;
+                }
+                encoder.image(&piece);
+                upload.write(&encoder.take()).await.map_err(CopyError::destination)?;
+            }
+        }
+
+        encoder.end();
+        upload.write(&encoder.take()).await.map_err(CopyError::destination)?;
+        let file = upload.finish().await.map_err(CopyError::destination)?;
+        Ok((file, meta.map_or(Slot::ZERO, |meta| meta.slot)))
+    }
+}

@@ -1,0 +1,268 @@
+//! The catalog's part in restores and forced recoveries (protocol.md §17).
+//!
+//! # Invariants
+//!
+//! - The stage never goes back, and no group is created while it is [`RestoreStage::Listing`].
+//! - A reserved id is listed as the successor of its group, or else retired.
+//! - A successor gets an unused id, so successors form no cycle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_core::membership::Membership;
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, Entry, ReplicaIds, refuse};
+use crate::service::groups::GroupError;
+
+/// The ids of successors start above this, far from those that applications count up.
+const SUCCESSOR_BASE: u64 = 5_000_000_000;
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(in crate::service) enum RestoreStage {
+    /// The first host is listing the groups of the backup.
+    Listing,
+    /// The application is loading its dump.
+    Loading,
+    Done,
+}
+
+/// What a restored catalog needs to know about a group.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(in crate::service) struct GroupSpec {
+    pub(in crate::service) group: GroupId,
+    pub(in crate::service) kind: String,
+    pub(in crate::service) replicas: usize,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(in crate::service) enum RestoreStep {
+    Enter(RestoreStage),
+    /// Records the retired ids of the backup, each with its successor if it has one.
+    Retired(Vec<(GroupId, Option<GroupId>)>),
+    /// Lists a group of the backup, which `founder` has bootstrapped.
+    List {
+        spec: GroupSpec,
+        founder: ReplicaId,
+        avoid: Vec<ReplicaId>,
+    },
+    /// Gives `founder` an unused id for the successor of `old`, and retires that of an earlier attempt.
+    Reserve {
+        old: GroupId,
+        new: GroupId,
+        founder: ReplicaId,
+    },
+    /// Retires `old` and lists `new`, which its founder has bootstrapped.
+    Replace {
+        old: GroupId,
+        new: GroupId,
+        avoid: Vec<ReplicaId>,
+    },
+}
+
+#[derive(Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Restores {
+    /// `None` unless the cluster was restored.
+    stage: Option<RestoreStage>,
+    /// The id and the founder of the successor that is being made for each group.
+    reserved: BTreeMap<GroupId, (GroupId, ReplicaId)>,
+    successors: BTreeMap<GroupId, GroupId>,
+}
+
+impl Restores {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn is_reserved(&self, group: GroupId) -> bool {
+        self.reserved.values().any(|(new, _)| *new == group)
+    }
+}
+
+impl Catalog {
+    pub(in crate::service) fn restore_stage(&self) -> Option<RestoreStage> {
+        self.restores.stage
+    }
+
+    pub(in crate::service) fn is_restoring(&self) -> bool {
+        self.restores.stage.is_some_and(|stage| stage < RestoreStage::Done)
+    }
+
+    pub(in crate::service) fn host_count(&self) -> usize {
+        self.listed_hosts().count()
+    }
+
+    /// Returns the id of the group's last successor, or its own.
+    pub(in crate::service) fn current_id(&self, mut group: GroupId) -> GroupId {
+        while let Some(successor) = self.restores.successors.get(&group) {
+            group = *successor;
+        }
+        group
+    }
+
+    pub(in crate::service) fn specs(&self) -> Vec<GroupSpec> {
+        let spec = |(group, entry): (_, &Entry)| GroupSpec {
+            group,
+            kind: entry.kind.clone(),
+            replicas: entry.replicas,
+        };
+        self.entries().map(spec).collect()
+    }
+
+    /// Returns the retired ids, each with its successor if it has one.
+    pub(in crate::service) fn retired_ids(&self) -> Vec<(GroupId, Option<GroupId>)> {
+        let successor = |group| self.restores.successors.get(group).copied();
+        self.retired.iter().map(|group| (*group, successor(group))).collect()
+    }
+
+    /// Returns the ids that a successor can get, in ascending order.
+    pub(in crate::service) fn unused_ids(&self) -> impl Iterator<Item = GroupId> {
+        (SUCCESSOR_BASE + 1..u64::MAX).map(GroupId::new).filter(|group| self.is_unused(*group))
+    }
+
+    fn is_unused(&self, group: GroupId) -> bool {
+        !self.groups.contains_key(&group)
+            && !self.retired.contains(&group)
+            && !self.restores.is_reserved(group)
+    }
+
+    /// Returns the id that a creation of `group` applies to, if it may go ahead. Rule B8.
+    pub(super) fn id_to_create(&self, group: GroupId) -> Result<GroupId, GroupError> {
+        if self.restores.stage == Some(RestoreStage::Listing) {
+            return Err(GroupError::Unavailable("the cluster is being restored".to_owned()));
+        }
+
+        let is_successor = self.restores.successors.values().any(|new| *new == group);
+        if is_successor || self.restores.is_reserved(group) {
+            refuse(format!("{group} replaces a group that was lost; choose another id"))?;
+        }
+        Ok(self.current_id(group))
+    }
+
+    pub(super) fn apply_restore(&mut self, step: RestoreStep) -> Result<(), GroupError> {
+        match step {
+            RestoreStep::Enter(stage) => self.restores.stage = self.restores.stage.max(Some(stage)),
+            RestoreStep::Retired(groups) => {
+                for (group, successor) in groups {
+                    self.retire(group)?;
+                    self.restores.successors.extend(successor.map(|new| (group, new)));
+                }
+            }
+            RestoreStep::List { spec, founder, avoid } => {
+                if self.is_unused(spec.group) {
+                    self.list(spec, founder, BTreeSet::new(), &avoid);
+                }
+            }
+            RestoreStep::Reserve { old, new, founder } => self.reserve(old, new, founder)?,
+            RestoreStep::Replace { old, new, avoid } => self.replace(old, new, &avoid)?,
+        }
+        Ok(())
+    }
+
+    fn reserve(
+        &mut self,
+        old: GroupId,
+        new: GroupId,
+        founder: ReplicaId,
+    ) -> Result<(), GroupError> {
+        self.entry(old)?;
+        if self.restores.reserved.get(&old) == Some(&(new, founder)) {
+            return Ok(());
+        }
+        if !self.is_unused(new) {
+            return refuse(format!("another recovery has taken the id of {new}; try again"));
+        }
+
+        let earlier = self.restores.reserved.insert(old, (new, founder));
+        earlier.map_or(Ok(()), |(abandoned, _)| self.retire(abandoned))
+    }
+
+    fn replace(
+        &mut self,
+        old: GroupId,
+        new: GroupId,
+        avoid: &[ReplicaId],
+    ) -> Result<(), GroupError> {
+        if self.restores.successors.get(&old) == Some(&new) {
+            return Ok(());
+        }
+
+        let entry = self.entry(old)?;
+        let spec = GroupSpec { group: new, kind: entry.kind.clone(), replicas: entry.replicas };
+        let founder = match self.restores.reserved.get(&old) {
+            Some(&(id, founder)) if id == new && !self.retired.contains(&new) => founder,
+            _ => return refuse(format!("a later recovery of {old} has superseded this one")),
+        };
+
+        self.restores.reserved.remove(&old);
+        self.restores.successors.insert(old, new);
+        self.retire(old)?;
+        self.list(spec, founder, BTreeSet::from([founder]), avoid);
+        Ok(())
+    }
+
+    /// Lists a group whose only voter is `founder`. It grows by ordinary moves.
+    fn list(
+        &mut self,
+        spec: GroupSpec,
+        founder: ReplicaId,
+        target: BTreeSet<ReplicaId>,
+        avoid: &[ReplicaId],
+    ) {
+        let GroupSpec { group, kind, replicas } = spec;
+        let membership = Membership::voters_only([founder]).expect("one voter is valid");
+        let mut entry = Entry {
+            kind,
+            membership,
+            ids: ReplicaIds::default(),
+            target,
+            replicas,
+            left: BTreeSet::new(),
+            version: 0,
+        };
+        self.complete_target(group, &mut entry, avoid);
+        self.store(group, Some(entry));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+    use paxos_core::ids::Epoch;
+
+    use super::super::Command;
+    use super::*;
+
+    /// **B9** A successor has an id that the catalog reserved for one host and one attempt. The command
+    /// that lists it retires its predecessor, and is proposed only after its bootstrap is durable.
+    #[test]
+    fn id_of_an_interrupted_recovery_is_never_listed() {
+        let old = GroupId::new(1);
+        let founder = ReplicaId::new(1);
+        let create =
+            |group| Command::Create { group, kind: "a".to_owned(), replicas: 1, avoid: Vec::new() };
+        let reserve = |new, founder| Command::Restore(RestoreStep::Reserve { old, new, founder });
+        let replace = |new| Command::Restore(RestoreStep::Replace { old, new, avoid: Vec::new() });
+        let mut catalog = Catalog::default();
+        catalog.execute(Command::Hosts { epoch: Epoch::FIRST, hosts: [founder].into() }).unwrap();
+        catalog.execute(create(old)).unwrap();
+
+        let first = catalog.unused_ids().next().unwrap();
+        catalog.execute(reserve(first, founder)).unwrap();
+        catalog.execute(reserve(first, ReplicaId::new(2))).unwrap_err();
+        catalog.execute(create(first)).unwrap_err();
+
+        let second = catalog.unused_ids().next().unwrap();
+        catalog.execute(reserve(second, founder)).unwrap();
+        for late in [reserve(first, founder), replace(first), create(first)] {
+            catalog.execute(late).unwrap_err();
+        }
+
+        for command in [replace(second), replace(second), create(old)] {
+            catalog.execute(command).unwrap();
+        }
+        assert_eq!(catalog.entries().map(|(group, _)| group).collect::<Vec<_>>(), [second]);
+        assert_eq!(catalog.retired_ids(), [(old, Some(second)), (first, None)]);
+    }
+}

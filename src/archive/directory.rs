@@ -86,8 +86,7 @@ pub(super) fn create_file(path: &Path) -> io::Result<Box<dyn Writer>> {
     // Unique, because a dropped writer of the same path deletes its file in the background.
     let mut partial = path.clone().into_os_string();
     partial.push(format!(".{:016x}~", RandomState::new().hash_one(0_u8)));
-    let file =
-        File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
     Ok(Box::new(FileWriter { file, path, partial: Some(partial.into()), unsynced_bytes: 0 }))
 }
 

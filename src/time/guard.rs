@@ -181,6 +181,55 @@ mod tests {
         assert_eq!(judge(&[1013]), Err(ClockFault::Skewed(MS)));
     }
 
+    /// Runs a round, with all times in seconds. A peer that answers has a reading, and may be steady.
+    fn round(
+        guard: &mut ClockGuard,
+        monotonic: u64,
+        own: u64,
+        peers: [Option<(u64, bool)>; 2],
+    ) -> Result<(), ClockFault> {
+        let monotonic = Duration::from_secs(monotonic);
+        let own = at(own * 1000);
+        let reading = |(peer, is_steady): (u64, _)| PeerReading {
+            readings: [own, at(peer * 1000), own],
+            is_steady,
+        };
+        guard.compare_peers(monotonic, own, &peers.map(|peer| peer.map(reading)));
+        guard.check(monotonic, own)
+    }
+
+    #[test]
+    fn majority_that_starts_ahead_of_a_steady_clock_is_refused() {
+        let guard = &mut ClockGuard::default();
+        assert_eq!(round(guard, 0, 900, [Some((900, false)), None]), Err(ClockFault::Unchecked));
+        for (now, steady) in [(1, Some((101, true))), (60, Some((160, true))), (70, None)] {
+            let checked = round(guard, now, 900 + now, [Some((900 + now, false)), steady]);
+            assert!(matches!(checked, Err(ClockFault::Jumped(_))), "{checked:?}");
+        }
+        assert_eq!(round(guard, 71, 171, [Some((971, false)), Some((171, true))]), Ok(()));
+    }
+
+    #[test]
+    fn host_that_is_behind_or_silent_does_not_keep_the_others_from_starting() {
+        for is_steady in [false, true] {
+            let peers = [Some((900, is_steady)), Some((100, is_steady))];
+            assert_eq!(round(&mut ClockGuard::default(), 0, 900, peers), Ok(()));
+        }
+
+        let guard = &mut ClockGuard::default();
+        let is_accepted =
+            |now| round(guard, now, 900 + now, [Some((900 + now, false)), None]).is_ok();
+        assert_eq!([0, 2, 3].map(is_accepted), [false, false, true]);
+    }
+
+    #[test]
+    fn step_ahead_on_all_hosts_is_accepted_only_if_it_lasts() {
+        let guard = &mut ClockGuard::default();
+        let is_accepted = |(now, all)| round(guard, now, all, [Some((all, false)); 2]).is_ok();
+        let rounds = [(0, 100), (1, 901), (4, 104), (5, 905), (34, 934), (35, 935)];
+        assert_eq!(rounds.map(is_accepted), [true, false, true, false, false, true]);
+    }
+
     #[test]
     fn new_or_stepped_clock_is_refused_until_it_is_compared() {
         let mut guard = ClockGuard::default();

@@ -82,7 +82,7 @@ impl Hosted {
             return problems.clear("shard_clock_ahead");
         };
 
-        let minutes = humantime::format_duration(Duration::from_mins(seconds.div_ceil(60)));
+        let minutes = humantime::format_duration(Duration::from_secs(seconds.next_multiple_of(60)));
         problems.report(Problem::unready(
             "shard_clock_ahead",
             format!(

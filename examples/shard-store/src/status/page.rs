@@ -212,8 +212,10 @@ fn host_row(report: &Report, host: &HostRow) -> [Cell; 7] {
 
 fn load_row(id: u16, vitals: &Vitals) -> [Cell; 7] {
     let traffic = vitals.traffic;
-    let millis =
-        |micros: u64| Cell::Text(format!("{}.{:02} ms", micros / 1000, micros % 1000 / 10));
+    let millis = |micros: u64| match micros {
+        ..10_000 => Cell::Text(format!("{}.{:02} ms", micros / 1000, micros % 1000 / 10)),
+        _ => Cell::Text(format!("{} ms", micros / 1000)),
+    };
     let disk = vitals.disk.map(|of| format!("{} of {}", size(of.free_bytes), size(of.total_bytes)));
     let failures = match traffic.failures_per_second {
         0 => text(0),

@@ -110,3 +110,44 @@ impl Report {
         Verdict { state, reason }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::HostRow;
+
+    /// Judges four hosts, of which the first `reachable` are up, and the first leads both shards.
+    fn state(reachable: u16, clock_fault: Option<&str>) -> State {
+        let host = |id| HostRow {
+            id,
+            address: String::new(),
+            is_reachable: id <= reachable,
+            is_draining: false,
+            replicas: 0,
+            leaders: 0,
+            clock_fault: clock_fault.map(Into::into),
+        };
+        let shard = |voters| ShardRow {
+            group: 2,
+            start: String::new(),
+            end: None,
+            leader: Some(1),
+            voters,
+            replicas: 3,
+            moving_to: None,
+            usage: None,
+        };
+
+        let hosts = (1..=4).map(host).collect();
+        let shards = vec![shard(vec![1, 2, 3]), shard(vec![1, 3, 4])];
+        let overview = Overview { hosts, shards, ..Overview::default() };
+        Report { overview, ..Report::default() }.judge().state
+    }
+
+    #[test]
+    fn verdict_follows_quorums_and_clocks_even_if_a_host_claims_to_lead() {
+        let states = [4, 3, 2, 1].map(|reachable| state(reachable, None));
+        assert_eq!(states, [State::Healthy, State::Degraded, State::PartlyDown, State::Down]);
+        assert_eq!(state(4, Some("skewed")), State::Down);
+    }
+}

@@ -26,7 +26,7 @@ use crate::shard::{AttemptId, Command, Part, Query, Refusal, Reply};
 /// down. Single requests wait longer, since many of them can be in line.
 const COMBINED_WAIT_MAX: Duration = Duration::from_secs(1);
 const SINGLE_WAIT_MAX: Duration = Duration::from_millis(2500);
-/// After this time a combined transaction gives up, and its members try on their own.
+/// After this time a combined transaction starts no new attempt, and its members try on their own.
 const COMBINED_RETRY_MAX: Duration = Duration::from_millis(1500);
 
 /// A session's place at the head of the queues of some keys.
@@ -177,14 +177,15 @@ impl<E: Environment> Store<E> {
         let ops: Vec<Op> = members.iter().flat_map(|member| member.ops.clone()).collect();
         let whole = Part { ops, watched: Vec::new() };
         let floor = members.iter().map(|member| member.floor).fold(Timestamp::ZERO, Ord::max);
-        let limit = env.elapsed() + COMBINED_RETRY_MAX;
-        let until = members.iter().map(|member| member.until).fold(limit, Ord::min);
+        let until = members.iter().map(|member| member.until).min().unwrap_or_default();
+        let waits = Backoff { until, ..Backoff::new(env) };
+        let retries = Backoff { until: until.min(env.elapsed() + COMBINED_RETRY_MAX), ..waits };
 
         // The home's keys are never locked, so the contended key makes the best home.
         let write = Write::new(&whole, env.now().latest, floor);
         let contended = ticket.contended_key();
         let write = Write { home: contended.as_ref().unwrap_or(write.home), ..write };
-        let written = self.write_now(write, Backoff { until, ..Backoff::new(env) }).await;
+        let written = self.retry_with(retries, |_| self.try_write(write, waits)).await;
         drop(ticket);
 
         let mut written =

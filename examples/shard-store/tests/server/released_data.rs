@@ -4,9 +4,11 @@
 
 use std::path::Path;
 
+use testkit::Process;
+
 use crate::cluster::retry;
 use crate::process::{
-    check, connect, free_base_port, start_host, turn, wait_for, wait_until_ready,
+    check, connect, free_base_port, host_command, start_host, turn, wait_for, wait_until_ready,
 };
 
 const ARCHIVE: &str = "../../tests/compat/fixtures/3a366149/shard-store.tar.gz";
@@ -17,7 +19,8 @@ fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
     let dir = testkit::unpack(Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE));
 
     let base = free_base_port();
-    let mut host = start_host(dir.path(), base, 1, 1);
+    let mut host =
+        Process::spawn(host_command(dir.path(), base, 1, 1).env("PAXOS_AUTO_RAISE", "false"));
     wait_until_ready(&mut host);
     let mut client = connect(base + 1);
 
@@ -39,4 +42,13 @@ fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
     assert_eq!(retry(&mut client, "MSET log:0 first snapshot:5 last"), "OK");
     assert_eq!(retry(&mut client, "MGET log:0 snapshot:5"), "['first' 'last']");
     assert!(host.terminate().success(), "{}", host.output());
+
+    // At level 1 the two small shards are merged.
+    let mut host = start_host(dir.path(), base, 1, 1);
+    wait_until_ready(&mut host);
+    let mut client = connect(base + 1);
+    wait_for("16 shards", || retry(&mut client, "INFO").contains("shards:16").then_some(()));
+    check(&mut client, "SELECT 1 => OK");
+    assert_eq!(retry(&mut client, "MGET log:0 snapshot:5"), "['first' 'last']");
+    assert_eq!(retry(&mut client, "DBSIZE"), ":12");
 }

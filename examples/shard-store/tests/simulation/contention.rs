@@ -39,6 +39,7 @@ fn transactions_on_four_keys_all_commit_and_share_their_commands() {
     let mut run = Run::quiet();
     let before = run.commands();
     let results = run.clients(256, |store, number| async move {
+        let began = store.environment().elapsed();
         let mut counts = Vec::new();
         for round in 0..4 {
             let names = [ACCOUNTS[number % 4], ACCOUNTS[(number + 1 + round % 3) % 4]];
@@ -46,6 +47,8 @@ fn transactions_on_four_keys_all_commit_and_share_their_commands() {
                 store.execute(&mut Session::default(), ops(&names, &Action::Increment(1))).await;
             counts.extend(names.into_iter().zip(outcomes.expect("it commits")));
         }
+        let took = store.environment().elapsed().saturating_sub(began);
+        assert!(took < SECOND / 4, "it waited for a timeout: {took:?}");
         counts
     });
 

@@ -6,27 +6,33 @@ pub use resp_server::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use crate::command::InfoSection;
-use crate::store::{Op, Outcome, Read};
+use crate::store::{Command, Op, Outcome, Query, Read};
 
-/// The result of a group of operations. `outcomes` covers a prefix, non-empty unless the group was
-/// empty. `rest` was not executed because the outcomes grew too large for one reply.
+/// The result of a group of operations. `outcomes` covers a prefix. `rest` was not executed,
+/// because the outcomes grew too large for one reply or, if there are none, could not be yet.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Executed<T> {
     pub outcomes: Vec<Outcome>,
     pub rest: Vec<T>,
 }
 
+impl<T> Executed<T> {
+    pub(crate) fn none(rest: Vec<T>) -> Self {
+        Self { outcomes: Vec::new(), rest }
+    }
+}
+
 /// The replicated map, as seen by a connection.
 pub trait Backend: Clone + Send + Sync + 'static {
-    /// Executes operations in order, without interleaving others.
-    fn execute(&self, ops: Vec<Op>) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send;
+    /// Applies a command, after raising the log's level if it needs that.
+    fn execute(
+        &self,
+        command: Command,
+    ) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send;
 
     /// Executes read-only operations. Unless `--reads` allows stale reads, they see every write
     /// acknowledged before the call.
-    fn read(
-        &self,
-        reads: Vec<Read>,
-    ) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send;
+    fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send;
 
     /// Returns a section of `INFO`, from local state.
     fn info(&self, section: InfoSection) -> String;

@@ -7,6 +7,7 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
 use paxos::quic::Carrier;
 use paxos::{Consistency, ReplicaId};
+use resp_server::access::AccessOptions;
 use resp_server::usage::{self, Parsed, address, addresses, is_forbidden};
 
 use crate::limits::{
@@ -115,6 +116,8 @@ pub struct RunOptions {
     /// If the last snapshot is larger than N MiB, its size is used instead.
     #[arg(long, value_name = "N", default_value_t = SNAPSHOT_MIB_DEFAULT, value_parser = mib())]
     pub snapshot_mib: u64,
+    #[command(flatten)]
+    pub access: AccessOptions,
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
@@ -126,8 +129,7 @@ pub struct NodeOptions {
     /// [default: all interfaces, at the port of --peers]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub listen: Option<String>,
-    /// Listen for Redis clients, which are not authenticated [default: as last time, or
-    /// 127.0.0.1:6379]
+    /// Listen for Redis clients [default: as last time, or 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub clients: Option<String>,
     /// Serve /readyz, /livez and /metrics over HTTP, without authentication

@@ -4,12 +4,17 @@
 //! so an operation that this module returns can be executed.
 
 use bytes::Bytes;
-use resp_server::arguments::{NAME_MAX, key, keys, shown, uppercase, value, wrong_number_unless};
+use resp_server::arguments::{
+    NAME_MAX, NOT_AN_INTEGER, integer, key, keys, shown, uppercase, value, wrong_number_unless,
+};
 use resp_server::builtin::{self, Builtin};
+use resp_server::expiry::{Expiry, Requirement, Scale, StringOptions, parse_expire};
 use resp_server::resp::{Reply, parse_integer};
+use resp_server::scan::{Filter, check_flush, parse_keys, parse_scan};
+use resp_server::script::ScriptCommand;
 use resp_server::session::SessionCommand;
 
-use crate::limits::VALUE_BYTES_MAX;
+use crate::limits::{TRANSACTION_SCAN_KEYS_MAX, VALUE_BYTES_MAX};
 use crate::store::{Condition, Op, Outcome, Read, Refusal, Write};
 
 /// A parsed request.
@@ -18,6 +23,10 @@ pub enum Request {
     /// A command that a transaction can queue. It has an operation on the map exactly if its reply
     /// is [`Deferred::Outcome`].
     Command(Option<Op>, Deferred),
+    Script(ScriptCommand),
+    /// The keys, or the reason why they cannot be watched.
+    Watch(Result<Vec<Bytes>, String>),
+    Unwatch,
     Multi,
     Exec,
     Discard,
@@ -39,6 +48,7 @@ impl From<Builtin> for Request {
         match builtin {
             Builtin::Reply(reply) => Self::ready(reply),
             Builtin::Session(command) => Self::Command(None, Deferred::Session(command)),
+            Builtin::Script(command) => Self::Script(command),
             Builtin::Multi => Self::Multi,
             Builtin::Exec => Self::Exec,
             Builtin::Discard => Self::Discard,
@@ -60,36 +70,53 @@ pub enum Deferred {
 
 /// How an outcome becomes a reply. Several Redis commands share one replicated operation and differ
 /// only in this, so they need no new command in the log.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Shape {
     Plain,
     /// 1 if the write was done, else 0.
     Flag,
     /// The type of a key, from whether it exists.
     Type,
-    /// The time to live of a key, from whether it exists: no key expires.
-    Expiry,
-    /// Always 0: there was no expiry to remove.
-    Zero,
+    /// The deadline or the time to live of a key.
+    Expiry(Scale),
+    /// The next cursor, and the keys that pass.
+    Page(Box<Filter>),
+    /// The keys that pass, if the page is the last.
+    Keys(Box<Filter>),
 }
 
 impl Shape {
-    pub fn reply(self, outcome: Outcome) -> Reply {
+    pub fn reply(&self, outcome: Outcome) -> Reply {
         let bulk = |value: Option<Bytes>| value.map_or(Reply::Nil, Reply::Bulk);
+        let names = |keys: Vec<Bytes>, filter: &Filter| {
+            let passing = keys.into_iter().filter(|key| filter.accepts(key, "string"));
+            Reply::Array(passing.map(Reply::Bulk).collect())
+        };
+
         match (self, outcome) {
             (_, Outcome::Refused(why)) => Reply::Error(refusal(why)),
             (Self::Flag, outcome) => Reply::Integer((outcome == Outcome::Done).into()),
             (Self::Type, Outcome::Integer(0)) => Reply::Simple("none"),
             (Self::Type, _) => Reply::Simple("string"),
-            (Self::Expiry, Outcome::Integer(0)) => Reply::Integer(-2),
-            (Self::Expiry, _) => Reply::Integer(-1),
-            (Self::Zero, _) => Reply::Integer(0),
+            (Self::Expiry(scale), Outcome::Deadline { deadline, now }) => {
+                scale.report(deadline, now)
+            }
+            (Self::Expiry(_), Outcome::Integer(0)) => Reply::Integer(-2),
+            (Self::Expiry(_), _) => Reply::Integer(-1),
+            (Self::Page(filter), Outcome::Page(keys, next)) => {
+                Reply::Array(vec![Reply::Bulk(next.to_string().into()), names(keys, filter)])
+            }
+            (Self::Keys(filter), Outcome::Page(keys, 0)) => names(keys, filter),
+            (Self::Keys(_), _) => {
+                Reply::Error("TOOLARGE too many keys for KEYS in a transaction".into())
+            }
             (Self::Plain, Outcome::Done) => Reply::OK,
             (Self::Plain, Outcome::Integer(number)) => Reply::Integer(number),
             (Self::Plain, Outcome::Value(value)) => bulk(value),
             (Self::Plain, Outcome::Values(all)) => {
                 Reply::Array(all.into_iter().map(bulk).collect())
             }
+            (Self::Plain | Self::Page(_), _) => unreachable!("the shape fits the operation"),
         }
     }
 }
@@ -133,21 +160,26 @@ fn read(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String> 
     let given = arguments.len();
     let exactly = |count: usize| wrong_number_unless(given == count, name);
     let at_least = |count: usize| wrong_number_unless(given >= count, name);
-    let mut exists = || exactly(2).and_then(|()| keys(arguments)).map(Read::Exists);
 
     let (read, shape) = match name {
-        b"TYPE" => (exists()?, Shape::Type),
-        b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME" => (exists()?, Shape::Expiry),
-        b"PERSIST" => (exists()?, Shape::Zero),
+        b"TYPE" => (Read::Exists(exactly(2).and_then(|()| keys(arguments))?), Shape::Type),
+        b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME" => {
+            exactly(2)?;
+            (Read::Deadline(key(arguments, 1)?), Shape::Expiry(Scale::of(name)))
+        }
+        b"SCAN" => {
+            let (cursor, count, filter) = parse_scan(&arguments[1..])?;
+            (Read::Scan { cursor, count }, Shape::Page(Box::new(filter)))
+        }
+        b"KEYS" => {
+            let shape = Shape::Keys(Box::new(parse_keys(&arguments[1..])?));
+            (Read::Scan { cursor: 0, count: TRANSACTION_SCAN_KEYS_MAX }, shape)
+        }
         b"GET" => {
             exactly(2)?;
             (Read::Get(key(arguments, 1)?), Shape::Plain)
         }
-        b"GETEX" => {
-            at_least(2)?;
-            only_option(name, &arguments[2..], Some(b"PERSIST"))?;
-            (Read::Get(key(arguments, 1)?), Shape::Plain)
-        }
+        b"GETEX" if given == 2 => (Read::Get(key(arguments, 1)?), Shape::Plain),
         b"EXISTS" | b"TOUCH" => {
             at_least(2)?;
             (Read::Exists(keys(arguments)?), Shape::Plain)
@@ -174,27 +206,51 @@ fn write(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String>
     let given = arguments.len();
     let exactly = |count: usize| wrong_number_unless(given == count, name);
     let at_least = |count: usize| wrong_number_unless(given >= count, name);
+    let plain = StringOptions::default();
 
     let write = match name {
         b"SET" => {
             at_least(3)?;
-            let (condition, old) = set_options(&arguments[3..])?;
-            set(arguments, condition, old)?
+            set(StringOptions::parse(name, &arguments[3..])?, arguments)?
         }
-        b"SETNX" => exactly(3).and_then(|()| set(arguments, Condition::Absent, false))?,
-        b"GETSET" => exactly(3).and_then(|()| set(arguments, Condition::Always, true))?,
+        b"SETNX" => exactly(3)
+            .and_then(|()| set(StringOptions { must_exist: Some(false), ..plain }, arguments))?,
+        b"GETSET" => exactly(3)
+            .and_then(|()| set(StringOptions { returns_old: true, ..plain }, arguments))?,
+        b"SETEX" | b"PSETEX" => {
+            exactly(4)?;
+            let expiry = Some(Scale::of(name).parse_positive(name, &arguments[2])?);
+            arguments.swap(2, 3);
+            set(StringOptions { expiry, ..plain }, arguments)?
+        }
+        b"GETEX" => {
+            at_least(2)?;
+            let expiry = StringOptions::parse(name, &arguments[2..])?.expiry;
+            Write::GetExpire(key(arguments, 1)?, expiry.unwrap_or(Expiry::Keep))
+        }
+        b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" => {
+            let (expiry, requirement) = parse_expire(name, &arguments[1..])?;
+            Write::Expire(key(arguments, 1)?, expiry, requirement)
+        }
+        b"PERSIST" => {
+            exactly(2)?;
+            Write::Expire(key(arguments, 1)?, Expiry::Never, Requirement::HAS_DEADLINE)
+        }
+        b"FLUSHDB" | b"FLUSHALL" => check_flush(&arguments[1..]).map(|()| Write::Flush)?,
         b"GETDEL" => Write::GetDel(exactly(2).and_then(|()| key(arguments, 1))?),
         b"DEL" | b"UNLINK" => Write::Del(at_least(2).and_then(|()| keys(arguments))?),
         b"DELEX" => {
             at_least(2)?;
-            only_option(name, &arguments[2..], None)?;
+            if let Some(option) = arguments.get(2) {
+                return Err(unsupported(name, option));
+            }
             Write::Del(keys(arguments)?)
         }
         b"INCR" => exactly(2).and_then(|()| add(arguments, 1))?,
         b"DECR" => exactly(2).and_then(|()| add(arguments, -1))?,
         b"INCRBY" | b"DECRBY" => {
             exactly(3)?;
-            let amount = parse_integer(&arguments[2]).ok_or(NOT_AN_INTEGER)?;
+            let amount = integer(&arguments[2])?;
             let delta = if name == b"INCRBY" { Some(amount) } else { amount.checked_neg() };
             add(arguments, delta.ok_or("ERR decrement would overflow")?)?
         }
@@ -204,7 +260,7 @@ fn write(name: &[u8], arguments: &mut [Bytes]) -> Result<Option<Shaped>, String>
         }
         b"MSET" => {
             wrong_number_unless(given >= 3 && given % 2 == 1, name)?;
-            mset(&mut arguments[1..])?
+            Write::MSet(pairs(&mut arguments[1..])?)
         }
         b"MSETEX" => at_least(4).and_then(|()| msetex(arguments))?,
         _ => return Ok(None),
@@ -220,14 +276,16 @@ fn local(name: &[u8], arguments: &mut [Bytes]) -> Result<Request, String> {
         b"INFO" => {
             return Ok(Request::Command(None, Deferred::Info(info_sections(&arguments[1..]))));
         }
-        b"UNWATCH" => wrong_number_unless(given == 1, name).map(|()| Reply::OK)?,
-        b"WATCH" => return Err("ERR WATCH is not supported: no key is watched".into()),
+        b"UNWATCH" => return wrong_number_unless(given == 1, name).map(|()| Request::Unwatch),
+        b"WATCH" => {
+            return wrong_number_unless(given > 1, name).map(|()| Request::Watch(keys(arguments)));
+        }
         b"SELECT" => {
             wrong_number_unless(given == 2, name)?;
             match parse_integer(&arguments[1]) {
                 Some(0) => Reply::OK,
                 Some(_) => return Err("ERR DB index is out of range".into()),
-                None => return Err("ERR invalid DB index".into()),
+                None => return Err(NOT_AN_INTEGER.into()),
             }
         }
         _ => return Ok(builtin::parse("kv", name, arguments)?.into()),
@@ -235,49 +293,32 @@ fn local(name: &[u8], arguments: &mut [Bytes]) -> Result<Request, String> {
     Ok(Request::ready(reply))
 }
 
-/// Returns the condition of a `SET`, and whether it asks for the old value.
-fn set_options(options: &[Bytes]) -> Result<(Condition, bool), String> {
-    let mut condition = Condition::Always;
-    let mut old = false;
-    for option in options {
-        let mut upper = [0; NAME_MAX];
-        match (uppercase(option, &mut upper), condition) {
-            (b"NX", Condition::Always | Condition::Absent) => condition = Condition::Absent,
-            (b"XX", Condition::Always | Condition::Present) => condition = Condition::Present,
-            (b"GET", _) => old = true,
-            // No key has an expiry to keep.
-            (b"KEEPTTL", _) => {}
-            (b"EX" | b"PX" | b"EXAT" | b"PXAT" | b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE", _) => {
-                return Err(format!(
-                    "ERR the option {} of SET is not supported here: NX, XX and GET are",
-                    shown(option)
-                ));
-            }
-            _ => return Err("ERR syntax error".into()),
-        }
-    }
-    Ok((condition, old))
+fn unsupported(name: &[u8], option: &[u8]) -> String {
+    format!("ERR the option {} of {} is not supported here", shown(option), shown(name))
 }
 
-/// Refuses all options of a command but one that has no effect here.
-fn only_option(name: &[u8], options: &[Bytes], allowed: Option<&[u8]>) -> Result<(), String> {
-    let is_allowed = |option: &&Bytes| allowed.is_some_and(|it| option.eq_ignore_ascii_case(it));
-    options.iter().find(|option| !is_allowed(option)).map_or(Ok(()), |option| {
-        Err(format!("ERR the option {} of {} is not supported here", shown(option), shown(name)))
+fn set(options: StringOptions, arguments: &mut [Bytes]) -> Result<Write, String> {
+    let key = key(arguments, 1)?;
+    let value = value(arguments, 2)?;
+    let old = options.returns_old;
+    let condition = match options.must_exist {
+        None => Condition::Always,
+        Some(false) => Condition::Absent,
+        Some(true) => Condition::Present,
+    };
+
+    Ok(match options.expiry {
+        None => Write::Set { key, value, condition, old },
+        Some(expiry) => Write::SetExpiring { key, value, condition, old, expiry },
     })
-}
-
-fn set(arguments: &mut [Bytes], condition: Condition, old: bool) -> Result<Write, String> {
-    Ok(Write::Set { key: key(arguments, 1)?, value: value(arguments, 2)?, condition, old })
 }
 
 fn add(arguments: &mut [Bytes], delta: i64) -> Result<Write, String> {
     Ok(Write::Add { key: key(arguments, 1)?, delta })
 }
 
-fn mset(pairs: &mut [Bytes]) -> Result<Write, String> {
-    let pairs = pairs.chunks_exact_mut(2).map(|pair| Ok((key(pair, 0)?, value(pair, 1)?)));
-    pairs.collect::<Result<_, _>>().map(Write::MSet)
+fn pairs(arguments: &mut [Bytes]) -> Result<Vec<(Bytes, Bytes)>, String> {
+    arguments.chunks_exact_mut(2).map(|pair| Ok((key(pair, 0)?, value(pair, 1)?))).collect()
 }
 
 /// `MSETEX count key value... [options]`, which without options is `MSET`.
@@ -285,9 +326,18 @@ fn msetex(arguments: &mut [Bytes]) -> Result<Write, String> {
     let count = parse_integer(&arguments[1]).and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| *count > 0).ok_or("ERR invalid numkeys value")?;
     let split = arguments[2..].split_at_mut_checked(count.saturating_mul(2));
-    let (pairs, options) = split.ok_or("ERR wrong number of key-value pairs")?;
-    only_option(b"MSETEX", options, Some(b"KEEPTTL"))?;
-    mset(pairs)
+    let (arguments, options) = split.ok_or("ERR wrong number of key-value pairs")?;
+
+    let is_unsupported =
+        |it: &&Bytes| matches!(uppercase(it, &mut [0; NAME_MAX]), b"NX" | b"XX" | b"GET");
+    if let Some(option) = options.iter().find(is_unsupported) {
+        return Err(unsupported(b"MSETEX", option));
+    }
+
+    Ok(match StringOptions::parse(b"MSETEX", options)?.expiry {
+        None => Write::MSet(pairs(arguments)?),
+        Some(expiry) => Write::MSetExpiring(pairs(arguments)?, expiry),
+    })
 }
 
 /// Returns the sections that `INFO` names, each once. Unknown ones are left out, as in Redis.
@@ -317,20 +367,18 @@ fn info_sections(names: &[Bytes]) -> Vec<InfoSection> {
     sections
 }
 
-const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
-
 /// Returns the error reply for a refused operation.
 fn refusal(refusal: Refusal) -> String {
     match refusal {
         Refusal::NotAnInteger => NOT_AN_INTEGER.into(),
+        Refusal::Changed => unreachable!("it is the outcome of a whole command"),
         Refusal::Overflow => "ERR increment or decrement would overflow".into(),
         Refusal::ValueTooLarge => format!(
             "TOOLARGE a value has at most {VALUE_BYTES_MAX} bytes, this one would have more; \
              nothing was done"
         ),
-        Refusal::ReplyTooLarge => format!(
-            "TOOLARGE the values exceed the reply limit of {} bytes: request fewer keys",
-            crate::limits::REPLY_BYTES_MAX
-        ),
+        Refusal::ReplyTooLarge => {
+            "TOOLARGE the values exceed the reply limit: request fewer keys".into()
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::mem;
 
 use crate::backend::{Backend, Executed, Failure};
+use crate::gateway::Gateway;
 use crate::store::{Op, Outcome, Read};
 
 /// The operations of a group. Reads are kept apart because a query is cheaper than a command.
@@ -41,15 +42,15 @@ impl Group {
     /// Returns the outcomes of the first operations, and those that were not executed yet.
     pub(crate) async fn execute<B: Backend>(
         self,
-        backend: &B,
+        gateway: &Gateway<B>,
     ) -> Result<(Vec<Outcome>, Self), Failure> {
         Ok(match self {
             Self::Reads(reads) => {
-                let Executed { outcomes, rest } = backend.read(reads).await?;
+                let Executed { outcomes, rest } = gateway.read(reads).await?;
                 (outcomes, Self::Reads(rest))
             }
             Self::Mixed(ops) => {
-                let Executed { outcomes, rest } = backend.execute(ops).await?;
+                let Executed { outcomes, rest } = gateway.execute(ops).await?;
                 (outcomes, Self::Mixed(rest))
             }
         })

@@ -1,7 +1,7 @@
 //! Executes the requests of one client connection on the replicated map.
 //!
 //! A group of pipelined requests becomes one log command, or one query if it only reads. A
-//! transaction is a separate command that follows the group before it.
+//! transaction, a script, a scan or a `WATCH` runs by itself, after the group before it.
 
 use std::io;
 use std::mem;
@@ -10,17 +10,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use resp_server::budget::Budget;
 use resp_server::connection::{Connection, Handler, Next};
+use resp_server::jobs::{Runner, Step};
 use resp_server::resp::Reply;
+use resp_server::script::ScriptCommand;
 use resp_server::server::{self, Shared};
 use resp_server::session::{Session, SessionCommand};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::backend::Backend;
-use crate::command::{self, Deferred, Request};
+use crate::command::{self, Deferred, Request, Shape};
+use crate::gateway::Gateway;
 use crate::group::Group;
-use crate::store::Outcome;
-use crate::transaction::Transaction;
+use crate::limits::LONG_MGET_KEYS;
+use crate::store::{Op, Outcome, Read};
+use crate::transaction::{self, Queued, Transaction};
+use crate::watch::Watch;
+use crate::workspace::Scratch;
 
 /// Serves the clients of a replica until `closing` becomes true.
 pub async fn serve<B: Backend>(
@@ -30,12 +36,16 @@ pub async fn serve<B: Backend>(
     closing: watch::Receiver<bool>,
 ) {
     let budget = Arc::clone(&shared.budget);
+    let gateway = Gateway::new(backend);
+    let runner = Runner::new(gateway.clone());
     let handler = move || MapHandler {
-        backend: backend.clone(),
+        gateway: gateway.clone(),
+        runner: Arc::clone(&runner),
         budget: Arc::clone(&budget),
         plan: Vec::new(),
         group: Group::default(),
         transaction: None,
+        watch: None,
     };
     server::serve(listener, handler, shared, closing).await;
 }
@@ -44,18 +54,29 @@ pub async fn serve<B: Backend>(
 #[derive(Debug)]
 enum Planned {
     Reply(Deferred),
-    /// The reply to `EXEC`. Always the last of its plan.
+    /// Always the last of its plan.
+    Alone(Box<Task>),
+}
+
+/// A request that is not part of a group.
+#[derive(Debug)]
+enum Task {
     Exec(Box<Transaction>),
+    Script(ScriptCommand),
+    Watch(Result<Vec<Bytes>, String>),
+    Read(Read, Shape),
 }
 
 #[derive(Debug)]
-struct MapHandler<B> {
-    backend: B,
+struct MapHandler<B: Backend> {
+    gateway: Gateway<B>,
+    runner: Arc<Runner<Scratch<B>>>,
     budget: Arc<Budget>,
     plan: Vec<Planned>,
     group: Group,
     /// Open between `MULTI` and `EXEC`.
     transaction: Option<Box<Transaction>>,
+    watch: Option<Watch>,
 }
 
 impl<B: Backend> Handler for MapHandler<B> {
@@ -82,16 +103,16 @@ impl<B: Backend> Handler for MapHandler<B> {
         for planned in plan.drain(..) {
             let reply = match planned {
                 Planned::Reply(reply) => reply,
-                Planned::Exec(transaction) => {
-                    // Boxed, so that connections without transactions do not carry its state.
-                    Box::pin(self.exec(connection, *transaction)).await?;
+                Planned::Alone(task) => {
+                    // Boxed, so that idle connections do not carry its state.
+                    Box::pin(self.run(connection, *task)).await?;
                     continue;
                 }
             };
 
             let has_outcome = matches!(reply, Deferred::Outcome(_));
             if has_outcome && outcomes.len() == 0 && failure.is_none() {
-                match mem::take(&mut group).execute(&self.backend).await {
+                match mem::take(&mut group).execute(&self.gateway).await {
                     Ok((first, rest)) => {
                         connection.hold(first.iter().map(Outcome::bytes).sum()).await?;
                         outcomes = first.into_iter();
@@ -118,8 +139,27 @@ impl<B: Backend> MapHandler<B> {
     fn plan_request(&mut self, request: Request) -> Option<Next> {
         let error = |text: &str| Deferred::Ready(Reply::Error(text.into()));
         let reply = match (request, &mut self.transaction) {
+            (Request::Command(_, reply @ Deferred::Ready(Reply::Error(_))), Some(transaction)) => {
+                transaction.abort();
+                reply
+            }
             (Request::Command(op, reply), Some(transaction)) => {
-                Deferred::Ready(transaction.queue(op, reply))
+                Deferred::Ready(transaction.push(Queued::Command(op, reply)))
+            }
+            (Request::Script(script), Some(transaction)) => {
+                Deferred::Ready(transaction.push(Queued::Script(Box::new(script))))
+            }
+            (Request::Script(script), None) => return Some(self.plan_alone(Task::Script(script))),
+            (Request::Watch(_), Some(transaction)) => {
+                transaction.abort();
+                error("ERR WATCH inside MULTI is not allowed")
+            }
+            (Request::Watch(keys), None) => return Some(self.plan_alone(Task::Watch(keys))),
+            (Request::Unwatch, Some(_)) => return self.plan_request(Request::ready(Reply::OK)),
+            (Request::Command(Some(Op::Read(read)), Deferred::Outcome(shape)), None)
+                if is_long(&read) =>
+            {
+                return Some(self.plan_alone(Task::Read(read, shape)));
             }
             (Request::Command(op, reply), None) => {
                 if let Some(op) = op {
@@ -134,16 +174,17 @@ impl<B: Backend> MapHandler<B> {
             }
             (Request::Exec, None) => error("ERR EXEC without MULTI"),
             (Request::Exec, open @ Some(_)) => {
-                self.plan.extend(open.take().map(Planned::Exec));
-                return Some(Next::Again);
+                return open.take().map(|it| self.plan_alone(Task::Exec(it)));
             }
             (Request::Discard, None) => error("ERR DISCARD without MULTI"),
-            (Request::Discard, open @ Some(_)) => {
-                *open = None;
+            (Request::Discard | Request::Unwatch, transaction) => {
+                *transaction = None;
+                self.watch = None;
                 Deferred::Ready(Reply::OK)
             }
             (Request::Reset, transaction) => {
                 *transaction = None;
+                self.watch = None;
                 Deferred::Session(SessionCommand::Reset)
             }
             (Request::Close(reply), _) => {
@@ -155,17 +196,62 @@ impl<B: Backend> MapHandler<B> {
         None
     }
 
+    fn plan_alone(&mut self, task: Task) -> Next {
+        self.plan.push(Planned::Alone(Box::new(task)));
+        Next::Again
+    }
+
+    async fn run(&mut self, connection: &mut Connection, task: Task) -> io::Result<()> {
+        let reply = match task {
+            Task::Exec(transaction) => return self.exec(connection, *transaction).await,
+            Task::Script(script) => {
+                let keys = script.keys().to_vec();
+                Ok(self.runner.run_step(Step::Script(script), keys, 0).await)
+            }
+            Task::Read(_, Shape::Keys(filter)) => {
+                let keys = self.gateway.keys(&filter).await;
+                keys.map(|keys| Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
+            }
+            Task::Read(read, shape) => self.gateway.read_one(read).await.map(|it| shape.reply(it)),
+            Task::Watch(keys) => {
+                let watch = self.watch.get_or_insert_with(|| Watch::new(Arc::clone(&self.budget)));
+                let reply = match keys {
+                    Ok(keys) => watch.add(&self.gateway, keys).await.map(|()| Reply::OK),
+                    Err(error) => Ok(Reply::Error(error)),
+                };
+                watch.has_failed |= reply != Ok(Reply::OK);
+                reply
+            }
+        };
+
+        let reply = reply.unwrap_or_else(|failure| Reply::Error(failure.to_string()));
+        connection.hold(reply.bytes()).await?;
+        connection.write(reply).await
+    }
+
     /// Applies a transaction and writes the reply to its `EXEC`.
     async fn exec(
         &mut self,
         connection: &mut Connection,
-        transaction: Transaction,
+        mut transaction: Transaction,
     ) -> io::Result<()> {
-        let (replies, mut outcomes) = match transaction.execute(&self.backend).await {
-            Ok(applied) => applied,
+        let watch = self.watch.take();
+        if watch.as_ref().is_some_and(|watch| watch.has_failed) {
+            transaction.abort();
+        }
+        let (queued, _reservation) = match transaction.finish() {
+            Ok(finished) => finished,
             Err(error) => return connection.write(Reply::Error(error)).await,
         };
-        connection.hold(outcomes.prefetched_bytes).await?;
+
+        let watched = watch.map(Watch::into_keys).unwrap_or_default();
+        let applied = transaction::execute(queued, watched, &self.gateway, &self.runner).await;
+        let (replies, mut outcomes) = match applied {
+            Ok(Some(applied)) => applied,
+            Ok(None) => return connection.write(Reply::NilArray).await,
+            Err(failure) => return connection.write(Reply::Error(failure.to_string())).await,
+        };
+        connection.hold(outcomes.bytes).await?;
         connection.begin_array(replies.len());
 
         for reply in replies {
@@ -188,10 +274,16 @@ impl<B: Backend> MapHandler<B> {
             },
             Deferred::Ready(reply) => reply,
             Deferred::Info(sections) => {
-                let texts: Vec<_> = sections.into_iter().map(|it| self.backend.info(it)).collect();
+                let texts: Vec<_> =
+                    sections.into_iter().map(|it| self.gateway.backend.info(it)).collect();
                 Reply::Verbatim(texts.join("\r\n"))
             }
             Deferred::Session(command) => session.execute(command),
         }
     }
+}
+
+/// Returns whether a read is kept out of the log, even in a pipeline that writes.
+fn is_long(read: &Read) -> bool {
+    matches!(read, Read::Scan { .. }) || read.keys().len() >= LONG_MGET_KEYS
 }

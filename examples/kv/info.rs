@@ -177,6 +177,6 @@ fn keyspace(summary: &Summary) -> String {
     if summary.keys == 0 {
         return section.0;
     }
-    let line = format!("keys={},expires=0,avg_ttl=0", summary.keys);
+    let line = format!("keys={},expires={},avg_ttl=0", summary.keys, summary.expiring_keys);
     section.line("db0", line).0
 }

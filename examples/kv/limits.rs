@@ -12,6 +12,14 @@ pub const BATCH_BYTES_MAX: usize = 2 << 20;
 pub const REPLY_BYTES_SOFT: usize = 1 << 20;
 /// Maximum size of one reply. A larger `MGET` is rejected.
 pub const REPLY_BYTES_MAX: usize = 1 << 20;
+/// An `MGET` of this many keys is a query of its own, and may return [`LONG_REPLY_BYTES_MAX`].
+pub const LONG_MGET_KEYS: usize = 256;
+/// Maximum size of the keys that a connection watches. They are part of its transaction's command.
+pub const WATCH_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of `SCAN` and `KEYS` commands in a transaction, which delays all other commands.
+pub const TRANSACTION_SCANS_MAX: usize = 4;
+/// Maximum number of keys that a `KEYS` in a transaction visits, for the same reason.
+pub const TRANSACTION_SCAN_KEYS_MAX: usize = 10_000;
 /// Maximum number of replicas for `kv init`. More would be neither faster nor safer.
 pub const REPLICAS_MAX: u16 = 9;
 /// Allowed lease durations: from twice the renewal interval up to the election timeout.

@@ -1,24 +1,34 @@
 //! Implements the library's `StateMachine` for the map.
 //!
-//! # Invariants
-//!
-//! - The encoding of a logged command never changes. New variants go at the end of [`Command`].
-//! - The published slot and hash describe the same state.
+//! Invariant: the published slot and hash describe the same state.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use futures::stream::{self, StreamExt};
 use kv_server::backend::Executed;
 use kv_server::image::Reader;
-use kv_server::store::{Op, Read, Store};
+use kv_server::store::{Command, Moment, Op, Query, Read, Store};
 use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
-use serde::{Deserialize, Serialize};
+use resp_server::expiry::wall_clock;
 
-/// A command in the replicated log.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Command {
-    /// One client's operations, executed in order without interleaving others.
-    Many(Vec<Op>),
+/// The level of expiry, `WATCH`, scripts and flushes.
+const LEVEL: u32 = 1;
+
+/// The store's clock, and when this replica saw it change.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Clock {
+    pub(crate) moment: Moment,
+    seen: Instant,
+}
+
+impl Clock {
+    /// Returns the range in which log time probably is now.
+    pub(crate) fn estimate(&self) -> Range<u64> {
+        let earliest = self.moment.clock.saturating_add(self.seen.elapsed().as_millis() as u64);
+        earliest..earliest.max(wall_clock().saturating_add(self.moment.ahead))
+    }
 }
 
 /// Statistics of the map as of one slot.
@@ -29,6 +39,10 @@ pub(crate) struct Summary {
     /// [`Store::hash`] after that slot.
     pub(crate) hash: u128,
     pub(crate) keys: u64,
+    pub(crate) expiring_keys: u64,
+    pub(crate) next_deadline: Option<u64>,
+    /// `None` until the first command of level 1.
+    pub(crate) clock: Option<Clock>,
     /// Total size of keys and values.
     pub(crate) bytes: u64,
 }
@@ -50,22 +64,31 @@ impl Published {
 #[derive(Debug, Default)]
 pub(crate) struct Machine {
     store: Store,
+    clock: Option<Clock>,
     published: Published,
 }
 
 impl Machine {
     /// Creates an empty map. The node rebuilds it from the latest snapshot and the log.
     pub(crate) fn new(published: Published) -> Self {
-        let machine = Self { store: Store::default(), published };
+        let mut machine = Self { store: Store::default(), clock: None, published };
         machine.publish(Slot::ZERO);
         machine
     }
 
-    fn publish(&self, applied: Slot) {
+    fn publish(&mut self, applied: Slot) {
+        let moment = self.store.moment();
+        if moment.clock > 0 && self.clock.is_none_or(|clock| clock.moment != moment) {
+            self.clock = Some(Clock { moment, seen: Instant::now() });
+        }
+
         self.published.set(Summary {
             applied,
             hash: self.store.hash(),
             keys: self.store.keys(),
+            expiring_keys: self.store.expiring_keys(),
+            next_deadline: self.store.next_deadline(),
+            clock: self.clock,
             bytes: self.store.bytes(),
         });
     }
@@ -75,22 +98,31 @@ impl Machine {
 impl StateMachine for Machine {
     type Command = Command;
     type Reply = Executed<Op>;
-    type Query = Vec<Read>;
+    type Query = Query;
     type Answer = Executed<Read>;
 
     async fn apply(&mut self, batch: Batch<Command>) -> Vec<Executed<Op>> {
+        let clock = batch.clock.millis();
         let replies =
-            batch.commands.into_iter().map(|Command::Many(ops)| self.store.execute(ops)).collect();
+            batch.commands.into_iter().map(|command| self.store.apply(command, clock)).collect();
         self.publish(batch.slot);
         replies
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn level_of(command: &Command) -> u32 {
+        command.level()
     }
 
     fn is_in_memory(&self) -> bool {
         true
     }
 
-    async fn query(&self, reads: Vec<Read>) -> Executed<Read> {
-        self.store.execute_reads(reads)
+    async fn query(&self, query: Query) -> Executed<Read> {
+        self.store.query(query, self.clock.map_or(0..0, |clock| clock.estimate()))
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
@@ -98,15 +130,12 @@ impl StateMachine for Machine {
     }
 
     async fn restore(&mut self, slot: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
-        let mut store = Store::default();
         let mut reader = Reader::default();
         while let Some(piece) = from.next().await {
-            let piece = piece.map_err(SnapshotError::Io)?;
-            let taken = reader.take(&piece, |key, value| store.restore_entry(&key, value));
-            taken.map_err(SnapshotError::Io)?;
+            piece.and_then(|piece| reader.take(&piece)).map_err(SnapshotError::Io)?;
         }
 
-        store.restore_write_count(reader.finish().map_err(SnapshotError::Io)?);
+        let store = reader.finish().map_err(SnapshotError::Io)?;
         let old = core::mem::replace(&mut self.store, store);
         // Freeing a GiB of entries takes about a second, so do it on another thread.
         std::thread::spawn(move || old.drop_gradually());

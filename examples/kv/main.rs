@@ -16,6 +16,7 @@ mod memory;
 mod replica;
 mod run;
 mod setup;
+mod sweeper;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -28,10 +29,12 @@ use kv_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use paxos::backup::Backup;
 use paxos::storage::StagedDir;
 use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
+use resp_server::access::Access;
 use resp_server::budget::Budget;
 use resp_server::console::{self, say};
 use resp_server::descriptors::Allowance;
 use resp_server::log;
+use resp_server::server::Shared;
 use resp_server::signals::interrupted;
 use tokio::runtime::{Builder, Runtime};
 
@@ -97,9 +100,10 @@ fn run(invocation: Invocation) -> Result<(), String> {
                 admin: options.admin,
                 ..config::load(&options.dir)?
             };
-            start(vec![settings], options.threads, "kv serve")
+            start(vec![settings], &options.run.access.load()?, options.threads, "kv serve")
         }
         Invocation::Demo(options) => {
+            let access = options.run.access.load()?;
             let settings = demo_settings(&options.data, options.base_port)?.into_iter();
             let settings = settings.map(|settings| Settings {
                 carriers: options.transport.clone(),
@@ -110,7 +114,7 @@ fn run(invocation: Invocation) -> Result<(), String> {
                 },
                 ..settings
             });
-            start(settings.collect(), None, "kv")
+            start(settings.collect(), &access, None, "kv")
         }
     }
 }
@@ -228,7 +232,12 @@ fn runtime(threads: Option<usize>) -> Result<Runtime, String> {
 }
 
 /// Runs the replicas until a signal arrives or one of them stops by itself.
-fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Result<(), String> {
+fn start(
+    settings: Vec<Settings>,
+    access: &Access,
+    threads: Option<usize>,
+    program: &str,
+) -> Result<(), String> {
     runtime(threads)?.block_on(async {
         let budget = Budget::new(BUFFERS_BYTES_MAX);
         let members = settings[0].format.membership.voters().len();
@@ -245,7 +254,8 @@ fn start(settings: Vec<Settings>, threads: Option<usize>, program: &str) -> Resu
 
         let mut replicas = Vec::new();
         for (id, prepared) in prepared {
-            let started = prepared.start(budget.clone(), bound, allowance.clients).await;
+            let shared = Shared::new(budget.clone(), bound, allowance.clients, access.clone());
+            let started = prepared.start(shared).await;
             replicas.push(started.map_err(|error| format!("{id}: {error}"))?);
         }
 

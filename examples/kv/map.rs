@@ -23,41 +23,44 @@ const GROUPS: usize = 4096;
 /// Tables in a group.
 const TABLES: usize = 16;
 
-type Entry = Arc<(Bytes, Bytes)>;
-type Table = Vec<Entry>;
-type Group = [Arc<Table>; TABLES];
+type Table<V> = Vec<Arc<(Bytes, V)>>;
+type Group<V> = [Arc<Table<V>>; TABLES];
 
 #[derive(Clone, Debug)]
-pub struct Map {
-    root: Arc<Vec<Arc<Group>>>,
+pub struct Map<V = Bytes> {
+    root: Arc<Vec<Arc<Group<V>>>>,
     len: usize,
 }
 
-impl Default for Map {
+impl<V> Default for Map<V> {
     fn default() -> Self {
-        let empty: Arc<Table> = Arc::default();
+        let empty: Arc<Table<V>> = Arc::default();
         let group = Arc::new(std::array::from_fn(|_| Arc::clone(&empty)));
         Self { root: Arc::new(vec![group; GROUPS]), len: 0 }
     }
 }
 
+pub(crate) fn hash(key: &[u8]) -> u64 {
+    digest::entry(key, &[]) as u64
+}
+
 fn place(key: &[u8]) -> (usize, usize) {
-    let hash = digest::entry(key, &[]) as u64;
+    let hash = hash(key);
     (hash as usize % GROUPS, (hash >> 32) as usize % TABLES)
 }
 
-fn find(table: &Table, key: &[u8]) -> Result<usize, usize> {
+fn find<V>(table: &Table<V>, key: &[u8]) -> Result<usize, usize> {
     table.binary_search_by(|entry| entry.0.as_ref().cmp(key))
 }
 
-impl Map {
+impl<V: Clone + Send + Sync> Map<V> {
     /// Returns the number of keys.
     #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
+    pub fn get(&self, key: &[u8]) -> Option<&V> {
         let (group, table) = place(key);
         let table = &self.root[group][table];
         find(table, key).ok().map(|at| &table[at].1)
@@ -67,14 +70,19 @@ impl Map {
         self.get(key).is_some()
     }
 
-    fn table(&mut self, key: &[u8]) -> &mut Table {
+    /// Iterates over the tables, from the one with this number. A key never changes its table.
+    pub(crate) fn tables_from(&self, first: usize) -> impl Iterator<Item = &Table<V>> {
+        (first..GROUPS * TABLES).map(|number| &*self.root[number / TABLES][number % TABLES])
+    }
+
+    fn table(&mut self, key: &[u8]) -> &mut Table<V> {
         let (group, table) = place(key);
         let group = Arc::make_mut(&mut Arc::make_mut(&mut self.root)[group]);
         Arc::make_mut(&mut group[table])
     }
 
     /// Sets a key and returns its previous value. An existing entry keeps its key allocation.
-    pub fn insert(&mut self, key: &Bytes, value: Bytes) -> Option<Bytes> {
+    pub fn insert(&mut self, key: &Bytes, value: V) -> Option<V> {
         let table = self.table(key);
         match find(table, key) {
             Ok(at) => {
@@ -94,7 +102,7 @@ impl Map {
     }
 
     /// Removes a key and returns its value.
-    pub fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
+    pub fn remove(&mut self, key: &[u8]) -> Option<V> {
         // Avoid copying shared tables for a missing key.
         if !self.contains(key) {
             return None;
@@ -118,9 +126,9 @@ impl Map {
     /// Iterates over all entries in an unspecified but deterministic order. Tables are released as
     /// they are visited, so that their memory is not freed in one burst that competes with the
     /// writer.
-    pub fn into_entries(self) -> impl Iterator<Item = (Bytes, Bytes)> + Send {
+    pub fn into_entries(self) -> impl Iterator<Item = (Bytes, V)> + Send {
         let groups = std::iter::once(self.root).flat_map(Arc::unwrap_or_clone);
-        groups.flat_map(Arc::unwrap_or_clone).flat_map(|table: Arc<Table>| {
+        groups.flat_map(Arc::unwrap_or_clone).flat_map(|table: Arc<Table<V>>| {
             let entries = 0..table.len();
             entries.map(move |at| (*table[at]).clone())
         })

@@ -5,7 +5,10 @@
 
 use std::fs;
 
-use kv_server::limits::{BATCH_BYTES_MAX, BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use kv_server::limits::{
+    BATCH_BYTES_MAX, BUFFERS_BYTES_MAX, CONNECTIONS_MAX, INTERPRETERS_MAX, SCRIPT_CACHE_BYTES_MAX,
+    SCRIPT_MEMORY_BYTES_MAX,
+};
 use paxos::quic::Limits;
 
 use crate::machine::Summary;
@@ -31,12 +34,15 @@ pub(crate) fn bound_besides_data(replicas: usize, members: usize) -> usize {
         // One write to the log, before and after encoding.
         + 2 * (wal_options().segment_bytes as usize + BATCH_BYTES_MAX)
         + Limits::default().bytes_max(members.saturating_sub(1))
++ SCRIPT_CACHE_BYTES_MAX
         + CONNECTIONS_MAX * CONNECTION_BYTES;
 
     // A request exists as received bytes, as operations, and encoded.
     let clients = 3 * BUFFERS_BYTES_MAX;
+    // A script's keys and result take less than its interpreter.
+    let scripts = INTERPRETERS_MAX * 2 * SCRIPT_MEMORY_BYTES_MAX;
     // Add a quarter for allocator fragmentation.
-    (PROGRAM_BYTES + clients + replicas * per_replica) / 4 * 5
+    (PROGRAM_BYTES + clients + scripts + replicas * per_replica) / 4 * 5
 }
 
 /// Returns an upper limit on the memory that keys and values use.

@@ -12,17 +12,16 @@ use kv_server::backend::{Backend, Executed, Failure};
 use kv_server::command::InfoSection;
 use kv_server::handler;
 use kv_server::limits::{BATCH_BYTES_MAX, CONNECTIONS_MAX};
-use kv_server::store::{Op, Read};
+use kv_server::store::{Command, Op, Query, Read};
 use paxos::admin::AdminServing;
 use paxos::quic::{Identity, IdentityError, QuicError, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use paxos::{
     Client, ClientError, Config, Consistency, MemoryNetwork, MemoryTransport, Node, NodeOptions,
-    Rejection, ReplicaId, StopReason, TraceFile, Uncertainty,
+    RaiseError, Rejection, ReplicaId, StopReason, TraceFile, Uncertainty,
 };
-use resp_server::budget::Budget;
 use resp_server::descriptors::Allowance;
 use resp_server::server::Shared;
 use tokio::net::TcpListener;
@@ -31,8 +30,10 @@ use tokio::task::JoinHandle;
 
 use crate::admin;
 use crate::config::Settings;
-use crate::info;
-use crate::machine::{Command, Machine, Published};
+use crate::machine::{Machine, Published};
+use crate::{info, sweeper};
+
+const RAISE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns log options with small segments, suitable for an example.
 pub(crate) fn wal_options() -> WalOptions {
@@ -122,12 +123,7 @@ impl Prepared {
     }
 
     /// Starts the node, its admin endpoint and the Redis server.
-    pub(crate) async fn start(
-        self,
-        budget: Arc<Budget>,
-        memory_bound: usize,
-        clients_max: usize,
-    ) -> Result<Replica, String> {
+    pub(crate) async fn start(self, shared: Arc<Shared>) -> Result<Replica, String> {
         let published = Published::default();
         let snapshots = self.settings.snapshots;
         let log_bytes = snapshots.every_mib << 20;
@@ -161,7 +157,6 @@ impl Prepared {
 
         let admin = admin::open(&node, &self.settings).await?;
         let node = Arc::new(node);
-        let shared = Shared::new(budget, memory_bound, clients_max);
         let backend = NodeBackend {
             client: node.client(),
             consistency: self.settings.reads,
@@ -171,13 +166,13 @@ impl Prepared {
         };
 
         let (closing, closed) = watch::channel(false);
-        Ok(Replica {
-            settings: self.settings,
-            node,
-            admin,
-            server: tokio::spawn(handler::serve(self.listener, backend, shared, closed)),
-            closing,
-        })
+        let server = tokio::spawn(async move {
+            tokio::select! {
+                () = handler::serve(self.listener, backend.clone(), shared, closed) => {}
+                () = sweeper::run(|| Some(&*backend.node), &backend.published) => {}
+            }
+        });
+        Ok(Replica { settings: self.settings, node, admin, server, closing })
     }
 }
 
@@ -261,16 +256,12 @@ impl Clone for NodeBackend {
 }
 
 impl Backend for NodeBackend {
-    fn execute(&self, ops: Vec<Op>) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send {
-        let asked = self.client.execute(Command::Many(ops));
-        async { asked.await.map_err(failure) }
+    async fn execute(&self, command: Command) -> Result<Executed<Op>, Failure> {
+        execute(&self.node, &self.client, command).await
     }
 
-    fn read(
-        &self,
-        reads: Vec<Read>,
-    ) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send {
-        let asked = self.client.read(self.consistency, reads);
+    fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send {
+        let asked = self.client.read(self.consistency, query);
         async { asked.await.map_err(failure) }
     }
 
@@ -283,6 +274,37 @@ impl Backend for NodeBackend {
             &self.shared,
         )
     }
+}
+
+/// Replicates a command, after raising the log's level if the command needs that.
+///
+/// The level is never raised earlier, because a cluster cannot return to an older release afterwards.
+pub(crate) async fn execute(
+    node: &Node<Machine>,
+    client: &Client<Machine>,
+    command: Command,
+) -> Result<Executed<Op>, Failure> {
+    if command.level() > 0 && command.level() > client.level().machine {
+        Box::pin(raise(node, command.level())).await?;
+    }
+    client.execute(command).await.map_err(failure)
+}
+
+/// Raises the level. A replica that has just started may first have to hear from the others.
+async fn raise(node: &Node<Machine>, level: u32) -> Result<(), Failure> {
+    let deadline = Instant::now() + node_options().request_timeout;
+    while node.client().level().machine < level {
+        match node.raise_level(level).await {
+            Ok(_) => break,
+            Err(RaiseError::Client(error)) => return Err(failure(error).before_writing()),
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(RAISE_PAUSE).await,
+            Err(error) => {
+                let why = format!("the command needs this release on every replica: {error}");
+                return Err(Failure::Busy(why));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Maps a node error to the reply that the client gets.

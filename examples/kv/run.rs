@@ -7,7 +7,7 @@ use kv_server::cli::NodeOptions;
 use kv_server::command::InfoSection;
 use kv_server::handler;
 use kv_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
-use kv_server::store::{Op, Read};
+use kv_server::store::{Command, Op, Query, Read};
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
 use paxos::{Consistency, Settings};
@@ -20,13 +20,14 @@ use resp_server::signals::interrupted;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::machine::{Command, Machine, Published};
+use crate::machine::{Machine, Published};
 use crate::replica::{self, failure};
-use crate::{info, memory};
+use crate::{info, memory, sweeper};
 
 /// Runs the replica until a signal arrives or it stops by itself.
 pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     let signal = interrupted()?;
+    let access = options.run.access.load()?;
     let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
     let settings = settings(&options, allowance).map_err(|error| error.to_string())?;
     let dir = settings.dir.clone().unwrap_or_default();
@@ -41,18 +42,22 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     let published = Published::default();
     let node = service::open_machine(settings, Machine::new(published.clone())).await;
     let node = node.map_err(|error| error.to_string())?;
-    let (listener, clients) = listen(&dir, options.clients).await?;
+    let (listener, clients) = listen(&dir, options.clients, &options.run.access).await?;
     say(format_args!("clients on {clients}, data in {}", dir.display()));
     if let Some(listener) = status {
         tokio::spawn(node.probes().serve(listener));
     }
 
     let bound = memory::bound_besides_data(1, members);
-    let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients);
+    let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients, access);
     let consistency = options.run.reads;
     let (closing, closed) = watch::channel(false);
-    let backend =
-        ServiceBackend { node: node.clone(), consistency, published, shared: Arc::clone(&shared) };
+    let backend = ServiceBackend {
+        node: node.clone(),
+        consistency,
+        published: published.clone(),
+        shared: Arc::clone(&shared),
+    };
     let server = tokio::spawn(handler::serve(listener, backend, shared, closed));
     let running = async {
         if node.ready().await.is_ok() {
@@ -63,6 +68,7 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     tokio::select! {
         name = signal => say(format_args!("kv run: {name}, stopping")),
         _ = running => {}
+        () = sweeper::run(|| node.node(), &published) => {}
     }
     let stopping = async {
         closing.send_replace(true);
@@ -114,14 +120,15 @@ struct ServiceBackend {
 }
 
 impl Backend for ServiceBackend {
-    async fn execute(&self, ops: Vec<Op>) -> Result<Executed<Op>, Failure> {
+    async fn execute(&self, command: Command) -> Result<Executed<Op>, Failure> {
         let client = self.node.client().await.map_err(failure)?;
-        client.execute(Command::Many(ops)).await.map_err(failure)
+        let node = self.node.node().expect("a service with a client has a node");
+        replica::execute(node, client, command).await
     }
 
-    async fn read(&self, reads: Vec<Read>) -> Result<Executed<Read>, Failure> {
+    async fn read(&self, query: Query) -> Result<Executed<Read>, Failure> {
         let client = self.node.client().await.map_err(failure)?;
-        client.read(self.consistency, reads).await.map_err(failure)
+        client.read(self.consistency, query).await.map_err(failure)
     }
 
     fn info(&self, section: InfoSection) -> String {

@@ -11,98 +11,164 @@
 //! The store can now stop only in the prefetch, before any write, and the transaction is refused.
 //! Otherwise the returned values are computed by replaying the transaction on a scratch store that
 //! holds the prefetched keys. That is exact, because no write depends on another key.
+//!
+//! A transaction with a script is a job instead: see [`crate::workspace`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
 use bytes::Bytes;
-use resp_server::budget::{Budget, Reservation};
+use resp_server::expiry::Requirement;
+use resp_server::jobs::{Job, Runner, Step};
 use resp_server::multi::Queue;
 use resp_server::resp::Reply;
+use resp_server::script::ScriptCommand;
 
 use crate::backend::{Backend, Failure};
 use crate::command::Deferred;
+use crate::gateway::Gateway;
 use crate::group::Group;
-use crate::limits::REPLY_BYTES_SOFT;
-use crate::store::{Op, Outcome, Read, Store, Write};
+use crate::limits::{REPLY_BYTES_SOFT, TRANSACTION_SCANS_MAX};
+use crate::op::Watched;
+use crate::store::{Op, Outcome, Read, Refusal, Store, Turn, Write};
+use crate::workspace::{self, Scratch};
+
+/// A command in a transaction.
+#[derive(Debug)]
+pub(crate) enum Queued {
+    Command(Option<Op>, Deferred),
+    Script(Box<ScriptCommand>),
+}
 
 /// The commands queued since `MULTI`.
-#[derive(Debug)]
-pub(crate) struct Transaction(Queue<(Option<Op>, Deferred)>);
+pub(crate) type Transaction = Queue<Queued>;
 
-impl Transaction {
-    pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        Self(Queue::new(budget))
+/// The replies of an applied transaction, or `None` if a watched key has changed.
+type Applied = Option<(Vec<Deferred>, Outcomes)>;
+
+pub(crate) async fn execute<B: Backend>(
+    queued: Vec<Queued>,
+    watched: Watched,
+    gateway: &Gateway<B>,
+    runner: &Arc<Runner<Scratch<B>>>,
+) -> Result<Applied, Failure> {
+    if queued.iter().any(|command| matches!(command, Queued::Script(_))) {
+        return execute_as_job(queued, watched, runner).await;
     }
 
-    /// See [`Queue::retain`].
-    pub(crate) fn retain(&mut self, arguments: &mut [Bytes]) {
-        self.0.retain(arguments);
-    }
-
-    /// Queues the command that was last retained, and returns the immediate reply.
-    pub(crate) fn queue(&mut self, op: Option<Op>, reply: Deferred) -> Reply {
-        if let Deferred::Ready(error @ Reply::Error(_)) = reply {
-            self.0.abort();
-            return error;
+    let mut ops = Vec::new();
+    let mut replies = Vec::new();
+    for command in queued {
+        if let Queued::Command(op, reply) = command {
+            ops.extend(op);
+            replies.push(reply);
         }
-        self.0.push((op, reply))
     }
+    if ops.iter().filter(|op| matches!(op, Op::Read(Read::Scan { .. }))).count()
+        > TRANSACTION_SCANS_MAX
+    {
+        return Err(Failure::TooLarge(format!(
+            "a transaction has at most {TRANSACTION_SCANS_MAX} scans"
+        )));
+    }
+    Ok(execute_ops(ops, &watched, gateway).await?.map(|outcomes| (replies, outcomes)))
+}
 
-    /// Applies the transaction. The error is the reply to `EXEC`.
-    pub(crate) async fn execute<B: Backend>(
-        self,
-        backend: &B,
-    ) -> Result<(Vec<Deferred>, Outcomes), String> {
-        let (queued, reservation) = self.0.finish()?;
-        let (ops, replies): (Vec<_>, Vec<_>) = queued.into_iter().unzip();
-        let ops: Vec<Op> = ops.into_iter().flatten().collect();
-        let keys: BTreeSet<_> = ops.iter().flat_map(returned_keys).cloned().collect();
+async fn execute_ops<B: Backend>(
+    ops: Vec<Op>,
+    watched: &Watched,
+    gateway: &Gateway<B>,
+) -> Result<Option<Outcomes>, Failure> {
+    // Replaying a write of level 1 takes the time and the deadlines.
+    let is_new = |op: &Op| matches!(op, Op::Write(_)) && op.at_level_zero().is_none();
+    let is_guarded = !watched.is_empty() || ops.iter().any(is_new);
+    let keys: BTreeSet<_> = ops.iter().flat_map(returned_keys).cloned().collect();
+    let prefetch = keys.iter().cloned().map(if is_guarded { Read::Load } else { Read::Get });
+    let reads = is_guarded.then_some(Read::Moment).into_iter().chain(prefetch);
+    let rearranged: Vec<_> =
+        reads.map(Op::Read).chain(ops.iter().filter_map(without_values)).collect();
+
+    let expected = rearranged.len();
+    let applied = if is_guarded {
+        gateway.execute_guarded(rearranged, watched, Turn::None).await?.outcomes
+    } else {
         let mut group = Group::default();
-        for key in &keys {
-            group.push(Op::Read(Read::Get(key.clone())));
+        for op in rearranged {
+            group.push(op);
         }
-
-        ops.iter().filter_map(without_values).for_each(|op| group.push(op));
-        let mut applied = Vec::new().into_iter();
-        if !group.is_empty() {
-            let (outcomes, rest) = group.execute(backend).await.map_err(|why| why.to_string())?;
-            if !rest.is_empty() {
-                let why = format!(
-                    "the values that a transaction reads must total less than {REPLY_BYTES_SOFT} \
-                     bytes: split it, or pipeline without MULTI"
-                );
-                return Err(Failure::TooLarge(why).to_string());
-            }
-            applied = outcomes.into_iter();
-        }
-
-        let mut scratch = (!keys.is_empty()).then(Store::default);
-        let mut prefetched_bytes = 0;
-        for (key, outcome) in keys.iter().zip(&mut applied) {
-            prefetched_bytes += outcome.bytes();
-            if let (Some(scratch), Outcome::Value(Some(value))) = (&mut scratch, outcome) {
-                scratch.restore_entry(key, value);
-            }
-        }
-
-        let ops = ops.into_iter();
-        Ok((replies, Outcomes { ops, applied, scratch, prefetched_bytes, _lease: reservation }))
+        if group.is_empty() { Vec::new() } else { group.execute(gateway).await?.0 }
+    };
+    if applied == [Outcome::Refused(Refusal::Changed)] {
+        return Ok(None);
     }
+    if applied.len() < expected {
+        return Err(Failure::TooLarge(format!(
+            "the values that a transaction reads must total less than {REPLY_BYTES_SOFT} bytes: \
+             split it, or pipeline without MULTI"
+        )));
+    }
+
+    let bytes = applied.iter().map(Outcome::bytes).sum();
+    let mut applied = applied.into_iter();
+    let first = if is_guarded { applied.next() } else { None };
+    let scratch = (!keys.is_empty()).then(|| {
+        let mut store =
+            if let Some(Outcome::Moment(now)) = first { Store::at(now) } else { Store::default() };
+        keys.iter().zip(&mut applied).for_each(|(key, outcome)| store.preload(key, outcome));
+        store
+    });
+    Ok(Some(Outcomes { ops: ops.into_iter(), applied, scratch, bytes }))
+}
+
+async fn execute_as_job<B: Backend>(
+    queued: Vec<Queued>,
+    watched: Watched,
+    runner: &Arc<Runner<Scratch<B>>>,
+) -> Result<Applied, Failure> {
+    let watch = (!watched.is_empty()).then_some(watched);
+    let mut job = Job { steps: Vec::new(), keys: Vec::new(), database: 0, watch };
+    // `None` stands for the reply to the next step.
+    let mut replies = Vec::new();
+    for command in queued {
+        replies.push(match command {
+            Queued::Script(script) => {
+                job.keys.extend_from_slice(script.keys());
+                job.steps.push(Step::Script(*script));
+                None
+            }
+            Queued::Command(Some(op), Deferred::Outcome(shape)) => {
+                if !workspace::supports(&op, &shape) {
+                    let why = "a transaction with a script cannot count, scan or flush the keys";
+                    return Err(Failure::Fault(why.into()));
+                }
+                job.keys.extend(op.keys().cloned());
+                job.steps.push(Step::Command((op, shape)));
+                None
+            }
+            Queued::Command(_, reply) => Some(reply),
+        });
+    }
+
+    let Some(results) = runner.run(job).await? else { return Ok(None) };
+    let outcomes =
+        Outcomes { bytes: results.iter().map(Reply::bytes).sum(), ..Outcomes::default() };
+    let mut results = results.into_iter().map(Deferred::Ready);
+    let replies = replies.into_iter().filter_map(|reply| reply.or_else(|| results.next()));
+    Ok(Some((replies.collect(), outcomes)))
 }
 
 /// The outcome of each operation of an applied transaction. They are computed one at a time, so
 /// that many versions of a large value are never in memory together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Outcomes {
     ops: IntoIter<Op>,
     /// The outcomes from the log, after those of the prefetch.
     applied: IntoIter<Outcome>,
     /// `None` if the transaction returns no values.
     scratch: Option<Store>,
-    pub(crate) prefetched_bytes: usize,
-    _lease: Reservation,
+    /// The size of the values that are held for the replies.
+    pub(crate) bytes: usize,
 }
 
 impl Iterator for Outcomes {
@@ -112,8 +178,7 @@ impl Iterator for Outcomes {
         let op = self.ops.next()?;
         let returns_values = !returned_keys(&op).is_empty();
         let applied = without_values(&op).and_then(|_| self.applied.next());
-        let replayed =
-            self.scratch.as_mut().and_then(|store| store.execute(vec![op]).outcomes.pop());
+        let replayed = self.scratch.as_mut().map(|store| store.run(op));
         if returns_values { replayed } else { applied }
     }
 }
@@ -122,18 +187,14 @@ impl Iterator for Outcomes {
 fn returned_keys(op: &Op) -> &[Bytes] {
     match op {
         Op::Read(Read::Get(key))
-        | Op::Write(Write::GetDel(key) | Write::Set { key, old: true, .. }) => {
-            std::slice::from_ref(key)
-        }
-        Op::Read(Read::MGet(keys)) => keys,
-        Op::Read(Read::Exists(_) | Read::StrLen(_) | Read::DbSize)
         | Op::Write(
-            Write::Set { old: false, .. }
-            | Write::Del(_)
-            | Write::Add { .. }
-            | Write::Append { .. }
-            | Write::MSet(_),
-        ) => &[],
+            Write::GetDel(key)
+            | Write::GetExpire(key, _)
+            | Write::Set { key, old: true, .. }
+            | Write::SetExpiring { key, old: true, .. },
+        ) => std::slice::from_ref(key),
+        Op::Read(Read::MGet(keys)) => keys,
+        Op::Read(_) | Op::Write(_) => &[],
     }
 }
 
@@ -145,6 +206,12 @@ fn without_values(op: &Op) -> Option<Op> {
         Op::Write(Write::GetDel(key)) => Some(Op::Write(Write::Del(vec![key]))),
         Op::Write(Write::Set { key, value, condition, .. }) => {
             Some(Op::Write(Write::Set { key, value, condition, old: false }))
+        }
+        Op::Write(Write::SetExpiring { key, value, condition, expiry, .. }) => {
+            Some(Op::Write(Write::SetExpiring { key, value, condition, old: false, expiry }))
+        }
+        Op::Write(Write::GetExpire(key, expiry)) => {
+            Some(Op::Write(Write::Expire(key, expiry, Requirement::default())))
         }
         op @ (Op::Read(_) | Op::Write(_)) => Some(op),
     }

@@ -23,7 +23,9 @@ mod deaf;
 #[cfg(target_os = "linux")]
 mod descriptors;
 mod disaster;
+mod expiry;
 mod faults;
+mod glob;
 mod handover;
 #[cfg(target_os = "linux")]
 mod hostile;

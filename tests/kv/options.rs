@@ -5,6 +5,7 @@ use std::time::Duration;
 use kv_server::cli::{DemoOptions, Invocation, LOOPBACK, RunOptions, ServeOptions, parse};
 use paxos::Consistency;
 use paxos::quic::Carrier;
+use resp_server::access::AccessOptions;
 
 use crate::client::Answer;
 use crate::cluster::Cluster;
@@ -39,12 +40,16 @@ fn parses_demo_options() {
     let defaults = DemoOptions {
         data: "kv-data".into(),
         base_port: None,
-        run: RunOptions { reads: Consistency::Linearizable, snapshot_mib: 64 },
+        run: RunOptions {
+            reads: Consistency::Linearizable,
+            snapshot_mib: 64,
+            access: AccessOptions::default(),
+        },
         transport: vec![Carrier::default()],
     };
     assert_eq!(parsed(""), Ok(Invocation::Demo(defaults.clone())));
     let reads = Consistency::Stale { lag_max: Duration::from_millis(40) };
-    let run = RunOptions { reads, snapshot_mib: 2 };
+    let run = RunOptions { reads, snapshot_mib: 2, access: AccessOptions::default() };
     let given = DemoOptions { data: "x".into(), base_port: Some(8000), run, ..defaults.clone() };
     assert_eq!(
         parsed("--data=x --base-port 8000 --reads stale:40 --snapshot-mib 2"),
@@ -77,7 +82,11 @@ fn parses_serve_options() {
     let check = |options: &str, change: fn(&mut ServeOptions)| {
         let mut expected = ServeOptions {
             dir: "x/1".into(),
-            run: RunOptions { reads: Consistency::Linearizable, snapshot_mib: 64 },
+            run: RunOptions {
+                reads: Consistency::Linearizable,
+                snapshot_mib: 64,
+                access: AccessOptions::default(),
+            },
             snapshot_rate: 64,
             transport: vec![Carrier::Quic],
             admin: None,

@@ -1,9 +1,11 @@
-//! Replays the recorded sessions of real Redis clients against `kv`.
+//! Real Redis clients against `kv`, recorded and live.
+
+use std::process::Command;
 
 use testkit::recordings::{IOREDIS, NODE_REDIS, REDIS_PY, Recording};
-use testkit::wait_for;
+use testkit::{free_ports, wait_for};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, binary};
 
 fn replay(recording: &Recording) {
     let cluster = Cluster::started(1);
@@ -25,4 +27,13 @@ fn node_redis_gets_the_replies_of_redis() {
 #[test]
 fn ioredis_gets_the_replies_of_redis() {
     replay(&IOREDIS);
+}
+
+#[test]
+#[ignore = "external: needs redis-server, openssl and Python"]
+fn kv_agrees_with_redis_and_serves_client_libraries() {
+    let mut command =
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/resp-server/acceptance/run"));
+    command.arg(binary()).arg(free_ports(8).to_string());
+    assert!(command.status().unwrap().success());
 }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_server::image::{self, Reader};
+use kv_server::image::Reader;
 use kv_server::map::Map;
 use kv_server::store::{Condition, Op, Store, Write};
 use testkit::wait_for;
@@ -63,21 +63,21 @@ fn equal_maps_have_equal_images_that_restore_completely() {
     let image = image_of(&rising);
     assert_eq!(image, image_of(&falling));
     for piece in [1, 7, 1000, image.len()] {
-        let (mut store, mut reader) = (Store::default(), Reader::default());
+        let mut reader = Reader::default();
         for piece in image.chunks(piece) {
-            reader.take(piece, |key, value| store.restore_entry(&key, value)).unwrap();
+            reader.take(piece).unwrap();
         }
-        store.restore_write_count(reader.finish().unwrap());
+        let store = reader.finish().unwrap();
         assert_eq!((store.hash(), store.bytes()), (rising.hash(), rising.bytes()));
         assert_eq!(image_of(&store), image);
     }
     for len in [0, 5, 23, 24, 40, image.len() - 1] {
         let mut reader = Reader::default();
-        reader.take(&image[..len], |_, _| {}).unwrap();
+        reader.take(&image[..len]).unwrap();
         assert!(reader.finish().is_err(), "cut at {len}");
     }
-    assert!(Reader::default().take(b"something else that is long", |_, _| {}).is_err());
-    let pieces: Vec<_> = image::write(Map::default(), 3).collect();
+    assert!(Reader::default().take(b"something else that is long").is_err());
+    let pieces: Vec<_> = Store::default().image().collect();
     assert_eq!(pieces.len(), 1);
 }
 

@@ -19,7 +19,11 @@ fn transact<L: AsRef<str>>(client: &mut Client, lines: &[L]) -> Answer {
 
 #[test]
 fn a_transaction_is_one_log_command_with_the_replies_of_its_commands_run_singly() {
-    const COMMANDS: [&str; 16] = [
+    const COMMANDS: [&str; 20] = [
+        "SET @ 5 GET EXAT 4000000000",
+        "GETEX @ PERSIST",
+        "EXPIRE @ -1 XX",
+        "EXPIRETIME @",
         "GET @",
         "MGET @ a",
         "SET @ 7",
@@ -43,7 +47,7 @@ fn a_transaction_is_one_log_command_with_the_replies_of_its_commands_run_singly(
     for _ in 0..300 {
         let line = |_| {
             let key = ["a", "b", "c", "d"][rng.below(4) as usize];
-            COMMANDS[rng.below(16) as usize].replace('@', key)
+            COMMANDS[rng.below(20) as usize].replace('@', key)
         };
         let lines: Vec<_> = (0..6).map(line).collect();
         let expected = lines.iter().map(|line| single.say(line).unwrap()).collect();
@@ -82,7 +86,7 @@ fn a_refused_command_aborts_the_transaction_and_keeps_the_connection() {
     let set = |bytes| format!("SET b {}", "v".repeat(bytes));
     let refused = [
         vec!["FLY".into()],
-        vec!["SET b 1 EX 5".into()],
+        vec!["SET b 1 EX 0".into()],
         vec!["WATCH a".into()],
         vec![set(2 << 20)],
         vec![set(VALUE_BYTES_MAX); 4],
@@ -120,5 +124,25 @@ fn a_failure_of_the_cluster_is_the_reply_to_exec() {
     *server.local.failure.lock().unwrap() = Some(Failure::Unknown("x".into()));
     assert_eq!(transact(&mut client, &["SET a 1", "GET a"]).error_word(), "UNKNOWN");
     assert_eq!(transact::<&str>(&mut client, &[]), Answer::Array(Vec::new()));
+    server.stop(BUFFERS_BYTES_MAX);
+}
+
+#[test]
+fn a_changed_or_unwatchable_key_stops_a_transaction_with_or_without_a_script() {
+    let server = Server::start();
+    let mut client = server.client();
+    for (count, line) in (1..).zip(["INCR n", "EVAL return(redis.call('incr','n')) 0"]) {
+        assert_eq!(client.say("WATCH a").unwrap(), Answer::ok());
+        assert_eq!(server.client().say("SET a 1").unwrap(), Answer::ok());
+        assert_eq!(transact(&mut client, &[line]), Answer::Nil);
+
+        *server.local.failure.lock().unwrap() = Some(Failure::Busy("x".into()));
+        assert_eq!(client.say("WATCH a").unwrap().error_word(), "BUSY");
+        *server.local.failure.lock().unwrap() = None;
+        assert_eq!(transact(&mut client, &[line]).error_word(), "EXECABORT");
+
+        assert_eq!(client.say("WATCH a").unwrap(), Answer::ok());
+        assert_eq!(transact(&mut client, &[line]), Answer::Array(vec![Answer::Integer(count)]));
+    }
     server.stop(BUFFERS_BYTES_MAX);
 }

@@ -9,11 +9,13 @@ use kv_server::backend::{Backend, Executed, Failure};
 use kv_server::command::InfoSection;
 use kv_server::handler::serve;
 use kv_server::limits::{
-    BUFFERS_BYTES_MAX, CONNECTIONS_MAX, GROUP_COMMANDS_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX,
-    VALUE_BYTES_MAX,
+    ARGUMENTS_MAX, BUFFERS_BYTES_MAX, CONNECTIONS_MAX, GROUP_COMMANDS_MAX, KEY_BYTES_MAX,
+    REQUEST_BYTES_MAX, VALUE_BYTES_MAX,
 };
-use kv_server::store::{Op, Read, Store};
+use kv_server::store::{Command, Op, Query, Read, Store};
+use resp_server::access::Access;
 use resp_server::budget::Budget;
+use resp_server::expiry::wall_clock;
 use resp_server::server::Shared;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -39,21 +41,23 @@ impl Local {
 }
 
 impl Backend for Local {
-    fn execute(&self, ops: Vec<Op>) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send {
-        self.groups.lock().unwrap().push(ops.len());
+    fn execute(
+        &self,
+        command: Command,
+    ) -> impl Future<Output = Result<Executed<Op>, Failure>> + Send {
+        if let Command::Many(ops) | Command::Guarded { ops, .. } = &command {
+            self.groups.lock().unwrap().push(ops.len());
+        }
         ready(match self.refusal() {
             Some(failure) => Err(failure),
-            None => Ok(self.store.lock().unwrap().execute(ops)),
+            None => Ok(self.store.lock().unwrap().apply(command, wall_clock())),
         })
     }
 
-    fn read(
-        &self,
-        reads: Vec<Read>,
-    ) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send {
+    fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send {
         ready(match self.refusal() {
             Some(failure) => Err(failure),
-            None => Ok(self.store.lock().unwrap().execute_reads(reads)),
+            None => Ok(self.store.lock().unwrap().query(query, 0..wall_clock())),
         })
     }
 
@@ -79,7 +83,7 @@ impl Server {
     pub(crate) fn with_budget(bytes: usize) -> Self {
         let runtime = Runtime::new().unwrap();
         let local = Local::default();
-        let shared = Shared::new(Budget::new(bytes), 0, CONNECTIONS_MAX);
+        let shared = Shared::new(Budget::new(bytes), 0, CONNECTIONS_MAX, Access::default());
         let (closing, closed) = watch::channel(false);
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
@@ -190,7 +194,7 @@ fn sizes_up_to_the_limits_work_and_larger_ones_get_toolarge() {
     }
     let oversized = [b"SET".as_slice(), b"k", &vec![0; 3 * REQUEST_BYTES_MAX]];
     assert_eq!(client.call(&oversized).unwrap().error_word(), "TOOLARGE");
-    assert_eq!(client.call(&vec!["DEL"; 5000]).unwrap().error_word(), "TOOLARGE");
+    assert_eq!(client.call(&vec!["DEL"; ARGUMENTS_MAX + 1]).unwrap().error_word(), "TOOLARGE");
     assert_eq!(client.say("GET k").unwrap(), Answer::Nil);
     let huge = format!("*2\r\n$3\r\nGET\r\n${}\r\n", u32::MAX);
     client.send_raw(huge.as_bytes()).unwrap();

@@ -1,13 +1,15 @@
-//! The commands that do not depend on the data: connection setup, `PING` and transaction control.
+//! The commands that every server has: connection setup, `PING`, scripts and transaction control.
 
 use std::mem;
 
 use bytes::Bytes;
 
 use crate::arguments::{
-    NAME_MAX, shown, unknown, unknown_subcommand, uppercase, wrong_number, wrong_number_unless,
+    NAME_MAX, unknown, unknown_subcommand, uppercase, wrong_number, wrong_number_unless,
 };
+use crate::expiry::wall_clock;
 use crate::resp::Reply;
+use crate::script::ScriptCommand;
 use crate::session::{self, SessionCommand};
 
 /// A parsed command that every server has.
@@ -17,6 +19,8 @@ pub enum Builtin {
     Reply(Reply),
     /// Run this on the connection's session.
     Session(SessionCommand),
+    /// Run this as a step of a job.
+    Script(ScriptCommand),
     /// Open a transaction.
     Multi,
     /// Apply the transaction.
@@ -49,15 +53,20 @@ pub fn parse(program: &str, name: &[u8], arguments: &mut [Bytes]) -> Result<Buil
         b"EXEC" => return alone(Builtin::Exec),
         b"DISCARD" => return alone(Builtin::Discard),
         b"RESET" => return alone(Builtin::Reset),
-        b"SETEX" | b"PSETEX" | b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" => {
-            return Err(format!("ERR {} is not supported: keys do not expire here", shown(name)));
+        b"TIME" => return alone(Builtin::Reply(time(wall_clock()))),
+        b"EVAL" | b"EVALSHA" | b"EVAL_RO" | b"EVALSHA_RO" => {
+            return ScriptCommand::parse_eval(name, &arguments[1..]).map(Builtin::Script);
         }
+        b"SCRIPT" => return ScriptCommand::parse(program, &arguments[1..]).map(Builtin::Script),
         // A web page in a local browser can send HTTP requests to this port.
         b"POST" | b"HOST:" => {
             let why = "ERR this is not an HTTP server: nothing was done";
             return Ok(Builtin::Close(Reply::Error(why.into())));
         }
-        b"HELLO" => return session::hello(&arguments[1..]).map(Builtin::Session),
+        b"HELLO" => {
+            let command = session::hello(&arguments[1..], |user, _| session::check_user(user))?;
+            return Ok(Builtin::Session(command));
+        }
         b"AUTH" => session::auth(&arguments[1..]).map(|()| Reply::OK)?,
         b"CLIENT" => match session::client(program, &arguments[1..])? {
             Some(command) => return Ok(Builtin::Session(command)),
@@ -68,6 +77,12 @@ pub fn parse(program: &str, name: &[u8], arguments: &mut [Bytes]) -> Result<Buil
         _ => return Err(unknown(arguments)),
     };
     Ok(Builtin::Reply(reply))
+}
+
+/// Returns the reply to `TIME`: seconds and microseconds.
+pub(crate) fn time(millis: u64) -> Reply {
+    let parts = [millis / 1000, millis % 1000 * 1000];
+    Reply::Array(parts.map(|part| Reply::Bulk(part.to_string().into())).into())
 }
 
 /// Answers `COMMAND` with empty tables. Clients use them only for hints.

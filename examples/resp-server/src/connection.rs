@@ -16,21 +16,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use crate::access::Login;
 use crate::budget::Reservation;
 use crate::failure::Failure;
 use crate::limits::{
     DRAIN_TIMEOUT, GROUP_BYTES_SOFT, GROUP_COMMANDS_MAX, LINGER_TIMEOUT, OUT_BYTES_KEPT,
-    READ_BYTES_MIN, WRITE_BYTES, WRITE_TIMEOUT,
+    READ_BYTES_MIN, UNAUTHENTICATED_BYTES_MAX, WRITE_BYTES, WRITE_TIMEOUT, WRONG_PASSWORD_PAUSE,
 };
 use crate::read_ahead::ReadAhead;
 use crate::resp::{Parser, Reply, write_array_head, write_bulk_head};
 use crate::server::Shared;
 use crate::session::Session;
+use crate::tls::Socket;
+
+/// The arguments for which a connection keeps memory between groups.
+const ARGUMENTS_KEPT: usize = 64;
 
 /// The commands of a server, and the state that they keep for one connection.
 pub trait Handler: Send + 'static {
@@ -64,7 +70,9 @@ pub enum Next {
 pub struct Connection {
     /// The settings that the client chose.
     pub session: Session,
-    socket: TcpStream,
+    socket: Socket,
+    login: Login,
+    closing: watch::Receiver<bool>,
     shared: Arc<Shared>,
     reservation: Reservation,
     read_ahead: ReadAhead,
@@ -75,30 +83,40 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(server: &'static str, socket: TcpStream, shared: Arc<Shared>) -> Self {
-        Self {
-            session: Session::new(server, socket.peer_addr().ok()),
+    pub(crate) async fn accept(
+        server: &'static str,
+        stream: TcpStream,
+        shared: Arc<Shared>,
+        closing: watch::Receiver<bool>,
+    ) -> io::Result<Self> {
+        let socket = Socket::accept(stream, shared.access.tls.as_deref()).await?;
+        Ok(Self {
+            session: Session::new(server, socket.peer),
             socket,
+            login: Login { is_authenticated: shared.access.password.is_none(), has_failed: false },
+            closing,
             reservation: Reservation::new(Arc::clone(&shared.budget)),
             read_ahead: ReadAhead::new(Arc::clone(&shared.budget)),
             shared,
             parser: Parser::new(),
             arguments: Vec::new(),
             out: Vec::new(),
-        }
+        })
     }
 
     /// Serves the client until it disconnects, violates the protocol, or `closing` becomes true.
     /// Requests already read are answered first.
-    pub(crate) async fn run(
-        mut self,
-        mut handler: impl Handler,
-        mut closing: watch::Receiver<bool>,
-    ) -> io::Result<()> {
-        self.socket.set_nodelay(true)?;
+    pub(crate) async fn run(mut self, mut handler: impl Handler) -> io::Result<()> {
+        let mut closing = self.closing.clone();
         loop {
             let (requests, next) = self.plan(&mut handler);
             self.shared.commands.fetch_add(requests as u64, Ordering::Relaxed);
+            self.arguments.clear();
+            self.arguments.shrink_to(ARGUMENTS_KEPT);
+            if std::mem::take(&mut self.login.has_failed) {
+                sleep(WRONG_PASSWORD_PAUSE).await;
+            }
+
             handler.answer(&mut self).await?;
             self.flush().await?;
 
@@ -119,13 +137,40 @@ impl Connection {
         }
     }
 
+    /// Sends the replies so far, and waits for `event` on behalf of a blocked command. Returns
+    /// `None` if the server is stopping, and fails if the client has disconnected.
+    pub async fn wait_for<T>(&mut self, event: impl Future<Output = T>) -> io::Result<Option<T>> {
+        self.flush().await?;
+        let disconnected = async {
+            // A blocked client usually sends nothing, and then needs no further buffer.
+            if self.read_ahead.is_empty() {
+                let Ok(byte) = self.socket.reader.read_u8().await else { return };
+                self.read_ahead.start_with(byte);
+            }
+            self.read_ahead.read_to_end(&mut self.socket.reader).await;
+        };
+
+        tokio::select! {
+            biased;
+            _ = self.closing.wait_for(|closing| *closing) => Ok(None),
+            () = disconnected => Err(io::ErrorKind::ConnectionAborted.into()),
+            value = event => Ok(Some(value)),
+        }
+    }
+
     /// Waits for input, then drains the socket up to the size of a group, so that a pipeline is not
     /// split into several log commands. Returns false at end of input or if the budget is
     /// exhausted.
     ///
     /// Cancel safe.
     async fn receive(&mut self) -> io::Result<bool> {
-        if self.parser.capacity() > WRITE_BYTES {
+        if !self.login.is_authenticated && self.parser.unread() > UNAUTHENTICATED_BYTES_MAX {
+            self.write_error("NOAUTH Authentication required before a request this large.".into());
+            self.flush().await?;
+            return Ok(false);
+        }
+
+        if self.parser.capacity() + self.parser.index_bytes() > WRITE_BYTES {
             self.parser.shrink();
         }
 
@@ -141,18 +186,17 @@ impl Connection {
         }
 
         let mut spare_capacity = self.spare_capacity();
-        let mut read = self.socket.read_buf(self.parser.buffer_mut()).await?;
+        let mut read = self.socket.reader.read_buf(self.parser.buffer_mut()).await?;
         let is_open = read > 0;
         while read > 0
+            && self.login.is_authenticated
             && read == spare_capacity
             && self.parser.unread() < GROUP_BYTES_SOFT
             && self.grow_input()
         {
             spare_capacity = self.spare_capacity();
-            read = match self.socket.try_read_buf(self.parser.buffer_mut()) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-                read => read?,
-            };
+            let reading = self.socket.reader.read_buf(self.parser.buffer_mut());
+            read = reading.now_or_never().unwrap_or(Ok(0))?;
         }
         Ok(is_open)
     }
@@ -162,7 +206,8 @@ impl Connection {
     fn grow_input(&mut self) -> bool {
         let buffer = self.parser.buffer_mut();
         buffer.reserve(READ_BYTES_MIN.max(buffer.len().min(WRITE_BYTES)));
-        self.reservation.resize(self.parser.capacity() + self.out.capacity())
+        self.reservation
+            .resize(self.parser.capacity() + self.parser.index_bytes() + self.out.capacity())
     }
 
     fn spare_capacity(&mut self) -> usize {
@@ -178,7 +223,13 @@ impl Connection {
             let before = self.parser.unread();
             let next = match self.parser.next(&mut self.arguments) {
                 Ok(false) => return (requests, Next::Receive),
-                Ok(true) => handler.plan(Ok(&mut self.arguments)),
+                Ok(true) => {
+                    let mut password = self.shared.access.password.iter();
+                    let admitted =
+                        password.try_for_each(|it| self.login.admit(it, &mut self.arguments));
+                    let next = handler.plan(admitted.map(|()| &mut self.arguments));
+                    next.or(self.login.has_failed.then_some(Next::Again))
+                }
                 Err(error) => {
                     let next = handler.plan(Err(error.to_string()));
                     if error.is_recoverable() { next } else { Some(Next::Close) }
@@ -265,11 +316,12 @@ impl Connection {
     /// Closes gracefully. Closing with unread input would send a TCP reset, which can discard the
     /// last reply at the client.
     async fn end(mut self) -> io::Result<()> {
-        self.socket.shutdown().await?;
+        self.socket.writer.shutdown().await?;
         let mut discarded = vec![0; 64 << 10];
         let drained = async {
             // A client may send the rest of a long pipeline before it reads any reply.
-            while let Ok(read) = timeout(LINGER_TIMEOUT, self.socket.read(&mut discarded)).await
+            while let Ok(read) =
+                timeout(LINGER_TIMEOUT, self.socket.reader.read(&mut discarded)).await
                 && read? > 0
             {}
             Ok(())
@@ -279,14 +331,18 @@ impl Connection {
 }
 
 /// Writes all of `bytes`, or fails after [`WRITE_TIMEOUT`].
-async fn send(socket: &mut TcpStream, read_ahead: &mut ReadAhead, bytes: &[u8]) -> io::Result<()> {
-    let (reader, mut writer) = socket.split();
+async fn send(socket: &mut Socket, read_ahead: &mut ReadAhead, bytes: &[u8]) -> io::Result<()> {
+    let write = async {
+        socket.writer.write_all(bytes).await?;
+        socket.writer.flush().await
+    };
+
     tokio::select! {
         biased;
-        sent = timeout(WRITE_TIMEOUT, writer.write_all(bytes)) => {
+        sent = timeout(WRITE_TIMEOUT, write) => {
             sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         }
-        never = read_ahead.fill(reader) => match never {},
+        never = read_ahead.fill(&mut socket.reader) => match never {},
     }
 }
 

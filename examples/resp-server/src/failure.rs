@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::limits::{LONG_REPLY_BYTES_MAX, WORKSPACE_BYTES_MAX};
+
 /// The reason why a group has no outcomes, and the first word of the error reply. Every variant
 /// except `Unknown` guarantees that the operations were not applied and never will be.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -16,6 +18,26 @@ pub enum Failure {
     Unknown(String),
     /// `ERR`: an internal error.
     Fault(String),
+}
+
+impl Failure {
+    /// Returns the failure of a reply over [`LONG_REPLY_BYTES_MAX`].
+    pub fn long_reply() -> Self {
+        Self::TooLarge(format!("a reply has at most {LONG_REPLY_BYTES_MAX} bytes: ask for less"))
+    }
+
+    /// Returns the failure of a script over [`WORKSPACE_BYTES_MAX`].
+    pub fn large_workspace() -> Self {
+        Self::TooLarge(format!(
+            "a script uses at most {WORKSPACE_BYTES_MAX} bytes of keys and values"
+        ))
+    }
+
+    /// Converts the failure of a step that changes no key, whatever its outcome.
+    #[must_use]
+    pub fn before_writing(self) -> Self {
+        if let Self::Unknown(why) = self { Self::Busy(why) } else { self }
+    }
 }
 
 impl fmt::Display for Failure {

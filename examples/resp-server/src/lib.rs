@@ -6,6 +6,7 @@
 //! `consistent-core` uses most of them too.
 
 pub mod acceptor;
+pub mod access;
 pub mod arguments;
 pub mod budget;
 pub mod builtin;
@@ -15,15 +16,20 @@ pub mod descriptors;
 pub mod digest;
 pub mod expiry;
 pub mod failure;
+pub mod glob;
 pub mod info;
+pub mod jobs;
 pub mod limits;
 pub mod listen;
 pub mod log;
 pub mod multi;
 mod read_ahead;
 pub mod resp;
+pub mod scan;
+pub mod script;
 pub mod server;
 pub mod session;
 pub mod signals;
 pub mod systemd;
+mod tls;
 pub mod usage;

@@ -10,7 +10,7 @@ pub const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Maximum request size, including framing. This limits `MSET`.
 pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of arguments in a request, including the command name.
-pub const ARGUMENTS_MAX: usize = 1025;
+pub const ARGUMENTS_MAX: usize = 30_001;
 /// An oversized request is discarded and its connection stays open, unless it declares more bytes
 /// or arguments than this. Redis has the same limit on one argument.
 pub const DISCARDED_MAX: usize = 512 << 20;
@@ -20,6 +20,28 @@ pub const LABEL_BYTES_MAX: usize = 256;
 pub const TRANSACTION_BYTES_MAX: usize = 3 << 19;
 /// Maximum number of arguments that a transaction queues.
 pub const TRANSACTION_ARGUMENTS_MAX: usize = 1 << 17;
+/// Maximum size of the reply to `KEYS`, `RANGE` or a script.
+pub const LONG_REPLY_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a script's text.
+pub const SCRIPT_BYTES_MAX: usize = 256 << 10;
+/// Maximum size of the scripts that one server remembers.
+pub const SCRIPT_CACHE_BYTES_MAX: usize = 8 << 20;
+/// Maximum memory of one Lua interpreter.
+pub const SCRIPT_MEMORY_BYTES_MAX: usize = 32 << 20;
+/// Maximum nesting of a script's result, and of the JSON that it encodes.
+pub const SCRIPT_DEPTH_MAX: usize = 64;
+/// Maximum running time of a script, or of all scripts in one transaction.
+pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of scripts that a process runs at once.
+pub const INTERPRETERS_MAX: usize = 4;
+/// Maximum size of the keys and values that one batch of scripts loads and writes.
+pub const WORKSPACE_BYTES_MAX: usize = 8 << 20;
+/// A request gives up after waiting this long for keys that scripts use. redis-py waits for 5 s.
+pub const CONTENTION_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum size of an incomplete request from a client that has not given the password.
+pub const UNAUTHENTICATED_BYTES_MAX: usize = 4 << 10;
+/// The delay of the reply to a wrong password, which slows guessing.
+pub const WRONG_PASSWORD_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum length of an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of pipelined commands executed as one group. Further commands wait in the socket,

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::AsyncReadExt as _;
-use tokio::net::tcp::ReadHalf;
 
 use crate::budget::{Budget, Reservation};
 use crate::limits::{BUFFERS_BYTES_MAX, GROUP_BYTES_SOFT};
+use crate::tls::Reader;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// How long a write may wait before it counts as stalled. Until then backpressure applies.
@@ -35,17 +35,31 @@ impl ReadAhead {
     }
 
     /// Reads for as long as there is room. Never resolves: run it beside a write. Cancel safe.
-    pub(crate) async fn fill(&mut self, mut socket: ReadHalf<'_>) -> Infallible {
+    pub(crate) async fn fill(&mut self, reader: &mut Reader) -> Infallible {
         tokio::time::sleep(STALL).await;
         // The connection meets the end of the stream, or its error, at its own next read or write.
-        while let Some(chunk) = self.open_chunk()
-            && socket.read_buf(chunk).await.is_ok_and(|bytes| bytes > 0)
-        {}
+        self.read_to_end(reader).await;
         std::future::pending().await
     }
 
+    /// Reads until the client disconnects or there is no room. Cancel safe.
+    pub(crate) async fn read_to_end(&mut self, reader: &mut Reader) {
+        while let Some(chunk) = self.open_chunk()
+            && reader.read_buf(chunk).await.is_ok_and(|bytes| bytes > 0)
+        {}
+    }
+
+    /// Stores a first byte, in a chunk that is then full.
+    pub(crate) fn start_with(&mut self, byte: u8) {
+        self.chunks.push_back(vec![byte]);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
     fn open_chunk(&mut self) -> Option<&mut Vec<u8>> {
-        if self.chunks.back().is_none_or(|chunk| chunk.len() >= CHUNK_BYTES) {
+        if self.chunks.back().is_none_or(|chunk| chunk.len() == chunk.capacity()) {
             let is_plentiful = self.budget.free() > BUFFERS_BYTES_MAX / 2;
             if !is_plentiful || !self.reservation.resize((self.chunks.len() + 1) * CHUNK_BYTES) {
                 return None;

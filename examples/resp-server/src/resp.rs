@@ -132,10 +132,16 @@ impl Parser {
         self.buffer.capacity()
     }
 
+    /// Returns the memory that holds the positions of a request's arguments.
+    pub fn index_bytes(&self) -> usize {
+        self.ranges.capacity() * size_of::<Range<usize>>()
+    }
+
     /// Frees the buffer if it is empty.
     pub fn shrink(&mut self) {
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
+            self.ranges = Vec::new();
         }
     }
 
@@ -426,6 +432,8 @@ pub enum Protocol {
 pub enum Reply {
     /// A simple string.
     Simple(&'static str),
+    /// A simple string from a script. CR and LF are replaced by spaces.
+    Status(String),
     /// An error whose first word is its code. CR and LF are replaced by spaces.
     Error(String),
     /// A signed integer.
@@ -453,20 +461,24 @@ impl Reply {
         Self::Bulk(Bytes::from_static(text.as_bytes()))
     }
 
+    /// Returns its size in memory.
+    pub fn bytes(&self) -> usize {
+        let contents = match self {
+            Self::Simple(_) | Self::Integer(_) | Self::Nil | Self::NilArray => 0,
+            Self::Status(text) | Self::Error(text) | Self::Verbatim(text) => text.len(),
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Array(items) => items.iter().map(Self::bytes).sum(),
+            Self::Map(entries) => entries.iter().map(|(_, value)| value.bytes()).sum(),
+        };
+        size_of::<Self>() + contents
+    }
+
     /// Appends the encoded reply to `out`.
     pub fn write(&self, protocol: Protocol, out: &mut Vec<u8>) {
         match self {
             Self::Simple(text) => write_line(out, b'+', text.as_bytes()),
-            Self::Error(text) => {
-                let start = out.len() + 1;
-                write_line(out, b'-', text.as_bytes());
-                let end = out.len() - 2;
-                for byte in &mut out[start..end] {
-                    if matches!(*byte, b'\r' | b'\n') {
-                        *byte = b' ';
-                    }
-                }
-            }
+            Self::Status(text) => write_line(out, b'+', text.replace(['\r', '\n'], " ").as_bytes()),
+            Self::Error(text) => write_line(out, b'-', text.replace(['\r', '\n'], " ").as_bytes()),
             Self::Integer(number) => write_number(out, b':', *number),
             Self::Bulk(bytes) => write_bulk(out, bytes),
             Self::Nil => out.extend_from_slice(match protocol {

@@ -13,6 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
+use crate::access::Access;
 use crate::budget::Budget;
 use crate::connection::{Connection, Handler};
 use crate::limits::DRAIN_TIMEOUT;
@@ -37,15 +38,22 @@ pub struct Shared {
     pub accepted: AtomicU64,
     /// Connections refused because there were too many.
     pub refused: AtomicU64,
+    pub(crate) access: Access,
     slots: Arc<Semaphore>,
 }
 
 impl Shared {
     /// Returns the state of a server without connections.
-    pub fn new(budget: Arc<Budget>, memory_bound: usize, clients_max: usize) -> Arc<Self> {
+    pub fn new(
+        budget: Arc<Budget>,
+        memory_bound: usize,
+        clients_max: usize,
+        access: Access,
+    ) -> Arc<Self> {
         Arc::new(Self {
             memory_bound,
             clients_max,
+            access,
             started: Instant::now(),
             budget,
             commands: AtomicU64::new(0),
@@ -87,12 +95,12 @@ pub async fn serve<H: Handler>(
         };
         shared.accepted.fetch_add(1, Ordering::Relaxed);
 
-        let connection = Connection::new(H::SERVER, socket, Arc::clone(&shared));
+        let connection =
+            Connection::accept(H::SERVER, socket, Arc::clone(&shared), closing.clone());
         let handler = handler();
         let alive = alive.clone();
-        let closing = closing.clone();
         tokio::spawn(async move {
-            if let Err(error) = connection.run(handler, closing).await {
+            if let Err(error) = async { connection.await?.run(handler).await }.await {
                 tracing::debug!(%error, "client connection failed");
             }
             drop((slot, alive));

@@ -1,7 +1,6 @@
 //! The state of one connection that its client sets: protocol version, name and library.
 //!
-//! None of it is replicated. The server has no passwords, so `AUTH` answers as a Redis server
-//! whose `default` user needs none.
+//! None of it is replicated. [`crate::access`] has checked any password before a request gets here.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -9,10 +8,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use bytes::Bytes;
 
 use crate::arguments::{
-    NAME_MAX, shown, unknown_subcommand, uppercase, wrong_number, wrong_number_unless,
+    NAME_MAX, SYNTAX_ERROR, shown, unknown_subcommand, uppercase, wrong_number, wrong_number_unless,
 };
 use crate::limits::LABEL_BYTES_MAX;
 use crate::resp::{Protocol, Reply, parse_integer};
+
+pub(crate) const WRONG_PASSWORD: &str =
+    "WRONGPASS invalid username-password pair or user is disabled.";
 
 /// A command that reads or changes the session.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -125,8 +127,11 @@ impl Session {
     }
 }
 
-/// Parses what follows `HELLO`.
-pub(crate) fn hello(options: &[Bytes]) -> Result<SessionCommand, String> {
+/// Parses what follows `HELLO`, and passes any user and password to `authenticate`.
+pub(crate) fn hello(
+    options: &[Bytes],
+    mut authenticate: impl FnMut(&[u8], &[u8]) -> Result<(), String>,
+) -> Result<SessionCommand, String> {
     let protocol = match options.first().map(|version| parse_integer(version)) {
         None => None,
         Some(Some(2)) => Some(Protocol::Resp2),
@@ -143,8 +148,8 @@ pub(crate) fn hello(options: &[Bytes]) -> Result<SessionCommand, String> {
                 name = Some(label(value)?);
                 rest
             }
-            (b"AUTH", [user, _password, rest @ ..]) => {
-                check_user(user)?;
+            (b"AUTH", [user, password, rest @ ..]) => {
+                authenticate(user, password)?;
                 rest
             }
             _ => return Err(format!("ERR Syntax error in HELLO option '{}'", shown(option))),
@@ -160,15 +165,16 @@ pub(crate) fn auth(arguments: &[Bytes]) -> Result<(), String> {
                             default user. Are you sure your configuration is correct?"
             .into()),
         [user, _password] => check_user(user),
-        _ => Err(wrong_number(b"AUTH")),
+        [] => Err(wrong_number(b"AUTH")),
+        _ => Err(SYNTAX_ERROR.into()),
     }
 }
 
-fn check_user(user: &[u8]) -> Result<(), String> {
+pub(crate) fn check_user(user: &[u8]) -> Result<(), String> {
     if user == b"default" {
         return Ok(());
     }
-    Err("WRONGPASS invalid username-password pair or user is disabled.".into())
+    Err(WRONG_PASSWORD.into())
 }
 
 /// Parses what follows `CLIENT`. `None` is a setting that has no effect here.

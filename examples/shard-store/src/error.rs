@@ -1,7 +1,7 @@
 //! The error of a request to the store.
 
 use crate::key::PREFIX_BYTES_MAX;
-use crate::op::{KEY_BYTES_MAX, RESULT_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use crate::op::{COMMAND_BYTES_MAX, KEY_BYTES_MAX, RESULT_BYTES_MAX, TRANSACTION_BYTES_MAX};
 
 /// A request failed. It had no effect and never will, unless the error is `Unknown`.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -12,7 +12,8 @@ pub enum StoreError {
     /// The transaction, or its results, exceed a limit.
     #[error(
         "a transaction may send {TRANSACTION_BYTES_MAX} bytes, keys and overhead included, and \
-         return {RESULT_BYTES_MAX} from each shard, and a key may have {}: use smaller ones",
+         {COMMAND_BYTES_MAX} to one shard; each shard may return {RESULT_BYTES_MAX}, and a key may \
+         have {}: use smaller ones",
 KEY_BYTES_MAX - PREFIX_BYTES_MAX
     )]
     TooLarge,
@@ -22,4 +23,11 @@ KEY_BYTES_MAX - PREFIX_BYTES_MAX
     /// The transaction may have committed, or may still commit, as a whole. Holds the reason.
     #[error("{0}")]
     Unknown(String),
+}
+
+impl StoreError {
+    /// Converts the error of a transaction that makes none of a client's writes.
+    pub(crate) fn before_writing(self) -> Self {
+        if let Self::Unknown(reason) = self { Self::Unavailable(reason) } else { self }
+    }
 }

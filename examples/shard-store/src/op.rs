@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::key::Key;
 
 /// The size limit of a transaction: the sum of [`Op::bytes`] and of its watched keys.
-pub const TRANSACTION_BYTES_MAX: usize = 512 << 10;
+pub const TRANSACTION_BYTES_MAX: usize = 2 << 20;
+/// The size limit of one encoded command to a shard, which must fit in a batch of its log.
+pub const COMMAND_BYTES_MAX: usize = 1000 << 10;
 /// The size limit of a string.
 pub const STRING_BYTES_MAX: usize = 512 << 10;
 /// The size limit of one shard's results in one transaction.
@@ -188,6 +190,30 @@ impl Action {
             self,
             Get | StringLength | Kind | ListLength | Range(..) | Deadline | Load | Preview(_)
         )
+    }
+
+    pub(crate) fn expiry_mut(&mut self) -> Option<&mut Expiry> {
+        let (Self::Expire(expiry, _)
+        | Self::SetExpiring(.., expiry)
+        | Self::GetSetExpiring(.., expiry)
+        | Self::GetExpire(expiry)) = self
+        else {
+            return None;
+        };
+        Some(expiry)
+    }
+
+    /// Returns what stands in for this action of level 1 while no key has a deadline.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the previous release has only these")]
+    pub(crate) fn at_level_zero(&self) -> Option<Self> {
+        match self.clone() {
+            Self::Deadline => Some(Self::Kind),
+            Self::SetExpiring(value, condition, Expiry::Keep) => Some(Self::Set(value, condition)),
+            Self::GetSetExpiring(value, condition, Expiry::Keep) => {
+                Some(Self::GetSet(value, condition))
+            }
+            _ => None,
+        }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no data")]

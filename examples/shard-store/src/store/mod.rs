@@ -5,10 +5,12 @@
 mod advance;
 mod bulk;
 mod contention;
+mod expiry;
 mod pipeline;
 mod queue;
 mod read;
 mod recovery;
+mod scratch;
 mod snapshot;
 mod write;
 
@@ -27,6 +29,7 @@ use self::advance::Advances;
 pub(crate) use self::bulk::AHEAD_MAX;
 use self::contention::Reservation;
 use self::queue::Queue;
+pub use self::scratch::Scratch;
 use crate::environment::Environment;
 use crate::error::StoreError;
 use crate::key::Key;
@@ -55,6 +58,11 @@ pub struct Session {
 }
 
 impl Session {
+    /// Returns whether it watches any key.
+    pub fn is_watching(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
     /// Forgets the watched keys.
     pub fn unwatch(&mut self) {
         self.watched = BTreeMap::new();
@@ -194,11 +202,22 @@ impl<E: Environment> Store<E> {
             return Err(StoreError::TooLarge);
         }
 
-        let floor = session.floor;
         let ops = keys.iter().map(|key| Op { key: key.clone(), action: Action::Kind });
         let whole = Part { ops: ops.collect(), watched: Vec::new() };
-        let work = self.retry(|backoff| self.try_watch(&whole, floor, backoff));
-        let since = self.answer(session, StoreError::Unavailable, work).await?;
+        let mut has_purged = false;
+        let since = loop {
+            let floor = session.floor;
+            let work = self.retry(|backoff| self.try_watch(&whole, floor, backoff));
+            let (since, has_overdue) = self.answer(session, StoreError::Unavailable, work).await?;
+            if !has_overdue || has_purged {
+                break since;
+            }
+
+            // Deleting them later would count as a change.
+            self.purge(session, &keys).await?;
+            has_purged = true;
+        };
+
         for key in keys {
             let bytes = watch_bytes(&key);
             session.watched.entry(key).or_insert_with(|| {
@@ -220,31 +239,31 @@ impl<E: Environment> Store<E> {
     ) -> Result<Page, StoreError> {
         let floor = session.floor;
         let work = self.retry(|backoff| self.try_scan(span, limit, action, floor, backoff));
+        let start = self.millis();
+        let mut page = self.answer(session, StoreError::Unavailable, work).await?;
+        self.drop_expired(session, &mut page, start).await.map(|()| page)
+    }
+
+    /// Runs reads. If they `are_separate`, they need an order but no common snapshot.
+    async fn run_read(
+        &self,
+        session: &mut Session,
+        whole: &Part,
+        are_separate: bool,
+    ) -> Result<Vec<Outcome>, StoreError> {
+        let floor = session.floor;
+        let is_stale = session.allows_stale_reads;
+        let work =
+            self.retry(|backoff| self.try_read(whole, floor, is_stale, are_separate, backoff));
         self.answer(session, StoreError::Unavailable, work).await
     }
 
-    /// Runs a request. If its operations `are_separate`, reads need an order but no common snapshot.
-    async fn run(
+    async fn run_write(
         &self,
         session: &mut Session,
-        whole: Part,
-        are_separate: bool,
+        whole: &Part,
     ) -> Result<Vec<Outcome>, StoreError> {
-        let watched = whole.watched.iter().map(|(key, _)| watch_bytes(key));
-        let bytes: usize = whole.ops.iter().map(Op::bytes).chain(watched).sum();
-        if bytes > TRANSACTION_BYTES_MAX || whole.keys().any(|key| key.len() > KEY_BYTES_MAX) {
-            return Err(StoreError::TooLarge);
-        }
-
-        let floor = session.floor;
-        let is_stale = session.allows_stale_reads;
-        if whole.watched.is_empty() && whole.ops.iter().all(Op::is_read) {
-            let work =
-                self.retry(|backoff| self.try_read(&whole, floor, is_stale, are_separate, backoff));
-            return self.answer(session, StoreError::Unavailable, work).await;
-        }
-
-        let work = self.write(&whole, floor, session.reservation.take());
+        let work = self.write(whole, session.floor, session.reservation.take());
         self.answer(session, StoreError::Unknown, work).await?.ok_or(StoreError::Conflict)
     }
 
@@ -355,6 +374,15 @@ impl<E: Environment> Store<E> {
         }
         Ok(parts.into_iter().map(|(group, (part, positions))| (group, part, positions)).collect())
     }
+}
+
+fn check_size(whole: &Part) -> Result<(), StoreError> {
+    let watched = whole.watched.iter().map(|(key, _)| watch_bytes(key));
+    let bytes: usize = whole.ops.iter().map(Op::bytes).chain(watched).sum();
+    if bytes > TRANSACTION_BYTES_MAX || whole.keys().any(|key| key.len() > KEY_BYTES_MAX) {
+        return Err(StoreError::TooLarge);
+    }
+    Ok(())
 }
 
 fn no_shards() -> Setback {

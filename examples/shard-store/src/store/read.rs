@@ -7,6 +7,7 @@ use paxos::GroupId;
 use paxos::placement::Span;
 use paxos::time::Timestamp;
 
+use super::expiry::take_deadline;
 use super::snapshot::{Seen, newest};
 use super::{Backoff, Page, Routed, Setback, Store, place};
 use crate::environment::Environment;
@@ -81,15 +82,18 @@ impl<E: Environment> Store<E> {
     }
 
     /// Returns the time of a watch, once its keys can get no more versions up to then. Rule K9.
+    /// Also returns whether any of them is overdue.
     pub(super) async fn try_watch(
         &self,
         whole: &Part,
         floor: Timestamp,
         backoff: Backoff,
-    ) -> Result<(Timestamp, Timestamp), Setback> {
+    ) -> Result<((Timestamp, bool), Timestamp), Setback> {
         let since = self.now()?.latest.max(floor);
-        self.read_parts(&self.route(whole)?, since, backoff).await?;
-        Ok((since, since))
+        let (mut outcomes, _) = self.read_parts(&self.route(whole)?, since, backoff).await?;
+        let has_overdue =
+            outcomes.iter_mut().filter_map(take_deadline).any(|at| at < since.micros() / 1000);
+        Ok(((since, has_overdue), since))
     }
 
     async fn read_parts(

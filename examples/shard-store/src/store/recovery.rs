@@ -46,7 +46,7 @@ impl<E: Environment> Store<E> {
                 self.report_finished();
             }
         };
-        futures::future::join(sweep, finish).await;
+        futures::future::join3(sweep, finish, self.sweep_expired()).await;
     }
 
     /// Waits until `holder` has left `key`. By wound-wait, a `waiter` aborts a younger holder.

@@ -18,7 +18,7 @@ use super::{Backoff, Routed, Setback, Store, place};
 use crate::environment::Environment;
 use crate::error::StoreError;
 use crate::key::Key;
-use crate::op::Outcome;
+use crate::op::{COMMAND_BYTES_MAX, Outcome};
 use crate::shard::{Attempt, AttemptId, Command, Part, Refusal, Reply, Verdict};
 
 /// The time from the start of an attempt to its deadline. A write is refused if its shard's clock
@@ -141,6 +141,12 @@ impl<E: Environment> Store<E> {
         command: Command,
         backoff: Option<Backoff>,
     ) -> Result<(Vec<Outcome>, Timestamp), Stop> {
+        let size =
+            postcard::serialize_with_flavor(&command, postcard::ser_flavors::Size::default());
+        if size.is_ok_and(|bytes| bytes > COMMAND_BYTES_MAX) {
+            return Err(Stop::Refused(Setback::Fail(StoreError::TooLarge)));
+        }
+
         loop {
             match self.0.env.execute(group, command.clone()).await {
                 Ok(Reply::Outcomes(outcomes, at)) => return Ok((outcomes, at)),

@@ -1,5 +1,7 @@
 //! The commands on strings and lists, alone, pipelined and from real clients.
 
+use std::process::Command;
+
 use resp_client::Reply;
 use testkit::recordings::{IOREDIS, NODE_REDIS, REDIS_PY};
 
@@ -47,8 +49,17 @@ const SCRIPT: &str = "
     GET a => nil
     SELECT 2 => -ERR
     SELECT 0 => OK
-    SET a 4 EX 10 => -ERR
-    EXPIRE a 10 => -ERR
+    SET e 4 EXAT 4000000000 => OK
+    EVAL return(redis.call('incr',KEYS[1])) 1 e => :5
+    PEXPIRETIME e => :4000000000000
+    EXPIRE e 10 GT => :0
+    RPUSH l a b a c a => :5
+    LREM l -2 a => :2
+    LTRIM l 1 -1 => OK
+    LMOVE l e LEFT LEFT => -WRONGTYPE
+    EXPIRE e 0 => :1
+    LMOVE l e LEFT LEFT => 'b'
+    DEL l e => :2
     HSET h f v => -ERR
     GET => -ERR
     MSET a => -ERR
@@ -84,4 +95,14 @@ fn a_pipeline_whose_replies_exceed_one_transaction_applies_each_command_once() {
         assert_eq!(client.receive().unwrap(), Reply::Integer(count));
     }
     check_pipelined(&mut client, "MGET big big big big => -TOOLARGE\nINCR n => :9");
+}
+
+#[test]
+#[ignore = "external: needs redis-server, openssl and Python"]
+fn shard_store_agrees_with_redis_and_serves_client_libraries() {
+    let _turn = crate::process::turn();
+    let mut command =
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../resp-server/acceptance/run"));
+    command.arg(env!("CARGO_BIN_EXE_shard-store")).arg(testkit::free_ports(8).to_string());
+    assert!(command.status().unwrap().success());
 }

@@ -4,6 +4,7 @@
 mod cluster;
 mod commands;
 mod process;
+mod queues;
 mod released_data;
 mod scans;
 mod shards;

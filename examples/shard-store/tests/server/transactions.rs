@@ -55,12 +55,12 @@ fn exec_applies_nothing_after_a_conflict_or_a_refused_command() {
 fn a_transaction_that_is_too_large_is_refused_whole() {
     let host = Single::start();
     let value = "v".repeat(300 << 10);
-    let (alice, bob) = (format!("SET alice {value}"), format!("SET bob {value}"));
+    let sets = format!("SET alice {value} => QUEUED\n").repeat(4);
     let script = format!(
-        "MULTI => OK\n{alice} => QUEUED\n{bob} => QUEUED\nEXEC => -TOOLARGE\nEXISTS alice bob => :0"
+        "MULTI => OK\n{sets}SET bob 1 => QUEUED\nEXEC => -TOOLARGE\nEXISTS alice bob => :0"
     );
     check(&mut host.client(), &script);
-    check_pipelined(&mut host.client(), &format!("{alice} => OK\n{bob} => OK"));
+    check_pipelined(&mut host.client(), &sets.replace("QUEUED", "OK"));
 }
 
 #[test]

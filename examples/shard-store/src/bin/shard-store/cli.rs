@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
 use paxos::{Settings, SettingsError};
+use resp_server::access::AccessOptions;
 use resp_server::descriptors::Allowance;
 use resp_server::usage::{address, addresses};
 use shard_store::Options;
@@ -66,6 +67,8 @@ pub(crate) struct DemoOptions {
     #[arg(long, value_name = "P")]
     #[arg(value_parser = RangedU64ValueParser::<u16>::from(1..=BASE_PORT_MAX))]
     pub(crate) base_port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) access: AccessOptions,
 }
 
 /// The alias makes `clap` parse the list as one value, and not as a repeated option.
@@ -85,10 +88,11 @@ pub(crate) struct RunOptions {
     /// [default: all interfaces, at the port of --peers]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     listen: Option<String>,
-    /// Listen for Redis clients, which are not authenticated [default: as last time, or
-    /// 127.0.0.1:6379]
+    /// Listen for Redis clients [default: as last time, or 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) clients: Option<String>,
+    #[command(flatten)]
+    pub(crate) access: AccessOptions,
     /// The peer addresses of the hosts that found the cluster, or of some that are members
     #[arg(long, value_name = "HOST:PORT,...", value_parser = addresses)]
     peers: Option<Addresses>,

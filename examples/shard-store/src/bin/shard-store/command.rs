@@ -3,17 +3,17 @@
 //! Error texts follow Redis, because clients match on them.
 
 use bytes::Bytes;
-use resp_server::arguments::{NAME_MAX, shown, uppercase, wrong_number_unless};
+use resp_server::arguments::{NAME_MAX, integer, uppercase, wrong_number_unless};
 use resp_server::builtin::{self, Builtin};
+use resp_server::expiry::{Expiry, Requirement, Scale, StringOptions, parse_expire};
 use resp_server::failure::Failure;
 use resp_server::resp::parse_integer;
 use shard_store::key::{Database, Key};
-use shard_store::op::{Action, Condition, End, KEY_BYTES_MAX, Op};
+use shard_store::op::{Action, Condition, End, KEY_BYTES_MAX, Op, STRING_BYTES_MAX};
 
-use crate::reply::{NOT_AN_INTEGER, Shape};
+use crate::reply::Shape;
 use crate::scan::Scan;
-
-pub(crate) const SYNTAX_ERROR: &str = "ERR syntax error";
+use crate::take::Take;
 
 /// The longest key. A stored key also holds its database, slot and hash.
 const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 7;
@@ -25,10 +25,17 @@ pub(crate) struct Data {
     pub(crate) shape: Shape,
 }
 
+impl Data {
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        self.ops.iter().map(|op| op.key.clone()).collect()
+    }
+}
+
 /// A parsed request.
 #[derive(Debug)]
 pub(crate) enum Request {
     Data(Data),
+    Take(Take),
     Scan(Scan),
     Select(Database),
     Watch(Vec<Key>),
@@ -48,6 +55,10 @@ pub(crate) fn parse(database: Database, arguments: &mut [Bytes]) -> Result<Reque
     if let Some((action, shape)) = call.on_one_key()? {
         let ops = vec![Op { key: call.key(&call.arguments[0])?, action }];
         return Ok(Request::Data(Data { ops, shape }));
+    }
+
+    if let Some(take) = Take::parse(call)? {
+        return Ok(Request::Take(take));
     }
 
     match call.other()? {
@@ -85,7 +96,7 @@ impl<'a> Call<'a> {
         Ok(self.database.key(name))
     }
 
-    fn keys(self) -> Result<Vec<Key>, String> {
+    pub(crate) fn keys(self) -> Result<Vec<Key>, String> {
         self.at_least::<1>()?;
         self.arguments.iter().map(|name| self.key(name)).collect()
     }
@@ -93,7 +104,7 @@ impl<'a> Call<'a> {
     /// Parses the commands whose first argument is their only key.
     fn on_one_key(self) -> Result<Option<(Action, Shape)>, String> {
         let bare = |action, shape| self.exactly::<1>().map(|_| (action, shape));
-        let value = || self.exactly().map(|[_, value]| value.clone());
+        let value = || self.exactly().and_then(|[_, value]| string(value));
         let end = if self.name.starts_with(b"L") { End::Front } else { End::Back };
         Ok(Some(match self.name {
             b"GET" => bare(Action::Get, Shape::Plain)?,
@@ -101,7 +112,6 @@ impl<'a> Call<'a> {
             b"STRLEN" => bare(Action::StringLength, Shape::Plain)?,
             b"LLEN" => bare(Action::ListLength, Shape::Plain)?,
             b"TYPE" => bare(Action::Kind, Shape::Type)?,
-            b"TTL" | b"PTTL" => bare(Action::Kind, Shape::Expiry)?,
             b"INCR" => bare(Action::Increment(1), Shape::Plain)?,
             b"DECR" => bare(Action::Increment(-1), Shape::Plain)?,
             b"INCRBY" => (Action::Increment(integer(&value()?)?), Shape::Plain),
@@ -109,13 +119,22 @@ impl<'a> Call<'a> {
                 let delta = integer(&value()?)?.checked_neg();
                 (Action::Increment(delta.ok_or("ERR decrement would overflow")?), Shape::Plain)
             }
-            b"SET" => self.at_least().and_then(|([_, value], options)| set(value, options))?,
+            b"SET" => {
+                let ([_, value], options) = self.at_least()?;
+                set(string(value)?, StringOptions::parse(self.name, options)?)
+            }
             b"SETNX" => (Action::Set(value()?, Condition::IfAbsent), Shape::Plain),
             b"GETSET" => (Action::GetSet(value()?, Condition::Always), Shape::Plain),
             b"APPEND" => (Action::Append(value()?), Shape::Plain),
             b"LPUSH" | b"RPUSH" => {
                 self.at_least::<2>()?;
-                (Action::Push(end, self.arguments[1..].to_vec()), Shape::Plain)
+                (
+                    Action::Push(
+                        end,
+                        self.arguments[1..].iter().map(string).collect::<Result<_, _>>()?,
+                    ),
+                    Shape::Plain,
+                )
             }
             b"LPOP" | b"RPOP" if self.arguments.len() == 1 => (Action::Pop(end, 1), Shape::Item),
             b"LPOP" | b"RPOP" => {
@@ -128,6 +147,42 @@ impl<'a> Call<'a> {
                 (Action::Range(integer(first)?, integer(last)?), Shape::Plain)
             }
             b"LINDEX" => integer(&value()?).map(|at| (Action::Range(at, at), Shape::Item))?,
+            b"LREM" => {
+                let [_, count, item] = self.exactly()?;
+                (Action::Remove(integer(count)?, item.clone()), Shape::Plain)
+            }
+            b"LTRIM" => {
+                let [_, first, last] = self.exactly()?;
+                (Action::Trim(integer(first)?, integer(last)?), Shape::Stored)
+            }
+            _ => return self.on_deadline(),
+        }))
+    }
+
+    /// Parses those of them that concern the key's deadline.
+    fn on_deadline(self) -> Result<Option<(Action, Shape)>, String> {
+        let scale = Scale::of(self.name);
+        Ok(Some(match self.name {
+            b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME" => {
+                self.exactly::<1>().map(|_| (Action::Deadline, Shape::Expiry(scale)))?
+            }
+            b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" => {
+                let (expiry, requirement) = parse_expire(self.name, self.arguments)?;
+                (Action::Expire(expiry, requirement), Shape::Plain)
+            }
+            b"PERSIST" => {
+                self.exactly::<1>()?;
+                (Action::Expire(Expiry::Never, Requirement::HAS_DEADLINE), Shape::Plain)
+            }
+            b"SETEX" | b"PSETEX" => {
+                let [_, time, value] = self.exactly()?;
+                let expiry = scale.parse_positive(self.name, time)?;
+                (Action::SetExpiring(string(value)?, Condition::Always, expiry), Shape::Stored)
+            }
+            b"GETEX" => {
+                let options = StringOptions::parse(self.name, self.at_least::<1>()?.1)?;
+                (options.expiry.map_or(Action::Get, Action::GetExpire), Shape::Plain)
+            }
             _ => return Ok(None),
         }))
     }
@@ -141,22 +196,21 @@ impl<'a> Call<'a> {
         let bare = |request| self.exactly::<0>().map(|_| request);
         Ok(Some(match self.name {
             b"MGET" => on_each(Action::Get, Shape::Strings)?,
-            b"EXISTS" => on_each(Action::Kind, Shape::Count)?,
+            b"EXISTS" | b"TOUCH" => on_each(Action::Kind, Shape::Count)?,
             b"DEL" | b"UNLINK" => on_each(Action::Delete, Shape::Count)?,
             b"MSET" => {
                 let given = self.arguments.len();
                 wrong_number_unless(given > 0 && given.is_multiple_of(2), self.name)?;
                 let ops = self.arguments.chunks_exact(2).map(|pair| {
-                    let action = Action::Set(pair[1].clone(), Condition::Always);
+                    let action = Action::Set(string(&pair[1])?, Condition::Always);
                     self.key(&pair[0]).map(|key| Op { key, action })
                 });
                 Request::Data(Data { ops: ops.collect::<Result<_, _>>()?, shape: Shape::Stored })
             }
-            b"SELECT" => Request::Select(match parse_integer(&self.exactly::<1>()?[0]) {
-                Some(0) => Database::Hashed,
-                Some(1) => Database::Ordered,
-                Some(_) => return Err("ERR DB index is out of range".into()),
-                None => return Err("ERR invalid DB index".into()),
+            b"SELECT" => Request::Select(match integer(&self.exactly::<1>()?[0])? {
+                0 => Database::Hashed,
+                1 => Database::Ordered,
+                _ => return Err("ERR DB index is out of range".into()),
             }),
             b"WATCH" => Request::Watch(self.keys()?),
             b"UNWATCH" => bare(Request::Unwatch)?,
@@ -168,33 +222,25 @@ impl<'a> Call<'a> {
     }
 }
 
-pub(crate) fn integer(argument: &[u8]) -> Result<i64, String> {
-    parse_integer(argument).ok_or_else(|| NOT_AN_INTEGER.into())
+fn string(argument: &Bytes) -> Result<Bytes, String> {
+    if argument.len() > STRING_BYTES_MAX {
+        let why = format!("a string has at most {STRING_BYTES_MAX} bytes");
+        return Err(Failure::TooLarge(why).to_string());
+    }
+    Ok(argument.clone())
 }
 
-fn set(value: &Bytes, options: &[Bytes]) -> Result<(Action, Shape), String> {
-    let mut condition = Condition::Always;
-    let mut returns_old = false;
-    for option in options {
-        match (uppercase(option, &mut [0; NAME_MAX]), condition) {
-            (b"NX", Condition::Always | Condition::IfAbsent) => condition = Condition::IfAbsent,
-            (b"XX", Condition::Always | Condition::IfPresent) => condition = Condition::IfPresent,
-            (b"GET", _) => returns_old = true,
-            // No key has an expiry to keep.
-            (b"KEEPTTL", _) => {}
-            (b"EX" | b"PX" | b"EXAT" | b"PXAT" | b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE", _) => {
-                return Err(format!(
-                    "ERR the option {} of SET is not supported here: NX, XX and GET are",
-                    shown(option)
-                ));
-            }
-            _ => return Err(SYNTAX_ERROR.into()),
-        }
-    }
+fn set(value: Bytes, options: StringOptions) -> (Action, Shape) {
+    let condition = match options.must_exist {
+        None => Condition::Always,
+        Some(false) => Condition::IfAbsent,
+        Some(true) => Condition::IfPresent,
+    };
 
-    Ok(if returns_old {
-        (Action::GetSet(value.clone(), condition), Shape::Plain)
-    } else {
-        (Action::Set(value.clone(), condition), Shape::Stored)
-    })
+    match (options.returns_old, options.expiry) {
+        (false, None) => (Action::Set(value, condition), Shape::Stored),
+        (false, Some(expiry)) => (Action::SetExpiring(value, condition, expiry), Shape::Stored),
+        (true, None) => (Action::GetSet(value, condition), Shape::Plain),
+        (true, Some(expiry)) => (Action::GetSetExpiring(value, condition, expiry), Shape::Plain),
+    }
 }

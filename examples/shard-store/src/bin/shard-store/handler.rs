@@ -19,8 +19,10 @@ use bytes::Bytes;
 use resp_server::builtin::Builtin;
 use resp_server::connection::{Connection, Handler, Next};
 use resp_server::failure::Failure;
+use resp_server::jobs::{self, Job};
 use resp_server::multi::Queue;
 use resp_server::resp::Reply;
+use resp_server::script::ScriptCommand;
 use resp_server::session::SessionCommand;
 use shard_store::key::{Database, Key};
 use shard_store::op::{Op, Outcome};
@@ -31,11 +33,13 @@ use crate::host::Gateway;
 use crate::info;
 use crate::reply::failure;
 use crate::scan::Scan;
+use crate::take::Take;
+use crate::workspace::Operation;
 
 /// The size of a batch, unless its only command is larger.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
-/// A command that a transaction can queue.
+/// A command that can be part of a batch.
 #[derive(Debug)]
 enum Command {
     Data(Data),
@@ -44,11 +48,30 @@ enum Command {
     Info(Vec<Bytes>),
 }
 
+/// A command that a transaction can queue.
+#[derive(Debug)]
+enum Queued {
+    Command(Command),
+    Task(Box<Task>),
+}
+
+/// A command whose writes depend on what it reads.
+#[derive(Debug)]
+enum Task {
+    Take(Take),
+    /// With the stored keys that it declares.
+    Script(ScriptCommand, Vec<Key>),
+}
+
+/// A transaction's commands, their outcomes and the size of those, or else the reply to `EXEC`.
+type Applied = Result<(Vec<Command>, Vec<Outcome>, usize), Reply>;
+
 /// The work for one reply.
 #[derive(Debug)]
 enum Step {
     Command(Command),
-    Exec(Queue<Command>),
+    Task(Box<Task>),
+    Exec(Queue<Queued>),
     Scan(Scan),
     Select(Database),
     Watch(Vec<Key>),
@@ -92,7 +115,7 @@ pub(crate) struct StoreHandler {
     /// The database of the next request to be planned.
     database: Database,
     /// Open between `MULTI` and `EXEC`.
-    transaction: Option<Queue<Command>>,
+    transaction: Option<Queue<Queued>>,
     plan: VecDeque<Step>,
     session: Session,
     has_failed_watch: bool,
@@ -112,7 +135,9 @@ impl Handler for StoreHandler {
     const SERVER: &'static str = "multi-paxos shard-store";
 
     fn plan(&mut self, request: Result<&mut Vec<Bytes>, String>) -> Option<Next> {
-        let is_watch = request.as_ref().is_ok_and(|words| words[0].eq_ignore_ascii_case(b"WATCH"));
+        let is_watch = request
+            .as_ref()
+            .is_ok_and(|words| words.len() > 1 && words[0].eq_ignore_ascii_case(b"WATCH"));
         let request = request.and_then(|arguments| {
             if let Some(transaction) = &mut self.transaction {
                 transaction.retain(arguments);
@@ -145,6 +170,7 @@ impl Handler for StoreHandler {
                     continue;
                 }
                 Step::Command(command) => self.reply(connection, command, &mut IntoIter::default()),
+                Step::Task(task) => Box::pin(self.run_task(connection, *task)).await?,
                 Step::Scan(scan) => {
                     let reply = Box::pin(scan.run(&self.gateway, &mut self.session)).await;
                     let (reply, bytes) = reply.unwrap_or_else(|error| (Reply::Error(error), 0));
@@ -202,6 +228,11 @@ impl StoreHandler {
         let is_open = self.transaction.is_some();
         let command = match request {
             Request::Data(data) => Command::Data(data),
+            Request::Take(take) => return Ok(self.task_step(Task::Take(take))),
+            Request::Builtin(Builtin::Script(script)) => {
+                let keys = script.keys().iter().map(|name| self.database.key(name)).collect();
+                return Ok(self.task_step(Task::Script(script, keys)));
+            }
             Request::Info(sections) => Command::Info(sections),
             Request::Builtin(Builtin::Reply(reply)) => Command::Ready(reply),
             Request::Builtin(Builtin::Session(command)) => Command::Session(command),
@@ -244,9 +275,29 @@ impl StoreHandler {
         };
 
         Ok(match &mut self.transaction {
-            Some(transaction) if is_open => Step::ready(transaction.push(command)),
+            Some(transaction) if is_open => Step::ready(transaction.push(Queued::Command(command))),
             Some(_) | None => Step::Command(command),
         })
+    }
+
+    fn task_step(&mut self, task: Task) -> Step {
+        match &mut self.transaction {
+            Some(transaction) => Step::ready(transaction.push(Queued::Task(Box::new(task)))),
+            None => Step::Task(Box::new(task)),
+        }
+    }
+
+    async fn run_task(&mut self, connection: &mut Connection, task: Task) -> io::Result<Reply> {
+        let reply = match task {
+            Task::Take(take) => take.serve(&self.gateway, connection).await?,
+            Task::Script(script, keys) => {
+                let database = connection.session.database;
+                self.gateway.runner.run_step(jobs::Step::Script(script), keys, database).await
+            }
+        };
+
+        self.gateway.hosted.store().catch_up(&mut self.session);
+        connection.hold(reply.bytes()).await.map(|()| reply)
     }
 
     fn unwatch(&mut self) {
@@ -301,13 +352,13 @@ impl StoreHandler {
     async fn exec(
         &mut self,
         connection: &mut Connection,
-        mut transaction: Queue<Command>,
+        mut transaction: Queue<Queued>,
     ) -> io::Result<()> {
         if mem::take(&mut self.has_failed_watch) {
             transaction.abort();
         }
 
-        let (commands, _reservation) = match transaction.finish() {
+        let (queued, _reservation) = match transaction.finish() {
             Ok(queued) => queued,
             Err(error) => {
                 self.unwatch();
@@ -315,19 +366,16 @@ impl StoreHandler {
             }
         };
 
-        let mut ops = Vec::new();
-        for command in &commands {
-            if let Command::Data(data) = command {
-                ops.extend_from_slice(&data.ops);
-            }
-        }
-
-        let outcomes = match self.gateway.hosted.store().exec(&mut self.session, ops).await {
-            Ok(outcomes) => outcomes,
-            Err(StoreError::Conflict) => return connection.write(Reply::NilArray).await,
-            Err(error) => return connection.write(Reply::Error(failure(error))).await,
+        let applied = if queued.iter().any(|command| matches!(command, Queued::Task(_))) {
+            self.apply_as_job(queued, connection.session.database).await
+        } else {
+            self.apply(queued).await
         };
-        connection.hold(outcomes.iter().map(Outcome::bytes).sum()).await?;
+        let (commands, outcomes, bytes) = match applied {
+            Ok(applied) => applied,
+            Err(reply) => return connection.write(reply).await,
+        };
+        connection.hold(bytes).await?;
         connection.begin_array(commands.len());
 
         let mut outcomes = outcomes.into_iter();
@@ -338,6 +386,64 @@ impl StoreHandler {
         Ok(())
     }
 
+    async fn apply(&mut self, queued: Vec<Queued>) -> Applied {
+        let mut commands = Vec::new();
+        let mut ops = Vec::new();
+        for command in queued {
+            let Queued::Command(command) = command else { unreachable!("a task needs a job") };
+            if let Command::Data(data) = &command {
+                ops.extend_from_slice(&data.ops);
+            }
+            commands.push(command);
+        }
+
+        match self.gateway.hosted.store().exec(&mut self.session, ops).await {
+            Ok(outcomes) => {
+                let bytes = outcomes.iter().map(Outcome::bytes).sum();
+                Ok((commands, outcomes, bytes))
+            }
+            Err(StoreError::Conflict) => Err(Reply::NilArray),
+            Err(error) => Err(Reply::Error(failure(error))),
+        }
+    }
+
+    async fn apply_as_job(&mut self, queued: Vec<Queued>, database: u8) -> Applied {
+        let watch = self.session.is_watching().then(|| self.session.clone());
+        self.unwatch();
+
+        let mut job = Job { steps: Vec::new(), keys: Vec::new(), database, watch };
+        // `None` stands for the reply to the next step.
+        let mut commands = Vec::new();
+        for command in queued {
+            let (keys, step) = match command {
+                Queued::Command(Command::Data(data)) => {
+                    (data.keys(), jobs::Step::Command(Operation::Data(data)))
+                }
+                Queued::Command(command) => {
+                    commands.push(Some(command));
+                    continue;
+                }
+                Queued::Task(task) => match *task {
+                    Task::Take(take) => (take.keys(), jobs::Step::Command(Operation::Take(take))),
+                    Task::Script(script, keys) => (keys, jobs::Step::Script(script)),
+                },
+            };
+            job.keys.extend(keys);
+            job.steps.push(step);
+            commands.push(None);
+        }
+
+        let replies = self.gateway.runner.run(job).await;
+        self.gateway.hosted.store().catch_up(&mut self.session);
+        let replies =
+            replies.map_err(|why| Reply::Error(why.to_string()))?.ok_or(Reply::NilArray)?;
+
+        let bytes = replies.iter().map(Reply::bytes).sum();
+        let mut replies = replies.into_iter().map(Command::Ready);
+        let commands = commands.into_iter().filter_map(|it| it.or_else(|| replies.next()));
+        Ok((commands.collect(), Vec::new(), bytes))
+    }
+
     /// Returns a command's reply, taking the outcomes of its operations if it has any.
     fn reply(
         &self,
@@ -346,7 +452,9 @@ impl StoreHandler {
         outcomes: &mut IntoIter<Outcome>,
     ) -> Reply {
         match command {
-            Command::Data(data) => data.shape.reply(outcomes.take(data.ops.len())),
+            Command::Data(data) => data
+                .shape
+                .reply(outcomes.take(data.ops.len()), || self.gateway.hosted.store().date()),
             Command::Ready(reply) => reply,
             Command::Session(command) => connection.session.execute(command),
             Command::Info(sections) => Reply::Verbatim(info::text(&self.gateway, &sections)),

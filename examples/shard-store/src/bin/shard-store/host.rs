@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use futures::future::{join_all, select_all, try_join_all};
+use resp_server::access::Access;
 use resp_server::budget::Budget;
 use resp_server::console::say;
+use resp_server::jobs::Runner;
 use resp_server::limits::BUFFERS_BYTES_MAX;
 use resp_server::server::{self, Shared};
 use resp_server::signals::interrupted;
@@ -14,6 +16,8 @@ use tokio::sync::watch;
 
 use crate::cursors::Cursors;
 use crate::handler::StoreHandler;
+use crate::take::Lines;
+use crate::workspace::Workspace;
 
 /// An open host, with its listeners.
 #[derive(Debug)]
@@ -30,6 +34,8 @@ pub(crate) struct Gateway {
     pub(crate) hosted: Hosted,
     pub(crate) server: Arc<Shared>,
     pub(crate) cursors: Cursors,
+    pub(crate) runner: Arc<Runner<Workspace>>,
+    pub(crate) lines: Lines,
 }
 
 /// Listens on an address that the option `flag` determines.
@@ -42,6 +48,7 @@ pub(crate) async fn bind(address: &str, purpose: &str, flag: &str) -> Result<Tcp
 /// Serves until the signal arrives or a host stops by itself. Prints `banner` once all are ready.
 pub(crate) async fn run(
     hosts: Vec<Host>,
+    access: &Access,
     banner: &str,
     signal: impl Future<Output = &'static str>,
 ) -> Result<(), String> {
@@ -50,10 +57,17 @@ pub(crate) async fn run(
     let mut all = Vec::new();
     let mut servers = Vec::new();
     for Host { hosted, clients, status, clients_max } in hosts {
-        let shared = Shared::new(Arc::clone(&budget), BUFFERS_BYTES_MAX, clients_max);
+        let shared =
+            Shared::new(Arc::clone(&budget), BUFFERS_BYTES_MAX, clients_max, access.clone());
         let server = Arc::clone(&shared);
         let cursors = Cursors::new();
-        let gateway = Arc::new(Gateway { hosted: hosted.clone(), server, cursors });
+        let gateway = Arc::new(Gateway {
+            hosted: hosted.clone(),
+            server,
+            cursors,
+            runner: Runner::new(hosted.store().clone()),
+            lines: Lines::default(),
+        });
         let handler = move || StoreHandler::new(Arc::clone(&gateway));
         servers.push(tokio::spawn(server::serve(clients, handler, shared, closed.clone())));
         if let Some(listener) = status {

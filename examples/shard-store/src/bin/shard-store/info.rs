@@ -75,5 +75,6 @@ fn sharding(section: Section, Gateway { hosted, .. }: &Gateway) -> Section {
         .line("moves", shards.iter().filter(|shard| shard.moving_to.is_some()).count())
         .line("splits", overview.splits.len())
         .line("merges", hosted.store().map().merges().count())
+        .line("keys", usages().map(|usage| usage.keys).sum::<usize>())
         .line("locks", usages().map(|usage| usage.locks).sum::<usize>())
 }

@@ -7,12 +7,13 @@ mod cli;
 mod command;
 mod cursors;
 mod demo;
-mod glob;
 mod handler;
 mod host;
 mod info;
 mod reply;
 mod scan;
+mod take;
+mod workspace;
 
 use std::process::ExitCode;
 
@@ -62,11 +63,11 @@ fn start(cli: Cli) -> Result<(), String> {
         .map_err(|error| format!("cannot start the async runtime: {error}"))?;
     runtime.block_on(async {
         let signal = interrupted()?;
-        let (hosts, banner) = match cli.mode {
-            Some(Mode::Run(options)) => open(options).await?,
-            None => demo::open(&cli.demo).await?,
+        let (access, (hosts, banner)) = match cli.mode {
+            Some(Mode::Run(options)) => (options.access.load()?, open(options).await?),
+            None => (cli.demo.access.load()?, demo::open(&cli.demo).await?),
         };
-        host::run(hosts, &banner, signal).await
+        host::run(hosts, &access, &banner, signal).await
     })
 }
 
@@ -82,7 +83,7 @@ async fn open(options: RunOptions) -> Result<(Vec<Host>, String), String> {
 
     let hosted = Hosted::open(settings, options.store_options()).await;
     let hosted = hosted.map_err(|error| error.to_string())?;
-    let (clients, address) = listen(&dir, options.clients).await?;
+    let (clients, address) = listen(&dir, options.clients, &options.access).await?;
     say(format_args!("clients on {address}, data in {}", dir.display()));
 
     if let Some(address) = &options.status {

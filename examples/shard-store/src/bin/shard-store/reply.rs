@@ -1,11 +1,11 @@
 //! Turns the store's outcomes and errors into Redis replies.
 
+use resp_server::arguments::NOT_AN_INTEGER;
+use resp_server::expiry::Scale;
 use resp_server::failure::Failure;
 use resp_server::resp::Reply;
 use shard_store::StoreError;
 use shard_store::op::{Kind, Outcome, STRING_BYTES_MAX};
-
-pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
 /// The way in which the outcomes of a command become its reply.
 #[derive(Clone, Copy, Debug)]
@@ -24,18 +24,27 @@ pub(crate) enum Shape {
     Items,
     /// The name of the type.
     Type,
-    /// The time to live, from whether the key exists: no key expires.
-    Expiry,
+    /// The deadline or the time to live.
+    Expiry(Scale),
 }
 
 impl Shape {
-    /// Consumes the outcomes of one command, and returns its reply.
-    pub(crate) fn reply(self, mut outcomes: impl Iterator<Item = Outcome>) -> Reply {
+    /// Consumes the outcomes of one command, and returns its reply. `date` reads the clock.
+    pub(crate) fn reply(
+        self,
+        mut outcomes: impl Iterator<Item = Outcome>,
+        date: impl FnOnce() -> u64,
+    ) -> Reply {
         let exists = |outcome: &Outcome| matches!(outcome, Outcome::Kind(_) | Outcome::Integer(1));
         match self {
             Self::Count => return Reply::Integer(outcomes.map(|it| i64::from(exists(&it))).sum()),
             Self::Strings => return Reply::Array(outcomes.map(string_or_nil).collect()),
-            Self::Plain | Self::Stored | Self::Item | Self::Items | Self::Type | Self::Expiry => {}
+            Self::Plain
+            | Self::Stored
+            | Self::Item
+            | Self::Items
+            | Self::Type
+            | Self::Expiry(_) => {}
         }
 
         // Only `MSET` has more than one outcome, and they are all the same.
@@ -48,7 +57,9 @@ impl Shape {
             (Self::Item, Outcome::List(mut items)) => items.pop().map_or(Reply::Nil, Reply::Bulk),
             (Self::Items, Outcome::Nil) => Reply::NilArray,
             (Self::Type, Outcome::Nil) => Reply::Simple("none"),
-            (Self::Expiry, outcome) => Reply::Integer(if exists(&outcome) { -1 } else { -2 }),
+            (Self::Expiry(scale), Outcome::Integer(deadline @ 0..)) => {
+                scale.report(deadline.unsigned_abs(), date())
+            }
             (_, outcome) => plain(outcome),
         }
     }
@@ -65,7 +76,7 @@ pub(crate) fn type_name(kind: Kind) -> &'static str {
     }
 }
 
-fn plain(outcome: Outcome) -> Reply {
+pub(crate) fn plain(outcome: Outcome) -> Reply {
     match outcome {
         Outcome::Nil => Reply::Nil,
         Outcome::Integer(number) => Reply::Integer(number),
@@ -86,15 +97,19 @@ fn plain(outcome: Outcome) -> Reply {
 }
 
 /// Returns the text of the error reply.
-#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 pub(crate) fn failure(error: StoreError) -> String {
+    classify(error).to_string()
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(crate) fn classify(error: StoreError) -> Failure {
     let failure = match error {
         StoreError::Conflict => Failure::Fault,
         StoreError::TooLarge => Failure::TooLarge,
         StoreError::Unavailable(_) => Failure::Busy,
         StoreError::Unknown(_) => Failure::Unknown,
     };
-    failure(error.to_string()).to_string()
+    failure(error.to_string())
 }
 
 #[cfg(test)]

@@ -2,26 +2,18 @@
 
 use bytes::Bytes;
 use paxos::placement::Span;
-use resp_server::arguments::{NAME_MAX, uppercase};
+use resp_server::arguments::SYNTAX_ERROR;
 use resp_server::failure::Failure;
+use resp_server::limits::LONG_REPLY_BYTES_MAX;
 use resp_server::resp::Reply;
+use resp_server::scan::{Filter, PAGE_KEYS, check_flush, parse_keys, parse_scan, positive};
 use shard_store::key::{self, Database, Key};
-use shard_store::op::{Action, OVERHEAD, Op, Outcome, TRANSACTION_BYTES_MAX};
+use shard_store::op::{Action, COMMAND_BYTES_MAX, OVERHEAD, Op, Outcome};
 use shard_store::{Session, StoreError};
 
-use crate::command::{Call, SYNTAX_ERROR, integer};
-use crate::glob;
+use crate::command::Call;
 use crate::host::Gateway;
 use crate::reply::{failure, string_or_nil, type_name};
-
-/// The most keys that one request to the store asks for.
-const PAGE_KEYS: usize = 1000;
-/// The default `COUNT` of `SCAN`, as in Redis.
-const COUNT_DEFAULT: usize = 10;
-/// The size limit of the reply to `KEYS` or `RANGE`.
-const REPLY_BYTES_MAX: usize = 16 << 20;
-/// Matching takes time in proportion to the lengths of the pattern and the key.
-const PATTERN_BYTES_MAX: usize = 256;
 
 type Entry = (Key, Outcome);
 
@@ -46,22 +38,10 @@ pub(crate) enum Scan {
     SkipTime,
 }
 
-/// The `MATCH` and `TYPE` options.
-#[derive(Debug, Default)]
-pub(crate) struct Filter {
-    pattern: Option<Bytes>,
-    kind: Option<Bytes>,
-}
-
-impl Filter {
-    /// Returns the key's name if the entry passes.
-    fn name(&self, (key, outcome): &Entry) -> Option<Bytes> {
-        let has_kind = |name: &Bytes| matches!(outcome, Outcome::Kind(kind) if name.eq_ignore_ascii_case(type_name(*kind).as_bytes()));
-        Some(key::name(key)).filter(|name| {
-            self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
-                && self.kind.as_ref().is_none_or(has_kind)
-        })
-    }
+/// Returns the key's name if the entry passes.
+fn passing_name(filter: &Filter, (key, outcome): &Entry) -> Option<Bytes> {
+    let Outcome::Kind(kind) = outcome else { return None };
+    Some(key::name(key)).filter(|name| filter.accepts(name, type_name(*kind)))
 }
 
 impl Scan {
@@ -69,19 +49,15 @@ impl Scan {
     pub(crate) fn parse(call: Call<'_>) -> Result<Option<Self>, String> {
         let span = call.database.span();
         Ok(Some(match call.name {
-            b"SCAN" => parse_scan(call)?,
-            b"KEYS" => {
-                let pattern = Some(pattern(&call.exactly::<1>()?[0])?);
-                Self::Keys(span, Filter { pattern, kind: None })
+            b"SCAN" => {
+                let (cursor, count, filter) = parse_scan(call.arguments)?;
+                Self::Page { database: call.database, cursor, count, filter }
             }
+            b"KEYS" => Self::Keys(span, parse_keys(call.arguments)?),
             b"DBSIZE" => call.exactly::<0>().map(|_| Self::Count(call.database))?,
             b"SKIPTIME" => call.exactly::<0>().map(|_| Self::SkipTime)?,
             b"FLUSHDB" | b"FLUSHALL" => {
-                let is_mode =
-                    |mode| matches!(uppercase(mode, &mut [0; NAME_MAX]), b"SYNC" | b"ASYNC");
-                if call.arguments.len() > 1 || !call.arguments.iter().all(|it| is_mode(it)) {
-                    return Err(SYNTAX_ERROR.into());
-                }
+                check_flush(call.arguments)?;
                 let all = Span { start: Database::Hashed.span().start, ..Database::Ordered.span() };
                 Self::Flush(if call.name == b"FLUSHALL" { all } else { span })
             }
@@ -149,36 +125,6 @@ impl Scan {
     }
 }
 
-fn parse_scan(call: Call<'_>) -> Result<Scan, String> {
-    let ([cursor], options) = call.at_least()?;
-    let cursor = str::from_utf8(cursor).ok().and_then(|cursor| cursor.parse().ok());
-    let cursor = cursor.ok_or("ERR invalid cursor")?;
-    let mut count = COUNT_DEFAULT;
-    let mut filter = Filter::default();
-    for option in options.chunks(2) {
-        match (uppercase(&option[0], &mut [0; NAME_MAX]), option.get(1)) {
-            (b"COUNT", Some(value)) => count = positive(value)?.min(PAGE_KEYS),
-            (b"MATCH", Some(value)) => filter.pattern = Some(pattern(value)?),
-            (b"TYPE", Some(value)) => filter.kind = Some(value.clone()),
-            _ => return Err(SYNTAX_ERROR.into()),
-        }
-    }
-    Ok(Scan::Page { database: call.database, cursor, count, filter })
-}
-
-fn positive(argument: &[u8]) -> Result<usize, String> {
-    let number = usize::try_from(integer(argument)?).ok().filter(|number| *number > 0);
-    number.ok_or_else(|| SYNTAX_ERROR.into())
-}
-
-fn pattern(argument: &Bytes) -> Result<Bytes, String> {
-    if argument.len() > PATTERN_BYTES_MAX {
-        let why = format!("a pattern has at most {PATTERN_BYTES_MAX} bytes");
-        return Err(Failure::TooLarge(why).to_string());
-    }
-    Ok(argument.clone())
-}
-
 /// The items of an array reply of bounded size.
 #[derive(Debug, Default)]
 struct Items {
@@ -189,8 +135,9 @@ struct Items {
 impl Items {
     fn add(&mut self, bytes: usize, reply: Reply) -> Result<(), String> {
         self.bytes += bytes + size_of::<Reply>();
-        if self.bytes > REPLY_BYTES_MAX {
-            let why = format!("a reply has at most {REPLY_BYTES_MAX} bytes: use SCAN or a LIMIT");
+        if self.bytes > LONG_REPLY_BYTES_MAX {
+            let why =
+                format!("a reply has at most {LONG_REPLY_BYTES_MAX} bytes: use SCAN or a LIMIT");
             return Err(Failure::TooLarge(why).to_string());
         }
         self.replies.push(reply);
@@ -198,7 +145,7 @@ impl Items {
     }
 
     fn add_names(&mut self, entries: &[Entry], filter: &Filter) -> Result<(), String> {
-        let mut names = entries.iter().filter_map(|entry| filter.name(entry));
+        let mut names = entries.iter().filter_map(|entry| passing_name(filter, entry));
         names.try_for_each(|name| self.add(name.len(), Reply::Bulk(name)))
     }
 }
@@ -282,7 +229,7 @@ impl Pages<'_> {
         self.rest = Some(span);
         while let Some(entries) = self.next(PAGE_KEYS, &Action::Kind).await.map_err(interrupted)? {
             let longest = entries.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
-            for chunk in entries.chunks(TRANSACTION_BYTES_MAX / (longest + 2 * OVERHEAD)) {
+            for chunk in entries.chunks(COMMAND_BYTES_MAX / 2 / (longest + 2 * OVERHEAD)) {
                 let delete = |(key, _): &Entry| Op { key: key.clone(), action: Action::Delete };
                 let ops = chunk.iter().map(delete).collect();
                 let deleted = self.gateway.hosted.store().execute(self.session, ops).await;

@@ -1,7 +1,7 @@
 //! Redis's key patterns, on bytes: `*`, `?`, `[abc]`, `[^abc]`, `[a-c]` and `\` as the escape.
 
 /// Returns whether the whole name matches. Takes at most pattern length times name length steps.
-pub(crate) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
+pub fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
     // The pattern after the latest star, and the part of the name that the star has not taken.
     let mut star = None;
     loop {
@@ -47,35 +47,5 @@ fn match_class(mut class: &[u8], byte: u8, wanted: bool) -> Option<&[u8]> {
         };
         is_member |= (low.min(high)..=low.max(high)).contains(&&byte);
         class = rest;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::matches;
-
-    #[test]
-    fn patterns_match_as_in_redis() {
-        for (pattern, matching, others) in [
-            ("h?llo", &["hello", "hallo"][..], &["hllo", "hello!"][..]),
-            ("h*llo", &["hllo", "heeello", "hllollo"], &["hllox", "ahllo"]),
-            ("h[ae]llo", &["hello", "hallo"], &["hillo"]),
-            ("h[^e]llo", &["hallo"], &["hello", "hllo"]),
-            ("[c-a][\\]]", &["a]", "b]"], &["d]", "a\\"]),
-            ("a\\*\\", &["a*\\"], &["ab\\"]),
-            ("*a*b**", &["ab", "xaxbx"], &["ba", ""]),
-            ("[ab", &["a"], &["[ab"]),
-            ("", &[""], &["a"]),
-        ] {
-            for name in matching.iter().chain(others) {
-                let matched = matches(pattern.as_bytes(), name.as_bytes());
-                assert_eq!(matched, matching.contains(name), "{pattern:?} on {name:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn many_stars_do_not_take_exponential_time() {
-        assert!(!matches(&[&b"a*".repeat(100)[..], b"b"].concat(), &[b'a'; 1000]));
     }
 }

@@ -1,0 +1,123 @@
+//! Sends operations to the replicated map, in a form that all its replicas understand.
+//!
+//! Operations go out as commands of level 0 for as long as they can, so a cluster can return to an
+//! older release until a client uses a feature that the release lacks.
+//!
+//! Invariant: a command is sent again only after the store has returned it unexecuted.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use resp_server::resp::Reply;
+use resp_server::scan::{Filter, PAGE_KEYS};
+
+use crate::backend::{Backend, Executed, Failure};
+use crate::claims::Turn;
+use crate::limits::{CONTENTION_TIMEOUT, LONG_REPLY_BYTES_MAX};
+use crate::op::{Command, Moment, Op, Outcome, Query, Read};
+
+/// The pauses of a command whose keys are held.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(16);
+
+pub(crate) fn new_ticket() -> u64 {
+    RandomState::new().hash_one(0)
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Gateway<B> {
+    pub(crate) backend: B,
+    /// Whether the store is known to return commands of level 0 unexecuted.
+    is_upgraded: Arc<AtomicBool>,
+}
+
+impl<B: Backend> Gateway<B> {
+    pub(crate) fn new(backend: B) -> Self {
+        Self { backend, is_upgraded: Arc::default() }
+    }
+
+    /// Executes at least the first of the operations.
+    pub(crate) async fn execute(&self, mut ops: Vec<Op>) -> Result<Executed<Op>, Failure> {
+        if !self.is_upgraded.load(Ordering::Relaxed)
+            && let Some(old) = ops.iter().map(Op::at_level_zero).collect()
+        {
+            let outcomes = self.backend.execute(Command::Many(old)).await?.outcomes;
+            if !outcomes.is_empty() {
+                return Ok(Executed { rest: ops.split_off(outcomes.len()), outcomes });
+            }
+            self.is_upgraded.store(true, Ordering::Relaxed);
+        }
+        self.execute_guarded(ops, &[], Turn::None).await
+    }
+
+    /// Executes a [`Command::Guarded`] with at least one operation, once it is its turn.
+    pub(crate) async fn execute_guarded(
+        &self,
+        mut ops: Vec<Op>,
+        watched: &[(Bytes, Moment)],
+        mut turn: Turn,
+    ) -> Result<Executed<Op>, Failure> {
+        let start = Instant::now();
+        let mut pause = PAUSE_MIN;
+        loop {
+            let command = Command::Guarded { ops, watched: watched.to_vec(), turn };
+            let executed = self.backend.execute(command).await?;
+            self.is_upgraded.store(true, Ordering::Relaxed);
+            if !executed.outcomes.is_empty() {
+                return Ok(executed);
+            }
+            if start.elapsed() > CONTENTION_TIMEOUT {
+                return Err(Failure::Busy("scripts keep the keys busy".into()));
+            }
+
+            ops = executed.rest;
+            if turn == Turn::None {
+                turn = Turn::Write(new_ticket());
+            } else {
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(PAUSE_MAX);
+            }
+        }
+    }
+
+    /// Executes at least the first of the reads. If they depend on the time, advances the clock.
+    pub(crate) async fn read(&self, reads: Vec<Read>) -> Result<Executed<Read>, Failure> {
+        let executed = self.backend.read(Query { reads, is_clock_fresh: false }).await?;
+        if !executed.outcomes.is_empty() {
+            return Ok(executed);
+        }
+
+        self.backend.execute(Command::Tick(None)).await.map_err(Failure::before_writing)?;
+        self.backend.read(Query { reads: executed.rest, is_clock_fresh: true }).await
+    }
+
+    pub(crate) async fn read_one(&self, read: Read) -> Result<Outcome, Failure> {
+        Ok(self.read(vec![read]).await?.outcomes.pop().expect("the first read is executed"))
+    }
+
+    /// Returns the keys that pass a filter. Each page is a snapshot, but the whole is not.
+    pub(crate) async fn keys(&self, filter: &Filter) -> Result<Vec<Bytes>, Failure> {
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut cursor = 0;
+        loop {
+            let page = self.read_one(Read::Scan { cursor, count: PAGE_KEYS }).await?;
+            let Outcome::Page(keys, next) = page else { unreachable!("a scan returns a page") };
+            for key in keys.into_iter().filter(|key| filter.accepts(key, "string")) {
+                bytes += key.len() + size_of::<Reply>();
+                found.push(key);
+            }
+
+            if bytes > LONG_REPLY_BYTES_MAX {
+                return Err(Failure::long_reply());
+            }
+            if next == 0 {
+                return Ok(found);
+            }
+            cursor = next;
+        }
+    }
+}

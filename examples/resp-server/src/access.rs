@@ -1,0 +1,147 @@
+//! The optional password and TLS of the client port.
+
+use std::fmt;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use clap::Args;
+use ring::hmac;
+use ring::rand::SystemRandom;
+
+use crate::arguments::{NAME_MAX, uppercase};
+use crate::session::{self, WRONG_PASSWORD};
+use crate::tls::{Tls, TlsFiles};
+
+const PASSWORD_BYTES_MAX: usize = 1024;
+const NO_AUTH: &str = "NOAUTH Authentication required.";
+const NO_AUTH_IN_HELLO: &str = "NOAUTH HELLO must be called with the client already \
+    authenticated, otherwise the HELLO AUTH <user> <pass> option can be used to authenticate the \
+    client and select the RESP protocol version at the same time";
+
+/// The options that protect the client port.
+#[derive(Args, Clone, Default, Eq, PartialEq)]
+pub struct AccessOptions {
+    /// Require the password in this file from Redis clients
+    #[arg(long, value_name = "FILE", conflicts_with = "requirepass")]
+    password_file: Option<PathBuf>,
+    /// Require this password, which other users of this machine can see in the process list
+    #[arg(long, value_name = "PASSWORD")]
+    requirepass: Option<String>,
+    /// Serve Redis clients only over TLS, with this PEM certificate chain
+    #[arg(long, value_name = "FILE", requires = "tls_key_file")]
+    tls_cert_file: Option<PathBuf>,
+    /// The PEM key of that certificate
+    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
+    tls_key_file: Option<PathBuf>,
+    /// Require a client certificate from an authority in this PEM file
+    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
+    tls_ca_cert_file: Option<PathBuf>,
+}
+
+impl fmt::Debug for AccessOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.protections()).finish()
+    }
+}
+
+impl AccessOptions {
+    /// Reads the files.
+    pub fn load(&self) -> Result<Access, String> {
+        let password = match &self.password_file {
+            Some(file) => {
+                let text = fs::read_to_string(file).map_err(|error| {
+                    format!("cannot read --password-file {}: {error}", file.display())
+                })?;
+                Some(Password::new(text.trim_end_matches(['\r', '\n']))?)
+            }
+            None => self.requirepass.as_deref().map(Password::new).transpose()?,
+        };
+
+        let authority = self.tls_ca_cert_file.clone();
+        let files = self.tls_cert_file.clone().zip(self.tls_key_file.clone());
+        let tls =
+            files.map(|(certificate, key)| Tls::new(TlsFiles { certificate, key, authority }));
+        Ok(Access { password, tls: tls.transpose()?.map(Arc::new) })
+    }
+
+    /// Returns the flag of each protection that is on.
+    pub(crate) fn protections(&self) -> Vec<&'static str> {
+        let flags = [
+            ("--password-file", self.password_file.is_some() || self.requirepass.is_some()),
+            ("--tls-cert-file", self.tls_cert_file.is_some()),
+            ("--tls-ca-cert-file", self.tls_ca_cert_file.is_some()),
+        ];
+        flags.into_iter().filter_map(|(flag, is_on)| is_on.then_some(flag)).collect()
+    }
+}
+
+/// The protections of a client port. The default has none.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    pub(crate) password: Option<Password>,
+    pub(crate) tls: Option<Arc<Tls>>,
+}
+
+/// A keyed hash of the password, which is compared in constant time.
+#[derive(Clone, Debug)]
+pub(crate) struct Password {
+    key: hmac::Key,
+    tag: hmac::Tag,
+}
+
+impl Password {
+    fn new(text: &str) -> Result<Self, String> {
+        if !(1..=PASSWORD_BYTES_MAX).contains(&text.len()) {
+            return Err(format!("the clients' password must have 1 to {PASSWORD_BYTES_MAX} bytes"));
+        }
+
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
+            .map_err(|_| "the system provides no random numbers")?;
+        Ok(Self { tag: hmac::sign(&key, text.as_bytes()), key })
+    }
+}
+
+/// The authentication state of one connection to a server with a password.
+#[derive(Debug, Default)]
+pub(crate) struct Login {
+    pub(crate) is_authenticated: bool,
+    /// Whether the last request had a wrong password.
+    pub(crate) has_failed: bool,
+}
+
+impl Login {
+    /// Decides whether the handler may see a request. The error is the reply.
+    pub(crate) fn admit(
+        &mut self,
+        password: &Password,
+        request: &mut Vec<Bytes>,
+    ) -> Result<(), String> {
+        match (uppercase(&request[0], &mut [0; NAME_MAX]), &request[1..]) {
+            (b"AUTH", [_]) => {
+                request.insert(1, Bytes::from_static(b"default"));
+                self.admit(password, request)
+            }
+            (b"AUTH", [user, given]) => self.check(password, user, given),
+            (b"HELLO", options) => {
+                session::hello(options, |user, given| self.check(password, user, given))?;
+                if self.is_authenticated { Ok(()) } else { Err(NO_AUTH_IN_HELLO.into()) }
+            }
+            (b"RESET", []) => {
+                self.is_authenticated = false;
+                Ok(())
+            }
+            (b"AUTH" | b"QUIT" | b"POST" | b"HOST:", _) => Ok(()),
+            _ if self.is_authenticated => Ok(()),
+            _ => Err(NO_AUTH.into()),
+        }
+    }
+
+    fn check(&mut self, password: &Password, user: &[u8], given: &[u8]) -> Result<(), String> {
+        session::check_user(user)?;
+        self.has_failed = hmac::verify(&password.key, given, password.tag.as_ref()).is_err();
+        self.is_authenticated |= !self.has_failed;
+        if self.has_failed { Err(WRONG_PASSWORD.into()) } else { Ok(()) }
+    }
+}

@@ -5,6 +5,7 @@ mod machine;
 mod monitor;
 mod network;
 mod previous_release;
+mod recovered;
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -101,11 +102,13 @@ impl Hosted {
         hosted.report_problems();
         let boundaries = key::even_boundaries(options.shards);
         let work = hosted.clone().work(Layout { boundaries, split_bytes: options.split_bytes });
+        let adopting = hosted.clone().adopt_recovered_shards();
         let monitored = hosted.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = work => {}
                 () = monitored.monitor(dir) => {}
+                () = adopting => {}
                 _ = service.stopped() => {}
             }
         });

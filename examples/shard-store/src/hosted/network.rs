@@ -134,6 +134,7 @@ impl Network {
     }
 
     fn running(&self, group: GroupId) -> Option<Replica> {
+        let group = self.service.current_id(group);
         Some(Replica {
             node: self.service.running_node(group)?,
             machine: self.machines.find(group)?,

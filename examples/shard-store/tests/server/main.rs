@@ -5,6 +5,7 @@ mod cluster;
 mod commands;
 mod process;
 mod queues;
+mod recovery;
 mod released_data;
 mod scans;
 mod shards;

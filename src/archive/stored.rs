@@ -2,6 +2,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 
@@ -111,8 +113,18 @@ impl StoredBackup {
 
     /// Copies and verifies the whole backup, and returns the copy.
     pub async fn copy_to(&self, destination: &Destination) -> Result<Self, ArchiveError> {
+        self.copy_counting(destination, &Arc::default()).await
+    }
+
+    /// Like [`StoredBackup::copy_to`], and adds what it has read to `bytes`.
+    pub(crate) async fn copy_counting(
+        &self,
+        destination: &Destination,
+        bytes: &Arc<AtomicU64>,
+    ) -> Result<Self, ArchiveError> {
         for file in &self.manifest.files {
-            let download = self.read(&file.name).await?;
+            let mut download = self.read(&file.name).await?;
+            download.count_in(Arc::clone(bytes));
             download.copy_to(destination.create(&self.id, &file.name, file.bytes).await?).await?;
         }
 

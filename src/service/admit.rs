@@ -23,7 +23,8 @@ pub(super) async fn admit(
     let unavailable = |reason| Err(OperationError::Unavailable(reason));
     let _admission_guard = state.admitting.lock().await;
     // The joiner must get a membership in which the only member's address is current.
-    if node.membership().members().count() == 1 && !matches!(*state.phase.borrow(), Phase::Serving)
+    if node.membership().members().count() == 1
+        && !matches!(*state.phase.borrow(), Phase::Restoring | Phase::Serving)
     {
         return unavailable("the leader is still starting".to_owned());
     }

@@ -79,14 +79,14 @@ impl State {
             Phase::Stopped(error) => return Health::Stopped(error.to_string()),
             _ if *self.closing.borrow() => return Health::Stopping,
             Phase::Waiting(reason) => return Health::Waiting(reason),
-            Phase::CatchingUp | Phase::Serving => {}
+            Phase::CatchingUp | Phase::Restoring | Phase::Serving => {}
         }
 
         let problems = self.report_in(&phase).problems;
         let Some(problem) = problems.into_iter().find(Problem::is_unready) else {
             return Health::Ready;
         };
-        let is_starting = matches!(phase, Phase::CatchingUp);
+        let is_starting = !matches!(phase, Phase::Serving);
         match problem.name.as_str() {
             "no_leader" => Health::NoLeader,
             "catching_up" => Health::CatchingUp,
@@ -124,7 +124,7 @@ impl State {
                 report.add([Problem::unready("waiting", format!("waiting: {reason}"), remedy)]);
                 report.add(problems);
             }
-            Phase::CatchingUp | Phase::Serving => {
+            Phase::CatchingUp | Phase::Restoring | Phase::Serving => {
                 let node = self.node().expect("the replica runs in these phases");
                 let mut diagnosis = Diagnosis::of(&node.shared());
                 let group_problems =

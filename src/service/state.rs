@@ -40,6 +40,8 @@ pub(super) enum Phase {
     /// The replica has not started. Holds what the node is waiting for.
     Waiting(String),
     CatchingUp,
+    /// Group 0 has caught up, and shows an unfinished restore.
+    Restoring,
     /// The replica has caught up once since it started.
     Serving,
     Stopped(ServiceError),

@@ -246,10 +246,10 @@ impl Dump for ValueDump {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn host_is_not_ready_until_the_applications_dump_is_loaded() {
+async fn no_host_is_ready_until_the_applications_dump_is_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
-    let settings = settings(dir.path(), 1, 1);
+    let settings = settings(dir.path(), 2, 1);
     let open = async || paxos::open_host(settings[0].clone(), kinds().dumped()).await.unwrap();
     let host = open().await;
     create(&host, 1..=2, "counter").await;
@@ -259,20 +259,22 @@ async fn host_is_not_ready_until_the_applications_dump_is_loaded() {
     host.serve_dumps(ValueDump(host.clone()));
     operator.prints("backup 1 saved", "file://").await;
     stop(&[host]).await;
-    wipe(&settings);
+    wipe(&settings[..1]);
     operator.prints(&restore_line(&settings, 1), "new cluster").await;
 
     let host = open().await;
     eventually("the reason", async || host.health().to_string().find("serve_dumps")).await;
-    assert!(!host.is_restored());
+    let joiner = paxos::open_host(settings[1].clone(), kinds().dumped()).await.unwrap();
+    eventually("the join", async || joiner.health().to_string().find("being restored")).await;
+    assert!(!host.is_restored() && !joiner.is_restored());
     operator.refuses("backup 1 saved", "being restored").await;
     stop(&[host]).await;
 
     let host = open().await;
     host.serve_dumps(ValueDump(host.clone()));
-    ready(&host).await;
-    assert!(host.is_restored());
+    ready(&joiner).await;
+    assert!(joiner.is_restored());
     assert_eq!(values(&host, &[1]).await, [saved]);
     assert_eq!(host.placements().len(), 1);
-    stop(&[host]).await;
+    stop(&[host, joiner]).await;
 }

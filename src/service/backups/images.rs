@@ -4,8 +4,9 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
+use futures::stream::Fuse;
 use paxos_core::codec::encode_snapshot_meta;
 use paxos_core::ids::GroupId;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -14,12 +15,13 @@ use tokio::time::timeout;
 use super::calls::reply;
 use super::text;
 use crate::error::MakeSnapshotError;
+use crate::machine::SnapshotStream;
 use crate::mailbox::OpenSnapshot;
 use crate::node::control;
 use crate::service::groups::Groups;
 use crate::shared::Shared;
 use crate::snapshot::image::{self, ReadMode};
-use crate::switch::Incoming;
+use crate::switch::{CALL_BYTES_MAX, Incoming};
 
 /// The most snapshots that are open at once. Further calls wait.
 const OPEN_MAX: usize = 32;
@@ -98,14 +100,37 @@ pub(super) async fn serve(
     reply(groups, &call, Ok(encode_snapshot_meta(&meta)));
     drop(call);
 
-    // The stream ends with an error unless the image matches its digest.
-    let mut pieces = image::stream(reader, &meta, ReadMode::BlockingPool);
+    let mut chunks = Chunks {
+        pieces: image::stream(reader, &meta, ReadMode::BlockingPool).fuse(),
+        buffer: BytesMut::new(),
+        // The transport's frames are known to hold a batch.
+        bytes_max: groups.settings.config.batch_bytes_max.min(CALL_BYTES_MAX / 2),
+    };
     while let Ok(Some(read)) = timeout(IDLE_TIMEOUT, reads.recv()).await {
-        let piece = pieces.next().await;
-        let is_last = !matches!(piece, Some(Ok(_)));
-        if read.send(piece.unwrap_or(Ok(Bytes::new())).map_err(text)).is_err() || is_last {
+        let chunk = chunks.next().await;
+        let has_more = chunk.as_ref().is_ok_and(|chunk| !chunk.is_empty());
+        if read.send(chunk).is_err() || !has_more {
             break;
         }
     }
     images.queues().remove(&image);
+}
+
+/// An image, cut to the size of a reply.
+struct Chunks {
+    /// Ends with an error unless the image matches its digest.
+    pieces: Fuse<SnapshotStream>,
+    buffer: BytesMut,
+    bytes_max: usize,
+}
+
+impl Chunks {
+    async fn next(&mut self) -> Result<Bytes, String> {
+        while self.buffer.len() < self.bytes_max
+            && let Some(piece) = self.pieces.next().await
+        {
+            self.buffer.extend_from_slice(&piece.map_err(text)?);
+        }
+        Ok(self.buffer.split_to(self.buffer.len().min(self.bytes_max)).freeze())
+    }
 }

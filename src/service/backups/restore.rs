@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
@@ -95,22 +94,9 @@ async fn download(
     dir: &Path,
     progress: &Progress,
 ) -> Result<StoredBackup, ArchiveError> {
-    let options = BackupOptions::default();
-    let destination = Destination::open(&dir.to_string_lossy(), &options)?;
+    let destination = Destination::open(&dir.to_string_lossy(), &BackupOptions::default())?;
     progress.set_step(format!("fetching and verifying {} MiB", backup.manifest().bytes() >> 20));
-
-    for file in &backup.manifest().files {
-        let mut input = backup.read(&file.name).await?;
-        input.count_in(Arc::clone(&progress.bytes));
-        let mut output = destination.create(backup.id(), &file.name, file.bytes).await?;
-        while let Some(piece) = input.next().await? {
-            output.write(&piece).await?;
-        }
-        output.finish().await?;
-    }
-
-    destination.commit(backup.id(), backup.manifest()).await?;
-    StoredBackup::find(&destination.url_of(backup.id()), &options).await
+    backup.copy_counting(&destination, &progress.bytes).await
 }
 
 /// What a backup says about itself.

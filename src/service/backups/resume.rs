@@ -68,7 +68,13 @@ fn report(state: &State, progress: &str) {
 
 /// Keeps a host whose catalog is current from becoming ready while a restore is in progress.
 pub(in crate::service) async fn wait_for_restore(state: &State) {
-    while state.groups.get().is_some_and(|groups| groups.catalog().is_restoring()) {
+    let is_restoring = || state.groups.get().is_some_and(|groups| groups.catalog().is_restoring());
+    if !is_restoring() {
+        return;
+    }
+
+    state.phase.send_replace(Phase::Restoring);
+    while is_restoring() {
         if state.problems.list().iter().all(|problem| problem.name != PROBLEM) {
             report(state, "the restored host shows the progress");
         }

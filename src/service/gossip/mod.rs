@@ -182,7 +182,7 @@ async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
             Some(_) = rounds.next() => continue,
             _ = ticks.tick() => {}
         }
-        let is_caught_up = matches!(*state.phase.borrow(), Phase::Serving);
+        let is_caught_up = matches!(*state.phase.borrow(), Phase::Restoring | Phase::Serving);
         let Some(view) = state.view() else { continue };
         let Some(own) = view.membership.members().find(|host| host.id == view.replica) else {
             continue;

@@ -6,7 +6,7 @@ use core::time::Duration;
 use std::sync::OnceLock;
 use std::{io, mem};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::multipart::{MultipartStore as _, PartId};
@@ -147,8 +147,7 @@ impl Backend for Bucket {
             client: self.client()?.clone(),
             path: self.path(key)?,
             part_bytes,
-            pending: Vec::new(),
-            pending_bytes: 0,
+            pending: BytesMut::with_capacity(part_bytes),
             upload: None,
             parts: Vec::new(),
         }))
@@ -186,8 +185,8 @@ struct PartWriter {
     client: AmazonS3,
     path: Path,
     part_bytes: usize,
-    pending: Vec<Bytes>,
-    pending_bytes: usize,
+    /// The next part. All parts reuse its allocation.
+    pending: BytesMut,
     /// Set from the first part until the upload is complete.
     upload: Option<MultipartId>,
     parts: Vec<PartId>,
@@ -195,8 +194,7 @@ struct PartWriter {
 
 impl PartWriter {
     fn take_pending(&mut self) -> PutPayload {
-        self.pending_bytes = 0;
-        self.pending.drain(..).collect()
+        self.pending.split().freeze().into()
     }
 
     fn send_part(&mut self) -> io::Result<MultipartId> {
@@ -221,14 +219,14 @@ impl PartWriter {
 impl Writer for PartWriter {
     fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            if self.pending_bytes == self.part_bytes {
+            if self.pending.len() == self.part_bytes {
                 self.send_part()?;
+                self.pending.reserve(self.part_bytes);
             }
 
             let (piece, rest) =
-                bytes.split_at(bytes.len().min(self.part_bytes - self.pending_bytes));
-            self.pending.push(Bytes::copy_from_slice(piece));
-            self.pending_bytes += piece.len();
+                bytes.split_at(bytes.len().min(self.part_bytes - self.pending.len()));
+            self.pending.extend_from_slice(piece);
             bytes = rest;
         }
         Ok(())

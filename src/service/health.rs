@@ -146,6 +146,7 @@ impl State {
             add_missing_metrics(&mut metrics, &main.prometheus());
         }
 
+        metrics += &self.backup_meters.prometheus();
         gauges(&self.report()) + &certificates::metrics(self.endpoint.credentials()) + &metrics
     }
 }

@@ -23,6 +23,7 @@ mod app_client;
 mod app_group;
 mod app_node;
 mod auto_raise;
+mod backup_schedule;
 mod backups;
 mod bootstrap;
 mod calls;

@@ -19,6 +19,7 @@ use crate::admin::AdminServing;
 use crate::error::{StopReason, panic_message};
 use crate::problem::{Problem, Problems};
 use crate::service::admin::serve_admin;
+use crate::service::backup_schedule::{self, BackupMeters};
 use crate::service::backups::{self, DumpSlot, OpenImages};
 use crate::service::calls::{self, HandlerSlot};
 use crate::service::catch_up::catch_up;
@@ -117,6 +118,7 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
             state.problems.clone(),
         ));
     }
+    tasks.spawn(backup_schedule::run(Arc::clone(&state), settings.backup.clone()));
     tasks.spawn(rotation::follow(Arc::clone(&state)));
     if let Some(problem) = misread {
         state.problems.report(problem);
@@ -163,6 +165,7 @@ fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) ->
         gossip: Gossip::new(),
         rotation: Rotation::default(),
         problems: Problems::default(),
+        backup_meters: BackupMeters::default(),
         clients: OnceLock::new(),
         contacts: Mutex::default(),
         admitting: tokio::sync::Mutex::default(),

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::error::StopReason;
 use crate::problem::Problems;
 use crate::remote::server::options::ServeOptions;
+use crate::service::backup_schedule::BackupMeters;
 use crate::service::backups::{DumpSlot, OpenImages};
 use crate::service::calls::HandlerSlot;
 use crate::service::conflict::is_outdated_contact;
@@ -79,6 +80,7 @@ pub(super) struct State {
     pub(super) gossip: Gossip,
     pub(super) rotation: Rotation,
     pub(super) problems: Problems,
+    pub(super) backup_meters: BackupMeters,
     /// Takes the links of remote clients, once they are served.
     pub(super) clients: OnceLock<mpsc::Sender<Box<dyn ClientLink>>>,
     /// The addresses of members that contacted this node while it was empty, and are not among

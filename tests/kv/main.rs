@@ -46,6 +46,7 @@ mod released_data;
 mod resp3;
 mod rollback;
 mod run;
+mod scheduled_backups;
 mod snapshots;
 #[cfg(target_os = "linux")]
 mod source;

@@ -19,17 +19,17 @@ use crate::cluster::{binary, free_base_port};
 use crate::faults::Writer;
 use crate::paxosctl::{ask, complaint, done, json, text};
 
-const SECRET: &str = "5f1c0e9a7b3d48c2a6e0f49d1b7c83e52d90a4f6c1b8e37d05a9f2c64e8b1d73";
+pub(crate) const SECRET: &str = "5f1c0e9a7b3d48c2a6e0f49d1b7c83e52d90a4f6c1b8e37d05a9f2c64e8b1d73";
 const OTHER_SECRET: &str = "c41e7a0b9d2f6385e1a7c90b4d6f28e3b5a1d7094c8e2f63a0b7d5194e6c8f2a";
 
-struct Site {
+pub(crate) struct Site {
     scratch: TempDir,
     base: u16,
     status_base: u16,
 }
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             scratch: tempfile::tempdir().unwrap(),
             base: free_base_port(),
@@ -37,11 +37,11 @@ impl Site {
         }
     }
 
-    fn dir(&self, node: u16) -> PathBuf {
+    pub(crate) fn dir(&self, node: u16) -> PathBuf {
         self.scratch.path().join(node.to_string())
     }
 
-    fn peer(&self, node: u16) -> String {
+    pub(crate) fn peer(&self, node: u16) -> String {
         format!("127.0.0.1:{}", self.base + 100 + node)
     }
 
@@ -62,7 +62,7 @@ impl Site {
         })
     }
 
-    fn command(&self, node: u16, secret: &str) -> Command {
+    pub(crate) fn command(&self, node: u16, secret: &str) -> Command {
         let mut kv = testkit::command(binary());
         kv.args(["run", "--listen", &self.peer(node), "--dir"]).arg(self.dir(node));
         kv.args(["--clients", &format!("127.0.0.1:{}", self.base + node)]);
@@ -84,7 +84,7 @@ impl Site {
         Client::connect(("127.0.0.1", self.base + node), PATIENCE).ok()?.say(line).ok()
     }
 
-    fn wait_for_answer(&self, node: u16, line: &str, expected: &Answer) {
+    pub(crate) fn wait_for_answer(&self, node: u16, line: &str, expected: &Answer) {
         wait_for(line, || self.say(node, line).filter(|answer| answer == expected));
     }
 

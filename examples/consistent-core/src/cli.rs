@@ -57,7 +57,7 @@ pub(crate) enum Invocation {
     Run(Box<Flags>),
     /// Create the first member of a new cluster from a backup
     Restore {
-        /// A file from `etcdctl snapshot save` on this store, or from `paxosctl export`
+        /// A file from `etcdctl snapshot save` on this store or `paxosctl export`, or a backup URL
         file: PathBuf,
         #[command(flatten)]
         target: Target,

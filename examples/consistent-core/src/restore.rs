@@ -3,6 +3,7 @@
 //! The library creates a member only from one of its own backups, and reads or writes those only
 //! through a node. A single-member node in memory therefore converts between a backup and a store.
 
+use std::error::Error;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
+use paxos::archive::StoredBackup;
 use paxos::backup::Backup;
 use paxos::storage::{MemoryStorage, private};
 use paxos::{
@@ -61,11 +63,31 @@ pub(crate) struct Target {
     initial_cluster_token: Option<String>,
 }
 
-/// Creates the first member of a new cluster from a backup file.
+/// Creates the first member of a new cluster from a backup file, or the URL of a scheduled backup.
 pub(crate) async fn restore(file: &Path, target: &Target) -> Result<(), String> {
     target.check()?;
-    let store = load(file).await;
+    let store = match file.to_str().filter(|text| text.contains("://") || file.is_dir()) {
+        Some(url) => download(url, &target.data_dir).await.map_err(|error| error.to_string()),
+        None => load(file).await,
+    };
     target.create(store.map_err(|why| format!("cannot restore {}: {why}", file.display()))?).await
+}
+
+async fn download(url: &str, dir: &Path) -> Result<Store, Box<dyn Error>> {
+    let backup = StoredBackup::find(url, &paxos::Settings::backup_from_env()?).await?;
+    let manifest = backup.manifest();
+    let (Some("consistent-core"), [file]) = (manifest.application.as_deref(), &manifest.files[..])
+    else {
+        return Err("it is not a backup of consistent-core".into());
+    };
+
+    say(format_args!("reading {}", backup.url()));
+    let staged = dir.join(STAGED);
+    backup.download(&file.name, &staged).await?;
+
+    let store = load_export(&staged).await;
+    let _removed = fs::remove_file(&staged);
+    Ok(store?)
 }
 
 async fn load(path: &Path) -> Result<Store, String> {

@@ -74,6 +74,12 @@ impl<E: Environment> Placer<E> {
         if self.env().allows_current_reads() { plan.target.number() } else { UNNUMBERED }
     }
 
+    /// Fails while a backup would make the source refuse the freeze, so that no copy is wasted.
+    pub(crate) fn check_not_held(&self, source: GroupId, start: &[u8]) -> Result<(), Failure> {
+        let checked = self.env().inspect(source, |shard| shard.check_not_held(start));
+        checked.unwrap_or(Ok(())).map_err(Failure::rejected)
+    }
+
     /// Returns the span that a plan has frozen, from this host's replica.
     pub(crate) fn export(
         &self,
@@ -193,6 +199,10 @@ impl<E: Environment> Shards for Placer<E> {
     }
 
     async fn hand_over(&self, plan: &Plan) -> Result<(), Failure> {
+        if let Some(source) = plan.source {
+            self.check_not_held(source, &plan.span.start)?;
+        }
+
         let copy = self.env().random();
         self.env().create(plan.target).await?;
         if !self.begin(plan.target, copy).await? {

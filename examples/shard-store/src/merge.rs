@@ -66,6 +66,8 @@ impl<E: Environment> Merges for Placer<E> {
 
     async fn merge(&self, merge: &Merge) -> Result<(), Failure> {
         let Merge { number, source, target, ref span, .. } = *merge;
+        self.check_not_held(source, &span.start)?;
+
         let copy = self.env().random();
         // The target goes first, so that the source keeps serving if the target is down.
         if !self.send(target, number, Step::BeginMerge(copy, span.start.clone())).await? {

@@ -3,11 +3,14 @@
 use std::fs;
 use std::net::TcpStream;
 
+use paxos::Settings;
+use paxos::archive::StoredBackup;
+use paxos::backup::Progress;
 use serde_json::Value;
-use testkit::find_program;
+use testkit::{Minio, find_program};
 
-use crate::cluster::{CLIENT_TLS, Cluster};
-use crate::process::until;
+use crate::cluster::{CLIENT_TLS, CORE, Cluster};
+use crate::process::{command, ensure, output, until};
 
 /// Writes keys with several versions, a lease and a deletion through member 0. Returns the lease.
 fn fill(cluster: &Cluster) -> String {
@@ -67,6 +70,50 @@ fn saved_snapshot_and_export_are_restored_as_new_clusters() {
     cluster.start(0, 1, "new");
     assert_eq!(contents(&cluster, 0), (revision + 1000, keys));
     assert!(cluster.ctl(0, &format!("get a --rev={revision}")).unwrap_err().contains("compacted"));
+    assert_revoking_deletes_its_key(&cluster, &lease);
+}
+
+#[test]
+#[ignore = "external: needs etcdctl and minio"]
+fn scheduled_backup_in_a_bucket_restores_a_wiped_cluster() {
+    let minio = Minio::start();
+    let mut cluster = Cluster::new();
+    cluster.start(0, 1, "new");
+    cluster.wait_for_voters(1);
+    let lease = fill(&cluster);
+    let (revision, keys) = contents(&cluster, 0);
+
+    cluster.members[0] = None;
+    cluster.variables =
+        minio.variables().into_iter().map(|(name, value)| (name, &*value.leak())).collect();
+    cluster.start(0, 1, "new");
+    until("a backup", || {
+        let page = cluster.probe(0, "GET /metrics")?;
+        let size = page.lines().find_map(|line| line.strip_prefix("paxos_backup_last_size_bytes "));
+        ensure(size.is_some_and(|size| size != "0"), size)
+    });
+    cluster.variables.clear();
+    cluster.wipe(0);
+
+    // As `paxosctl restore` does it, and on another member than the one that had id 1.
+    let options = Settings::default().with_vars(minio.variables()).unwrap().backup;
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let backup = runtime.block_on(StoredBackup::find(Minio::URL, &options)).unwrap();
+    let dir = cluster.dir().join("m1");
+    let address = cluster.peer_url(1).replace("https://", "");
+    let progress = Progress::default();
+    let restoring = paxos::service::restore_stored(&backup, &dir, &address, &progress);
+    runtime.block_on(restoring).unwrap();
+    cluster.start_all();
+    assert_eq!(contents(&cluster, 2), (revision, keys.clone()));
+
+    (0..3).for_each(|at| cluster.wipe(at));
+    let mut restore = command(CORE, cluster.dir());
+    restore.args(["restore", Minio::URL, "--data-dir=m0", "--bump-revision=1000"]);
+    restore.arg(format!("--initial-advertise-peer-urls={}", cluster.peer_url(0)));
+    output(restore.envs(minio.variables())).unwrap();
+    cluster.start(0, 1, "new");
+    assert_eq!(contents(&cluster, 0), (revision + 1000, keys));
     assert_revoking_deletes_its_key(&cluster, &lease);
 }
 

@@ -1,5 +1,6 @@
 //! The store on a real host.
 
+mod backup;
 mod clock;
 mod machine;
 mod monitor;
@@ -83,6 +84,7 @@ impl Hosted {
         let registry = machines.clone();
         let kinds = Kinds::new()
             .level(CURRENT_READS)
+            .dumped()
             .app(MAP_KIND, |_| ShardMap::default())
             .queries::<ShardMap, WholeMap>()
             .internal(MAP_KIND)
@@ -99,6 +101,7 @@ impl Hosted {
             async move { server.environment().serve(request).await }.boxed()
         });
         let hosted = Self { store, vitals: Arc::default() };
+        service.serve_dumps(hosted.clone());
         hosted.report_problems();
         let boundaries = key::even_boundaries(options.shards);
         let work = hosted.clone().work(Layout { boundaries, split_bytes: options.split_bytes });

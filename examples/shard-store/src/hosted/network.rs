@@ -303,6 +303,13 @@ impl Environment for Network {
     }
 
     async fn map(&self, command: Option<MapCommand>) -> Result<ShardMap, Failure> {
+        // Without a map, this host neither serves clients nor creates shards. Rule K19.
+        if command.is_none() && !self.service.is_restored() {
+            return Err(Failure::rejected(
+                "the host is starting, or the cluster is being restored",
+            ));
+        }
+
         match Box::pin(self.update_map(self.map_group().await?, command.clone())).await {
             Err(NOT_ROUTED) => Box::pin(self.ask_old_hosts(MAP_GROUP, Request::Map(command))).await,
             outcome => outcome.map_err(failure),

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::row::Row;
 use super::{Decision, Extension, Header, Lock, Shard};
 use crate::key::Key;
+use crate::value::Value;
 
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -45,6 +46,12 @@ pub(super) fn chunks(mut records: impl Iterator<Item = Record>) -> impl Iterator
         }
         (!ready.is_empty()).then(|| ready.split_to(ready.len().min(CHUNK_BYTES)))
     })
+}
+
+/// Encodes values as rows without timestamps, for a backup.
+pub(crate) fn row_chunks(values: Vec<(Key, Value)>) -> impl Iterator<Item = Bytes> {
+    let record = |(key, value)| Record::Row(key, Some(Row { value, ..Row::default() }));
+    chunks(values.into_iter().map(record))
 }
 
 impl Shard {

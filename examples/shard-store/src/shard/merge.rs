@@ -19,11 +19,13 @@ impl Shard {
     }
 
     /// Freezes the whole span. It becomes empty rather than `None`, so that no copy can begin.
-    pub(super) fn close(&mut self) {
-        if let Some(span) = &mut self.header.span {
-            span.end = Some(span.start.clone());
-            self.header.frozen = Some(span.start.clone());
+    pub(super) fn close(&mut self) -> Result<(), Refusal> {
+        if let Some(Span { start, .. }) = self.header.span.clone() {
+            self.check_not_held(&start)?;
+            self.header.frozen = Some(start.clone());
+            self.header.span = Some(Span { end: Some(start.clone()), start });
         }
+        Ok(())
     }
 
     pub(super) fn begin_merge(&mut self, copy: u64, start: &[u8]) -> Result<(), Refusal> {

@@ -108,6 +108,11 @@ pub enum Command {
     Clear(Span, Timestamp),
     /// Records that the store's time is at least this far ahead of the date, and raises the clock.
     Skip(Duration, Timestamp),
+    /// Keeps this span and its versions for the backup with this random id, until a deadline.
+    /// Returns the clock.
+    Hold(u64, Span, Timestamp),
+    /// Ends that backup's hold.
+    EndHold(u64),
 }
 
 /// A step of handing a span to another shard.
@@ -219,4 +224,7 @@ pub enum Refusal {
     /// An older transaction waits for one of the keys.
     #[error("too many transactions wait for the same key")]
     Queued,
+    /// A backup is reading the shard.
+    #[error("the shard is being backed up")]
+    Held,
 }

@@ -8,6 +8,7 @@
 //! - A decision is kept until the deadline, and a commit also until it has no locks left.
 //! - Nothing is read or changed outside the span.
 
+mod hold;
 mod image;
 mod merge;
 mod message;
@@ -27,6 +28,7 @@ use paxos::time::{HybridClock, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::image::Restore;
+pub(crate) use self::image::row_chunks;
 pub use self::message::{Attempt, AttemptId, Command, Part, Query, Refusal, Reply, Step, Verdict};
 use self::queue::Queue;
 pub(crate) use self::split::Export;
@@ -80,6 +82,8 @@ struct Extension {
     /// How far the store's time is ahead of the date.
     skipped: Duration,
     queue: Queue,
+    /// The deadline of each backup's hold.
+    holds: BTreeMap<u64, Timestamp>,
 }
 
 /// The state of one shard. Every prefix of its log gives a state that may be queried.
@@ -147,6 +151,8 @@ impl Shard {
                 self.extension.queue.leave(start);
                 Ok(Reply::Done)
             }
+            Command::Hold(id, span, until) => self.hold(id, &span, until),
+            Command::EndHold(id) => Ok(self.end_hold(id)),
             Command::Clear(span, now) => self.clear(&span, now),
             Command::Skip(skipped, to) => {
                 self.extension.skipped = self.extension.skipped.max(skipped);
@@ -188,7 +194,7 @@ impl Shard {
 
     /// Returns whether advancing the clock to `now` would drop old versions or decisions.
     pub fn has_garbage(&self, now: Timestamp) -> bool {
-        self.table.next_expiry().is_some_and(|at| at <= now.before(RETENTION))
+        self.has_old_versions(now)
             || self.expiry.first().is_some_and(|(deadline, _)| *deadline < now)
     }
 
@@ -369,6 +375,7 @@ impl Shard {
 
     fn clear(&mut self, span: &Span, now: Timestamp) -> Result<Reply, Refusal> {
         self.check_owned_span(span)?;
+        self.check_not_held(&span.start)?;
         let at = self.header.clock.tick(now);
         if self.table.entries_in(span).next().is_some() {
             self.table.remove_span(span, self.locks.keys());
@@ -397,15 +404,7 @@ impl Shard {
     fn collect_garbage(&mut self) {
         let now = self.header.clock.last();
         self.extension.queue.expire(now);
-        self.header.horizon = self.header.horizon.max(now.before(RETENTION));
-        self.table.prune(self.header.horizon);
-
-        while self.table.history_bytes > HISTORY_BYTES_MAX
-            && let Some(at) = self.table.next_expiry()
-        {
-            self.header.horizon = at;
-            self.table.prune(at);
-        }
+        self.drop_old_versions();
 
         while let Some(&(deadline, id)) = self.expiry.first()
             && deadline < now

@@ -126,6 +126,7 @@ impl Shard {
                 self.table.forgotten = clock;
             }
             Step::Freeze(at) => {
+                self.check_not_held(&at)?;
                 if let Some(span) = self.header.span.as_mut().filter(|span| span.can_split_at(&at))
                 {
                     span.end = Some(at.clone());
@@ -133,7 +134,7 @@ impl Shard {
                 }
             }
             Step::BeginMerge(copy, start) => self.begin_merge(copy, &start)?,
-            Step::Close => self.close(),
+            Step::Close => self.close()?,
             Step::Stage(copy, bytes) => self.stage(copy, &bytes)?,
             Step::Absorb(copy, span, clock) => self.absorb(copy, span, clock)?,
             Step::Release(at) => {

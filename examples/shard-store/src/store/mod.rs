@@ -5,7 +5,10 @@
 mod advance;
 mod bulk;
 mod contention;
+mod dump;
+mod dump_format;
 mod expiry;
+mod load;
 mod pipeline;
 mod queue;
 mod read;
@@ -386,7 +389,7 @@ fn check_size(whole: &Part) -> Result<(), StoreError> {
 }
 
 fn no_shards() -> Setback {
-    Setback::retry("the shards are not created yet")
+    Setback::retry("the shards are not created or restored yet")
 }
 
 fn watch_bytes(key: &Key) -> usize {

@@ -1,6 +1,7 @@
 //! Tests of the `shard-store` program, as processes on loopback.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod backups;
 mod cluster;
 mod commands;
 mod process;

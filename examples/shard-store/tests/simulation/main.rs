@@ -2,6 +2,7 @@
 //!
 //! `SEEDS` sets the number of seeds and `FIRST_SEED` the first one.
 
+mod backups;
 mod contention;
 mod current_reads;
 mod executor;
@@ -34,6 +35,8 @@ struct Run {
     lists: u64,
     think: Duration,
     faults_end: Duration,
+    /// Further time after the faults, before the cluster must be clean.
+    settling: Duration,
     /// The largest clock error, in microseconds.
     error_max: u64,
 }
@@ -63,6 +66,7 @@ impl Run {
             lists: rng.between(2, 8),
             think,
             faults_end: SECOND + pace * 300 + think * 4,
+            settling: Duration::ZERO,
             error_max: bound.as_micros() as u64 * skew,
             rng,
         }
@@ -168,7 +172,7 @@ impl Run {
         // A delayed command may still take a lock, so the faults end only when it has arrived.
         let disturbed = world.disturbed_until.saturating_sub(self.hosts[0].elapsed());
         drop(world);
-        self.run_for(disturbed + UNLOCKED_WITHIN);
+        self.run_for(disturbed + self.settling + UNLOCKED_WITHIN);
         require(self.locks_and_decisions().0 == 0, "a lock remains after the faults")?;
         self.run_for(SECOND * 8);
         require(self.locks_and_decisions().1 == 0, "a decision is never collected")?;

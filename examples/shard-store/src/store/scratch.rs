@@ -11,13 +11,13 @@ use resp_server::expiry::{Expiry, Requirement};
 use resp_server::jobs::Verdict;
 use resp_server::limits::WORKSPACE_BYTES_MAX;
 
-use super::expiry::as_date;
+use super::expiry::{as_date, take_deadline};
 use super::{Session, Store};
 use crate::environment::Environment;
 use crate::error::StoreError;
 use crate::key::Key;
 use crate::op::{Action, Condition, End, Op, Outcome};
-use crate::shard::Part;
+use crate::shard::{Part, Query, Reply};
 use crate::value::{Draft, Value};
 
 /// The memory that a key or a check takes besides its data.
@@ -186,6 +186,21 @@ impl<E: Environment> Scratch<E> {
         Box::pin(self.store.run_unexpired(&mut self.session, &whole, false)).await
     }
 
+    /// Asks this host's replica if it can. That may lag, since the commit checks the outcome.
+    async fn preview(&mut self, op: Op) -> Result<Outcome, StoreError> {
+        let local = self.store.owner(&op.key).ok().and_then(|group| {
+            let query = Query::Newest(vec![op.clone()]);
+            self.store.environment().inspect(group, |shard| shard.query(&query))
+        });
+        let Some(Reply::Outcomes(mut outcomes, _)) = local else {
+            return Ok(self.read(vec![op]).await?.remove(0));
+        };
+
+        self.reads += 1;
+        take_deadline(&mut outcomes[0]);
+        Ok(outcomes.remove(0))
+    }
+
     fn grow(&mut self, added: usize, freed: usize) -> Result<(), StoreError> {
         self.bytes = (self.bytes + added).saturating_sub(freed);
         if self.bytes > WORKSPACE_BYTES_MAX { Err(StoreError::TooLarge) } else { Ok(()) }
@@ -228,7 +243,7 @@ impl<E: Environment> Scratch<E> {
             KeyCopy::Remote { writes, checks } => {
                 self.grow(op.bytes() + ENTRY_BYTES, 0)?;
                 let action = Action::Preview(writes.iter().chain([&op.action]).cloned().collect());
-                let outcome = self.read(vec![Op { key: op.key.clone(), action }]).await?.remove(0);
+                let outcome = self.preview(Op { key: op.key.clone(), action }).await?;
 
                 writes.extend((!op.is_read()).then(|| op.action.clone()));
                 checks.push(expect(op.action.clone(), &outcome));

@@ -96,9 +96,9 @@ impl Take {
     pub(crate) async fn run(&self, scratch: &mut Scratch<Network>) -> Result<Reply, StoreError> {
         let Some((target, to)) = &self.target else {
             for source in &self.sources {
-                match scratch.run(self.pop(source)).await? {
-                    Outcome::Nil => {}
-                    outcome => return Ok(popped(source, outcome)),
+                let outcome = scratch.run(self.pop(source)).await?;
+                if outcome != Outcome::Nil {
+                    return Ok(popped(source, outcome));
                 }
             }
             return Ok(Reply::NilArray);
@@ -140,7 +140,7 @@ impl Take {
                 if first_place.is_none() {
                     first_place = Some(line.lock().await);
                 }
-                self.wait_for_item(gateway.hosted.store()).await
+                Box::pin(self.wait_for_item(gateway.hosted.store())).await
             });
 
             let reply = match connection.wait_for(ready).await? {

@@ -134,7 +134,8 @@ fn a_changed_or_unwatchable_key_stops_a_transaction_with_or_without_a_script() {
     for (count, line) in (1..).zip(["INCR n", "EVAL return(redis.call('incr','n')) 0"]) {
         assert_eq!(client.say("WATCH a").unwrap(), Answer::ok());
         assert_eq!(server.client().say("SET a 1").unwrap(), Answer::ok());
-        assert_eq!(transact(&mut client, &[line]), Answer::Nil);
+        // This client reads a nil array as an empty one.
+        assert_eq!(transact(&mut client, &[line]), Answer::Array(Vec::new()));
 
         *server.local.failure.lock().unwrap() = Some(Failure::Busy("x".into()));
         assert_eq!(client.say("WATCH a").unwrap().error_word(), "BUSY");

@@ -23,7 +23,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// The most keys that a shard frees between two looks at the others.
 const SWEEP_KEYS_MAX: usize = 4096;
 /// The size of the keys in one transaction that deletes them.
-const PURGE_BYTES_MAX: usize = 128 << 10;
+const DELETION_BYTES_MAX: usize = 128 << 10;
 
 /// Takes the deadline off a query's outcome, and returns it.
 pub(super) fn take_deadline(outcome: &mut Outcome) -> Option<u64> {
@@ -164,20 +164,20 @@ impl<E: Environment> Store<E> {
             overdue.extend(take_deadline(outcome).filter(|at| *at < start).map(|_| key.clone()));
         }
 
-        let gone = self.purge(session, &overdue).await?;
+        let gone = self.delete_overdue(session, &overdue).await?;
         page.entries.retain(|(key, _)| !gone.contains(key));
         Ok(())
     }
 
     /// Deletes those of the keys that are overdue, and returns all that do not exist afterwards.
-    pub(super) async fn purge(
+    pub(super) async fn delete_overdue(
         &self,
         session: &mut Session,
         keys: &[Key],
     ) -> Result<BTreeSet<Key>, StoreError> {
         let longest = keys.iter().map(super::watch_bytes).max().unwrap_or(1);
         let mut gone = BTreeSet::new();
-        for chunk in keys.chunks(PURGE_BYTES_MAX.div_ceil(longest)) {
+        for chunk in keys.chunks(DELETION_BYTES_MAX.div_ceil(longest)) {
             let whole = look_at(chunk.iter().cloned());
             let outcomes = Box::pin(self.read_as_write(session, &whole)).await?;
             let absent = chunk.iter().zip(outcomes).filter(|(_, kind)| *kind == Outcome::Nil);
@@ -205,6 +205,7 @@ impl<E: Environment> Store<E> {
         let now = now.earliest.micros() / 1000;
         let keys = self.0.env.inspect(group, |shard| shard.overdue(now, SWEEP_KEYS_MAX));
         let keys = keys.unwrap_or_default();
-        self.purge(&mut Session::default(), &keys).await.is_ok() && keys.len() == SWEEP_KEYS_MAX
+        self.delete_overdue(&mut Session::default(), &keys).await.is_ok()
+            && keys.len() == SWEEP_KEYS_MAX
     }
 }

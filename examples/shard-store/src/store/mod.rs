@@ -207,18 +207,18 @@ impl<E: Environment> Store<E> {
 
         let ops = keys.iter().map(|key| Op { key: key.clone(), action: Action::Kind });
         let whole = Part { ops: ops.collect(), watched: Vec::new() };
-        let mut has_purged = false;
+        let mut has_deleted = false;
         let since = loop {
             let floor = session.floor;
             let work = self.retry(|backoff| self.try_watch(&whole, floor, backoff));
             let (since, has_overdue) = self.answer(session, StoreError::Unavailable, work).await?;
-            if !has_overdue || has_purged {
+            if !has_overdue || has_deleted {
                 break since;
             }
 
             // Deleting them later would count as a change.
-            self.purge(session, &keys).await?;
-            has_purged = true;
+            self.delete_overdue(session, &keys).await?;
+            has_deleted = true;
         };
 
         for key in keys {

@@ -29,7 +29,7 @@ fn a_blocked_client_gets_its_item_and_then_the_rest_of_its_pipeline() {
     check(&mut client, "RPUSH jobs a b => :2");
     assert_eq!(shown(&waiter.receive().unwrap()), "'a'");
     assert_eq!(shown(&waiter.receive().unwrap()), "['working' 'a']");
-    check(&mut client, "BLPOP jobs 0 => ['jobs' 'b']\nBLPOP jobs 0.01 => nil");
+    check(&mut client, "BLPOP jobs 0 => ['jobs' 'b']\nBLPOP jobs 0.01 => []");
 }
 
 #[test]

@@ -182,3 +182,17 @@ fn any_damaged_record_costs_a_returned_replica_at_most_its_slot() {
     }
     assert!(damaged > 12, "{damaged}");
 }
+
+#[test]
+fn layout_of_a_return_in_meta_is_pinned() {
+    let fs = SimFs::new();
+    come_back(&mut open(&fs).unwrap(), RETURNED).unwrap();
+
+    // No retired range, and one return: group 1, its replica and segment 2. The record number and
+    // the checksum follow.
+    let counts = [0_u32, 1].map(u32::to_le_bytes).concat();
+    let [group, segment] = [1_u64, 2].map(u64::to_le_bytes);
+    let expected = [&counts[..], &group, &[0, 0x80], &segment].concat();
+    let meta = fs.contents("/data/META").unwrap();
+    assert!(meta[..meta.len() - 12].ends_with(&expected));
+}

@@ -3,18 +3,20 @@
 mod faults;
 
 use std::cell::Cell;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{join_all, ready as at_once};
-use paxos_core::ids::ReplicaId;
+use paxos_core::ids::{ReplicaId, Slot};
 
 use self::faults::Disk;
 use super::groups::{Sum, add, all_moved_to, create, group, kinds, settled, sum_of, total};
 use super::*;
 use crate::error::ClientError;
+use crate::machine::{Batch, StateMachine};
 use crate::memory::MemoryNetwork;
-use crate::service::{HostService, open_host, open_with};
+use crate::service::{HostService, Kinds, open_host, open_with};
 
 fn rounds(default: u64) -> u64 {
     std::env::var("RETURN_ROUNDS").map_or(default, |rounds| rounds.parse().unwrap())
@@ -190,6 +192,12 @@ async fn offline_host_sees_departure_and_return_together_and_is_called_by_either
 
     hosts[2].shutdown().await.unwrap();
     shift(&hosts[0], third, fourth).await;
+    // The next replica needs a snapshot.
+    for host in [0, 1, 3] {
+        let sum = sum_of(&hosts[host], 1).await;
+        eventually("a snapshot", async || sum.node().snapshot().await.ok()).await;
+        sum.node().trim(None).await.unwrap();
+    }
     settled(async || hosts[0].move_replica(group(1), fourth, third).await).await.unwrap();
     hosts[2] = start(2).await;
     all_moved_to(&hosts[0], &[1, 2, 3]).await;
@@ -213,4 +221,60 @@ async fn offline_host_sees_departure_and_return_together_and_is_called_by_either
     hosts[2].serve_calls(|_, _| at_once(Bytes::from("third")).boxed());
     let call = async || hosts[0].call(returned, Bytes::new(), PATIENCE).await.ok();
     assert_eq!(eventually("a reply", call).await, "third");
+}
+
+/// Counts commands in a state that outlives its replica, as one in files would.
+#[derive(Clone, Default)]
+struct Lasting(Arc<Mutex<(Slot, usize)>>);
+
+#[async_trait::async_trait]
+impl StateMachine for Lasting {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = usize;
+
+    async fn apply(&mut self, batch: Batch<()>) -> Vec<()> {
+        let mut state = self.0.lock().unwrap();
+        *state = (batch.slot, state.1 + batch.commands.len());
+        batch.commands
+    }
+
+    async fn query(&self, (): ()) -> usize {
+        self.0.lock().unwrap().1
+    }
+
+    fn applied(&self) -> Slot {
+        self.0.lock().unwrap().0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn durable_state_machine_continues_from_the_state_of_the_earlier_replica() {
+    let site = Site::new().await;
+    let start = async |host| {
+        let machine = Lasting::default();
+        let kinds = Kinds::new().machine("lasting", move |_| machine.clone());
+        let host = open_host(site.settings(host), kinds).await.unwrap();
+        timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
+        host
+    };
+    let mut hosts = join_all((0..3).map(start)).await;
+    create(&hosts[0], [1], "lasting").await;
+    hosts.push(start(3).await);
+
+    let client = async |host: usize| {
+        settled(async || hosts[host].node::<Lasting>(group(1)).await).await.unwrap().client()
+    };
+    for [from, to] in [[2, 3], [3, 2]] {
+        let old = client(from).await;
+        eventually("a reply", async || old.execute(()).await.ok()).await;
+        shift(&hosts[0], hosts[from].id().unwrap(), hosts[to].id().unwrap()).await;
+    }
+
+    let stayed = client(0).await;
+    let returned = client(2).await;
+    let expected = eventually("a count", async || stayed.query(()).await.ok()).await;
+    assert_eq!(eventually("a count", async || returned.query(()).await.ok()).await, expected);
+    assert!(expected >= 2);
 }

@@ -5,6 +5,7 @@ mod auth;
 pub(crate) mod cluster;
 mod convert;
 mod election;
+pub(crate) mod encoder;
 pub(crate) mod fault;
 mod health;
 pub(crate) mod keys;
@@ -21,8 +22,8 @@ mod watch;
 
 use std::future::Future;
 
-use futures::future::{BoxFuture, FutureExt};
-use futures::stream::BoxStream;
+use futures::future::{BoxFuture, FutureExt, TryFutureExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _};
 use http::{HeaderMap, Request, Response};
 use prost::Message;
 use tonic::body::Body;
@@ -30,6 +31,7 @@ use tonic::server::{StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 
 use crate::api::watch::Needs;
+use crate::drain::Stopping;
 use crate::member::Member;
 
 /// Handles one gRPC call.
@@ -49,36 +51,69 @@ async fn route(member: Member, call: Request<Body>) -> Response<Body> {
     }
 
     let path = call.uri().path().to_owned();
+    let is_for_learners =
+        ["/Range", "/Status", "/Snapshot"].iter().any(|name| path.ends_with(name));
+    if !is_for_learners && let Err(status) = check_voter(&member) {
+        return status.into_http();
+    }
+
     let Some(method) = path.strip_prefix("/etcdserverpb.") else {
         return services::route(member, call, needs).await;
     };
 
     match method {
-        "KV/Range" => unary(member, call, keys::range).await,
+        "KV/Range" => listing(member, call, keys::range).await,
         "KV/Put" => unary(member, call, keys::put).await,
         "KV/DeleteRange" => unary(member, call, keys::delete).await,
-        "KV/Txn" => unary(member, call, keys::txn).await,
+        "KV/Txn" => listing(member, call, keys::txn).await,
         "KV/Compact" => unary(member, call, keys::compaction).await,
-        "Watch/Watch" => {
-            streaming(member, call, move |member, requests| watch::watch(member, requests, needs))
-                .await
-        }
+        "Watch/Watch" => watch_call(member, call, needs),
         "Lease/LeaseGrant" => unary(member, call, leases::grant).await,
         "Lease/LeaseRevoke" => unary(member, call, leases::revoke).await,
-        "Lease/LeaseKeepAlive" => streaming(member, call, leases::keep_alive).await,
+        "Lease/LeaseKeepAlive" => {
+            let renew = move |member, requests| leases::keep_alive(member, requests, needs);
+            streaming(member, call, renew).await
+        }
         "Lease/LeaseTimeToLive" => unary(member, call, leases::time_to_live).await,
         "Lease/LeaseLeases" => unary(member, call, leases::list).await,
         "Cluster/MemberList" => unary(member, call, members::list).await,
         "Cluster/MemberAdd" => unary(member, call, members::add).await,
         "Cluster/MemberRemove" => unary(member, call, members::remove).await,
+        "Cluster/MemberUpdate" => unary(member, call, members::update).await,
         "Cluster/MemberPromote" => unary(member, call, members::promote).await,
         "Maintenance/Snapshot" => streaming(member, call, snapshot::save).await,
         "Maintenance/Status" => unary(member, call, cluster::status).await,
         "Maintenance/Alarm" => unary(member, call, alarms::alarm).await,
-        "Maintenance/HashKV" => unary(member, call, cluster::hash).await,
+        "Maintenance/HashKV" => unary(member, call, cluster::hash_kv).await,
+        "Maintenance/Hash" => unary(member, call, cluster::hash).await,
         "Maintenance/MoveLeader" => unary(member, call, cluster::move_leader).await,
         _ => services::route(member, call, needs).await,
     }
+}
+
+/// Refuses a call to a learner, if the member is to be as strict as etcd.
+fn check_voter(member: &Member) -> Result<(), Status> {
+    if member.options.strict_validation && member.is_learner() {
+        return Err(Status::failed_precondition("etcdserver: rpc not supported for learner"));
+    }
+    Ok(())
+}
+
+async fn stopped(stopping: Stopping) -> Status {
+    stopping.begun().await;
+    fault::stopped()
+}
+
+/// Ends a stream with an error once `failure` resolves.
+fn fail_on<B: Send + 'static>(
+    answers: BoxStream<'static, Result<B, Status>>,
+    failure: impl Future<Output = Status> + Send + 'static,
+) -> BoxStream<'static, Result<B, Status>> {
+    let mut answers = answers.take_until(failure.boxed());
+    stream::poll_fn(move |context| {
+        answers.poll_next_unpin(context).map(|next| next.or_else(|| answers.take_result().map(Err)))
+    })
+    .boxed()
 }
 
 /// Reads the `hasleader` header, with which a client asks to fail if there is no leader.
@@ -104,7 +139,31 @@ where
     grpc.unary(Bound { member, answer }, call).await
 }
 
-/// Handles a bidirectional streaming call.
+/// Handles a unary call whose response may be large.
+fn listing<A, B, O>(
+    member: Member,
+    call: Request<Body>,
+    answer: fn(Member, A) -> O,
+) -> BoxFuture<'static, Response<Body>>
+where
+    A: Message + Default + 'static,
+    B: encoder::Listing,
+    O: Future<Output = Result<B, Status>> + Send + 'static,
+{
+    let requests = limits::requests(&member.options, call);
+    services::only_request(requests)
+        .and_then(move |request| answer(member, request))
+        .map_ok_or_else(Status::into_http, encoder::unary)
+        .boxed()
+}
+
+fn watch_call(member: Member, call: Request<Body>, needs: Needs) -> Response<Body> {
+    let requests = limits::requests(&member.options, call);
+    let stopped = stopped(member.stopping.clone());
+    encoder::response(fail_on(watch::watch(member, requests, needs), stopped))
+}
+
+/// Handles a bidirectional streaming call. It ends when the member begins to stop.
 async fn streaming<A, B, F, O>(member: Member, call: Request<Body>, answer: F) -> Response<Body>
 where
     A: Message + Default + 'static,
@@ -140,6 +199,7 @@ where
 
 impl<A, B, F, O> StreamingService<A> for Bound<F>
 where
+    B: Send + 'static,
     F: Fn(Member, Streaming<A>) -> O,
     O: Future<Output = Result<BoxStream<'static, Result<B, Status>>, Status>> + Send + 'static,
 {
@@ -148,7 +208,8 @@ where
     type Future = Answered<Self::ResponseStream>;
 
     fn call(&mut self, request: tonic::Request<Streaming<A>>) -> Self::Future {
+        let stopped = stopped(self.member.stopping.clone());
         let answer = (self.answer)(self.member.clone(), request.into_inner());
-        async { answer.await.map(tonic::Response::new) }.boxed()
+        answer.map(|answers| Ok(tonic::Response::new(fail_on(answers?, stopped)))).boxed()
     }
 }

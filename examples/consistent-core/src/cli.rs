@@ -6,6 +6,8 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Parser, Subcommand};
 use paxos::quic::Carrier;
 
+use crate::api::cluster::ETCD_VERSION;
+use crate::flags::sources::{Line, Setting};
 use crate::flags::{self, Flags};
 use crate::import::Source;
 use crate::options::Options;
@@ -16,8 +18,9 @@ const AFTER_HELP: &str = "\
 Given etcd's flags or ETCD_* variables, or installed under the name `etcd`, the subcommand is `run`.";
 
 const RUN_HELP: &str = "\
-Each flag is also a variable: --data-dir is ETCD_DATA_DIR. etcd's other flags and variables are
-refused. Members talk to each other over UDP, or over TCP with PAXOS_TRANSPORT=tcp.";
+Each flag is also a variable: --data-dir is ETCD_DATA_DIR. etcd's other flags are ignored with a log
+line if that is harmless, and otherwise refused.
+Members talk to each other over UDP, or over TCP with PAXOS_TRANSPORT=tcp.";
 
 const DEMO_DIR: &str = "consistent-core-data";
 const PORT_DEFAULT: u16 = 2379;
@@ -103,21 +106,33 @@ pub(crate) fn parse(
     variables: &[(String, String)],
 ) -> Result<Invocation, String> {
     let arguments: Vec<_> = arguments.into_iter().collect();
-    let parsed = match run_arguments(program, &arguments, variables)? {
-        Some(arguments) => usage::parse(arguments)
+    if flags::normalize(&arguments).iter().any(|argument| argument == "--version") {
+        // Installers look for the first line.
+        let own = env!("CARGO_PKG_VERSION");
+        return Ok(Invocation::Print(format!(
+            "etcd Version: {ETCD_VERSION}\nconsistent-core {own}"
+        )));
+    }
+
+    let line = run_arguments(program, &arguments, variables)?;
+    let parsed = match &line {
+        Some(line) => usage::parse(line.arguments.clone())
             .map_err(|error| error.replace("consistent-core --help", "consistent-core run --help")),
         None => usage::parse(arguments),
     };
-    let invocation = match parsed? {
+    let mut invocation = match parsed? {
         Parsed::Print(text) => Invocation::Print(text),
         Parsed::Run(Cli { command, data, port, options }) => {
             command.unwrap_or(Invocation::Demo { data, port, options })
         }
     };
 
-    match &invocation {
+    match &mut invocation {
         Invocation::Demo { options, .. } | Invocation::Serve { options, .. } => options.check()?,
-        Invocation::Run(flags) => flags.options.check()?,
+        Invocation::Run(flags) => {
+            flags.options.check()?;
+            flags.notes = line.unwrap_or_default().notes;
+        }
         _ => {}
     }
     Ok(invocation)
@@ -128,24 +143,23 @@ fn run_arguments(
     program: &str,
     arguments: &[String],
     variables: &[(String, String)],
-) -> Result<Option<Vec<String>>, String> {
+) -> Result<Option<Line>, String> {
     let mut given = flags::normalize(arguments);
-    let inherited = variables.iter().filter_map(|(name, value)| flags::of_variable(name, value));
+    let inherited = variables.iter().filter_map(|(name, value)| Setting::of_variable(name, value));
     let inherited: Vec<_> = inherited.collect();
     let is_run = if let Some(&first) = usage::positionals(&given).first() {
         given.remove(first) == "run"
     } else {
         // The three-member demo ignores the environment once it has data here.
         let is_configured = given.is_empty()
-            && inherited.iter().flatten().any(|flag| flags::implies_run(flag))
+            && inherited.iter().any(|setting| flags::implies_run(&setting.flag))
             && !Path::new(DEMO_DIR).exists();
         is_configured
             || Path::new(program).ends_with("etcd")
             || given.iter().any(|flag| flags::implies_run(flag))
     };
 
-    let line = [Ok("run".to_owned())].into_iter().chain(inherited).chain(given.into_iter().map(Ok));
-    is_run.then(|| line.collect()).transpose()
+    is_run.then(|| Line::new(inherited, given)).transpose()
 }
 
 fn up_to(max: u16) -> RangedU64ValueParser<u16> {

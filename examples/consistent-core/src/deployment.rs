@@ -8,7 +8,7 @@ use paxos::quic::listen_address;
 use paxos::{Credentials, Secret, Settings};
 
 use crate::flags::Flags;
-use crate::tls::TlsFiles;
+use crate::tls::{KeyPair, TlsFiles};
 use crate::url::{List, Url};
 
 /// The default of `--initial-cluster-token` in etcd, which is the same as giving none.
@@ -23,10 +23,13 @@ const PUBLIC_SECRET: &str = "consistent-core: http peers are not authenticated";
 pub(crate) struct Deployment {
     pub(crate) settings: Settings,
     pub(crate) client_urls: Vec<Url>,
+    /// If there are any, only these serve JSON and pages.
+    pub(crate) http_urls: Vec<Url>,
     pub(crate) advertised_urls: Vec<Url>,
     pub(crate) metrics_urls: Vec<Url>,
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) warnings: Vec<String>,
+    has_https_peers: bool,
 }
 
 /// Returns whether a directory holds a member of `run`.
@@ -64,6 +67,8 @@ impl Deployment {
             advertised_urls: given(&flags.advertise_client_urls).unwrap_or(client_urls.clone()),
             metrics_urls: given(&flags.listen_metrics_urls).unwrap_or_default(),
             client_urls,
+            http_urls: given(&flags.listen_client_http_urls).unwrap_or_default(),
+            has_https_peers: false,
             tls: None,
             warnings: Vec::new(),
         };
@@ -113,9 +118,8 @@ impl Deployment {
         self.settings.dir.as_deref().expect("`new` chooses the directory")
     }
 
-    /// Returns whether the members authenticate each other by certificates.
     pub(crate) fn has_https_peers(&self) -> bool {
-        matches!(self.settings.credentials, Some(Credentials::Certificates { .. }))
+        self.has_https_peers
     }
 
     fn configure_clients(&mut self, flags: &Flags) -> Result<(), String> {
@@ -126,17 +130,28 @@ impl Deployment {
         }
 
         if authority.is_some() {
-            let open = self.client_urls.iter().filter(|url| !url.is_https);
+            let open = self.client_urls.iter().chain(&self.http_urls).filter(|url| !url.is_https);
             let warning = |url| format!("{url} is not https, so its clients need no certificate");
             self.warnings.extend(open.map(warning));
         }
 
-        if let Some(url) = self.client_urls.iter().chain(&self.metrics_urls).find(|at| at.is_https)
-        {
-            let files = given.cert_file.clone().zip(given.key_file.clone());
-            let (certificate, key) =
-                files.ok_or(format!("{url} needs --cert-file and --key-file"))?;
-            self.tls = Some(TlsFiles { certificate, key, authority });
+        if let Some(url) = self.http_urls.iter().find(|url| self.client_urls.contains(url)) {
+            return Err(format!("{url} is in --listen-client-urls and --listen-client-http-urls"));
+        }
+
+        given.policy.provider()?;
+        let mut urls = self.client_urls.iter().chain(&self.http_urls).chain(&self.metrics_urls);
+        if let Some(url) = urls.find(|url| url.is_https) {
+            let key_pair = match given.cert_file.clone().zip(given.key_file.clone()) {
+                Some((certificate, key)) => KeyPair::Files { certificate, key },
+                None if given.auto_tls == Some(true) => {
+                    KeyPair::self_signed(&self.advertised_urls)?
+                }
+                None => return Err(format!("{url} needs --cert-file and --key-file")),
+            };
+            let revocations = given.client_crl_file.clone();
+            self.tls =
+                Some(TlsFiles { key_pair, authority, revocations, policy: given.policy.clone() });
         }
 
         if flags.advertise_client_urls.is_none() {
@@ -223,6 +238,16 @@ impl Deployment {
                 Some(Credentials::Certificates { authority, certificate, key });
         }
 
+        if let Some(names) = given.peer_cert_allowed_hostname {
+            // The library's remote clients use the peer port too.
+            self.settings.client_names.clone_from(&names.0);
+            self.settings.member_names = names.0;
+        }
+
+        // Links are encrypted with or without certificates.
+        self.has_https_peers =
+            matches!(self.settings.credentials, Some(Credentials::Certificates { .. }))
+                || (given.peer_auto_tls == Some(true) && own.is_some_and(|own| own.is_https));
         match own {
             Some(own) if own.is_https && !self.has_https_peers() => {
                 return Err(format!(
@@ -249,7 +274,7 @@ impl Deployment {
         settings.credentials = Some(public.into());
         if !settings.listen.as_deref().is_some_and(|listen| Url::http(listen).is_loopback()) {
             self.warnings.push(
-                "anyone who can reach the peer port can join the cluster: use https peer URLs, or \
+                "anyone who can reach the peer port can join the cluster: use peer certificates, or \
                  set PAXOS_SECRET_FILE"
                     .to_owned(),
             );

@@ -1,21 +1,29 @@
 //! The etcd flags and `ETCD_*` variables that `consistent-core run` accepts.
 
+mod file;
+mod inert;
+pub(crate) mod sources;
+#[cfg(test)]
+mod tests;
+
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, Command};
 
+use crate::http_options::HttpOptions;
 use crate::options::Options;
+use crate::tls::Policy;
 use crate::url::{List, Url};
-
-const PREFIX: &str = "ETCD_";
-/// Variables that images and install scripts set, and that configure nothing.
-const IGNORED: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VER", "ETCD_VERSION"];
 
 /// The flags of one member.
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Flags {
+    /// A YAML file in etcd's format, which replaces all other flags and variables
+    #[arg(long, value_name = "FILE")]
+    config_file: Option<PathBuf>,
     /// The member's name in `etcdctl member list`
     #[arg(long, default_value = "default", value_parser = name)]
     pub(crate) name: String,
@@ -25,6 +33,9 @@ pub(crate) struct Flags {
     /// Where to listen for clients
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2379")]
     pub(crate) listen_client_urls: List<Url>,
+    /// Where to serve JSON and pages. The client URLs then serve only gRPC
+    #[arg(long, value_name = "URLS")]
+    pub(crate) listen_client_http_urls: Option<List<Url>>,
     /// The client URLs in the member list [default: --listen-client-urls]
     #[arg(long, value_name = "URLS")]
     pub(crate) advertise_client_urls: Option<List<Url>>,
@@ -53,8 +64,14 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "MS")]
     pub(crate) election_timeout: Option<u32>,
     /// `debug`, `info`, `warn` or `error`
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", value_parser = log_level)]
     pub(crate) log_level: Option<tracing::Level>,
+    /// Where the log goes: `stderr`, `stdout` or files
+    #[arg(long, value_name = "LIST", default_value = "stderr", alias = "log-output")]
+    log_outputs: List<String>,
+    /// Maximum number of learners [default: any, or 1 with --strict-validation]
+    #[arg(long, value_name = "N", alias = "experimental-max-learners")]
+    pub(crate) max_learners: Option<usize>,
     #[command(flatten)]
     pub(crate) options: Options,
     #[command(flatten)]
@@ -62,7 +79,21 @@ pub(crate) struct Flags {
     #[command(flatten)]
     pub(crate) peers: PeerTls,
     #[command(flatten)]
-    no_effect: NoEffect,
+    pub(crate) http: HttpOptions,
+    /// Log lines about the settings that have no effect.
+    #[arg(skip)]
+    pub(crate) notes: Vec<String>,
+}
+
+impl Flags {
+    pub(crate) fn log_outputs(&self) -> impl Iterator<Item = &str> {
+        self.log_outputs.0.iter().map(|output| match &output[..] {
+            // systemd connects standard error to the journal.
+            "default" | "systemd/journal" | "/dev/stderr" => "stderr",
+            "/dev/stdout" => "stdout",
+            other => other,
+        })
+    }
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
@@ -81,6 +112,15 @@ pub(crate) struct ClientTls {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub(crate) client_cert_auth: Option<bool>,
+    /// Refuses the client certificates in these revocation lists
+    #[arg(long, value_name = "FILE", requires = "trusted_ca_file")]
+    pub(crate) client_crl_file: Option<PathBuf>,
+    /// Without --cert-file, uses a self-signed certificate
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    pub(crate) auto_tls: Option<bool>,
+    #[command(flatten)]
+    pub(crate) policy: Policy,
 }
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
@@ -100,21 +140,13 @@ pub(crate) struct PeerTls {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub(crate) peer_client_cert_auth: Option<bool>,
-}
-
-#[derive(Args, Clone, Debug, Eq, PartialEq)]
-#[command(next_help_heading = "Accepted without effect")]
-struct NoEffect {
-    /// Snapshots are triggered by the size of the log
-    #[arg(long, value_name = "N")]
-    snapshot_count: Option<u64>,
-    /// Only `InitialCorruptCheck`: members always compare their states
-    #[arg(long, value_name = "LIST", value_parser = feature_gates)]
-    feature_gates: Option<String>,
-    /// The same, for etcd 3.5
+    /// Requires a peer certificate for one of these hosts
+    #[arg(long, value_name = "LIST", requires = "peer_cert_file")]
+    pub(crate) peer_cert_allowed_hostname: Option<List<String>>,
+    /// Allows https peer URLs without certificates, and so without authentication
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    experimental_initial_corrupt_check: Option<bool>,
+    pub(crate) peer_auto_tls: Option<bool>,
 }
 
 /// An entry of `--initial-cluster`.
@@ -141,13 +173,11 @@ fn name(text: &str) -> Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
-fn feature_gates(text: &str) -> Result<String, String> {
-    let is_known = |gate: &&str| {
-        matches!(gate.trim(), "" | "InitialCorruptCheck=true" | "InitialCorruptCheck=false")
-    };
-    match text.split(',').find(|gate| !is_known(gate)) {
-        Some(gate) => Err(format!("the feature gate {gate:?} is not supported")),
-        None => Ok(text.to_owned()),
+fn log_level(text: &str) -> Result<tracing::Level, &'static str> {
+    match &text.to_ascii_lowercase()[..] {
+        "dpanic" | "panic" | "fatal" => Ok(tracing::Level::ERROR),
+        "warning" => Ok(tracing::Level::WARN),
+        other => other.parse().map_err(|_| "give debug, info, warn or error"),
     }
 }
 
@@ -162,10 +192,16 @@ fn names<A: Args>() -> Vec<(String, bool)> {
     names
 }
 
+/// Returns whether a flag of `run` needs a value, or `None` if there is no such flag.
+fn needs_value(flag: &str) -> Option<bool> {
+    static IMPLEMENTED: LazyLock<Vec<(String, bool)>> = LazyLock::new(names::<Flags>);
+    let found = IMPLEMENTED.iter().find(|(name, _)| name == flag);
+    found.map(|(_, needs_value)| *needs_value).or_else(|| inert::needs_value(flag))
+}
+
 /// Rewrites the forms that Go's flag parser allows, `-name x` and a boolean without a value, as
 /// `--name=x`. Other arguments stay as they are.
 pub(crate) fn normalize(arguments: &[String]) -> Vec<String> {
-    let known = names::<Flags>();
     let mut arguments = arguments.iter();
     let mut normal = Vec::new();
     while let Some(argument) = arguments.next() {
@@ -175,9 +211,9 @@ pub(crate) fn normalize(arguments: &[String]) -> Vec<String> {
         };
 
         let flag = flag.strip_prefix('-').unwrap_or(flag);
-        let value = match known.iter().find(|(name, _)| name == flag) {
-            Some((_, true)) => arguments.next().map(String::as_str),
-            Some((_, false)) => Some("true"),
+        let value = match needs_value(flag) {
+            Some(true) => arguments.next().map(String::as_str),
+            Some(false) => Some("true"),
             None => None,
         };
         normal.push(value.map_or_else(|| format!("--{flag}"), |value| format!("--{flag}={value}")));
@@ -185,34 +221,8 @@ pub(crate) fn normalize(arguments: &[String]) -> Vec<String> {
     normal
 }
 
-/// Returns whether a normalized argument is a flag that only `run` has.
+/// Returns whether a flag's name, or a normalized argument, is of a flag that only `run` has.
 pub(crate) fn implies_run(argument: &str) -> bool {
-    let flag = argument.strip_prefix("--").and_then(|rest| rest.split('=').next());
-    let is_among =
-        |names: Vec<(String, bool)>| names.iter().any(|(name, _)| Some(&name[..]) == flag);
-    is_among(names::<Flags>()) && !is_among(names::<Options>())
-}
-
-/// Returns the flag that an `ETCD_*` variable stands for, with its value. `None` for any other
-/// variable, an empty one, and those that Kubernetes sets for a Service named `etcd` or `etcd-*`.
-pub(crate) fn of_variable(name: &str, value: &str) -> Option<Result<String, String>> {
-    let flag = name.strip_prefix(PREFIX)?.to_ascii_lowercase().replace('_', "-");
-    if value.is_empty() {
-        return None;
-    }
-    if names::<Flags>().iter().any(|(known, _)| *known == flag) {
-        return Some(Ok(format!("--{flag}={value}")));
-    }
-
-    let words: Vec<_> = name.split('_').collect();
-    let is_of_service = name.ends_with("_SERVICE_HOST")
-        || name.contains("_SERVICE_PORT")
-        || (name.ends_with("_PORT") && value.contains("://"))
-        || words.windows(3).any(|words| matches!(words, ["PORT", _, "TCP" | "UDP" | "SCTP"]));
-
-    let refusal = format!(
-        "the variable {} is not supported: unset it; see consistent-core run --help",
-        name.escape_debug()
-    );
-    (!is_of_service && !IGNORED.contains(&name)).then_some(Err(refusal))
+    let flag = argument.trim_start_matches('-').split('=').next().unwrap_or_default();
+    needs_value(flag).is_some() && names::<Options>().iter().all(|(name, _)| name != flag)
 }

@@ -11,6 +11,7 @@
 //! - Each message of a stream is one line and one chunk. Some clients parse chunk by chunk.
 
 mod from_json;
+mod large;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -75,11 +76,16 @@ pub(crate) async fn answer(member: Member, request: Request<Body>) -> Response<B
         return refuse(request, response).await;
     }
 
-    let mut messages = match call(member, method, request).await {
-        Ok(messages) => messages,
+    let (parts, body) = match call(member, method, request).await {
+        Ok(response) => response.into_parts(),
         Err(status) => return error_response(&status),
     };
+    if parts.extensions.get::<api::encoder::Large>().is_some() {
+        return response(StatusCode::OK, large::convert(method.response, body));
+    }
 
+    let mut messages =
+        Streaming::new_response(ToJson(method), body, parts.status, None, Some(usize::MAX));
     match (messages.next().await, method.kind) {
         (None, _) => response(StatusCode::OK, Body::empty()),
         (Some(Ok(json)), Kind::Unary) => response(StatusCode::OK, whole(json)),
@@ -101,18 +107,18 @@ pub(crate) async fn answer(member: Member, request: Request<Body>) -> Response<B
 
 /// Returns `response` once a small request body has arrived. An earlier reply resets the HTTP/2
 /// stream, and curl then reports that instead of the reply.
-async fn refuse(request: Request<Body>, response: Response<Body>) -> Response<Body> {
+pub(crate) async fn refuse(request: Request<Body>, response: Response<Body>) -> Response<Body> {
     let body = Limited::new(request.into_body(), REFUSED_BYTES_MAX).collect();
     let _discarded = timeout(REFUSED_TIMEOUT, body).await;
     response
 }
 
-/// Makes the gRPC call. Returns its responses as JSON.
+/// Makes the gRPC call.
 async fn call(
     member: Member,
     method: &'static Method,
     request: Request<Body>,
-) -> Result<Streaming<String>, Status> {
+) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
     // Base64 adds a third, and field names need room too.
     let bytes_max = 2 * member.options.message_bytes_max();
@@ -128,11 +134,8 @@ async fn call(
         call.headers_mut().insert("hasleader", value.clone());
     }
 
-    let (parts, body) = api::answer(member, call).await.into_parts();
-    if let Some(status) = Status::from_header_map(&parts.headers) {
-        return Err(status);
-    }
-    Ok(Streaming::new_response(ToJson(method), body, parts.status, None, Some(usize::MAX)))
+    let response = api::answer(member, call).await;
+    Status::from_header_map(response.headers()).map_or(Ok(response), Err)
 }
 
 /// Decodes a method's responses to the text that the client receives.

@@ -16,15 +16,16 @@ use hyper_util::server::conn::auto;
 use paxos::Service;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, lookup_host};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
+use crate::drain::{Lingering, Stopping};
 use crate::machine::Machine;
 use crate::member::Member;
-use crate::server::{self, Scope};
+use crate::server::{self, Scope, Security};
 use crate::tls::{self, Tls};
 use crate::url::Url;
 
@@ -103,12 +104,16 @@ impl Listener {
         Self { acceptor, handshakes: None }
     }
 
-    /// Serves each connection with the backend that `backend` returns for it. Dropping the future
-    /// closes all connections.
-    pub(crate) async fn serve(mut self, backend: impl Fn() -> Backend) {
+    /// Serves each connection with the backend that `backend` returns for it. Returns when the
+    /// member stops and all have ended. Dropping the future closes them.
+    pub(crate) async fn serve(mut self, backend: impl Fn() -> Backend, stopping: &Stopping) {
         let mut connections = JoinSet::new();
         loop {
-            let (stream, backend, permit) = match self.acceptor.next().await {
+            let accepted = tokio::select! {
+                accepted = self.acceptor.next() => accepted,
+                () = stopping.begun() => break,
+            };
+            let (stream, backend, permit) = match accepted {
                 Accepted::Admitted(stream, permit) => (stream, Some(backend()), permit),
                 Accepted::Surplus(stream, Some(permit)) => (stream, None, permit),
                 Accepted::Surplus(_, None) => continue,
@@ -117,30 +122,45 @@ impl Listener {
             // Responses are small and latency-sensitive.
             let _set = stream.set_nodelay(true);
             let _set = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+            let remote = stream.peer_addr().ok();
+            let stream = Lingering::new(stream, stopping.clone());
             let handshakes = self.handshakes.clone();
             connections.spawn(async move {
                 match handshakes {
-                    Some(handshakes) => handshakes.accept(stream, backend).await,
-                    None => answer(stream, backend).await,
+                    Some(handshakes) => handshakes.accept(stream, remote, backend).await,
+                    None => answer(stream, backend, Security::Plain).await,
                 }
                 drop(permit);
             });
             while connections.try_join_next().is_some() {}
         }
+
+        drop(self);
+        while connections.join_next().await.is_some() {}
     }
 }
 
 impl Handshakes {
-    async fn accept(&self, stream: TcpStream, backend: Option<Backend>) {
+    async fn accept(
+        &self,
+        stream: Lingering,
+        remote: Option<SocketAddr>,
+        backend: Option<Backend>,
+    ) {
         let mut tls = self.tls.clone();
         let acceptor = tls.borrow_and_update().acceptor.clone();
-        let remote = stream.peer_addr().ok().map(|at| at.to_string());
+        let remote = remote.map(|at| at.to_string());
         let limit = if backend.is_some() { HANDSHAKE_TIMEOUT } else { REFUSAL_TIMEOUT };
         match timeout(limit, acceptor.accept(stream)).await {
             Ok(Ok(stream)) => {
                 let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+                if !tls.borrow().policy.admits(&chain) {
+                    let error = "its certificate names no host of --client-cert-allowed-hostname";
+                    return self.warn(remote.as_deref(), error);
+                }
+
                 tokio::select! {
-                    () = answer(stream, backend) => {}
+                    () = answer(stream, backend, Security::Tls) => {}
                     error = tls::revoked(tls, &chain) => {
                         tracing::info!(remote, %error, "disconnecting a client");
                     }
@@ -148,19 +168,21 @@ impl Handshakes {
             }
             // Other errors come from port scans and from load balancers' TCP checks.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-                if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                    *warned = Some(Instant::now());
-                    let error = match error.to_string() {
-                        text if text.contains("UnsupportedCertVersion") => {
-                            "its certificate must be X.509 version 3".to_owned()
-                        }
-                        text => text,
-                    };
-                    tracing::warn!(remote, %error, "a client's TLS handshake failed");
+                let mut error = error.to_string();
+                if error.contains("UnsupportedCertVersion") {
+                    "its certificate must be X.509 version 3".clone_into(&mut error);
                 }
+                self.warn(remote.as_deref(), &error);
             }
             Ok(Err(_)) | Err(_) => {}
+        }
+    }
+
+    fn warn(&self, remote: Option<&str>, error: &str) {
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(remote, %error, "a client's TLS handshake failed");
         }
     }
 }
@@ -169,9 +191,12 @@ impl Handshakes {
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     backend: Option<Backend>,
+    security: Security,
 ) {
     match backend {
-        Some(Backend::Member(member, scope)) => server::connection(stream, member, scope).await,
+        Some(Backend::Member(member, scope)) => {
+            server::connection(stream, member, scope, security).await;
+        }
         Some(Backend::Starting(service)) => answer_probe(stream, &service).await,
         None => server::refuse(stream).await,
     }

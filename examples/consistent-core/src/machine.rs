@@ -12,6 +12,8 @@ use tokio::sync::watch;
 
 use crate::clocks::Clocks;
 use crate::hub::{Hub, StreamId};
+use crate::memory::calls::Reservation;
+use crate::store::attributes::CORRUPT;
 use crate::store::entry::{LeaseId, Revision};
 use crate::store::image::{Reader, Writer};
 use crate::store::leases::Lease;
@@ -21,8 +23,8 @@ use crate::store::{self, Command, Refusal, Reply, Store};
 /// A request that leaves the replicated state unchanged.
 #[derive(Debug)]
 pub(crate) enum Query {
-    /// A read-only transaction.
-    Read(Txn),
+    /// A read-only transaction, with the memory for its reply.
+    Read(Txn, Reservation),
     Lease(LeaseId),
     Leases,
     /// The attributes whose names have this prefix.
@@ -37,7 +39,9 @@ pub(crate) enum Query {
 
 #[derive(Debug)]
 pub(crate) enum Answer {
-    Read(Result<TxnResult, Refusal>),
+    Read(Result<TxnResult, Refusal>, Reservation),
+    /// The read must wait until this much memory is free.
+    Deferred(Txn, usize),
     Lease(Option<Lease>),
     Leases(Vec<LeaseId>),
     Attributes(Vec<(String, Bytes)>),
@@ -59,10 +63,20 @@ pub(crate) struct Summary {
     pub(crate) has_garbage: bool,
     /// Whether a `NOSPACE` alarm is active.
     pub(crate) no_space: bool,
+    /// Whether a `CORRUPT` alarm is active.
+    pub(crate) is_corrupt: bool,
     pub(crate) leases: u64,
     /// The last applied slot. `digest` is the state digest after it.
     pub(crate) applied: Slot,
     pub(crate) digest: u128,
+}
+
+impl Summary {
+    /// Returns the approximate memory of the store: `db_bytes` leaves out the index of the keys.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        const INDEX_BYTES_PER_KEY: u64 = 128;
+        self.db_bytes + self.keys * INDEX_BYTES_PER_KEY
+    }
 }
 
 #[derive(Debug)]
@@ -109,6 +123,7 @@ impl Machine {
             db_bytes: store.db_bytes(),
             has_garbage: store.has_garbage(),
             no_space: store.is_out_of_space(),
+            is_corrupt: store.attributes().under(CORRUPT).next().is_some(),
             leases: store.leases_len(),
             applied,
             digest: store.digest(),
@@ -154,7 +169,16 @@ impl StateMachine for Machine {
     async fn query(&self, query: Query) -> Answer {
         let mut store = self.store();
         match query {
-            Query::Read(txn) => Answer::Read(store.read(&txn)),
+            Query::Read(txn, mut reservation) => {
+                // Deciding here keeps the results of concurrent reads from piling up.
+                let result = store.read_within(&txn, reservation.limits(store.db_bytes()));
+                let bytes = result.as_ref().map_or(0, TxnResult::reply_bytes);
+                if reservation.try_cover(bytes) {
+                    Answer::Read(result, reservation)
+                } else {
+                    Answer::Deferred(txn, bytes)
+                }
+            }
             Query::Lease(id) => Answer::Lease(store.lease(id).cloned()),
             Query::Leases => Answer::Leases(store.leases().map(|(id, _)| id).collect()),
             Query::Attributes(prefix) => {

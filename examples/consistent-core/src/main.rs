@@ -18,17 +18,21 @@ mod cli;
 mod clocks;
 mod coalesce;
 mod deployment;
+mod drain;
 mod flags;
 mod gateway;
+mod http_options;
 mod hub;
 mod import;
 mod layout;
 mod listen;
 mod machine;
 mod member;
+mod memory;
 mod metrics;
 mod options;
 mod pages;
+mod peers;
 mod probes;
 mod quota;
 mod replica;
@@ -51,7 +55,7 @@ use std::process::ExitCode;
 use futures::future::{join_all, select_all};
 use paxos::StopReason;
 use paxos::quic::Carrier;
-use resp_server::{acceptor, console, descriptors, signals, usage};
+use resp_server::{acceptor, console, descriptors, signals, systemd, usage};
 use tracing::Level;
 
 use crate::cli::Invocation;
@@ -154,6 +158,7 @@ fn block_on(level: Level, work: impl Future<Output = Result<(), String>>) -> Res
 async fn serve(homes: &[PathBuf], carriers: &[Carrier], options: &Options) -> Result<(), String> {
     let signal = interrupted()?;
     let allowance = Allowance::claim(homes.len(), server::CONNECTIONS_MAX)?;
+    let options = Options { memory: memory::Limit::detect(homes.len()), ..options.clone() };
     let mut replicas = Vec::new();
     for home in homes {
         let started =
@@ -162,6 +167,7 @@ async fn serve(homes: &[PathBuf], carriers: &[Carrier], options: &Options) -> Re
     }
 
     banner(&replicas, homes);
+    systemd::notify_ready();
     let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
     let failed = tokio::select! {
         name = signal => {

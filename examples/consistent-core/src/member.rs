@@ -3,23 +3,31 @@
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_api::messages::ResponseHeader;
 use paxos::{Ballot, Client, Consistency, Leadership, Node, Service, Slot};
 use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::{fault, snapshot};
 use crate::clocks::Clocks;
+use crate::drain::Stopping;
 use crate::hub::Hub;
 use crate::machine::{Answer, Machine, Query, Summary};
+use crate::memory::calls::Budget;
 use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::quota;
 use crate::roster::Roster;
+use crate::store::attributes::CORRUPT;
 use crate::store::entry::Revision;
 use crate::store::{Command, Reply};
+
+/// How long a read that can do without a quorum waits for one.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -71,7 +79,7 @@ impl Deref for NodeHandle {
 /// The state that a machine shares with the front end.
 #[derive(Clone)]
 pub(crate) struct Views {
-    clocks: Arc<Clocks>,
+    pub(crate) clocks: Arc<Clocks>,
     summary: watch::Receiver<Summary>,
     hub: Arc<Hub>,
 }
@@ -104,6 +112,8 @@ pub(crate) struct Member {
     /// One permit for each `Snapshot` call that may start.
     pub(crate) snapshots: Arc<Semaphore>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) stopping: Stopping,
 }
 
 // A derive would require the state machine to be `Clone`.
@@ -120,12 +130,20 @@ impl Clone for Member {
             watches: Arc::clone(&self.watches),
             snapshots: Arc::clone(&self.snapshots),
             metrics: Arc::clone(&self.metrics),
+            budget: Arc::clone(&self.budget),
+            stopping: self.stopping.clone(),
         }
     }
 }
 
 impl Member {
-    pub(crate) fn new(node: NodeHandle, views: Views, roster: Roster, options: Options) -> Self {
+    pub(crate) fn new(
+        node: NodeHandle,
+        views: Views,
+        roster: Roster,
+        options: Options,
+        stopping: Stopping,
+    ) -> Self {
         let Views { clocks, summary, hub } = views;
         let roster = Arc::new(roster);
         let options = Arc::new(options);
@@ -133,7 +151,21 @@ impl Member {
         let client = node.client();
         let metrics = Metrics::start(node.leadership());
         let snapshots = Arc::new(Semaphore::new(snapshot::CALLS_MAX));
-        Self { node, client, clocks, summary, roster, options, hub, watches, snapshots, metrics }
+        let budget = Budget::new(&options);
+        Self {
+            node,
+            client,
+            clocks,
+            summary,
+            roster,
+            options,
+            hub,
+            watches,
+            snapshots,
+            metrics,
+            budget,
+            stopping,
+        }
     }
 
     /// Returns a handle for a new connection. The node schedules connections fairly.
@@ -157,6 +189,14 @@ impl Member {
     /// The level is never raised earlier, because a cluster cannot return to the previous release
     /// afterwards.
     pub(crate) async fn propose(&self, command: Command) -> Result<Reply, Status> {
+        let is_exempt = matches!(command, Command::Renew(_) | Command::SetAttribute { .. });
+        if !is_exempt && self.summary.borrow().is_corrupt {
+            // The alarm may just have been cleared through another member.
+            if !Box::pin(self.attributes(Freshness::Linearizable, CORRUPT)).await?.is_empty() {
+                return Err(Status::data_loss("etcdserver: corrupt cluster"));
+            }
+        }
+
         let needed = command.level();
         if needed > 0 && needed > self.level() {
             Box::pin(self.node.raise_level(needed)).await.map_err(fault::raise_error)?;
@@ -180,6 +220,19 @@ impl Member {
 
     pub(crate) async fn ask(&self, freshness: Freshness, query: Query) -> Result<Answer, Status> {
         self.client.read(freshness.into(), query).await.map_err(fault::client_error)
+    }
+
+    /// Reads linearizably if a quorum answers soon, and otherwise from the local state.
+    pub(crate) async fn freshest<T, F>(&self, read: impl Fn(Freshness) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        if self.leader().is_some()
+            && let Ok(Ok(found)) = timeout(QUORUM_TIMEOUT, read(Freshness::Linearizable)).await
+        {
+            return Ok(found);
+        }
+        read(Freshness::Serializable).await
     }
 
     /// Returns the leader's ballot, if this member knows a leader.

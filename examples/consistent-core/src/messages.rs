@@ -404,7 +404,10 @@ pub struct Member {
 }
 
 #[derive(Clone, Copy, Message, PartialEq)]
-pub struct MemberListRequest {}
+pub struct MemberListRequest {
+    #[prost(bool, tag = "1")]
+    pub linearizable: bool,
+}
 
 #[derive(Clone, Message, PartialEq)]
 pub struct MemberListResponse {
@@ -467,6 +470,8 @@ pub struct HashKvResponse {
     pub hash: u32,
     #[prost(int64, tag = "3")]
     pub compact_revision: i64,
+    #[prost(int64, tag = "4")]
+    pub hash_revision: i64,
 }
 
 #[derive(Clone, Copy, Message, PartialEq)]

@@ -8,10 +8,13 @@ use std::time::Duration;
 use clap::builder::RangedU64ValueParser;
 use clap::{ArgAction, Args, ValueEnum};
 
+use crate::http_options::HttpOptions;
+use crate::memory::Limit;
+
 /// etcd's default for `--max-request-bytes`.
 const ETCD_REQUEST_BYTES: usize = 3 << 19;
 /// The largest `--max-request-bytes` that fits in a message between members.
-const REQUEST_BYTES_MAX: u64 = 6 << 20;
+pub(crate) const REQUEST_BYTES_MAX: u64 = 6 << 20;
 /// The size limit of a batch in the log, unless `--max-request-bytes` needs more.
 const BATCH_BYTES: usize = 2 << 20;
 /// By this much, as in etcd, a gRPC message may exceed `--max-request-bytes`.
@@ -36,7 +39,8 @@ pub(crate) struct Options {
     /// (revision). 0 disables auto-compaction
     #[arg(long, value_name = "AMOUNT", default_value = "0")]
     pub(crate) auto_compaction_retention: String,
-    /// Raise the NOSPACE alarm when keys and history reach this size. 0 or less means no quota
+    /// Raise the NOSPACE alarm when keys and history reach this size. 0 derives it from the memory
+    /// limit, and a negative number means no quota
     #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
     pub(crate) quota_backend_bytes: i64,
     /// Maximum size of a write request, up to 6 MiB [default: about 2 MiB]
@@ -50,10 +54,20 @@ pub(crate) struct Options {
     #[arg(alias = "experimental-watch-progress-notify-interval")]
     #[arg(value_parser = humantime::parse_duration)]
     pub(crate) watch_progress_notify_interval: Duration,
-    /// Refuse undefined sort options, negative watch revisions and empty watch ranges, as etcd does
+    /// Refuse undefined sort options, negative watch revisions, empty watch ranges, a second learner
+    /// and most calls to a learner, as etcd does
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = false, default_missing_value = "true")]
     pub(crate) strict_validation: bool,
+    #[arg(skip)]
+    pub(crate) memory: Option<Limit>,
+    // The rest comes from flags that only `run` has.
+    #[arg(skip)]
+    pub(crate) http: HttpOptions,
+    #[arg(skip)]
+    pub(crate) max_learners: Option<usize>,
+    #[arg(skip)]
+    pub(crate) election_timeout: Duration,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
@@ -83,6 +97,10 @@ impl Default for Options {
             max_txn_ops: TXN_OPS,
             watch_progress_notify_interval: PROGRESS_INTERVAL,
             strict_validation: false,
+            memory: None,
+            http: HttpOptions::default(),
+            max_learners: None,
+            election_timeout: Duration::ZERO,
         }
     }
 }
@@ -115,7 +133,20 @@ impl Options {
 
     /// Returns the quota in bytes, if there is one.
     pub(crate) fn quota(&self) -> Option<u64> {
-        u64::try_from(self.quota_backend_bytes).ok().filter(|bytes| *bytes > 0)
+        let given = u64::try_from(self.quota_backend_bytes).ok().filter(|bytes| *bytes > 0);
+        self.memory_quota().into_iter().chain(given).min()
+    }
+
+    /// Returns the quota that the memory limit calls for, unless the flag overrides it.
+    pub(crate) fn memory_quota(&self) -> Option<u64> {
+        let given = self.quota_backend_bytes;
+        self.memory.filter(|limit| given == 0 || (given > 0 && limit.is_own)).map(Limit::quota)
+    }
+
+    /// Lowers the size of one of the node's queues to what the memory limit allows.
+    pub(crate) fn queue_bytes(&self, default: usize) -> usize {
+        let allowed = self.memory.map_or(default, |limit| limit.queue() as usize);
+        allowed.max(self.batch_bytes_max()).min(default)
     }
 
     pub(crate) fn progress_interval(&self) -> Duration {

@@ -43,12 +43,7 @@ pub(crate) async fn answer(member: &Member, uri: Uri, with_status: bool) -> Resp
         },
     };
 
-    let response = Response::builder()
-        .status(status)
-        .header(header::CONTENT_TYPE, kind)
-        // The page also queries the other members. These endpoints are read-only and hold no
-        // secrets.
-        .header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
+    let response = Response::builder().status(status).header(header::CONTENT_TYPE, kind);
     response.body(Body::new(Full::new(Bytes::from(text)))).expect("the parts are constants")
 }
 

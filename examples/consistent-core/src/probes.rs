@@ -46,6 +46,9 @@ impl Check {
             Self::DataCorruption if has_diverged(member) => {
                 Err("this member differs from the majority".to_owned())
             }
+            Self::DataCorruption if member.summary.borrow().is_corrupt => {
+                Err("alarm activated: CORRUPT".to_owned())
+            }
             Self::NonLearner if member.is_learner() => Err("not supported for learner".to_owned()),
             Self::DataCorruption | Self::NonLearner => Ok(()),
             Self::Node => node_problem(member, &[]).map_or(Ok(()), Err),
@@ -107,6 +110,8 @@ pub(crate) async fn health(member: &Member, query: &str) -> (StatusCode, String)
     let is_full = no_space || member.node.status().room == DiskSpace::Full;
     let reason = if is_full && !is_excluded(query, "NOSPACE") {
         Some("ALARM NOSPACE".to_owned())
+    } else if member.summary.borrow().is_corrupt && !is_excluded(query, "CORRUPT") {
+        Some("ALARM CORRUPT".to_owned())
     } else if !serializable && member.leader().is_none() {
         Some("RAFT NO LEADER".to_owned())
     } else if !serializable && let Some(problem) = node_problem(member, &["disk_full"]) {

@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::descriptors::Allowance;
+use crate::drain::Ports;
 use crate::layout::Layout;
 use crate::listen::{Backend, Listener};
 use crate::machine::{Machine, Query};
@@ -21,7 +22,7 @@ use crate::member::{Member, NodeHandle, Views};
 use crate::options::Options;
 use crate::roster::Roster;
 use crate::server::Scope;
-use crate::{clocks, upkeep};
+use crate::{clocks, quota, upkeep};
 
 /// Shorter than `etcdctl`'s five-second timeout, so that it receives the reason for a failure.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -33,22 +34,33 @@ pub(crate) struct Replica {
     /// The admin endpoint, which closes on drop.
     _admin: Option<AdminServing>,
     tasks: JoinSet<()>,
+    ports: Ports,
 }
 
 pub(crate) fn protocol_config(options: &Options) -> Config {
-    Config { batch_bytes_max: options.batch_bytes_max(), ..Config::default() }
+    let default = Config::default();
+    Config {
+        batch_bytes_max: options.batch_bytes_max(),
+        window_bytes_max: options.queue_bytes(default.window_bytes_max),
+        tail_bytes_max: options.queue_bytes(default.tail_bytes_max),
+        apply_bytes_max: options.queue_bytes(default.apply_bytes_max),
+        ..default
+    }
 }
 
-pub(crate) fn node_options() -> NodeOptions {
-    NodeOptions { request_timeout: REQUEST_TIMEOUT, ..NodeOptions::default() }
+pub(crate) fn node_options(options: &Options) -> NodeOptions {
+    let default = NodeOptions::default();
+    let forwarded_bytes_max = options.queue_bytes(default.forwarded_bytes_max);
+    NodeOptions { request_timeout: REQUEST_TIMEOUT, forwarded_bytes_max, ..default }
 }
 
-/// Starts a member's background work: lease expiry and compaction.
+/// Starts a member's background work: lease expiry, compaction and checks of the quota.
 pub(crate) fn spawn_duties(member: &Member, tasks: &mut JoinSet<()>) {
     let node = &member.node;
     let clocks = Arc::clone(&member.clocks);
     tasks.spawn(clocks::expire_leases(clocks, node.client(), node.leadership()));
     tasks.spawn(upkeep::run(member.clone()));
+    tasks.spawn(quota::monitor(member.clone()));
 }
 
 /// Waits until the state machine has replayed the local log and, if a quorum is reachable, caught
@@ -93,7 +105,7 @@ impl Replica {
             .storage(log)
             .transport(transport)
             .config(protocol_config(&tuning))
-            .options(node_options())
+            .options(node_options(&tuning))
             .start(machine)
             .await
             .map_err(|error| error.to_string())?;
@@ -102,16 +114,26 @@ impl Replica {
         let admin = admin.map_err(|error| tracing::warn!(%error, "no admin socket")).ok();
         let node = Arc::new(node);
         let roster = Roster::of_layout(Arc::clone(&layout));
-        let member = Member::new(NodeHandle::Node(Arc::clone(&node)), views, roster, tuning);
+        let mut ports = Ports::default();
+        let member = Member::new(
+            NodeHandle::Node(Arc::clone(&node)),
+            views,
+            roster,
+            tuning,
+            ports.stopping(),
+        );
         let mut tasks = JoinSet::new();
         spawn_duties(&member, &mut tasks);
 
-        tasks.spawn(async move {
-            catch_up(&member.node).await;
-            let backend = move || Backend::Member(member.connect(), Scope::Clients);
-            Listener::plain(listener, allowance.clients).serve(backend).await;
-        });
-        Ok(Self { layout, node, _admin: admin, tasks })
+        let listener = {
+            let node = Arc::clone(&node);
+            async move {
+                catch_up(&node).await;
+                Listener::plain(listener, allowance.clients)
+            }
+        };
+        ports.serve(listener, move || Backend::Member(member.connect(), Scope::Clients));
+        Ok(Self { layout, node, _admin: admin, tasks, ports })
     }
 
     #[cfg(test)]
@@ -124,8 +146,9 @@ impl Replica {
         self.node.stopped().await
     }
 
-    /// Closes the connections, the node and the log.
+    /// Answers the calls in progress, then closes the node and the log.
     pub(crate) async fn shutdown(mut self) -> StopReason {
+        self.ports.drain(REQUEST_TIMEOUT).await;
         self.tasks.shutdown().await;
         self.node.begin_shutdown();
         self.node.stopped().await

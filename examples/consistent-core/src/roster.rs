@@ -53,6 +53,9 @@ pub(crate) struct Record {
     replica: u16,
     name: String,
     client_urls: Vec<String>,
+    /// The peer address that `MemberUpdate` announced. It is listed until the member restarts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_address: Option<String>,
 }
 
 /// An entry of the member list.
@@ -80,10 +83,11 @@ fn id_by_address(replica: &paxos::Member) -> u64 {
     id_at(replica.addresses.first().map_or("", String::as_str))
 }
 
-/// Returns whether a replica neither votes nor is about to.
-fn is_learner(membership: &Membership, replica: ReplicaId) -> bool {
+/// Returns whether a replica is listed as a learner. One that was added as a voter is not, although
+/// it votes only once it has started. A learner stays one until its promotion is complete.
+fn is_learner(membership: &Membership, replica: ReplicaId, has_started: bool) -> bool {
     membership.voter_index(replica).is_none()
-        && membership.joining().iter().all(|joining| joining.id != replica)
+        && (has_started || membership.joining().iter().all(|joining| joining.id != replica))
 }
 
 impl Roster {
@@ -103,7 +107,7 @@ impl Roster {
         let client_urls = client_urls.iter().map(Url::to_string).collect();
         let replica = own.id.number();
         let name = name.to_owned();
-        let record = Record { replica, name, client_urls };
+        let record = Record { replica, name, client_urls, next_address: None };
         let source = Source::Records { own: record, is_https };
         Self { cluster, replica: own.id, id: id_by_address(own), source }
     }
@@ -130,6 +134,10 @@ impl Roster {
         }
     }
 
+    pub(crate) fn peer_url(&self, address: &str) -> String {
+        format!("{}://{address}", self.peer_scheme())
+    }
+
     fn entries(&self, membership: &Membership, records: &BTreeMap<u64, Record>) -> Vec<Entry> {
         let mut replicas: Vec<_> = membership.members().collect();
         replicas.sort_by_key(|replica| replica.id);
@@ -149,9 +157,11 @@ impl Roster {
                 }
             };
 
-            let scheme = self.peer_scheme();
-            let peer_urls = replica.addresses.iter().map(|at| format!("{scheme}://{at}")).collect();
-            let is_learner = is_learner(membership, replica.id);
+            let published = records.get(&id).filter(|record| record.replica == replica.id.number());
+            let announced = published.and_then(|record| record.next_address.as_ref());
+            let addresses = announced.map_or(&replica.addresses[..], std::slice::from_ref);
+            let peer_urls = addresses.iter().map(|address| self.peer_url(address)).collect();
+            let is_learner = is_learner(membership, replica.id, published.is_some());
             (id, Entry { id, replica: replica.clone(), name, peer_urls, client_urls, is_learner })
         });
         // While a wiped member is being replaced, the later replica hides the earlier one.
@@ -174,6 +184,14 @@ async fn write(member: &Member, id: u64, record: &Record) -> Result<(), Status> 
     let value = serde_json::to_vec(record).expect("a record serializes to JSON");
     let name = format!("{RECORDS}{id}");
     member.execute(Command::SetAttribute { name, value: Some(value.into()) }).await.map(drop)
+}
+
+/// Records the peer address at which a member is about to restart.
+pub(crate) async fn announce(member: &Member, entry: Entry, address: String) -> Result<(), Status> {
+    let Entry { id, replica, name, client_urls, .. } = entry;
+    let record =
+        Record { replica: replica.id.number(), name, client_urls, next_address: Some(address) };
+    write(member, id, &record).await
 }
 
 /// Returns the members, in the order of their ids.

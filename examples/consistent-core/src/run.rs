@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{self, try_join_all};
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
 use paxos::{Epoch, Health, Settings, SettingsError, Slot};
@@ -11,20 +11,22 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::console::say;
+use crate::console::{self, say};
 use crate::deployment::{self, Deployment};
 use crate::descriptors::Allowance;
+use crate::drain::{Ports, Stopping};
 use crate::flags::Flags;
 use crate::listen::{Backend, Port};
 use crate::machine::Machine;
 use crate::member::{Member, NodeHandle, Views};
+use crate::memory::Limit;
 use crate::options::Options;
-use crate::replica;
 use crate::roster::{self, Roster};
 use crate::server::{CONNECTIONS_MAX, Scope};
 use crate::signals::interrupted;
 use crate::tls::{TlsFiles, report_expiry};
 use crate::url::Url;
+use crate::{peers, replica, systemd};
 
 /// Connections to the metrics ports. They have their own limit, so that clients cannot make a
 /// liveness probe fail.
@@ -38,7 +40,7 @@ fn base_settings(options: &Options, allowance: Allowance) -> Result<Settings, Se
     let mut settings = Settings::default();
     settings.application = Some("consistent-core".to_owned());
     settings.config = replica::protocol_config(options);
-    settings.node = replica::node_options();
+    settings.node = replica::node_options(options);
     settings.network = allowance.transport_limits();
 
     let mut settings = settings.with_env()?;
@@ -54,22 +56,37 @@ struct Opened {
     was_empty: bool,
 }
 
-/// Runs the member until a signal arrives or it stops by itself.
-pub(crate) async fn run(flags: Flags) -> Result<(), String> {
-    let signal = interrupted()?;
-    let allowance = Allowance::claim(1, CONNECTIONS_MAX + METRICS_CONNECTIONS_MAX)?;
+/// Completes `flags.options`, and logs what the operator should know about the flags.
+fn configure(flags: &mut Flags, allowance: Allowance) -> Result<Deployment, String> {
+    console::log_to(flags.log_outputs())?;
+    flags.options.memory = Limit::detect(1);
+    flags.options.http = flags.http.clone();
+    flags.options.max_learners = flags.max_learners;
+
     let settings = base_settings(&flags.options, allowance).map_err(|error| error.to_string())?;
-    let deployment = Deployment::new(&flags, settings)?;
-    for warning in &deployment.warnings {
+    let deployment = Deployment::new(flags, settings)?;
+    flags.options.election_timeout = deployment.settings.config.election_timeout;
+
+    for warning in flags.notes.iter().chain(&deployment.warnings) {
         tracing::warn!("{warning}");
     }
+    Ok(deployment)
+}
+
+/// Runs the member until a signal arrives or it stops by itself.
+pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
+    let signal = interrupted()?;
+    let allowance = Allowance::claim(1, CONNECTIONS_MAX + METRICS_CONNECTIONS_MAX)?;
+    let deployment = configure(&mut flags, allowance)?;
 
     // Whatever can fail comes first, so that a node never joins and then exits.
     let tls = deployment.tls.clone().map(TlsFiles::watch).transpose()?;
     let client_ports = try_join_all(deployment.client_urls.iter().map(Port::bind)).await?;
+    let http_ports = try_join_all(deployment.http_urls.iter().map(Port::bind)).await?;
     let metrics_ports = try_join_all(deployment.metrics_urls.iter().map(Port::bind)).await?;
     let opened = Opened::open(&deployment).await?;
     let mut tasks = JoinSet::new();
+    let mut ports = Ports::default();
     let ready = Arc::new(OnceLock::<Member>::new());
     let probes = METRICS_CONNECTIONS_MAX.min(allowance.clients / 2);
 
@@ -82,10 +99,10 @@ pub(crate) async fn run(flags: Flags) -> Result<(), String> {
                 Some(member) => Backend::Member(member.clone(), Scope::Metrics),
                 None => Backend::Starting(service.clone()),
             };
-            tasks.spawn(port.listen(Arc::clone(&slots), tls.as_ref())?.serve(backend));
+            ports.serve(future::ready(port.listen(Arc::clone(&slots), tls.as_ref())?), backend);
         }
 
-        let member = opened.member(&flags, &deployment).await?;
+        let member = opened.member(&flags, &deployment, ports.stopping()).await?;
         replica::spawn_duties(&member, &mut tasks);
         if let Some(tls) = tls.clone() {
             let problems = opened.service.problems().clone();
@@ -98,14 +115,17 @@ pub(crate) async fn run(flags: Flags) -> Result<(), String> {
         }
 
         let slots = Arc::new(Semaphore::new(allowance.clients - probes));
-        for port in client_ports {
+        let scope = if http_ports.is_empty() { Scope::Clients } else { Scope::Grpc };
+        let http_ports = http_ports.into_iter().map(|port| (port, Scope::Http));
+        for (port, scope) in client_ports.into_iter().map(|port| (port, scope)).chain(http_ports) {
             let member = member.clone();
-            let backend = move || Backend::Member(member.connect(), Scope::Clients);
-            tasks.spawn(port.listen(Arc::clone(&slots), tls.as_ref())?.serve(backend));
+            let backend = move || Backend::Member(member.connect(), scope);
+            ports.serve(future::ready(port.listen(Arc::clone(&slots), tls.as_ref())?), backend);
         }
 
         banner(&flags.name, &member.roster, &deployment);
         ready.get_or_init(|| member);
+        systemd::notify_ready();
         Err(format!("the member stopped: {}", opened.service.stopped().await))
     };
 
@@ -116,10 +136,14 @@ pub(crate) async fn run(flags: Flags) -> Result<(), String> {
         }
         failed = serve => failed,
     };
-    tasks.shutdown().await;
 
+    let stop = async {
+        ports.drain(deployment.settings.node.request_timeout).await;
+        tasks.shutdown().await;
+        opened.service.shutdown().await
+    };
     let stopped = tokio::select! {
-        stopped = opened.service.shutdown() => stopped,
+        stopped = stop => stopped,
         name = interrupted()? => return Err(format!("{name} again: no clean shutdown")),
     };
     outcome.and(stopped.map_err(|error| format!("the member did not shut down cleanly: {error}")))
@@ -132,6 +156,7 @@ impl Opened {
         let service = service::open_machine(deployment.settings.clone(), machine).await;
         let service = service.map_err(|error| error.to_string())?;
         service.screen_joins(roster::screen);
+        peers::serve(&service, views.clone());
         Ok(Self { service, views, was_empty })
     }
 
@@ -144,7 +169,12 @@ impl Opened {
 
     /// Waits until the node may serve clients. A restarted member does so even without a quorum,
     /// from its own state. A new one has no state to serve until it has caught up.
-    async fn member(&self, flags: &Flags, deployment: &Deployment) -> Result<Member, String> {
+    async fn member(
+        &self,
+        flags: &Flags,
+        deployment: &Deployment,
+        stopping: Stopping,
+    ) -> Result<Member, String> {
         let service = &self.service;
         let mut is_new = true;
         if let Some(node) = service.node().filter(|_| !self.was_empty) {
@@ -187,7 +217,7 @@ impl Opened {
         let published = (&flags.name[..], &deployment.advertised_urls[..]);
         let roster = Roster::of_service(cluster, own, published, deployment.has_https_peers());
         let node = NodeHandle::Service(service.clone());
-        Ok(Member::new(node, self.views.clone(), roster, flags.options.clone()))
+        Ok(Member::new(node, self.views.clone(), roster, flags.options.clone(), stopping))
     }
 }
 

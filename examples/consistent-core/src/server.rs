@@ -1,7 +1,8 @@
 //! Serves one client connection. As in etcd, gRPC, the JSON gateway and status pages share a port.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::pin::pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -24,11 +25,6 @@ use crate::{api, gateway, pages};
 
 /// Maximum number of clients per member, if the open-file limit allows.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
-/// Maximum number of concurrent calls per connection.
-const CALLS_MAX: u32 = 4096;
-/// A client that does not answer a keep-alive ping within this time is disconnected.
-const PING_TIMEOUT: Duration = Duration::from_secs(20);
-const PING_INTERVAL: Duration = Duration::from_secs(30);
 const REFUSAL: &str = "max number of clients reached: close idle connections or use another member";
 
 /// The endpoints that a listener offers.
@@ -38,6 +34,16 @@ pub(crate) enum Scope {
     Clients,
     /// Only metrics and health checks, which give no access to data.
     Metrics,
+    /// Only gRPC.
+    Grpc,
+    /// All but gRPC.
+    Http,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Security {
+    Plain,
+    Tls,
 }
 
 fn is_grpc<B>(call: &Request<B>) -> bool {
@@ -70,29 +76,43 @@ pub(crate) async fn connection(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     member: Member,
     scope: Scope,
+    security: Security,
 ) {
-    let answer = service_fn(move |call: Request<Incoming>| {
-        answer(member.clone(), call.map(Body::new), scope).map(Ok::<_, Infallible>)
-    });
-    let stream = AnyAuthority::new(stream);
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new());
+    server.http2().timer(TokioTimer::new()).max_concurrent_streams(member.options.http.calls_max());
+    if let Some([interval, timeout]) = member.options.http.pings() {
+        server.http2().keep_alive_interval(interval).keep_alive_timeout(timeout);
+    }
 
-    server
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(CALLS_MAX)
-        .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_TIMEOUT);
+    let stopping = member.stopping.clone();
+    let answer = service_fn(move |call: Request<Incoming>| {
+        let answer = answer(member.clone(), call.map(Body::new), scope, security);
+        Arc::clone(&member.budget).meter(answer).map(Ok::<_, Infallible>)
+    });
+    let mut serving =
+        pin!(server.serve_connection(TokioIo::new(AnyAuthority::new(stream)), answer));
+    let ended = tokio::select! {
+        ended = coalesced(serving.as_mut()) => ended,
+        () = stopping.begun() => {
+            serving.as_mut().graceful_shutdown();
+            serving.await
+        }
+    };
 
     // Connection errors are routine, and the client sees the ones that matter.
-    if let Err(error) = coalesced(server.serve_connection(TokioIo::new(stream), answer)).await {
+    if let Err(error) = ended {
         tracing::debug!(%error, "a connection ended");
     }
 }
 
-async fn answer(member: Member, call: Request<Body>, scope: Scope) -> Response<Body> {
-    if scope == Scope::Clients && is_grpc(&call) {
+async fn answer(
+    member: Member,
+    call: Request<Body>,
+    scope: Scope,
+    security: Security,
+) -> Response<Body> {
+    if matches!(scope, Scope::Clients | Scope::Grpc) && is_grpc(&call) {
         // A page can reach gRPC by DNS rebinding, but only over HTTP/1: browsers use HTTP/2 only
         // with TLS. Proxies for gRPC-Web use HTTP/2, and forward the `Origin` header.
         if call.version() != Version::HTTP_2
@@ -100,11 +120,41 @@ async fn answer(member: Member, call: Request<Body>, scope: Scope) -> Response<B
         {
             return status.into_http();
         }
-        api::answer(member, call).await
-    } else if scope == Scope::Clients && gateway::strip_prefix(call.uri().path()).is_some() {
-        // Boxing keeps the future of a gRPC call small.
-        gateway::answer(member, call).boxed().await
-    } else {
-        pages::answer(&member, call.into_parts().0.uri, scope == Scope::Clients).boxed().await
+        return api::answer(member, call).await;
     }
+
+    // Boxing keeps the future of a gRPC call small.
+    answer_http(member, call, scope, security).boxed().await
+}
+
+async fn answer_http(
+    member: Member,
+    call: Request<Body>,
+    scope: Scope,
+    security: Security,
+) -> Response<Body> {
+    let options = &member.options.http;
+    let is_for_clients = scope != Scope::Metrics;
+    if scope == Scope::Grpc {
+        let status = Status::not_found("this port serves only gRPC: see --listen-client-http-urls");
+        return gateway::refuse(call, gateway::error_response(&status)).await;
+    }
+    if is_for_clients && security == Security::Plain && !options.allows_host(&call) {
+        let status = Status::permission_denied("the request's host is not in --host-whitelist");
+        let mut response = gateway::error_response(&status);
+        *response.status_mut() = StatusCode::MISDIRECTED_REQUEST;
+        return gateway::refuse(call, response).await;
+    }
+    if is_for_clients && options.has_gateway() && gateway::strip_prefix(call.uri().path()).is_some()
+    {
+        return gateway::answer(member, call).await;
+    }
+
+    // The status page also queries the other members. These endpoints hold no keys or values.
+    let origin = options.allowed_origin(&call);
+    let mut response = pages::answer(&member, call.into_parts().0.uri, is_for_clients).await;
+    response
+        .headers_mut()
+        .extend(origin.map(|origin| (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
+    response
 }

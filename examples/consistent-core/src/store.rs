@@ -141,6 +141,13 @@ pub(crate) enum Refusal {
     NoSpace,
 }
 
+/// The limits on the result of a read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadLimits {
+    pub(crate) bytes: usize,
+    pub(crate) entries: usize,
+}
+
 /// The whole replicated state. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
@@ -237,19 +244,46 @@ impl Store {
     }
 
     /// Executes a transaction that [only reads](Txn::only_reads).
+    #[cfg(test)]
     pub(crate) fn read(&self, txn: &Txn) -> Result<TxnResult, Refusal> {
-        self.read_branches(&self.choose(txn)?, &mut { READ_BYTES_MAX })
+        self.read_within(txn, ReadLimits { bytes: usize::MAX, entries: usize::MAX })
     }
 
-    fn read_branches(&self, chosen: &Branches<'_>, left: &mut usize) -> Result<TxnResult, Refusal> {
+    /// Executes a transaction that only reads, unless its result exceeds the limits.
+    pub(crate) fn read_within(
+        &self,
+        txn: &Txn,
+        mut limits: ReadLimits,
+    ) -> Result<TxnResult, Refusal> {
+        limits.bytes = limits.bytes.min(READ_BYTES_MAX);
+        self.read_branches(&self.choose(txn)?, &mut limits)
+    }
+
+    fn read_branches(
+        &self,
+        chosen: &Branches<'_>,
+        left: &mut ReadLimits,
+    ) -> Result<TxnResult, Refusal> {
         let mut outcomes = Vec::with_capacity(chosen.steps.len());
         for step in &chosen.steps {
             let outcome = match step {
-                Step::Range(range) => Outcome::Range(self.history.range(range)),
+                Step::Range(range) => {
+                    // One entry too many shows that the result is too large, without building it.
+                    let limit =
+                        range.limit.unwrap_or(usize::MAX).min(left.entries.saturating_add(1));
+                    let result =
+                        self.history.range(&Range { limit: Some(limit), ..(*range).clone() });
+                    left.entries = left
+                        .entries
+                        .checked_sub(result.entries.len())
+                        .ok_or(Refusal::AnswerTooLarge)?;
+                    Outcome::Range(result)
+                }
                 Step::Txn(inner) => Outcome::Txn(self.read_branches(inner, left)?),
                 Step::Put(_) | Step::Delete(_) => unreachable!("a query does not write"),
             };
-            *left = left
+            left.bytes = left
+                .bytes
                 .checked_sub(outcome.len() + outcome.overhead())
                 .ok_or(Refusal::AnswerTooLarge)?;
             outcomes.push(outcome);
@@ -404,6 +438,11 @@ impl Store {
     pub(crate) fn replaced_by(&self, change: &Change) -> Option<&Arc<Change>> {
         let before = self.history.before(change.key(), change.revision());
         before.filter(|before| before.entry().is_some())
+    }
+
+    /// Returns a hash of the entries at a revision. For an earlier revision, this reads them all.
+    pub(crate) fn digest_at(&self, revision: Revision) -> Result<u128, Refusal> {
+        self.history.digest_at(revision)
     }
 
     /// Returns a hash that is equal for equal states.

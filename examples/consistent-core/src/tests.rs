@@ -26,6 +26,7 @@ use crate::replica::Replica;
 mod gateway;
 mod http;
 mod json_clients;
+mod memory;
 mod monitoring;
 mod recipes;
 mod semantics;
@@ -246,7 +247,7 @@ async fn members_report_equal_hashes_and_their_own_ids() {
             client.call("/etcdserverpb.Maintenance/HashKV", hash).await.unwrap();
         hashes.push(hash.hash);
 
-        let list = Request::new(MemberListRequest {});
+        let list = Request::new(MemberListRequest::default());
         let list: MemberListResponse =
             client.call("/etcdserverpb.Cluster/MemberList", list).await.unwrap();
         let own = &list.members[usize::from(at)];

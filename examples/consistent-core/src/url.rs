@@ -66,7 +66,12 @@ impl<T: FromStr> FromStr for List<T> {
     type Err = T::Err;
 
     fn from_str(text: &str) -> Result<Self, T::Err> {
-        text.split(',').map(str::parse).collect::<Result<_, _>>().map(Self)
+        text.trim_end()
+            .trim_end_matches(',')
+            .split(',')
+            .map(|item| item.trim().parse())
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 }
 

@@ -32,6 +32,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 static STDOUT: OnceLock<Arc<Queue>> = OnceLock::new();
 static STDERR: OnceLock<Arc<Queue>> = OnceLock::new();
+/// The streams of the log, if that is not just standard error.
+static LOG: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
 
 /// Makes all later output of this module, and panic messages, non-blocking.
 pub fn start() -> Result<(), String> {
@@ -59,9 +61,28 @@ pub fn start() -> Result<(), String> {
     Ok(())
 }
 
+/// Sends the log to each of `outputs`: `stdout`, `stderr`, or a file to append to. Call it after
+/// [`start`].
+pub fn log_to<'a>(outputs: impl Iterator<Item = &'a str>) -> Result<(), String> {
+    let open = |output| match (output, STDOUT.get(), STDERR.get()) {
+        ("stdout", Some(queue), _) | ("stderr", _, Some(queue)) => Ok(Arc::clone(queue)),
+        _ => File::options()
+            .append(true)
+            .create(true)
+            .open(output)
+            .and_then(|file| Queue::spawn(file, Some(dropped_notice)))
+            .map_err(|error| format!("cannot write the log to {output}: {error}")),
+    };
+
+    let queues = outputs.map(open).collect::<Result<_, _>>()?;
+    LOG.get_or_init(|| queues);
+    Ok(())
+}
+
 /// Waits until queued lines are written, for three seconds at most. Call it just before exit.
 pub fn finish() {
-    let queues: Vec<_> = [&STDOUT, &STDERR].into_iter().filter_map(OnceLock::get).collect();
+    let standard = [&STDOUT, &STDERR].into_iter().filter_map(OnceLock::get);
+    let queues: Vec<_> = standard.chain(LOG.get().into_iter().flatten()).collect();
     let deadline = Instant::now() + BACKLOG_TIMEOUT;
     for queue in &queues {
         queue.wait_until_written(deadline);
@@ -79,6 +100,10 @@ pub fn say(text: impl fmt::Display) {
 
 /// Prints one line on standard error, with control characters escaped.
 pub fn error_line(text: &str) {
+    print(&STDERR, io::stderr(), escaped_line(text));
+}
+
+fn escaped_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len() + 1);
     for char in text.chars() {
         if char.is_control() {
@@ -89,7 +114,7 @@ pub fn error_line(text: &str) {
     }
 
     line.push('\n');
-    print(&STDERR, io::stderr(), line);
+    line
 }
 
 fn print(queue: &OnceLock<Arc<Queue>>, mut stream: impl io::Write, line: String) {
@@ -106,7 +131,11 @@ pub struct LogWriter;
 
 impl io::Write for LogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        error_line(&String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event)));
+        let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        match LOG.get() {
+            Some(queues) => queues.iter().for_each(|queue| queue.push(escaped_line(&text))),
+            None => error_line(&text),
+        }
         Ok(event.len())
     }
 

@@ -6,6 +6,7 @@ use tonic::Status;
 
 use crate::member::{Freshness, Member};
 use crate::quota;
+use crate::store::attributes;
 
 const GET: i32 = 0;
 const ACTIVATE: i32 = 1;
@@ -13,55 +14,72 @@ const DEACTIVATE: i32 = 2;
 
 const NONE: i32 = 0;
 const NO_SPACE: i32 = 1;
+const CORRUPT: i32 = 2;
 
-/// Lists, raises or clears `NOSPACE` alarms, and returns those concerned.
+/// Each type of alarm, with the prefix of its attributes.
+const TYPES: [(i32, &str); 2] = [(NO_SPACE, attributes::NO_SPACE), (CORRUPT, attributes::CORRUPT)];
+
+/// Lists, raises or clears alarms, and returns those concerned.
 pub(crate) async fn alarm(member: Member, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    let id = request.member_id;
-    let ids = match (request.action, request.alarm) {
-        (GET, NONE | NO_SPACE) => {
+    let AlarmRequest { action, member_id, alarm } = request;
+    let prefix = TYPES.iter().find(|(known, _)| *known == alarm).map(|(_, prefix)| *prefix);
+
+    let alarms = match (action, prefix) {
+        (GET, _) => {
             // Operators need the list most when there is no quorum.
-            let is_led = member.leader().is_some();
-            let freshness = if is_led { Freshness::Linearizable } else { Freshness::Serializable };
-            active(&member, freshness).await?
+            let mut alarms = member.freshest(|freshness| active(&member, freshness)).await?;
+            alarms.retain(|found| alarm == NONE || alarm == found.alarm);
+            alarms
         }
-        (ACTIVATE, NO_SPACE) => {
-            member.execute(quota::alarm(id, true)).await?;
-            vec![id]
+        (ACTIVATE, Some(prefix)) => {
+            member.execute(quota::alarm(prefix, member_id, true)).await?;
+            vec![AlarmMember { member_id, alarm }]
         }
-        (DEACTIVATE, NO_SPACE)
-            if quota::alarms(&member, Freshness::Linearizable).await?.contains(&id) =>
+        (DEACTIVATE, Some(prefix))
+            if quota::alarms(&member, prefix, Freshness::Linearizable)
+                .await?
+                .contains(&member_id) =>
         {
-            member.execute(quota::alarm(id, false)).await?;
-            vec![id]
+            member.execute(quota::alarm(prefix, member_id, false)).await?;
+            vec![AlarmMember { member_id, alarm }]
         }
-        (GET | DEACTIVATE, _) | (ACTIVATE, NONE) => Vec::new(),
-        (ACTIVATE, _) => return Err(Status::unimplemented("only the NOSPACE alarm can be raised")),
-        (other, _) => {
-            return Err(Status::invalid_argument(format!("unknown alarm action {other}")));
+        (ACTIVATE, None) if alarm != NONE => {
+            return Err(Status::invalid_argument(format!("unknown alarm type {alarm}")));
         }
+        (ACTIVATE | DEACTIVATE, _) => Vec::new(),
+        _ => return Err(Status::invalid_argument(format!("unknown alarm action {action}"))),
     };
-    let alarms = ids.into_iter().map(|member_id| AlarmMember { member_id, alarm: NO_SPACE });
-    Ok(AlarmResponse { header: Some(member.header_now()), alarms: alarms.collect() })
+    Ok(AlarmResponse { header: Some(member.header_now()), alarms })
 }
 
-/// Returns the ids of the members with a `NOSPACE` alarm, including this one while its disk is full.
-async fn active(member: &Member, freshness: Freshness) -> Result<Vec<u64>, Status> {
+/// Returns the alarms, including `NOSPACE` for this member while its disk is full.
+async fn active(member: &Member, freshness: Freshness) -> Result<Vec<AlarmMember>, Status> {
     let is_full = member.node.status().room == DiskSpace::Full;
     // A member with a full disk cannot catch up with the leader.
     let freshness = if is_full { Freshness::Serializable } else { freshness };
-    let mut ids = quota::alarms(member, freshness).await?;
-    ids.extend(is_full.then(|| member.header_now().member_id));
-    ids.sort_unstable();
-    ids.dedup();
-    Ok(ids)
+
+    let mut alarms = Vec::new();
+    for (alarm, prefix) in TYPES {
+        let mut ids = quota::alarms(member, prefix, freshness).await?;
+        ids.extend((is_full && alarm == NO_SPACE).then_some(member.roster.id));
+        ids.sort_unstable();
+        ids.dedup();
+        alarms.extend(ids.into_iter().map(|member_id| AlarmMember { member_id, alarm }));
+    }
+    Ok(alarms)
 }
 
 /// Describes the alarms as etcd does in `StatusResponse::errors`.
 pub(crate) async fn descriptions(member: &Member) -> Result<Vec<String>, Status> {
     // The status must not wait for a busy state machine unless it has to.
-    if !member.summary.borrow().no_space && member.node.status().room != DiskSpace::Full {
+    let summary = *member.summary.borrow();
+    if !summary.no_space && !summary.is_corrupt && member.node.status().room != DiskSpace::Full {
         return Ok(Vec::new());
     }
-    let ids = active(member, Freshness::Serializable).await?;
-    Ok(ids.iter().map(|id| format!("memberID:{id} alarm:NOSPACE ")).collect())
+
+    let describe = |AlarmMember { member_id, alarm }| {
+        let name = if alarm == NO_SPACE { "NOSPACE" } else { "CORRUPT" };
+        format!("memberID:{member_id} alarm:{name} ")
+    };
+    Ok(active(member, Freshness::Serializable).await?.into_iter().map(describe).collect())
 }

@@ -7,8 +7,10 @@ use etcd_api::messages::{
 use paxos::Ballot;
 use tonic::Status;
 
-use crate::api::{alarms, fault, members};
-use crate::member::Member;
+use crate::api::{alarms, fault, keys};
+use crate::machine::{Answer, Query};
+use crate::member::{Freshness, Member};
+use crate::store::entry::Revision;
 
 /// The etcd API version that is reported to clients, which check it for compatibility.
 pub(crate) const ETCD_VERSION: &str = "3.6.0";
@@ -46,15 +48,33 @@ pub(crate) async fn status(
     })
 }
 
-/// Returns the state digest folded to 32 bits. Only the latest revision has one.
-pub(crate) async fn hash(member: Member, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+fn folded(digest: u128) -> u32 {
+    (0..4).fold(0, |hash, part| hash ^ (digest >> (32 * part)) as u32)
+}
+
+/// Hashes the whole local state. etcd's `HashResponse` has the first two fields of this response.
+pub(crate) async fn hash(member: Member, (): ()) -> Result<HashKvResponse, Status> {
     let summary = *member.summary.borrow();
-    if request.revision != 0 && request.revision != summary.revision.0 {
-        return Err(Status::unimplemented("only the latest revision can be hashed"));
-    }
-    let hash = (0..4).fold(0, |hash, part| hash ^ (summary.digest >> (32 * part)) as u32);
     let header = Some(member.header(summary.revision));
-    Ok(HashKvResponse { header, hash, compact_revision: summary.trimmed.0 })
+    Ok(HashKvResponse { header, hash: folded(summary.digest), ..HashKvResponse::default() })
+}
+
+/// Hashes the local entries at a revision. Leases and alarms are left out, as they change within one.
+pub(crate) async fn hash_kv(
+    member: Member,
+    request: HashKvRequest,
+) -> Result<HashKvResponse, Status> {
+    let Answer::Store(store) = member.ask(Freshness::Serializable, Query::Store).await? else {
+        return Err(keys::unexpected_reply());
+    };
+    let header = Some(member.header(store.revision()));
+    let hash_revision = if request.revision == 0 { store.revision().0 } else { request.revision };
+    let compact_revision = if store.trimmed().0 == 0 { -1 } else { store.trimmed().0 };
+
+    let digest = tokio::task::spawn_blocking(move || store.digest_at(Revision(hash_revision)));
+    let digest = digest.await.map_err(|_| fault::stopped())?.map_err(fault::refused)?;
+    // A field that is zero would be missing from the JSON.
+    Ok(HashKvResponse { header, hash: !folded(digest), compact_revision, hash_revision })
 }
 
 pub(crate) async fn move_leader(
@@ -66,8 +86,12 @@ pub(crate) async fn move_leader(
     }
 
     let membership = member.node.membership();
-    let target = membership.members().find(|one| member.roster.id_of(one) == request.target_id);
-    let target = target.ok_or_else(members::not_found)?.id;
-    member.node.transfer(target).await.map_err(fault::transfer_error)?;
+    let target =
+        membership.voters().iter().find(|one| member.roster.id_of(one) == request.target_id);
+    let target =
+        target.ok_or_else(|| Status::failed_precondition("etcdserver: bad leader transferee"))?;
+    if target.id != member.roster.replica {
+        member.node.transfer(target.id).await.map_err(fault::transfer_error)?;
+    }
     Ok(MoveLeaderResponse { header: Some(member.header_now()) })
 }

@@ -162,7 +162,7 @@ async fn follow(
             announce(header, kv).await;
         }
 
-        let mut changes = Changes::after(member, header, &spans, needs).await?;
+        let mut changes = Changes::after(member, header, &spans, needs)?;
         while let Some(events) = changes.next().await? {
             for event in events {
                 let Some(kv) = event.kv else { continue };

@@ -17,6 +17,14 @@ pub(crate) fn timed_out() -> Status {
     Status::unavailable("etcdserver: request timed out")
 }
 
+pub(crate) fn stopped() -> Status {
+    Status::unavailable("etcdserver: server stopped")
+}
+
+pub(crate) fn busy() -> Status {
+    Status::resource_exhausted("etcdserver: too many requests")
+}
+
 /// Returns whether the same request may succeed on this member shortly.
 pub(crate) fn is_transient(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted || status.message() == timed_out().message()
@@ -96,16 +104,14 @@ pub(crate) fn client_error(error: ClientError) -> Status {
             Rejection::NoLeader => no_leader(),
             Rejection::TimedOut => timed_out(),
             Rejection::Superseded => Status::unavailable("etcdserver: leader changed"),
-            Rejection::Stopped => Status::unavailable("etcdserver: server stopped"),
-            Rejection::Busy => Status::resource_exhausted("etcdserver: too many requests"),
+            Rejection::Stopped => stopped(),
+            Rejection::Busy => busy(),
             Rejection::StorageFull => refused(Refusal::NoSpace),
             Rejection::TooLarge { .. } => too_large(),
             other => Status::unavailable(format!("etcdserver: {other}")),
         },
         ClientError::Unknown(Uncertainty::Timeout) => timed_out(),
-        ClientError::Unknown(Uncertainty::Stopped) => {
-            Status::unavailable("etcdserver: server stopped")
-        }
+        ClientError::Unknown(Uncertainty::Stopped) => stopped(),
         other => Status::unavailable(format!("etcdserver: {other}")),
     }
 }

@@ -42,7 +42,7 @@ pub(super) async fn check(
     }
 }
 
-/// Sends the status and keeps the stream open. A member that stops closes its connections.
+/// Sends the status and keeps the stream open until the member stops.
 pub(super) async fn watch(
     member: Member,
     requests: Streaming<HealthCheckRequest>,

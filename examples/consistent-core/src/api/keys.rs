@@ -8,11 +8,13 @@ use etcd_api::messages::{
 use prost::Message;
 use tonic::Status;
 
-use crate::api::{convert, fault};
+use crate::api::{self, convert, fault};
 use crate::machine::{Answer, Query};
 use crate::member::{Freshness, Member};
 use crate::store::entry::{LeaseId, Revision};
-use crate::store::txn::{Op, Txn, TxnResult};
+use crate::store::range::{Range, Wanted};
+use crate::store::span::Span;
+use crate::store::txn::{Op, Outcome, Txn, TxnResult};
 use crate::store::{Command, Refusal, Reply};
 use crate::upkeep;
 
@@ -34,16 +36,86 @@ fn check_size(member: &Member, bytes: usize) -> Result<(), Status> {
 /// Executes a transaction: as a query if it only reads, otherwise through the log.
 async fn transact(member: &Member, txn: Txn, freshness: Freshness) -> Result<TxnResult, Status> {
     if txn.only_reads() {
-        return match member.ask(freshness, Query::Read(txn)).await? {
-            Answer::Read(done) => done.map_err(fault::refused),
-            _ => Err(unexpected_reply()),
-        };
+        return read(member, txn, freshness).await;
     }
 
-    match member.execute(Command::Txn(txn)).await? {
-        Reply::Txn(done) => Ok(done),
-        _ => Err(unexpected_reply()),
+    let mut lists = Vec::new();
+    collect_lists(&txn, &mut lists);
+    if !lists.is_empty() {
+        Box::pin(check_lists(member, lists)).await?;
     }
+
+    let Reply::Txn(done) = member.execute(Command::Txn(txn)).await? else {
+        return Err(unexpected_reply());
+    };
+    let mut reservation = member.budget.reservation();
+    if !reservation.try_cover(done.reply_bytes()) {
+        // The write is applied, so its reply is sent in any case.
+        tokio::select! {
+            _ = Box::pin(reservation.cover(done.reply_bytes())) => {}
+            () = Box::pin(member.stopping.begun()) => {}
+        }
+    }
+    reservation.keep();
+    Ok(done)
+}
+
+/// Executes a read-only transaction once there is memory for its reply.
+async fn read(member: &Member, mut txn: Txn, freshness: Freshness) -> Result<TxnResult, Status> {
+    let mut reservation = member.budget.reservation();
+    loop {
+        match member.ask(freshness, Query::Read(txn, reservation)).await? {
+            Answer::Read(done, reservation) => {
+                reservation.keep();
+                return done.map_err(fault::refused);
+            }
+            Answer::Deferred(again, bytes) => {
+                txn = again;
+                reservation = member.budget.reservation();
+                Box::pin(reservation.cover(bytes)).await?;
+            }
+            _ => return Err(unexpected_reply()),
+        }
+    }
+}
+
+/// Collects the reads in all branches that may return several entries.
+fn collect_lists<'a>(txn: &'a Txn, lists: &mut Vec<&'a Range>) {
+    for op in txn.then.iter().chain(&txn.otherwise) {
+        match op {
+            Op::Range(Range { span: Span::One(_), .. } | Range { wanted: Wanted::Count, .. })
+            | Op::Put(_)
+            | Op::Delete(_) => {}
+            Op::Range(range) => lists.push(range),
+            Op::Txn(inner) => collect_lists(inner, lists),
+        }
+    }
+}
+
+/// Refuses a write whose reads have too many entries. Once it is in the log, every member must
+/// build its reply, and again after a restart.
+async fn check_lists(member: &Member, lists: Vec<&Range>) -> Result<(), Status> {
+    let Some(limit) = member.options.memory else { return Ok(()) };
+    let entries_max = limit.entries_max();
+    let capped = |range: &Range, count: usize| count.min(range.limit.unwrap_or(count));
+    let keys = member.summary.borrow().keys as usize;
+    if lists.iter().map(|range| capped(range, keys)).sum::<usize>() <= entries_max {
+        return Ok(());
+    }
+
+    let count =
+        |range: &&Range| Op::Range(Range { wanted: Wanted::Count, at: None, ..(*range).clone() });
+    let txn = Txn {
+        conditions: Vec::new(),
+        then: lists.iter().map(count).collect(),
+        otherwise: Vec::new(),
+    };
+    let counted = read(member, txn, Freshness::Serializable).await?;
+    let entries = lists.iter().zip(&counted.outcomes).map(|(range, outcome)| match outcome {
+        Outcome::Range(result) => capped(range, result.count.unsigned_abs() as usize),
+        _ => 0,
+    });
+    if entries.sum::<usize>() <= entries_max { Ok(()) } else { Err(fault::too_large()) }
 }
 
 /// Executes one operation as a transaction.
@@ -54,6 +126,10 @@ async fn single(member: &Member, op: Op, freshness: Freshness) -> Result<Respons
 
 pub(crate) async fn range(member: Member, request: RangeRequest) -> Result<RangeResponse, Status> {
     let serializable = request.serializable;
+    if !serializable {
+        api::check_voter(&member)?;
+    }
+
     let freshness = if serializable { Freshness::Serializable } else { Freshness::Linearizable };
     match single(&member, Op::Range(convert::range(request, &member.options)?), freshness).await? {
         Response::ResponseRange(answer) => {

@@ -12,8 +12,10 @@ use futures::stream::{BoxStream, StreamExt};
 use tonic::{Code, Status, Streaming};
 
 use crate::api::keys::unexpected_reply;
+use crate::api::watch::{self, Needs};
 use crate::machine::{Answer, Query};
 use crate::member::{Freshness, Member};
+use crate::peers::{self, Question};
 use crate::store::entry::LeaseId;
 use crate::store::{Command, Reply};
 
@@ -34,9 +36,13 @@ pub(crate) async fn grant(
     member: Member,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Status> {
+    // As in etcd, a lease outlasts an election.
+    let ttl_min = (member.options.election_timeout.as_millis() * 3).div_ceil(2000);
+    let ttl = request.ttl.max(ttl_min as i64);
+
     loop {
         let id = if request.id == 0 { new_id(&member) } else { LeaseId(request.id) };
-        let reply = match member.execute(Command::Grant { id, ttl: request.ttl }).await {
+        let reply = match member.execute(Command::Grant { id, ttl }).await {
             // The generated id is taken, for example by a client that chose it. Try another.
             Err(status) if status.code() == Code::FailedPrecondition && request.id == 0 => continue,
             reply => reply?,
@@ -58,10 +64,13 @@ pub(crate) async fn revoke(
 }
 
 /// Renews each lease named on the stream. A missing lease gets a TTL of zero, not an error.
+#[allow(clippy::unused_async, reason = "all handlers have the same signature")]
 pub(crate) async fn keep_alive(
     member: Member,
     requests: Streaming<LeaseKeepAliveRequest>,
+    needs: Needs,
 ) -> Result<BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>, Status> {
+    let leaderless = watch::leaderless(member.clone(), needs);
     let renew = move |request: Result<LeaseKeepAliveRequest, Status>| {
         let member = member.clone();
         async move {
@@ -86,7 +95,7 @@ pub(crate) async fn keep_alive(
         *over = matches!(next, Some(Err(_)));
         futures::future::ready(next)
     });
-    Ok(until_wrong.boxed())
+    Ok(super::fail_on(until_wrong.boxed(), leaderless))
 }
 
 pub(crate) async fn time_to_live(
@@ -102,17 +111,27 @@ pub(crate) async fn time_to_live(
         return Ok(LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..nothing });
     };
 
-    let remaining = member.clocks.remaining(id).unwrap_or_default();
+    let remaining = remaining_seconds(&member, id).await;
     let keys = if request.keys { lease.keys.iter().cloned().collect() } else { Vec::new() };
-    let ttl = i64::try_from(remaining.as_secs()).unwrap_or(i64::MAX);
+    let ttl = i64::try_from(remaining).unwrap_or(i64::MAX);
     Ok(LeaseTimeToLiveResponse { header, id: id.0, ttl, granted_ttl: lease.ttl, keys })
+}
+
+/// Asks the leader, whose timer decides. This member's timer may have begun at its restart.
+async fn remaining_seconds(member: &Member, id: LeaseId) -> u64 {
+    if let Some(ballot) = member.leader().filter(|ballot| ballot.leader() != member.roster.replica)
+        && let Some(seconds) = peers::ask(member, ballot.leader(), Question::Remaining(id)).await
+    {
+        return seconds;
+    }
+    member.clocks.remaining(id).unwrap_or_default().as_secs()
 }
 
 pub(crate) async fn list(
     member: Member,
     LeaseLeasesRequest {}: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Status> {
-    match member.ask(Freshness::Linearizable, Query::Leases).await? {
+    match member.freshest(|freshness| member.ask(freshness, Query::Leases)).await? {
         Answer::Leases(mut ids) => {
             // As in etcd, the lease that expires first comes first.
             let now = Instant::now();

@@ -12,13 +12,14 @@ use http::Request;
 use hyper::body::{Body as HttpBody, Frame};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic::server::Grpc;
+use tonic::{Status, Streaming};
 use tonic_prost::ProstEncoder;
 
 use crate::api::fault;
+use crate::memory::calls::admit_request;
 use crate::options::Options;
 
 /// Maximum number of fields in a request other than a transaction.
@@ -37,12 +38,20 @@ where
     Guarded<A, B>: Codec,
 {
     let bytes_max = options.message_bytes_max();
-    let is_txn = call.uri().path() == "/etcdserverpb.KV/Txn";
-    let txn_elements_max = is_txn.then(|| options.txn_elements_max());
-    let grpc = Grpc::new(Guarded { txn_elements_max, messages: PhantomData });
+    let grpc = Grpc::new(Guarded::new(options, call.uri().path()));
     let limited =
         |body| SizeLimited { body, bytes_max, prefix: [0; PREFIX_LEN], filled: 0, left: 0 };
     (grpc.max_decoding_message_size(bytes_max), call.map(limited))
+}
+
+/// Returns the limited requests of a call whose handler encodes the responses itself.
+pub(super) fn requests<A: Message + Default + 'static>(
+    options: &Options,
+    call: Request<Body>,
+) -> Streaming<A> {
+    let (_, call) = guard::<A, ()>(options, call);
+    let decoder = Guarded::<A, ()>::new(options, call.uri().path());
+    Streaming::new_request(decoder, call.into_body(), None, Some(options.message_bytes_max()))
 }
 
 /// Most messages are small, and tonic's default buffers of 8 KiB are allocated for every call.
@@ -55,6 +64,13 @@ pub(super) struct Guarded<A, B> {
     /// The limit, if `A` is a transaction.
     txn_elements_max: Option<usize>,
     messages: PhantomData<fn(B) -> A>,
+}
+
+impl<A, B> Guarded<A, B> {
+    fn new(options: &Options, path: &str) -> Self {
+        let txn_elements_max = (path == "/etcdserverpb.KV/Txn").then(|| options.txn_elements_max());
+        Self { txn_elements_max, messages: PhantomData }
+    }
 }
 
 impl<A: Message + Default + 'static, B: Message + 'static> Codec for Guarded<A, B> {
@@ -172,6 +188,7 @@ impl SizeLimited {
                 if self.left > self.bytes_max {
                     return Err(fault::message_too_large(self.left, self.bytes_max));
                 }
+                admit_request(self.left)?;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The `Cluster` service: listing, adding, promoting and removing members.
+//! The `Cluster` service: listing, adding, updating, promoting and removing members.
 //!
 //! A replica's key does not exist before its first start. `MemberAdd` therefore adds a placeholder
 //! with a key that nobody has, and the node that starts at its address replaces it in the same role.
@@ -13,17 +13,18 @@ use paxos::service::OperationError;
 use paxos::{Change, ReplicaId};
 use prost::Message;
 use ring::rand::{SystemRandom, generate};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::api::fault;
 use crate::member::{Freshness, Member, NodeHandle};
+use crate::peers::{self, Question};
 use crate::roster::{self, Entry};
 use crate::store::entry::Revision;
 use crate::url::Url;
 
-/// How long `MemberList` waits for a quorum before it answers from the local state.
-const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a learner gets to apply what this member has, before its promotion is refused.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a change may take to show in the local membership.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
@@ -54,7 +55,15 @@ pub(crate) struct MemberIdRequest {
     pub(crate) id: u64,
 }
 
-pub(crate) fn not_found() -> Status {
+#[derive(Clone, Message, PartialEq)]
+pub(crate) struct MemberUpdateRequest {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(string, repeated, tag = "2")]
+    peer_urls: Vec<String>,
+}
+
+fn not_found() -> Status {
     Status::not_found("etcdserver: member not found")
 }
 
@@ -87,14 +96,20 @@ async fn settles(holds: impl Fn() -> bool) -> bool {
     timeout(SETTLE_TIMEOUT, poll).await.is_ok()
 }
 
+fn change_error(error: OperationError) -> Status {
+    // etcd's clients know these errors by their texts, so the details go to the log.
+    tracing::warn!(%error, "a change of the members failed");
+    match error {
+        OperationError::Refused(text) => Status::failed_precondition(format!("etcdserver: {text}")),
+        OperationError::Unavailable(_) => Status::unavailable("etcdserver: unhealthy cluster"),
+        _ => fault::timed_out(),
+    }
+}
+
 /// Changes the membership, and waits until this member knows of that or has stopped.
 async fn reconfigure(member: &Member, change: Change) -> Result<(), Status> {
     let changed = match &member.node {
-        NodeHandle::Service(service) => service.reconfigure(change).await.map_err(|error| {
-            let text = format!("etcdserver: {error}");
-            let is_final = matches!(error, OperationError::Refused(_));
-            if is_final { Status::failed_precondition(text) } else { Status::unavailable(text) }
-        })?,
+        NodeHandle::Service(service) => service.reconfigure(change).await.map_err(change_error)?,
         NodeHandle::Node(node) => node
             .reconfigure(change)
             .await
@@ -106,27 +121,45 @@ async fn reconfigure(member: &Member, change: Change) -> Result<(), Status> {
     Ok(())
 }
 
-/// Lists the members: linearizably if there is a quorum, and else as this member knows them.
+/// Lists the members. Unless the request is linearizable, that needs no quorum.
 pub(crate) async fn list(
     member: Member,
-    _: MemberListRequest,
+    request: MemberListRequest,
 ) -> Result<MemberListResponse, Status> {
-    if member.leader().is_some()
-        && let Ok(Ok(entries)) =
-            timeout(LIST_TIMEOUT, roster::list(&member, Freshness::Linearizable)).await
-    {
-        return Ok(response(&member, entries));
+    let read = |freshness| roster::list(&member, freshness);
+    let entries = if request.linearizable {
+        read(Freshness::Linearizable).await
+    } else {
+        member.freshest(read).await
+    };
+    Ok(response(&member, entries?))
+}
+
+/// Refuses an address that one of these members has, or is about to have.
+fn check_unused(member: &Member, entries: &[Entry], address: &str) -> Result<(), Status> {
+    let id = roster::id_at(address);
+    let url = member.roster.peer_url(address);
+    if entries.iter().any(|entry| entry.id == id || entry.peer_urls.contains(&url)) {
+        return Err(Status::failed_precondition("etcdserver: Peer URLs already exists"));
     }
-    local_list(&member).await
+    Ok(())
 }
 
 /// Returns the address in a request's peer URLs.
-fn peer_address(urls: &[String], scheme: &str) -> Result<String, Status> {
-    let [url] = urls else {
+fn peer_address(member: &Member, urls: &[String]) -> Result<String, Status> {
+    if matches!(member.node, NodeHandle::Node(_)) {
+        return Err(Status::failed_precondition(
+            "a cluster made by `consistent-core init` cannot grow or move: restore a snapshot of \
+             it, and start that with `consistent-core run`",
+        ));
+    }
+    if urls.len() > 1 {
         return Err(Status::invalid_argument("a member must have exactly one peer URL"));
-    };
+    }
 
-    let url = url.parse::<Url>().ok().filter(|url| url.check_dialable().is_ok());
+    let scheme = member.roster.peer_scheme();
+    let url = urls.first().and_then(|url| url.parse::<Url>().ok());
+    let url = url.filter(|url| url.check_dialable().is_ok());
     let url =
         url.ok_or_else(|| Status::invalid_argument("etcdserver: given member URLs are invalid"))?;
     if url.is_https != (scheme == "https") {
@@ -139,17 +172,16 @@ pub(crate) async fn add(
     member: Member,
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, Status> {
-    if matches!(member.node, NodeHandle::Node(_)) {
-        return Err(Status::failed_precondition(
-            "a cluster made by `consistent-core init` cannot grow: restore a snapshot of it, and \
-             start that with `consistent-core run`",
-        ));
-    }
-
-    let address = peer_address(&request.peer_urls, member.roster.peer_scheme())?;
+    let address = peer_address(&member, &request.peer_urls)?;
     let id = roster::id_at(&address);
-    if roster::list(&member, Freshness::Linearizable).await?.iter().any(|entry| entry.id == id) {
-        return Err(Status::failed_precondition("etcdserver: Peer URLs already exists"));
+    let entries = roster::list(&member, Freshness::Linearizable).await?;
+    check_unused(&member, &entries, &address)?;
+
+    let learners = entries.iter().filter(|entry| entry.is_learner).count();
+    let learners_max =
+        member.options.max_learners.or(member.options.strict_validation.then_some(1));
+    if request.is_learner && learners_max.is_some_and(|max| learners >= max) {
+        return Err(Status::failed_precondition("etcdserver: too many learner members in cluster"));
     }
 
     let membership = member.node.membership();
@@ -174,6 +206,43 @@ pub(crate) async fn add(
     Ok(MemberAddResponse { header, member: Some(added), members })
 }
 
+/// Changes a member's peer URL. The others dial a started member at its old address until it
+/// restarts at the new one, so a mistake cannot cost the cluster its quorum.
+pub(crate) async fn update(
+    member: Member,
+    request: MemberUpdateRequest,
+) -> Result<MemberListResponse, Status> {
+    let mut entries = roster::list(&member, Freshness::Linearizable).await?;
+    let index = entries.iter().position(|entry| entry.id == request.id).ok_or_else(not_found)?;
+    let entry = entries.remove(index);
+    let address = peer_address(&member, &request.peer_urls)?;
+    check_unused(&member, &entries, &address)?;
+
+    let id = roster::id_at(&address);
+    if !entry.name.is_empty() || member.node.membership().voter_index(entry.replica.id).is_some() {
+        roster::announce(&member, entry, address).await?;
+    } else if id != entry.id {
+        let placeholder = paxos::Member { addresses: vec![address], ..entry.replica };
+        reconfigure(&member, Change::Addresses(placeholder)).await?;
+        roster::set_removed(&member, id, false).await?;
+    }
+    local_list(&member).await
+}
+
+/// Returns whether a learner runs, and soon has everything that this member has applied.
+async fn is_in_sync(member: &Member, learner: ReplicaId) -> bool {
+    let needed = member.summary.borrow().applied.number();
+    let deadline = Instant::now() + SYNC_TIMEOUT;
+    loop {
+        match peers::ask(member, learner, Question::Applied).await {
+            Some(applied) if applied >= needed => return true,
+            _ if Instant::now() < deadline => sleep(5 * POLL_PAUSE).await,
+            Some(_) => return false,
+            None => return member.node.status().replica.connected_peers.contains(&learner),
+        }
+    }
+}
+
 pub(crate) async fn promote(
     member: Member,
     MemberIdRequest { id }: MemberIdRequest,
@@ -184,18 +253,19 @@ pub(crate) async fn promote(
     }
 
     // A learner publishes its name once it has caught up.
-    if entry.name.is_empty() {
+    if entry.name.is_empty() || !is_in_sync(&member, entry.replica.id).await {
         return Err(Status::failed_precondition(
             "etcdserver: can only promote a learner member which is in sync with leader",
         ));
     }
 
     let replica = entry.replica.id;
-    reconfigure(&member, Change::AddVoter(entry.replica)).await?;
+    if member.node.membership().joining().iter().all(|joining| joining.id != replica) {
+        reconfigure(&member, Change::AddVoter(entry.replica)).await?;
+    }
     if !settles(|| member.node.membership().voter_index(replica).is_some()).await {
-        return Err(Status::unavailable(
-            "the learner is down or behind; it becomes a voter when it has caught up",
-        ));
+        // The learner has failed since the check. It becomes a voter if it comes back.
+        return Err(fault::timed_out());
     }
     local_list(&member).await
 }
@@ -211,13 +281,25 @@ pub(crate) async fn remove(
         return Err(not_found());
     }
 
+    if member.node.membership().voters().iter().all(|voter| member.roster.id_of(voter) == id) {
+        return Err(Status::failed_precondition(
+            "etcdserver: re-configuration failed due to not enough started members",
+        ));
+    }
+
     roster::set_removed(&member, id, true).await?;
 
     // While a wiped member is being replaced, two replicas have its id.
     let membership = member.node.membership();
     for replica in membership.observers().iter().chain(membership.voters()) {
-        if member.roster.id_of(replica) == id {
-            reconfigure(&member, Change::Remove(replica.id)).await?;
+        if member.roster.id_of(replica) == id
+            && let Err(status) = reconfigure(&member, Change::Remove(replica.id)).await
+        {
+            // A member that certainly stays must be able to replace its disk later.
+            if status.message() != fault::timed_out().message() {
+                let _cleared = roster::set_removed(&member, id, false).await;
+            }
+            return Err(status);
         }
     }
     Ok(response(&member, others))

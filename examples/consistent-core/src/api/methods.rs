@@ -101,7 +101,13 @@ pub(crate) static METHODS: &[Method] = &[
         &MEMBER_REMOVE_REQUEST,
         &MEMBER_REMOVE_RESPONSE,
     ),
-    method("/etcdserverpb.Cluster/MemberUpdate", Unary, &["cluster/member/update"], &EMPTY, &EMPTY),
+    method(
+        "/etcdserverpb.Cluster/MemberUpdate",
+        Unary,
+        &["cluster/member/update"],
+        &MEMBER_UPDATE_REQUEST,
+        &MEMBER_LIST_RESPONSE,
+    ),
     method(
         "/etcdserverpb.Cluster/MemberList",
         Unary,
@@ -137,7 +143,13 @@ pub(crate) static METHODS: &[Method] = &[
         &EMPTY,
         &HEADER_ONLY,
     ),
-    method("/etcdserverpb.Maintenance/Hash", Unary, &["maintenance/hash"], &EMPTY, &EMPTY),
+    method(
+        "/etcdserverpb.Maintenance/Hash",
+        Unary,
+        &["maintenance/hash"],
+        &EMPTY,
+        &HASH_KV_RESPONSE,
+    ),
     method(
         "/etcdserverpb.Maintenance/HashKV",
         Unary,

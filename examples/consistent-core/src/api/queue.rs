@@ -177,6 +177,7 @@ pub(super) async fn acquire(
         let outcome = tokio::select! {
             outcome = wait(&member, &contender, &place) => outcome,
             () = sender.closed() => Err(Status::cancelled("the client has left")),
+            () = member.stopping.begun() => Err(fault::stopped()),
         };
         let has_failed = outcome.is_err();
         let _sent = sender.send(outcome.map(|header| (place.clone(), header)));
@@ -184,7 +185,7 @@ pub(super) async fn acquire(
             leave(&member, &contender.queue, &place).await;
         }
     });
-    receiver.await.unwrap_or_else(|_| Err(Status::unavailable("etcdserver: server stopped")))
+    receiver.await.unwrap_or_else(|_| Err(fault::stopped()))
 }
 
 /// Creates the contender's key unless it exists. The response's second operation reads the first
@@ -237,7 +238,7 @@ async fn wait(
         }
         let Some(ahead) = entry(&seen, 0) else { return Ok(seen.header) };
         let spans = [&ahead.key, &place.key].map(|key| (key.clone(), Bytes::new()));
-        let mut changes = Changes::after(member, seen.header, &spans, contender.needs).await?;
+        let mut changes = Changes::after(member, seen.header, &spans, contender.needs)?;
         while let Some(events) = changes.next().await?
             && events.iter().all(|event| event.r#type != DELETE)
         {}
@@ -264,7 +265,7 @@ pub(super) struct Changes(BoxStream<'static, Result<WatchResponse, Status>>);
 
 impl Changes {
     /// Watches each `(key, range_end)` from the revision after that of `header`.
-    pub(super) async fn after(
+    pub(super) fn after(
         member: &Member,
         header: Option<ResponseHeader>,
         spans: &[(Bytes, Bytes)],
@@ -277,7 +278,7 @@ impl Changes {
             WatchRequest { request_union: Some(WatchRequestUnion::CreateRequest(create)) }
         });
         let requests = stream::iter(requests.collect::<Vec<_>>()).map(Ok);
-        watch::watch(member.clone(), requests, needs).await.map(Self)
+        Ok(Self(watch::watch(member.clone(), requests, needs)))
     }
 
     /// Returns the next events, or `None` if they were compacted and the caller must read again.

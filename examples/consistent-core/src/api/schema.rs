@@ -203,6 +203,8 @@ static MEMBER: Schema = Schema(&[
 pub(crate) static MEMBER_REMOVE_REQUEST: Schema = Schema(&[field(1, "ID", Uint64)]);
 pub(crate) static MEMBER_REMOVE_RESPONSE: Schema =
     Schema(&[HEADER, repeated(2, "members", Nested(&MEMBER))]);
+pub(crate) static MEMBER_UPDATE_REQUEST: Schema =
+    Schema(&[field(1, "ID", Uint64), repeated(2, "peerURLs", Text)]);
 pub(crate) static MEMBER_LIST_REQUEST: Schema = Schema(&[field(1, "linearizable", Bool)]);
 pub(crate) static MEMBER_LIST_RESPONSE: Schema =
     Schema(&[HEADER, repeated(2, "members", Nested(&MEMBER))]);

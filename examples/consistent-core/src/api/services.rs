@@ -58,7 +58,10 @@ async fn nothing_to_do(member: Member, (): ()) -> Result<HeaderOnly, Status> {
     Ok(HeaderOnly { header: Some(member.header_now()) })
 }
 
-/// Reads the request of a call in which only the server streams.
+/// Reads the request of a call in which the client does not stream.
 pub(super) async fn only_request<A>(mut requests: Streaming<A>) -> Result<A, Status> {
-    requests.message().await?.ok_or_else(|| Status::internal("the call has no request message"))
+    let request = requests.message().await?;
+    // A response before the end of the request would reset the stream.
+    requests.trailers().await?;
+    request.ok_or_else(|| Status::internal("the call has no request message"))
 }

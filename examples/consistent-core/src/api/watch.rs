@@ -40,21 +40,18 @@ pub(crate) enum Needs {
 }
 
 /// Serves a stream until the client disconnects or an error ends it.
-#[allow(clippy::unused_async, reason = "all handlers have the same signature")]
-pub(crate) async fn watch(
+pub(crate) fn watch(
     member: Member,
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + 'static,
     needs: Needs,
-) -> Result<Answers, Status> {
+) -> Answers {
+    let leaderless = leaderless(member.clone(), needs);
     let session = Session {
         subscription: member.hub.subscribe(),
         // A client that closes its sending side may still be listening.
         requests: requests.chain(stream::pending()).boxed(),
-        needs,
         fragments: VecDeque::new(),
         is_idle: true,
-        leader_seen: Instant::now(),
-        leader_tick: every(TICK),
         progress_tick: every(member.options.progress_interval()),
         member,
     };
@@ -62,7 +59,24 @@ pub(crate) async fn watch(
     let answers = stream::try_unfold(Box::new(session), |mut session| async {
         Ok(Some((session.next().await?, session)))
     });
-    Ok(answers.boxed())
+    super::fail_on(answers.boxed(), leaderless)
+}
+
+/// Resolves if a stream needs a leader, and the member has had none for a while.
+pub(super) async fn leaderless(member: Member, needs: Needs) -> Status {
+    if needs == Needs::Nothing {
+        return std::future::pending().await;
+    }
+
+    let mut leader_seen = Instant::now();
+    let mut tick = every(TICK);
+    while leader_seen.elapsed() < LEADERLESS_MAX {
+        tick.tick().await;
+        if member.leader().is_some() {
+            leader_seen = Instant::now();
+        }
+    }
+    fault::no_leader()
 }
 
 fn every(period: Duration) -> Interval {
@@ -75,14 +89,10 @@ struct Session {
     member: Member,
     subscription: Subscription,
     requests: BoxStream<'static, Result<WatchRequest, Status>>,
-    needs: Needs,
     /// The parts of a split response that have not been sent.
     fragments: VecDeque<WatchResponse>,
     /// Whether the subscription had nothing to do when it was last asked.
     is_idle: bool,
-    /// The last time that this member knew a leader.
-    leader_seen: Instant,
-    leader_tick: Interval,
     progress_tick: Interval,
 }
 
@@ -96,7 +106,6 @@ impl Session {
 
             tokio::select! {
                 Some(request) = self.requests.next() => self.on_request(request?),
-                _ = self.leader_tick.tick(), if self.needs == Needs::Leader => self.check_leader()?,
                 _ = self.progress_tick.tick() => self.subscription.notify_idle(),
                 () = self.subscription.changed(), if self.is_idle => {}
                 () = std::future::ready(()), if !self.is_idle => {}
@@ -126,13 +135,6 @@ impl Session {
             Some(WatchRequestUnion::ProgressRequest(_)) => self.subscription.request_progress(),
             None => {}
         }
-    }
-
-    fn check_leader(&mut self) -> Result<(), Status> {
-        if self.member.leader().is_some() {
-            self.leader_seen = Instant::now();
-        }
-        if self.leader_seen.elapsed() < LEADERLESS_MAX { Ok(()) } else { Err(fault::no_leader()) }
     }
 
     /// Returns the response for a notice, or its first fragment.

@@ -63,19 +63,23 @@ fn variables_and_single_dashes_mean_the_same_as_flags() {
 }
 
 #[test]
-fn unsupported_flags_and_variables_are_refused_by_name() {
-    for flag in ["--enable-v2", "--client-crl-file", "--force-new-cluster", "--auto-tls"] {
-        let error = flags(&format!("{KUBEADM} {flag}=true"), &[]).unwrap_err();
-        assert!(error.contains(flag), "{error}");
-    }
-    let error = flags("run", &variables(&[("ETCD_WAL_DIR", "x")])).unwrap_err();
-    assert!(error.contains("ETCD_WAL_DIR"), "{error}");
+fn auto_tls_needs_no_files_and_allowed_peer_names_reach_the_library() {
+    let line = "--auto-tls --listen-client-urls=https://a:1 --peer-auto-tls --listen-peer-urls=https://a:2";
+    let member = deployment(line).unwrap();
+    assert!(member.has_https_peers() && member.warnings[0].contains("can join"));
+    assert!(matches!(member.tls.unwrap().key_pair, KeyPair::SelfSigned { .. }));
+
+    let member = deployment(&format!("{KUBEADM} --peer-cert-allowed-hostname=a,b")).unwrap();
+    assert_eq!(member.settings.member_names, ["a", "b"]);
+    assert_eq!(member.settings.client_names, ["a", "b"]);
 }
 
 #[test]
 fn flags_that_do_not_fit_together_are_refused() {
     for (line, expected) in [
-        ("--feature-gates=LeaseCheckpoint=true", "LeaseCheckpoint"),
+        ("--feature-gates=Teleport=true", "Teleport"),
+        ("--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "no cipher suite"),
+        ("--client-crl-file=a", "--trusted-ca-file"),
         ("--listen-client-urls=https://a:1", "--cert-file"),
         ("--listen-metrics-urls=https://a:1", "--cert-file"),
         ("--listen-client-urls=http://0.0.0.0:1", "--advertise-client-urls"),

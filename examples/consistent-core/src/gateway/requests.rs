@@ -10,6 +10,7 @@ use tonic::body::Body;
 use crate::api::fault;
 use crate::api::schema::Schema;
 use crate::gateway::from_json;
+use crate::memory::calls::admit_request;
 
 /// A body that is too large is still read up to this size, because many clients see the error only
 /// after they have sent everything.
@@ -36,11 +37,13 @@ pub(super) async fn single(
 ) -> Result<Body, Status> {
     let mut json = Vec::new();
     let mut received = 0;
+    let mut admitted = Ok(());
     while received <= DISCARDED_BYTES_MAX
         && let Some(chunk) = next_chunk(&mut body).await?
     {
         received += chunk.len();
-        if received <= bytes_max {
+        if received <= bytes_max && admitted.is_ok() {
+            admitted = admit_request(chunk.len());
             json.extend_from_slice(&chunk);
         }
     }
@@ -48,6 +51,7 @@ pub(super) async fn single(
     if received > bytes_max {
         return Err(fault::message_too_large(received, bytes_max));
     }
+    admitted?;
     Ok(Body::new(Full::new(framed(schema, &json)?)))
 }
 

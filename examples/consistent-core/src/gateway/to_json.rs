@@ -13,7 +13,7 @@ use crate::api::schema::{Label, Schema, Type};
 
 /// A field's value in the wire format.
 #[derive(Clone, Copy)]
-enum Wire<'a> {
+pub(super) enum Wire<'a> {
     Varint(u64),
     Delimited(&'a [u8]),
 }
@@ -51,7 +51,7 @@ pub(super) fn convert(schema: &Schema, message: &[u8], out: &mut String) -> Opti
     Some(())
 }
 
-fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Wire<'a>)> {
+pub(super) fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Wire<'a>)> {
     let (tag, wire_type) = decode_key(message).ok()?;
     let number = decode_varint(message).ok()?;
     let value = match wire_type {
@@ -62,7 +62,7 @@ fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Wire<'a>)> {
     Some((tag, value))
 }
 
-fn write_value(kind: Type, value: Wire<'_>, out: &mut String) -> Option<()> {
+pub(super) fn write_value(kind: Type, value: Wire<'_>, out: &mut String) -> Option<()> {
     match (kind, value) {
         (Type::Bool, Wire::Varint(number)) => write!(out, "{}", number != 0).ok(),
         (Type::Int64, Wire::Varint(number)) => write!(out, "\"{}\"", number.cast_signed()).ok(),

@@ -2,12 +2,7 @@
 
 use std::fs;
 
-/// Returns the first number after `label` in a file.
-fn number(path: &str, label: &str) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
-    let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
-    rest.split_whitespace().next()?.parse().ok()
-}
+use crate::memory::number;
 
 pub(crate) fn resident_bytes() -> Option<u64> {
     number("/proc/self/status", "VmRSS:").map(|kibibytes| kibibytes * 1024)

@@ -11,6 +11,8 @@ use resp_server::digest;
 
 /// The prefix of the `NOSPACE` alarms. The id of the member that raised one follows, in decimal.
 pub(crate) const NO_SPACE: &str = "alarm/nospace/";
+/// The same for `CORRUPT` alarms. The front end enforces them, not the store.
+pub(crate) const CORRUPT: &str = "alarm/corrupt/";
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Attributes {

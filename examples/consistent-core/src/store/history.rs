@@ -113,6 +113,20 @@ impl History {
         }
     }
 
+    /// Returns the sum of the entries' hashes at a revision. A negative one has no entries.
+    pub(crate) fn digest_at(&self, revision: Revision) -> Result<u128, Refusal> {
+        if revision.0 < 0 {
+            return Ok(0);
+        }
+        if revision == self.revision {
+            return Ok(self.present.digest);
+        }
+
+        self.check_readable(Some(revision))?;
+        let entries = self.keys.entries((Bound::Unbounded, Bound::Unbounded), revision);
+        Ok(entries.map(|entry| Totals::of_entry(entry).digest).fold(0, u128::wrapping_add))
+    }
+
     /// Executes a range read whose revision has passed [`History::check_readable`].
     pub(crate) fn range(&self, range: &Range) -> RangeResult {
         let now = self.newest();
@@ -306,7 +320,10 @@ fn size(change: &Change) -> u64 {
 impl Totals {
     /// Returns the totals of the entry that a change leaves, if any.
     fn of(change: Option<&Change>) -> Self {
-        let Some(entry) = change.and_then(Change::entry) else { return Self::default() };
+        change.and_then(Change::entry).map(Self::of_entry).unwrap_or_default()
+    }
+
+    fn of_entry(entry: &KeyValue) -> Self {
         let numbers = [entry.created.0, entry.modified.0, entry.version, entry.lease.0];
         let numbers = numbers.map(i64::to_le_bytes);
         let numbers = digest::entry(numbers.as_flattened(), &[]);

@@ -97,6 +97,18 @@ pub(crate) enum Outcome {
     Txn(TxnResult),
 }
 
+impl TxnResult {
+    /// Returns the approximate memory that this result keeps from being freed. A list of entries
+    /// counts four times, because it must fit in one piece.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        let bytes = |outcome: &Outcome| match outcome {
+            Outcome::Txn(inner) => inner.reply_bytes(),
+            other => other.len() + 4 * other.overhead(),
+        };
+        self.outcomes.iter().map(bytes).sum()
+    }
+}
+
 impl Outcome {
     /// Returns the size of the keys and values, excluding nested transactions, which count their
     /// own.

@@ -3,10 +3,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod access;
 mod backup;
 mod cluster;
 mod kubernetes;
+mod lifetime;
 mod members;
 mod pki;
+mod plain;
 mod process;
 mod released_data;
+mod services;

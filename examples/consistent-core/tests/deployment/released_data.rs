@@ -86,7 +86,7 @@ async fn assert_serves_fixture(dir: &Path, arguments: &str, port: u16) -> Vec<u6
     let held = ["log/leased", "snapshot/leased"].map(|key| (86_400, vec![key.into()]));
     assert_eq!(leases(&client).await, held);
 
-    let request = Request::new(MemberListRequest {});
+    let request = Request::new(MemberListRequest::default());
     let listed: MemberListResponse =
         client.call("/etcdserverpb.Cluster/MemberList", request).await.unwrap();
 

@@ -208,7 +208,7 @@ fn read_limit_counts_the_overhead_of_each_entry() {
         .collect())));
 
     let txn = all(vec![Op::Range(page(Span::From(Bytes::new()), None, 100)); 10]);
-    let read = |mut limit| store.read_branches(&store.choose(&txn).unwrap(), &mut limit).map(drop);
+    let read = |bytes| store.read_within(&txn, ReadLimits { bytes, entries: usize::MAX }).map(drop);
     // The keys of the 1,000 entries have 6,000 bytes.
     assert_eq!(read(60_000), Err(Refusal::AnswerTooLarge));
     assert_eq!(read(120_000), Ok(()));

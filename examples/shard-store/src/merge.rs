@@ -30,7 +30,7 @@ pub(crate) struct Timers {
     merged: BTreeMap<GroupId, Duration>,
 }
 
-/// Returns the even boundaries that the cluster was founded with, whatever `--shards` says now.
+/// Returns the even boundaries that the cluster was founded with, whatever the layout says now.
 fn founding_boundaries(map: &ShardMap) -> Vec<Vec<u8>> {
     // The first shards have the lowest ids, in the order of their keys.
     let starts: BTreeMap<_, _> = map.shards().map(|(group, span)| (group, span.start)).collect();

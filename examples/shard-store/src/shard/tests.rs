@@ -177,6 +177,28 @@ fn merged_versions_do_not_count_as_settled_before_the_merge() {
 }
 
 #[test]
+fn merge_keeps_a_delayed_write_above_the_snapshots_that_the_source_answered() {
+    let mut low = whole_shard();
+    let mut high = split(&mut low, 3);
+    high.apply(Command::Advance(at(100)));
+    merge(&mut high, &mut low, 4);
+    assert!(low.clock() > at(100));
+}
+
+#[test]
+fn waiter_holds_back_younger_writes_until_it_has_run_or_a_second_has_passed() {
+    let mut shard = whole_shard();
+    for (key, micros) in [("a", 10), ("b", 11)] {
+        shard.apply(Command::JoinQueue { start: at(micros), keys: vec![key.into()], now: at(1) });
+    }
+
+    let commits =
+        |(key, micros)| matches!(write(&mut shard, key, set("1"), micros), Reply::Outcomes(..));
+    let writes = [("a", 20), ("a", 10), ("a", 20), ("b", SECOND), ("b", SECOND + 1)];
+    assert_eq!(writes.map(commits), [false, true, true, false, true]);
+}
+
+#[test]
 fn clear_leaves_locked_keys_and_is_a_change_for_watches_and_snapshots() {
     let mut shard = whole_shard();
     let push = Action::Push(End::Back, vec!["item".into()]);

@@ -26,7 +26,7 @@ fn flushed_shards_are_merged_and_the_other_database_stays() {
     let _turn = turn();
     let dir = TempDir::new().unwrap();
     let base = free_base_port();
-    let flags = ["--shards", "2", "--split-bytes", "16384"];
+    let flags = ["--split-bytes", "16384"];
     let start = || Process::spawn(host_command(dir.path(), base, 1, 1).args(flags));
     let mut host = start();
     wait_until_ready(&mut host);
@@ -39,13 +39,13 @@ fn flushed_shards_are_merged_and_the_other_database_stays() {
     }
     wait_for("the splits", || {
         assert_eq!(retry(&mut client, "DBSIZE"), ":2000");
-        retry(&mut client, "INFO").contains("\nshards:5\r").then_some(())
+        retry(&mut client, "INFO").contains("\nshards:19\r").then_some(())
     });
 
     for request in ["FLUSHDB", "SET last kept"] {
         assert_eq!(retry(&mut client, request), "OK");
     }
-    wait_for_info(&mut client, "\nshards:2\r");
+    wait_for_info(&mut client, "\nshards:16\r");
 
     host.kill();
     host = start();

@@ -61,26 +61,6 @@ fn transactions_on_four_keys_all_commit_and_share_their_commands() {
 }
 
 #[test]
-fn slow_host_gets_its_turn_on_a_key_that_others_keep_locked() {
-    let mut run = Run::quiet();
-    run.hosts[0].world().slowness[0] = SECOND / 20;
-    let end = run.hosts[0].elapsed() + SECOND * 2;
-    let commits = run.clients(9, |store, number| async move {
-        let names = if number % HOSTS == 0 { &ACCOUNTS[1..2] } else { &ACCOUNTS[..2] };
-        let mut commits = 0;
-        while store.environment().elapsed() < end {
-            store
-                .execute(&mut Session::default(), ops(names, &Action::Increment(1)))
-                .await
-                .expect("it commits");
-            commits += 1;
-        }
-        commits
-    });
-    assert!(commits.iter().all(|commits| *commits >= 6), "{commits:?}");
-}
-
-#[test]
 fn reservations_spare_most_watches_a_conflict() {
     let mut run = Run::quiet();
     let results = run.clients(60, |store, _| async move {

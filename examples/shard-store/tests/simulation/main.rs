@@ -277,6 +277,30 @@ fn get_that_misses_a_delayed_write_orders_it_after_a_slow_snapshot() {
     assert!(history.appends.iter().all(|of| of.outcome == Outcome::Committed), "{history:?}");
 }
 
+/// Rule K3. Random seeds rarely leave a committed attempt's lock in place for this long.
+#[test]
+fn commit_is_carried_out_although_all_hosts_were_down_past_its_deadline() {
+    let mut run = Run::quiet();
+    run.hosts[0].world().slowness[0] = SECOND / 10;
+    for (host, steps) in [(0, &[(0, true), (1, true)][..]), (2, &[(0, true)])] {
+        let mut client = run.client(&run.stores[host].clone());
+        run.hosts[host].spawn(async move { drop(client.append_and_read(steps).await) }.boxed());
+        run.run_for(SECOND * 3 / 20);
+        run.hosts[0].executor.kill(|owner| owner.is_some());
+        run.run_for(SECOND * 5);
+    }
+    assert_eq!(run.locks_and_decisions().0, 1);
+
+    run.stores = (0..HOSTS).map(|id| run.start(id)).collect();
+    run.run_for(SECOND * 5);
+    let last = run.client(&run.stores[2].clone()).final_requests();
+    run.complete(last).expect("they commit");
+    let history = run.history.lock().expect("no task has panicked");
+    if let Err(anomaly) = check_appends(&history.appends, Isolation::StrictSerializable) {
+        panic!("{anomaly}");
+    }
+}
+
 #[test]
 fn one_seed_has_one_history() {
     let history = || {

@@ -363,7 +363,7 @@ impl Membership {
     }
 
     /// Sets the removed members, oldest first. Ignores current members and entries without keys,
-    /// and keeps only the last [`FORMER_MAX`].
+    /// and keeps [`FORMER_MAX`]: the highest id, so that new ids can be chosen above it, and the last.
     #[must_use]
     pub fn with_former(mut self, former: impl IntoIterator<Item = FormerMember>) -> Self {
         self.former.clear();
@@ -374,11 +374,15 @@ impl Membership {
             }
         }
 
-        self.former.drain(..self.former.len().saturating_sub(FORMER_MAX));
+        let highest = self.former.iter().map(|former| former.id).max();
+        while self.former.len() > FORMER_MAX {
+            let oldest = usize::from(Some(self.former[0].id) == highest);
+            self.former.remove(oldest);
+        }
         self
     }
 
-    /// Returns the most recently removed members, oldest first.
+    /// Returns the most recently removed members and the one with the highest id, oldest first.
     pub fn former(&self) -> &[FormerMember] {
         &self.former
     }

@@ -24,6 +24,52 @@ pub struct GroupsReport {
     pub total: usize,
     /// The groups that have a replica on this host, in ascending order. Group 0 is not listed.
     pub groups: Vec<GroupReport>,
+    /// The main group, if the cluster has one. `total` does not count it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub main: Option<Box<GroupReport>>,
+    /// All hosts in ascending order. Release 3a366149 lists none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostReport>,
+}
+
+/// One host, according to the catalog.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct HostReport {
+    /// The host's id.
+    #[serde(with = "plain")]
+    pub replica: ReplicaId,
+    /// Its `host.zone`.
+    pub zone: Option<String>,
+    /// The number of groups, other than group 0, that have or are to get a replica on it.
+    pub groups: usize,
+    /// Whether it has been down for `host.dead_after`.
+    pub dead: bool,
+    /// Whether it is being decommissioned.
+    pub leaving: bool,
+}
+
+/// What a request does about the decommissioning of some hosts.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum DecommissionStep {
+    /// Starts it, unless it has started.
+    Start,
+    /// Waits for its end, for at most a second.
+    Wait,
+    /// Keeps the hosts that have not been removed yet.
+    Cancel,
+}
+
+/// The progress of decommissioning.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct DecommissionReport {
+    /// The named hosts that are still members.
+    pub remaining: Vec<HostReport>,
+    /// What may keep them from leaving.
+    pub obstacle: Option<String>,
 }
 
 /// One group, as seen by one of its hosts.

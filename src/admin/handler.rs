@@ -15,7 +15,9 @@ use tokio::sync::watch;
 use crate::admin::alarm;
 use crate::admin::change::ChangeRequest;
 use crate::admin::diagnosis::Diagnosis;
-use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
+use crate::admin::groups::{
+    DecommissionReport, DecommissionStep, DrainReport, GroupsReport, MoveReport, RetireReport,
+};
 use crate::admin::health::HealthReport;
 use crate::admin::prometheus;
 use crate::admin::report::{
@@ -57,6 +59,11 @@ pub(crate) trait Target: Send + Sync {
 pub(crate) trait Forward: Send + Sync {
     fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>>;
     fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>>;
+    fn decommission(
+        &self,
+        hosts: Vec<ReplicaId>,
+        step: DecommissionStep,
+    ) -> BoxFuture<'_, Result<DecommissionReport, String>>;
     /// Returns the other groups, if the node is group 0 of a host.
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>>;
 }
@@ -151,6 +158,11 @@ impl Handler {
             (Request::Groups, Some(groups)) => Answer::Groups(groups.report()),
             (Request::Drain, Some(groups)) => self.drain(groups.host(), true).await,
             (Request::Undrain, Some(groups)) => self.drain(groups.host(), false).await,
+            (Request::Decommission { hosts, step }, Some(_)) => {
+                let forward = self.forward.as_ref().expect("it has supplied the groups");
+                let report = forward.decommission(hosts, step).await;
+                report.map_or_else(|why| error_answer(false, &why), Answer::Decommissioning)
+            }
             (Request::ClearAlarm, Some(groups)) => {
                 let started = groups.host().started().into_iter();
                 alarm::clear(self.identity.replica, started.map(|(_, shared)| shared).collect())
@@ -228,6 +240,7 @@ impl Handler {
             Request::Groups
             | Request::Backup { .. }
             | Request::RecoverGroups(_)
+            | Request::Decommission { .. }
             | Request::Drain
             | Request::Undrain
             | Request::Retire

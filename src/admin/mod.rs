@@ -37,7 +37,10 @@ pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
 #[cfg(feature = "service")]
 pub(crate) use diagnosis::{Diagnosis, LeaderContact, has_quorum};
-pub use groups::{DrainReport, GroupReport, GroupsReport, MoveReport, RetireReport};
+pub use groups::{
+    DecommissionReport, DecommissionStep, DrainReport, GroupReport, GroupsReport, HostReport,
+    MoveReport, RetireReport,
+};
 #[cfg(feature = "service")]
 pub(crate) use handler::{Forward, GroupAdmin, Handler, Target};
 pub use health::HealthReport;

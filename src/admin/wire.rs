@@ -14,7 +14,9 @@ use serde_json::{Map, Value};
 use crate::admin::alarm::AlarmReport;
 use crate::admin::backups::{BackupReport, LostGroupReport, RecoveryRequest};
 use crate::admin::change::ChangeRequest;
-use crate::admin::groups::{DrainReport, GroupsReport, MoveReport, RetireReport};
+use crate::admin::groups::{
+    DecommissionReport, DecommissionStep, DrainReport, GroupsReport, MoveReport, RetireReport,
+};
 use crate::admin::health::HealthReport;
 use crate::admin::plain;
 use crate::admin::report::{
@@ -88,12 +90,19 @@ pub enum Request {
     },
     /// Reports or replaces the groups that have lost their quorum.
     RecoverGroups(RecoveryRequest),
+    /// Moves all replicas off some hosts, and then removes those from the cluster.
+    Decommission {
+        /// The hosts.
+        hosts: Vec<ReplicaId>,
+        /// Whether to start, follow or cancel that.
+        step: DecommissionStep,
+    },
 }
 
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 18] = [
+const VERBS: [(&str, ParseArguments); 19] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -124,6 +133,10 @@ const VERBS: [(&str, ParseArguments); 18] = [
         Ok(Request::Raise { level })
     }),
     ("groups", |rest| no_arguments(rest, Request::Groups)),
+    ("decommission", |rest| {
+        let DecommissionArguments { hosts, step } = arguments(rest)?;
+        Ok(Request::Decommission { hosts, step })
+    }),
     ("drain", |rest| no_arguments(rest, Request::Drain)),
     ("undrain", |rest| no_arguments(rest, Request::Undrain)),
     ("retire", |rest| no_arguments(rest, Request::Retire)),
@@ -132,6 +145,14 @@ const VERBS: [(&str, ParseArguments); 18] = [
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NoArguments {}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DecommissionArguments {
+    #[serde(with = "plain")]
+    hosts: Vec<ReplicaId>,
+    step: DecommissionStep,
+}
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -189,6 +210,10 @@ impl Request {
             Self::InGroup { group, request } => {
                 line.insert("group".to_owned(), group.number().into());
                 request.add_arguments(line);
+            }
+            Self::Decommission { hosts, step } => {
+                line.insert("hosts".to_owned(), hosts.iter().map(|host| host.number()).collect());
+                line.insert("step".to_owned(), serde_json::json!(step));
             }
             Self::Transfer { to: Some(to) } => {
                 line.insert("to".to_owned(), to.number().into());
@@ -248,6 +273,7 @@ impl Request {
             Self::Change(_) => "change",
             Self::Raise { .. } => "raise",
             Self::Groups => "groups",
+            Self::Decommission { .. } => "decommission",
             Self::Drain => "drain",
             Self::Undrain => "undrain",
             Self::Retire => "retire",
@@ -350,6 +376,8 @@ pub enum Answer {
     BackedUp(BackupReport),
     /// The answer to [`Request::RecoverGroups`].
     LostGroups(Vec<LostGroupReport>),
+    /// The answer to [`Request::Decommission`].
+    Decommissioning(DecommissionReport),
 }
 
 /// An error answer.
@@ -457,6 +485,7 @@ mod tests {
             }),
             Request::Raise { level: 7 },
             Request::Groups,
+            Request::Decommission { hosts: vec![ReplicaId::new(4)], step: DecommissionStep::Wait },
             Request::Drain,
             Request::Undrain,
             Request::InGroup { group: GroupId::new(7), request: Box::new(Request::Retire) },

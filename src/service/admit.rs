@@ -56,7 +56,7 @@ pub(super) async fn admit(
             let presence = voters::observe(state, &membership, Duration::ZERO);
             if as_observer {
                 change = Change::AddObserver(new.clone());
-            } else if !state.discovery.policy.may_add(&membership, &presence, new) {
+            } else if !voters::policy(state).may_add(&membership, &presence, new) {
                 change = Change::AddObserver(voters::as_standby(new));
             }
         } else if as_observer && let Change::Replace { old, .. } = change {
@@ -83,15 +83,20 @@ fn holder_of<'a>(membership: &'a Membership, address: &str) -> Option<&'a Member
     members.find(|member| has_address(member, address))
 }
 
+/// Returns the highest id that a member has ever had. Rule J5.
+pub(super) fn highest_id(membership: &Membership) -> ReplicaId {
+    let former = membership.former().iter().map(|former| former.id);
+    let ids = membership.members().map(|member| member.id).chain(former);
+    ids.max().expect("a membership has a voter")
+}
+
 /// Returns the next change toward a membership that includes the node.
 pub(super) fn next_change(
     membership: &Membership,
     address: &str,
     key: KeyPin,
 ) -> Result<Change, String> {
-    let former = membership.former().iter().map(|former| former.id);
-    let highest = membership.members().map(|member| member.id).chain(former).max();
-    let id = highest.map_or(0, ReplicaId::number).checked_add(1);
+    let id = highest_id(membership).number().checked_add(1);
     let id = id.ok_or("all replica ids have been used: restore a backup into a new cluster")?;
     let new =
         Member { id: ReplicaId::new(id), addresses: vec![address.to_owned()], keys: vec![key] };

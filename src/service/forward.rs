@@ -11,10 +11,12 @@ use paxos_core::membership::{Change, Membership};
 use paxos_core::output::Halt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::{Forward, GroupAdmin};
+use crate::admin::{DecommissionReport, DecommissionStep, Forward, GroupAdmin};
 use crate::error::{ReconfigureError, StopReason, TransferError};
 use crate::node::control;
+use crate::service::decommission;
 use crate::service::error::OperationError;
+use crate::service::groups::GroupError;
 use crate::service::message::{self, Request, Response};
 use crate::service::running::Running;
 use crate::service::state::State;
@@ -158,16 +160,16 @@ pub(super) async fn check_groups(
     let hosts = node.membership();
     // The driver refuses an invalid change.
     if let Ok(next) = hosts.changed(change.clone()) {
-        groups.check_removal(&hosts, &next).await.map_err(|error| {
-            let kind = if error.is_retryable() {
-                OperationError::Unavailable
-            } else {
-                OperationError::Refused
-            };
-            kind(error.to_string())
-        })?;
+        groups.check_removal(&hosts, &next).await.map_err(group_error)?;
     }
     Ok(Some(hosts.epoch()))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(super) fn group_error(error: GroupError) -> OperationError {
+    let kind =
+        if error.is_retryable() { OperationError::Unavailable } else { OperationError::Refused };
+    kind(error.to_string())
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
@@ -205,6 +207,15 @@ impl Forward for AdminForward {
 
     fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>> {
         transfer(&self.0, to).map(|result| result.map_err(|error| error.to_string())).boxed()
+    }
+
+    fn decommission(
+        &self,
+        hosts: Vec<ReplicaId>,
+        step: DecommissionStep,
+    ) -> BoxFuture<'_, Result<DecommissionReport, String>> {
+        let running = async move { decommission::run(&self.0, &hosts, step).await };
+        running.map(|result| result.map_err(|error| error.to_string())).boxed()
     }
 
     fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {

@@ -114,7 +114,7 @@ impl HostService {
         &self.state.problems
     }
 
-    /// Creates a group of a registered kind on the least loaded hosts, with
+    /// Creates a group of a registered kind in different zones and on the least loaded hosts, with
     /// [`Settings::group_replicas`] voters. Does nothing if it exists with this kind.
     ///
     /// Returns once the catalog has stored the group durably. Concurrent calls share their writes,
@@ -174,8 +174,9 @@ impl HostService {
     /// Starts to move a few replicas from the most to the least loaded hosts, and returns how many.
     ///
     /// Does nothing if the hosts' numbers of replicas differ by at most one, while four groups are
-    /// moving, or while a host is down. Call it every second or so, on one host at a time, to give a
-    /// new host its share. Of the groups that could move, it picks those that spread the leaders best.
+    /// moving, or while a host is down and not yet [dead](Settings::dead_after). Call it every second
+    /// or so, on one host at a time, to give a new host its share. Of the groups that could move and
+    /// stay spread over the zones, it picks those that spread the leaders best.
     ///
     /// # Errors
     ///
@@ -314,12 +315,12 @@ impl HostService {
     }
 
     /// Removes a host from the cluster. It stops, and its replicas are rebuilt on the others in the
-    /// background.
+    /// background. Prefer [`HostService::decommission`], which moves them first.
     ///
     /// # Errors
     ///
-    /// Refused if a group would lose its quorum, or could restore its number of replicas only on a
-    /// host that it has left. The error says whether the host may have been removed.
+    /// Refused if a group would lose its quorum. The error says whether the host may have been
+    /// removed.
     pub async fn remove_host(&self, host: ReplicaId) -> Result<(), OperationError> {
         forward::reconfigure(&self.state, Change::Remove(host)).await.map(drop)
     }

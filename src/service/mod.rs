@@ -34,6 +34,7 @@ mod conflict;
 mod connector;
 mod contact;
 mod credentials;
+mod decommission;
 mod directory;
 mod discovery;
 mod error;

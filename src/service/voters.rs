@@ -1,4 +1,6 @@
-//! Decides which members vote (rule J12).
+//! Decides which members vote (rule J12), and which are removed.
+
+mod spread;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -12,6 +14,7 @@ use tokio::time::sleep;
 use crate::node::control;
 use crate::problem::Problem;
 use crate::service::error::OperationError;
+use crate::service::groups::Roster;
 use crate::service::plan::has_address;
 use crate::service::reporter::Reporter;
 use crate::service::running::Running;
@@ -27,6 +30,8 @@ const VOTERS_MIN: usize = 3;
 const PROBATION: Duration = Duration::from_secs(300);
 /// Election timeouts for which a voter is down before a standby takes its vote.
 const REPLACE_TIMEOUTS: u32 = 10;
+/// The most hosts, beyond which standbys that stay down are removed to make room.
+const HOSTS_MAX: usize = 64;
 const PROBLEM: &str = "awaiting_replacement";
 
 fn unmarked(member: &Member) -> Member {
@@ -55,6 +60,11 @@ impl Presence {
         self.0 = observed.collect();
     }
 
+    /// Returns the members that have been down for at least `time`.
+    pub(super) fn down_for(&self, time: Duration) -> Vec<ReplicaId> {
+        self.0.keys().copied().filter(|id| self.time(*id, false) >= Some(time)).collect()
+    }
+
     fn time(&self, id: ReplicaId, is_up: bool) -> Option<Duration> {
         self.0.get(&id).filter(|(was_up, _)| *was_up == is_up).map(|(_, time)| *time)
     }
@@ -75,6 +85,24 @@ pub(super) struct Policy {
     voters_max: usize,
     replace_after: Duration,
     remove_after: Option<Duration>,
+    /// `None` unless the cluster has an elastic catalog.
+    roster: Option<Roster>,
+    /// The leaving hosts that no group uses any more.
+    emptied: Vec<ReplicaId>,
+}
+
+/// Returns this node's policy, with what its catalog says about the hosts.
+pub(super) fn policy(state: &State) -> Policy {
+    let mut policy = state.discovery.policy.clone();
+    let catalog = state.catalog_groups().map(|groups| groups.catalog());
+    let Some(catalog) = catalog.filter(|catalog| catalog.is_elastic()) else { return policy };
+
+    let roster = policy.roster.insert(catalog.roster().clone());
+    if !roster.leaving.is_empty() {
+        let counts = catalog.replica_counts();
+        policy.emptied.extend(roster.leaving.iter().filter(|host| !counts.contains_key(host)));
+    }
+    policy
 }
 
 impl Policy {
@@ -85,6 +113,8 @@ impl Policy {
             voters_max: settings.voters_max,
             replace_after: replace_after.min(settings.remove_after.unwrap_or(Duration::MAX)),
             remove_after: settings.remove_after,
+            roster: None,
+            emptied: Vec::new(),
         }
     }
 
@@ -98,6 +128,13 @@ impl Policy {
         let voters = membership.voters();
         let additions = membership.joining().iter().filter(|joining| joining.replaces.is_none());
         let total = voters.len() + additions.count() + 1;
+        // Further hosts are promoted in a pair, once their zones are known.
+        if let Some(roster) = &self.roster
+            && (total > VOTERS_MIN || roster.leaving.contains(&new.id))
+        {
+            return false;
+        }
+
         let are_all_up = voters.iter().all(|voter| presence.is_up_for(voter, Duration::ZERO));
 
         let proven = voters.iter().chain([new]).filter(|member| {
@@ -123,7 +160,16 @@ impl Policy {
         if is_majority {
             changes.extend(self.promotions(membership, presence));
         }
-        if is_majority
+        if let Some(roster) = &self.roster {
+            let may_change_voters = is_majority && spread::is_steady(membership, presence, roster);
+            if may_change_voters {
+                let change = spread::change(membership, presence, roster, leader, self.voters_max);
+                let line = "spread three or five voters over the hosts";
+                changes.extend(change.map(|change| (change, line.to_owned())));
+            }
+            // A leaving voter first hands its vote to a standby, if it can.
+            changes.extend(self.departures(membership, may_change_voters && changes.is_empty()));
+        } else if is_majority
             && voters.len() > self.voters_max.max(VOTERS_MIN)
             && voters.iter().all(|voter| presence.is_up_for(voter, Duration::ZERO))
             && let Some(surplus) = voters.iter().rfind(|voter| voter.id != leader)
@@ -132,7 +178,10 @@ impl Policy {
             changes.push((exchange(membership, Some(surplus), None), line));
         }
 
-        let is_crowded = membership.observers().len() > OBSERVERS_MAX / 2;
+        let is_crowded = match self.roster {
+            Some(_) => membership.members().count() > HOSTS_MAX,
+            None => membership.observers().len() > OBSERVERS_MAX / 2,
+        };
         let may_lose_voter = is_majority && voters.len() > VOTERS_MIN;
         for member in voters.iter().filter(|_| may_lose_voter).chain(membership.observers()) {
             let is_candidate = is_standby(member) || joining.iter().any(|new| new.id == member.id);
@@ -149,6 +198,16 @@ impl Policy {
             changes.push((Change::Addresses(unmarked(voter)), line));
         }
         changes
+    }
+
+    /// Returns the removals of the hosts that have been emptied. Rule G6.
+    fn departures(&self, membership: &Membership, may_lose_voter: bool) -> Vec<(Change, String)> {
+        let voters = membership.voters().iter().filter(|_| may_lose_voter);
+        let hosts = voters.chain(membership.observers()).rev().map(|host| host.id);
+        hosts
+            .filter(|id| self.emptied.contains(id))
+            .map(|id| (Change::Remove(id), format!("remove {id}, which is decommissioned")))
+            .collect()
     }
 
     fn promotions(&self, membership: &Membership, presence: &Presence) -> Vec<(Change, String)> {
@@ -173,11 +232,17 @@ impl Policy {
             };
             Some((exchange(membership, dead, Some(standby)), line))
         };
-        let standbys = membership.observers().iter().filter(|observer| is_standby(observer));
-        standbys
-            .filter(|standby| presence.is_up_for(standby, Duration::ZERO))
-            .filter_map(promotion)
-            .collect()
+
+        let mut standbys: Vec<_> = membership.observers().iter().collect();
+        standbys.retain(|host| is_standby(host) && presence.is_up_for(host, Duration::ZERO));
+        if let Some(roster) = &self.roster {
+            let staying = membership.voters().iter().filter(|voter| Some(*voter) != dead);
+            let staying: Vec<_> = staying.map(|voter| voter.id).collect();
+            standbys.sort_by_key(|host| {
+                (!roster.is_eligible(host.id), roster.zone_peers(host.id, &staying))
+            });
+        }
+        standbys.into_iter().filter_map(promotion).collect()
     }
 }
 
@@ -218,9 +283,10 @@ pub(super) async fn maintain(state: Arc<State>) {
         // Counting intervals keeps a pause of this process from passing for a member's absence.
         let membership = node.membership();
         let presence = observe(&state, &membership, CHECK_INTERVAL);
-        let policy = &state.discovery.policy;
+        let policy = policy(&state);
         for (change, line) in policy.due_changes(&membership, &presence, node.identity.replica) {
             if let Change::Remove(id) = change
+                && !policy.emptied.contains(&id)
                 && is_running(&state, &membership, id).await
             {
                 state.discovery.known().presence.0.remove(&id);
@@ -286,7 +352,8 @@ fn awaited_replacement(state: &State, is_additional: bool) -> Option<Problem> {
     let host =
         groups.target_hosts().into_iter().find(|id| !up.contains(id) && !is_replaced(*id))?;
     let cause = format!("{host} is down, and this new host has not taken over its replicas");
-    let remedy = "start that host. If it is gone, run `paxosctl remove`, or set `remove_after`";
+    let remedy =
+        "start that host. If it is gone, run `paxosctl remove`, or wait for `host.dead_after`";
     Some(Problem::unready(PROBLEM, cause, remedy))
 }
 

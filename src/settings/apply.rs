@@ -114,6 +114,7 @@ impl Settings {
             }
             Kind::Transport => self.transport = value.carriers()?,
             Kind::ClusterName => self.cluster_name = Some(value.name()?),
+            Kind::Zone => self.zone = Some(value.name()?),
             Kind::Application => self.application = Some(value.name()?),
             Kind::Codec => self.codec = value.codec()?,
             Kind::DropFields => self.drop_fields = value.field_names()?,

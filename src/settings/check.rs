@@ -93,9 +93,23 @@ impl Settings {
         Ok(())
     }
 
-    /// Like [`Settings::check`], with the further rule for a host of many groups.
+    /// Like [`Settings::check`], with the further rules for a host of many groups.
     pub(crate) fn check_for_host(&self) -> Result<(), SettingsError> {
         self.check()?;
+
+        let is_label = |zone: &String| {
+            (1..=NAME_BYTES_MAX).contains(&zone.len()) && !zone.contains(char::is_control)
+        };
+        if !self.zone.as_ref().is_none_or(is_label) {
+            let rule =
+                format!("zone must have 1 to {NAME_BYTES_MAX} bytes, and no control character");
+            return Err(self.violation("host.", &rule));
+        }
+        if self.dead_after.is_some_and(|time| time.as_secs() == 0) {
+            let rule = "dead_after must be off, or at least 1s";
+            return Err(self.violation("host.", rule));
+        }
+
         self.host.check(&self.config).map_err(|error| self.violation("", &start_rule(error)))
     }
 

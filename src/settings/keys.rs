@@ -38,6 +38,7 @@ pub(super) enum Kind {
     Transport,
     ClusterName,
     Application,
+    Zone,
     Codec,
     DropFields,
     Admin,
@@ -163,6 +164,11 @@ const BASICS: &[Key] = &[
     Key { name: "drop_fields", kind: Kind::DropFields },
     Key { name: "admin", kind: Kind::Admin },
     Key { name: "commit_delay", kind: Kind::Tunable(|all| Field::Time(&mut all.commit_delay)) },
+    Key { name: "host.zone", kind: Kind::Zone },
+    Key {
+        name: "host.dead_after",
+        kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.dead_after)),
+    },
     Key { name: "host.replicas", kind: Kind::Tunable(|all| Field::Count(&mut all.group_replicas)) },
     Key { name: "preset", kind: Kind::Preset },
 ];

@@ -131,6 +131,12 @@ pub struct Settings {
     pub host: HostOptions,
     /// The number of voters of a group that this host creates, if there are enough hosts. Default 3.
     pub group_replicas: usize,
+    /// This host's failure domain. Each group's voters are spread over the zones. Default none: the
+    /// host fails independently of all others.
+    pub zone: Option<String>,
+    /// The time after which the replicas of a host that stays down are rebuilt on others. Default
+    /// five minutes.
+    pub dead_after: Option<Duration>,
     pub(crate) adapters: Adapters,
     pub(crate) origins: Origins,
 }
@@ -231,6 +237,8 @@ impl Default for Settings {
             remote: ServeOptions::default(),
             host: HostOptions::default(),
             group_replicas: 3,
+            zone: None,
+            dead_after: Some(Duration::from_secs(300)),
             adapters: Adapters::default(),
             origins: Origins::default(),
         }

@@ -8,6 +8,7 @@ mod destinations;
 mod footprint;
 mod panics;
 mod paxosctl;
+mod placement;
 
 use std::ops::RangeInclusive;
 use std::path::Path;

@@ -145,7 +145,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Invoc
     if actions.is_empty() {
         actions.extend(Action::value_variants().iter().copied().filter(applies));
     } else if !actions.iter().all(applies) {
-        return Err("the action restore needs --operator nodes".into());
+        return Err("shrink, kill-for-good and lose-zone need --operator hosts".into());
     }
 
     let smoke = if cli.operator.is_some() { OPERATOR_SMOKE } else { SMOKE };

@@ -50,6 +50,8 @@ paxosctl metrics /var/lib/kv
 paxosctl groups /var/lib/kv
 paxosctl groups --state leaderless /var/lib/kv
 paxosctl groups --json --kind counter --leader 2 /var/lib/kv
+paxosctl decommission --replica 4,5 /var/lib/kv
+paxosctl decommission --replica 5 --cancel /var/lib/kv
 paxosctl drain /var/lib/kv
 paxosctl undrain /var/lib/kv
 paxosctl retire --group 7 --yes /var/lib/kv

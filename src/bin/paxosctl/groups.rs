@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, ValueEnum};
-use paxos::admin::{Answer, GroupReport, GroupsReport, Request};
+use paxos::admin::{Answer, GroupReport, GroupsReport, HostReport, Request};
 use paxos::storage::report::Table;
 use paxos::{GroupId, ReplicaId};
 use serde::Serialize;
@@ -92,6 +92,10 @@ pub(crate) fn listed(numbers: &[impl ToString]) -> String {
     numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
+pub(crate) fn count_groups(count: usize) -> String {
+    format!("{count} {}", if count == 1 { "group" } else { "groups" })
+}
+
 impl<'a> Row<'a> {
     fn of(replicas: &[(ReplicaId, &'a GroupReport)]) -> Self {
         let reports = || replicas.iter().map(|(_, report)| *report);
@@ -155,7 +159,9 @@ pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
     for (socket, answer) in sockets.iter().zip(ask::all(&sockets, &Request::Groups, target.timeout))
     {
         match answer {
-            Ok(Answer::Groups(report)) => {
+            Ok(Answer::Groups(mut report)) => {
+                report.total += usize::from(report.main.is_some());
+                report.groups.extend(report.main.take().map(|main| *main));
                 hosts.push(HostRow::of(&report, socket.display().to_string()));
                 reports.push(report);
             }
@@ -186,6 +192,8 @@ pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
 
     let matching = rows.len();
     rows.truncate(filter.limit.unwrap_or(if target.json { matching } else { 50 }));
+    let members = reports.iter().map(|report| &report.hosts[..]).find(|hosts| !hosts.is_empty());
+    let members = members.unwrap_or_default();
     if target.json {
         let summary: BTreeMap<_, _> =
             summary.into_iter().chain([("total".into(), total)]).collect();
@@ -193,24 +201,22 @@ pub(crate) fn run(target: &ManyNodes, filter: &Filter) -> Result<(), Failure> {
             .iter()
             .map(|error| json!({ "code": error.code(), "reason": error.to_string() }))
             .collect();
-        print_line(json!({ "hosts": hosts, "summary": summary, "groups": rows, "errors": errors }));
+        print_line(json!({
+            "hosts": hosts, "members": members, "summary": summary, "groups": rows, "errors": errors
+        }));
     } else {
         print_hosts(&hosts);
+        print_zones(members);
         let counts = summary.iter().filter(|(_, count)| *count > 0);
         let counts: Vec<_> = counts.map(|(state, count)| format!(", {count} {state}")).collect();
-        print_line(format_args!("\n{total} groups{}", counts.concat()));
+        print_line(format_args!("\n{}{}", count_groups(total), counts.concat()));
 
         if matching == 0 && !replicas.is_empty() {
             print_line("no group matches the filters");
         }
 
         print_groups(&rows, matching);
-        for id in hosts.iter().flat_map(|host| &host.unreachable).collect::<BTreeSet<_>>() {
-            print_line(format_args!(
-                "! replica {id} is unreachable: do not stop or wipe another host"
-            ));
-        }
-
+        print_host_warnings(&hosts, members);
         for error in &errors {
             print_line(format_args!("! {error}"));
         }
@@ -233,6 +239,35 @@ fn print_hosts(hosts: &[HostRow]) {
         table.row(counts.iter().map(ToString::to_string).chain(rest));
     }
     print_line(table);
+}
+
+fn print_zones(members: &[HostReport]) {
+    let mut zones = BTreeMap::<_, Vec<_>>::new();
+    for member in members {
+        if let Some(zone) = &member.zone {
+            zones.entry(zone).or_default().push(member.replica.number());
+        }
+    }
+
+    for (zone, hosts) in zones {
+        print_line(format_args!("zone {}: {}", zone.escape_debug(), listed(&hosts)));
+    }
+}
+
+fn print_host_warnings(hosts: &[HostRow], members: &[HostReport]) {
+    let mut unreachable: BTreeSet<_> = hosts.iter().flat_map(|host| &host.unreachable).collect();
+    for member in members.iter().filter(|member| member.dead || member.leaving) {
+        let state = if member.leaving { "being decommissioned" } else { "dead" };
+        let groups = count_groups(member.groups);
+        print_line(format_args!("! {} is {state}, and has {groups} left to move", member.replica));
+        if member.groups == 0 {
+            unreachable.remove(&member.replica.number());
+        }
+    }
+
+    for id in unreachable {
+        print_line(format_args!("! replica {id} is unreachable: do not stop or wipe another host"));
+    }
 }
 
 fn print_groups(rows: &[Row<'_>], matching: usize) {

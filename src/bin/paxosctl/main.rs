@@ -11,6 +11,7 @@ mod backup;
 mod backups;
 mod change;
 mod cli;
+mod decommission;
 mod drain;
 mod export;
 mod groups;
@@ -88,6 +89,7 @@ fn run() -> Result<(), Failure> {
         Verb::Watch { changes, target } => watch::run(&target, changes),
         Verb::Metrics { node, group, timeout } => metrics::run(&node, group, timeout),
         Verb::Groups { filter, target } => groups::run(&target, &filter),
+        Verb::Decommission { hosts, cancel, target } => decommission::run(&target, &hosts, cancel),
         Verb::Drain(target) => drain::run(&target, Request::Drain),
         Verb::Undrain(target) => drain::run(&target, Request::Undrain),
         Verb::Retire { group, yes, target } => retire::run(&target, group, yes),

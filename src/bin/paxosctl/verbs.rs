@@ -250,6 +250,23 @@ pub(crate) enum Verb {
         target: ManyNodes,
     },
 
+    /// Move all replicas off some hosts, remove those from the cluster, and show the progress
+    ///
+    /// The hosts may be up or down. The cluster goes on if you interrupt this command; run it again
+    /// to follow. It is refused if too few hosts would remain for a group's replicas.
+    #[command(verbatim_doc_comment)]
+    Decommission {
+        /// The ids of the hosts
+        #[arg(long = "replica", value_name = "N,N", value_parser = args::replica)]
+        #[arg(required = true, value_delimiter = ',')]
+        hosts: Vec<ReplicaId>,
+        /// Keep those that have not been removed yet
+        #[arg(long)]
+        cancel: bool,
+        #[command(flatten)]
+        target: OneHost,
+    },
+
     /// Move every leader off a host before a planned stop, and wait for that
     ///
     /// The host keeps voting and serving. Until `undrain` or a restart, it leads a group only while

@@ -1,20 +1,24 @@
 //! A host's answers to the admin requests about its groups.
 
 use core::fmt::Write as _;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use paxos_core::membership::Membership;
 
 use crate::admin::{
-    Fault, FaultCode, GroupAdmin, GroupReport, GroupsReport, Handler, MoveReport, RetireReport,
+    Fault, FaultCode, GroupAdmin, GroupReport, GroupsReport, Handler, HostReport, MoveReport,
+    RetireReport,
 };
 use crate::host::Host;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::replicas::Started;
 use crate::service::groups::{Command, GroupError, Groups, Placement};
+use crate::service::routing::MAIN_KIND;
 
 fn fault(error: &GroupError) -> Fault {
     let is_elsewhere = matches!(error, GroupError::NotHere { .. });
@@ -51,6 +55,18 @@ fn report(placement: Placement, node: Option<Started>) -> GroupReport {
     report
 }
 
+fn main_placement(membership: &Membership) -> Placement {
+    let voters: Vec<_> = membership.voters().iter().map(|voter| voter.id).collect();
+    Placement {
+        group: GroupId::default(),
+        kind: MAIN_KIND.to_owned(),
+        target: voters.clone(),
+        is_moving: false,
+        replicas: voters.len(),
+        voters,
+    }
+}
+
 impl GroupAdmin for Groups {
     fn host(&self) -> &Host {
         &self.host
@@ -69,7 +85,21 @@ impl GroupAdmin for Groups {
         let total = self.catalog().entries().len();
         let replica = self.host.id();
         let draining = self.host.is_draining();
-        GroupsReport { replica, draining, unreachable: self.unreachable_hosts(), total, groups }
+        let unreachable = self.unreachable_hosts();
+
+        let membership = self.hosts.membership();
+        let hosts = self.host_reports(membership.members().map(|host| host.id).collect());
+        let main =
+            self.main.clone().map(|node| report(main_placement(&membership), Some(Ok(node))));
+        GroupsReport {
+            replica,
+            draining,
+            unreachable,
+            total,
+            groups,
+            main: main.map(Box::new),
+            hosts,
+        }
     }
 
     fn handler(self: Arc<Self>, group: GroupId) -> BoxFuture<'static, Result<Handler, Fault>> {
@@ -106,6 +136,21 @@ impl GroupAdmin for Groups {
 }
 
 impl Groups {
+    pub(in crate::service) fn host_reports(&self, hosts: BTreeSet<ReplicaId>) -> Vec<HostReport> {
+        let catalog = self.catalog();
+        let roster = catalog.roster();
+        let counts = catalog.replica_counts();
+
+        let report = |replica| HostReport {
+            replica,
+            zone: roster.zone(replica).map(str::to_owned),
+            groups: counts.get(&replica).copied().unwrap_or(0),
+            dead: roster.dead.contains(&replica),
+            leaving: roster.leaving.contains(&replica),
+        };
+        hosts.into_iter().map(report).collect()
+    }
+
     pub(in crate::service) fn metrics(&self) -> String {
         let is_failed = |(_, node): &(_, _)| matches!(node, Some(Err(GroupError::Failed { .. })));
         let failed = self.replicas().into_iter().filter(is_failed).count();

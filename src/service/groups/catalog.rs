@@ -11,6 +11,7 @@
 //! - Every target is a host, and a host's load is the number of targets that name it.
 
 mod plan;
+mod repairs;
 pub(super) mod restore;
 mod returns;
 mod roster;
@@ -23,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::restore::{RestoreStep, Restores};
 use self::returns::{IdOwners, ReplicaIds};
-use self::roster::Roster;
+pub(in crate::service) use self::roster::{Roster, RosterChange};
 use crate::app::{App, Context};
 use crate::service::groups::GroupError;
 
@@ -54,7 +55,7 @@ pub(in crate::service) enum Command {
         epoch: Epoch,
         hosts: BTreeSet<ReplicaId>,
     },
-    /// Places a new group on the least loaded hosts, and on those in `avoid` only if it must.
+    /// Places a new group by zone and load, and on the hosts in `avoid` only if it must.
     Create {
         group: GroupId,
         kind: String,
@@ -76,6 +77,7 @@ pub(in crate::service) enum Command {
     /// Makes the catalog [elastic](Catalog::is_elastic). It follows the raise of the library level.
     Upgrade,
     Restore(RestoreStep),
+    Roster(RosterChange),
 }
 
 /// A group that is not retired.
@@ -136,6 +138,7 @@ impl Catalog {
             Command::Report { group, membership } => self.report(group, membership),
             Command::Upgrade => self.upgrade(),
             Command::Restore(step) => self.apply_restore(step)?,
+            Command::Roster(change) => self.change_roster(change)?,
         }
         Ok(())
     }
@@ -144,6 +147,15 @@ impl Catalog {
 impl Entry {
     pub(super) fn voters(&self) -> Vec<ReplicaId> {
         self.membership.voters().iter().map(|voter| voter.id).collect()
+    }
+
+    fn is_voter(&self, host: ReplicaId) -> bool {
+        self.membership.voter_index(host).is_some()
+    }
+
+    /// Returns whether a host can be added to the target.
+    fn may_add(&self, host: ReplicaId) -> bool {
+        !self.target.contains(&host) && !self.left.contains(&host)
     }
 
     pub(super) fn is_moving(&self) -> bool {
@@ -187,7 +199,7 @@ impl Catalog {
         self.groups.iter().map(|(group, entry)| (*group, entry))
     }
 
-    pub(super) fn listed_hosts(&self) -> impl Iterator<Item = ReplicaId> {
+    pub(in crate::service) fn listed_hosts(&self) -> impl Iterator<Item = ReplicaId> {
         self.loads.keys().copied()
     }
 
@@ -203,6 +215,9 @@ impl Catalog {
 
         self.hosts_epoch = Some(epoch);
         self.loads.retain(|host, _| hosts.contains(host));
+        if let Some(roster) = &mut self.roster {
+            roster.retain(hosts);
+        }
 
         // A host that replaces another appears in the same epoch, and takes over its replicas.
         let older: Vec<_> = self.loads.keys().copied().collect();
@@ -248,7 +263,7 @@ impl Catalog {
             return Err(GroupError::Unavailable("it lists no hosts yet".to_owned()));
         }
 
-        let target: BTreeSet<_> = self.ranked_hosts(group, avoid).take(replicas).collect();
+        let target = self.first_target(group, replicas, avoid);
         let membership = Membership::voters_only(target.iter().copied())
             .map_err(|error| GroupError::Refused(format!("cannot create {group}: {error}")))?;
         let left = BTreeSet::new();
@@ -292,6 +307,9 @@ impl Catalog {
                 "{to} has left {group} and cannot rejoin it; choose another host, or upgrade \
                  every host and run `paxosctl raise`"
             )),
+            (_, Some(to)) if self.roster().leaving.contains(&to) => {
+                refuse(format!("{to} is being decommissioned; choose another host"))
+            }
             (Some(from), None) if entry.target.len() == 1 => {
                 refuse(format!("{from} is the last voter of {group}; retire the group instead"))
             }
@@ -324,10 +342,40 @@ impl Catalog {
     /// Drops the targets that cannot be members, and adds hosts until there are enough.
     fn complete_target(&self, group: GroupId, entry: &mut Entry, avoid: &[ReplicaId]) {
         entry.target.retain(|host| self.loads.contains_key(host) && !entry.left.contains(host));
-        for host in self.ranked_hosts(group, avoid) {
-            if entry.is_degraded() && !entry.left.contains(&host) {
-                entry.target.insert(host);
-            }
+        let ranked = self.ranked_hosts(group, avoid).filter(|host| !entry.left.contains(host));
+        self.extend_target(&mut entry.target, entry.replicas, &ranked.collect::<Vec<_>>(), &[]);
+    }
+
+    /// Returns the hosts of a new group.
+    pub(super) fn first_target(
+        &self,
+        group: GroupId,
+        replicas: usize,
+        avoid: &[ReplicaId],
+    ) -> BTreeSet<ReplicaId> {
+        let ranked: Vec<_> = self.ranked_hosts(group, avoid).collect();
+        let mut target = BTreeSet::new();
+        self.extend_target(&mut target, replicas, &ranked, avoid);
+        target
+    }
+
+    /// Adds hosts until there are `replicas`: each time the first of `ranked` in the least used
+    /// zone. Hosts that are dead, leaving or `down` are the last choice.
+    fn extend_target(
+        &self,
+        target: &mut BTreeSet<ReplicaId>,
+        replicas: usize,
+        ranked: &[ReplicaId],
+        down: &[ReplicaId],
+    ) {
+        let roster = self.roster();
+        while target.len() < replicas {
+            let unused = ranked.iter().copied().filter(|host| !target.contains(host));
+            let best = unused.min_by_key(|host| {
+                (down.contains(host), roster.is_excluded(*host), roster.zone_peers(*host, &*target))
+            });
+            let Some(best) = best else { return };
+            target.insert(best);
         }
     }
 

@@ -28,7 +28,7 @@ pub(super) struct Departures(RwLock<Announcements>);
 fn depends_on(catalog: &Catalog, command: &Command, departing: &[ReplicaId]) -> bool {
     let target: BTreeSet<_> = match command {
         Command::Create { group, replicas, avoid, .. } if catalog.entry(*group).is_err() => {
-            catalog.ranked_hosts(*group, avoid).take(*replicas).collect()
+            catalog.first_target(*group, *replicas, avoid)
         }
         Command::Move { group, from, to } => {
             let current = catalog.entry(*group).into_iter().flat_map(|entry| &entry.target);
@@ -38,6 +38,7 @@ fn depends_on(catalog: &Catalog, command: &Command, departing: &[ReplicaId]) -> 
         | Command::Hosts { .. }
         | Command::Upgrade
         | Command::Restore(_)
+        | Command::Roster(_)
         | Command::Retire(_)
         | Command::Report { .. } => return false,
     };

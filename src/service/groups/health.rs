@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use crate::problem::{Problem, Severity};
 use crate::service::calls;
 use crate::service::groups::Groups;
+use crate::service::groups::error::numbers;
 use crate::service::groups::removal::name_groups;
 use crate::service::groups::survey::{Condition, Finding, Survey, diagnose};
 use crate::switch::CallError;
@@ -113,6 +114,7 @@ impl Groups {
 
             let better_elsewhere = self.better_elsewhere(&survey.findings).await;
             let mut problems = summarize(survey, &better_elsewhere);
+            problems.extend(self.dead_hosts_problem().into_iter().chain(self.zone_problem()));
             let unready = problems.iter().find(|problem| problem.is_unready());
             if let Some(problem) = unready.filter(|_| !was_unready && !self.is_closed()) {
                 tracing::warn!(problem = problem.name, "this host is not ready: {problem}");
@@ -131,6 +133,35 @@ impl Groups {
             self.monitor.verdict.send_replace(Verdict { has_caught_up, problems });
             sleep(pause).await;
         }
+    }
+
+    fn dead_hosts_problem(&self) -> Option<Problem> {
+        let dead: Vec<_> = self.catalog().roster().dead.iter().copied().collect();
+        dead.first()?;
+
+        let cause = format!("these hosts have been down for `host.dead_after`: {}", numbers(&dead));
+        Some(Problem::warning("hosts_dead", cause, "start them, or run `paxosctl decommission`"))
+    }
+
+    /// Reports the groups that the loss of one zone would stop, if there are several zones.
+    fn zone_problem(&self) -> Option<Problem> {
+        if self.catalog().roster().zone_count() < 2 {
+            return None;
+        }
+
+        let hosts = self.hosts.membership();
+        let catalog = self.catalog();
+        let others = catalog.entries().map(|(group, entry)| (group, &entry.membership));
+        let (groups, zones): (Vec<_>, BTreeSet<_>) = core::iter::once((GroupId::default(), &hosts))
+            .chain(others)
+            .filter_map(|(group, voters)| Some((group, catalog.roster().critical_zone(voters)?)))
+            .unzip();
+
+        let cause =
+            format!("the quorum depends on one zone ({})", Vec::from_iter(zones).join(", "));
+        let remedy =
+            "run hosts in at least three zones, and give each group three replicas or more";
+        with_group_names(&groups, Problem::warning("groups_zone_dependent", cause, remedy))
     }
 
     /// Returns the groups that are in a better condition on another voter's host.

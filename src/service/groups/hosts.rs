@@ -1,4 +1,4 @@
-//! Keeps the catalog's list of hosts equal to the members of group 0.
+//! Keeps the catalog's list of hosts equal to the members of group 0, and records their zones.
 //!
 //! # Invariants
 //!
@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Membership;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::catalog::LEVEL;
 use crate::service::groups::moves::{leads, settled};
-use crate::service::groups::{Command, GroupError, Groups};
+use crate::service::groups::{Command, GroupError, Groups, RosterChange};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -43,8 +43,8 @@ impl Groups {
         }
     }
 
-    /// Tells the catalog of the hosts and upgrades it, unless that is done already.
-    pub(super) async fn report_hosts(self: &Arc<Self>) -> Result<(), GroupError> {
+    /// Tells the catalog of the hosts, upgrades it and registers this host, as far as that is due.
+    pub(in crate::service) async fn report_hosts(self: &Arc<Self>) -> Result<(), GroupError> {
         if !self.log.is_enabled() {
             return Ok(());
         }
@@ -53,7 +53,34 @@ impl Groups {
         if self.hosts.level().library >= LEVEL && !self.catalog().is_elastic() {
             self.execute(Command::Upgrade).await?;
         }
-        Ok(())
+        self.register().await
+    }
+
+    /// Records this host's zone in an elastic catalog, unless it is there.
+    pub(super) async fn register(self: &Arc<Self>) -> Result<(), GroupError> {
+        let host = self.host.id();
+        let zone = &self.settings.zone;
+        let is_recorded = self.catalog().roster().zones.get(&host) == Some(zone);
+        if is_recorded || !self.catalog().is_elastic() {
+            return Ok(());
+        }
+        self.execute(Command::Roster(RosterChange::Register { host, zone: zone.clone() })).await
+    }
+
+    /// If this host has a zone, gives the other reachable hosts time to register theirs, so that the
+    /// first groups need not move.
+    pub(super) async fn wait_for_zones(&self) {
+        let is_any_missing = || {
+            let unreachable = self.unreachable_hosts();
+            let catalog = self.catalog();
+            let mut up = catalog.listed_hosts().filter(|host| !unreachable.contains(host));
+            catalog.is_elastic() && up.any(|host| !catalog.roster().zones.contains_key(&host))
+        };
+
+        let deadline = Instant::now() + self.settings.node.request_timeout / 2;
+        while self.settings.zone.is_some() && is_any_missing() && Instant::now() < deadline {
+            sleep(RETRY_PAUSE).await;
+        }
     }
 
     async fn list_hosts(self: &Arc<Self>) -> Result<(), GroupError> {

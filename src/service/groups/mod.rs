@@ -24,7 +24,7 @@ mod survey;
 
 pub use self::catalog::Placement;
 pub(super) use self::catalog::restore::{GroupSpec, RestoreStage, RestoreStep};
-pub(super) use self::catalog::{Catalog, Command};
+pub(super) use self::catalog::{Catalog, Command, Roster, RosterChange};
 pub(super) use self::catalog_log::DedicatedLog;
 pub(super) use self::embedded::{EmbeddedCatalog, MainLog};
 pub use self::error::GroupError;

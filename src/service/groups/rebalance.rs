@@ -14,10 +14,14 @@ impl Groups {
         let plan = || {
             // Read the epoch second: a host that is removed meanwhile then counts as unreachable,
             // or makes the epoch newer than the catalog's.
-            let are_all_reachable = self.unreachable_hosts().is_empty();
+            let unreachable = self.unreachable_hosts();
             let epoch = self.hosts.published(|published| published.membership.epoch());
-            if are_all_reachable {
-                self.catalog().plan_moves(epoch, MOVING_MAX)
+
+            let catalog = self.catalog();
+            if unreachable.iter().all(|host| catalog.roster().is_excluded(*host))
+                && catalog.plan_repairs(&unreachable).is_empty()
+            {
+                catalog.plan_moves(epoch, MOVING_MAX)
             } else {
                 Vec::new()
             }

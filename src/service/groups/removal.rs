@@ -7,6 +7,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 
 use crate::admin::has_quorum;
+use crate::replica_ids::RETURNED_ID_MIN;
 use crate::service::groups::census::Census;
 use crate::service::groups::error::numbers;
 use crate::service::groups::moves::next_change;
@@ -89,6 +90,10 @@ impl HostChange<'_> {
     /// Requires that no group could replace a running replica only on a host that it has left.
     /// Removing a host that is down takes no replica away, and lets other groups be repaired.
     fn check_replicas(&self, catalog: &Catalog, census: &Census) -> Result<(), GroupError> {
+        if catalog.is_elastic() {
+            return Ok(());
+        }
+
         let is_down = |id| self.hosts.contains(id) && !census.is_up(id);
         let remaining = self.next.members().map(|host| host.id);
         let remaining = remaining.filter(|id| stays(self.next, *id) && !is_down(*id)).collect();
@@ -105,10 +110,8 @@ impl HostChange<'_> {
 
         let Some(groups) = name_groups(degraded.into_iter()) else { return Ok(()) };
         Err(GroupError::Refused(format!(
-            "{groups} would have too few replicas, because a group cannot return to a host that it \
-             has left; nothing has changed. First add a host, start any that is down, or restart \
-             these hosts with an empty directory, one at a time (docs/membership.md, \"Shrinking a \
-             cluster\"): {}",
+            "{groups} would have too few replicas; nothing has changed. Add a host, or upgrade every \
+             host and run `paxosctl raise`. Until then, groups cannot return to these hosts: {}",
             numbers(&Vec::from_iter(unusable))
         )))
     }
@@ -136,6 +139,31 @@ impl Groups {
         self.catalog().entries().flat_map(|(_, entry)| entry.target.iter().copied()).collect()
     }
 
+    /// Returns what keeps the `leaving` hosts from being emptied and removed, if anything does.
+    pub(in crate::service) fn obstacle_to_leaving(
+        &self,
+        leaving: &BTreeSet<ReplicaId>,
+    ) -> Option<String> {
+        leaving.first()?;
+        let unavailable = self.survey().unavailable;
+        let mut down = self.unreachable_hosts();
+        let catalog = self.catalog();
+
+        let is_affected = |group: &GroupId| {
+            let entry = catalog.entry(*group);
+            entry.is_ok_and(|entry| leaving.iter().any(|host| entry.membership.contains(*host)))
+        };
+        if let Some(groups) = name_groups(unavailable.into_iter().filter(is_affected)) {
+            return Some(format!("{groups} cannot move without a quorum; see `paxosctl groups`"));
+        }
+        if let Err(error) = catalog.check_room_without(leaving) {
+            return Some(error.to_string());
+        }
+
+        down.retain(|host| !catalog.roster().is_excluded(*host));
+        (!down.is_empty()).then(|| format!("hosts that may be needed are down: {}", numbers(&down)))
+    }
+
     /// Refuses to go from `hosts` to `next` if that could cost a group its quorum or a replica.
     ///
     /// A removed host loses its links at once, and its replicas are rebuilt from the other voters.
@@ -144,6 +172,14 @@ impl Groups {
         hosts: &Membership,
         next: &Membership,
     ) -> Result<(), GroupError> {
+        let mut added = next.members().filter(|host| !hosts.contains(host.id));
+        if added.any(|host| host.id >= RETURNED_ID_MIN) && self.catalog().is_elastic() {
+            return Err(GroupError::Refused(format!(
+                "a host's id must be below {}; if all are used, restore a backup into a new cluster",
+                RETURNED_ID_MIN.number()
+            )));
+        }
+
         let change = HostChange { hosts, next };
         if !hosts.members().any(|host| change.drops(host.id) || change.promotes(host.id)) {
             return Ok(());

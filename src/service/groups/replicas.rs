@@ -238,6 +238,7 @@ impl Groups {
 
         self.log.enable().await?;
         self.report_hosts().await?;
+        self.wait_for_zones().await;
         let kind = kind.to_owned();
         let replicas = self.settings.group_replicas;
         self.execute(Command::Create { group, kind, replicas, avoid: self.unreachable_hosts() })

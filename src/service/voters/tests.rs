@@ -11,6 +11,10 @@ fn id(number: u16) -> ReplicaId {
 /// Applies the due changes after `elapsed`. Each letter is a member: a voter, standby or observer,
 /// in lower case if it is down. A removed member becomes `-`.
 fn settled(members: &str, elapsed: Duration, settings: &Settings) -> String {
+    settled_by(&Policy::of(settings), members, elapsed)
+}
+
+fn settled_by(policy: &Policy, members: &str, elapsed: Duration) -> String {
     let ids = |letters: &'static str| {
         let numbered = members.chars().zip(1..);
         numbered.filter(move |(letter, _)| letters.contains(*letter)).map(|(_, number)| id(number))
@@ -25,7 +29,6 @@ fn settled(members: &str, elapsed: Duration, settings: &Settings) -> String {
     let mut presence = Presence::default();
     presence.observe(&membership, &up, Duration::ZERO);
     presence.observe(&membership, &up, elapsed);
-    let policy = Policy::of(settings);
     for _ in 0..members.len() {
         if let Some((change, _)) = policy.due_changes(&membership, &presence, id(1)).first() {
             membership = membership.changed(change.clone()).unwrap();
@@ -77,4 +80,61 @@ fn dead_standbys_do_not_use_up_the_room_for_observers() {
     let expected = format!("VVVo{}{}", "-".repeat(9), "s".repeat(31));
 
     assert_eq!(settled(&crowded, PROBATION, &Settings::default()), expected);
+}
+
+/// Returns the policy of an elastic catalog. Each letter is a host's zone, and `-` stands for none.
+fn with_zones(zones: &str, dead: &[u16], leaving: &[u16]) -> Policy {
+    let zones = zones.chars().map(|letter| (letter != '-').then(|| letter.to_string()));
+    let roster = Roster {
+        zones: (1..).map(id).zip(zones).collect(),
+        dead: dead.iter().copied().map(id).collect(),
+        leaving: leaving.iter().copied().map(id).collect(),
+    };
+    Policy { roster: Some(roster), ..Policy::of(&Settings::default()) }
+}
+
+/// **G4** After the upgrade, the leader keeps three or five voters in group 0, spread over the zones.
+/// The other hosts are standbys.
+#[test]
+fn g4_three_or_five_hosts_vote_and_are_spread_over_the_zones() {
+    for (zones, before, after) in [
+        ("----", "VVVV", "VVVS"),
+        ("-----", "VVVSO", "VVVSO"),
+        ("-------", "VVVVVVV", "VVVVVSS"),
+        ("----", "VVVSS", "VVVSS"),
+        ("-----", "VVVVv", "VVVVv"),
+        ("aaabc", "VVVVV", "VSSVV"),
+        ("aaabbc", "VVVSSS", "VVSVVV"),
+        ("abcac", "VVvSS", "VVsSV"),
+    ] {
+        assert_eq!(settled_by(&with_zones(zones, &[], &[]), before, MINUTE), after, "{zones}");
+    }
+    assert_eq!(settled_by(&with_zones("-----", &[5], &[]), "VVVVv", MINUTE), "VVVSs");
+
+    let largest = with_zones(&"-".repeat(HOSTS_MAX), &[], &[]);
+    let hosts = |first: &str| first.to_owned() + &"S".repeat(HOSTS_MAX - first.len());
+    assert_eq!(settled_by(&largest, &hosts("VVVs"), PROBATION), hosts("VVVsVV"));
+}
+
+#[test]
+fn leaving_host_gives_up_its_vote_and_is_removed_only_when_it_is_empty() {
+    let mut policy = with_zones("----", &[], &[2]);
+    assert_eq!(settled_by(&policy, "VVVS", MINUTE), "VSVV");
+
+    policy.emptied.push(id(2));
+    assert_eq!(settled_by(&policy, "VVVS", MINUTE), "V-VV");
+    assert_eq!(settled_by(&policy, "VVv", MINUTE), "VVv");
+}
+
+#[test]
+fn joiner_gets_an_unused_id_after_more_removals_than_a_membership_remembers() {
+    let member = |number| Member { keys: vec![[number as u8; 32]], ..Member::new(id(number)) };
+    let mut membership = Membership::majority((1..=3).map(member).collect()).unwrap();
+    let additions = (4..=64).map(member).map(Change::AddObserver);
+    for change in additions.chain((4..=64).rev().map(id).map(Change::Remove)) {
+        membership = membership.changed(change).unwrap();
+    }
+
+    let change = crate::service::admit::next_change(&membership, "new:1", [0; 32]).unwrap();
+    assert!(membership.changed(change).unwrap().contains(id(65)));
 }

@@ -7,7 +7,6 @@
 //!   lost, unless a backup holds all writes. So no acknowledged write may ever be missing.
 //! - Random choices do not depend on timing, so a seed fixes the sequence of actions.
 
-use std::fs;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -19,7 +18,7 @@ use crate::load::Shared;
 use crate::say;
 
 /// The time that a server gets for something that it may also refuse, such as founding a cluster.
-const OPPORTUNITY: Duration = Duration::from_secs(8);
+pub(super) const OPPORTUNITY: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, ValueEnum)]
 pub(crate) enum Action {
@@ -43,13 +42,20 @@ pub(crate) enum Action {
     Strays,
     /// Start a wiped member that lists only itself, while the others are paused
     WipedSeed,
-    /// Wipe all members, and restore a backup on some or all (nodes only)
+    /// Wipe all members, and restore a backup
     Restore,
+    /// Add two hosts, and decommission them and a member (hosts only)
+    Shrink,
+    /// Destroy a member, and wait for its replicas to be rebuilt (hosts only)
+    KillForGood,
+    /// Kill all hosts of one zone for a while (hosts only)
+    LoseZone,
 }
 
 impl Action {
     pub(crate) fn applies_to(self, target: Target) -> bool {
-        self != Self::Restore || target == Target::Nodes
+        !matches!(self, Self::Shrink | Self::KillForGood | Self::LoseZone)
+            || target == Target::Hosts
     }
 }
 
@@ -82,12 +88,15 @@ impl Operator<'_, '_> {
             Action::Strays => self.start_strays(first)?,
             Action::WipedSeed => self.wipe_seed(first, &order[1..])?,
             Action::Restore => self.restore(&order, count)?,
+            Action::Shrink => self.shrink(first, order[1])?,
+            Action::KillForGood => self.kill_for_good(first, order[1])?,
+            Action::LoseZone => self.lose_zone(first)?,
         }
         self.fleet.wait_until_ready()
     }
 
     /// Waits for a random time of up to `limit`.
-    fn linger(&mut self, limit: Duration) -> Result<(), Abort> {
+    pub(super) fn linger(&mut self, limit: Duration) -> Result<(), Abort> {
         self.fleet.sleep(Duration::from_millis(self.rng.below(limit.as_millis() as u64)))
     }
 
@@ -117,13 +126,17 @@ impl Operator<'_, '_> {
         self.linger(OPPORTUNITY / 2)?;
 
         self.fleet.members[index].mount()?;
+        self.start_or_rejoin(index)
+    }
+
+    /// Starts a member with its directory, and then without it if it was removed meanwhile.
+    pub(super) fn start_or_rejoin(&mut self, index: usize) -> Result<(), Abort> {
         self.fleet.start(index)?;
         self.fleet.members[index].may_exit = true;
         self.fleet.require("the member with its volume to be ready or to exit", |fleet| {
             fleet.members[index].is_ready_or_has_exited()
         })?;
 
-        // If the empty server has replaced it, the remedy is to start empty again.
         let member = &mut self.fleet.members[index];
         member.may_exit = false;
         if member.has_exited() && member.probe.output().contains("removed") {
@@ -144,13 +157,6 @@ impl Operator<'_, '_> {
 
     /// `index` is the member on which the operator runs `paxosctl`.
     fn start_joiners(&mut self, index: usize) -> Result<(), Abort> {
-        // A drain pauses rebalancing. A shard that moved to a joiner could not move back.
-        let has_shards = self.fleet.target == Target::Hosts;
-        if has_shards {
-            self.fleet
-                .require("a drain", |fleet| fleet.paxosctl(index, &["drain", "DIR"]).is_ok())?;
-        }
-
         for _ in 0..3 {
             let mut joiner = self.fleet.provider.machine("joiner")?;
             self.fleet.provider.start(&mut joiner, &self.fleet.peers())?;
@@ -162,8 +168,8 @@ impl Operator<'_, '_> {
         self.fleet.require("the removal of the dead joiners", |fleet| {
             fleet.members[index].probe.takes_writes() && remove_strangers(fleet, index) == Some(0)
         })?;
-        if has_shards {
-            self.fleet.paxosctl(index, &["undrain", "DIR"])?;
+        if self.fleet.target == Target::Hosts {
+            self.fleet.wait_until_replicated()?;
         }
         Ok(())
     }
@@ -193,6 +199,7 @@ impl Operator<'_, '_> {
         let mut seed = self.fleet.provider.machine("seed")?;
         let address = self.fleet.members[index].address;
         seed.address = address;
+        seed.zone = self.fleet.members[index].zone;
         self.fleet.members[index].wipe()?;
 
         others.iter().try_for_each(|other| self.fleet.members[*other].signal("STOP"))?;
@@ -214,13 +221,19 @@ impl Operator<'_, '_> {
         self.fleet.start(index)
     }
 
-    /// Restores on the first `count` members of `order`. The others start empty.
+    /// Restores on the first `count` nodes of `order`, or on the first host. The others start empty.
     fn restore(&mut self, order: &[usize], count: usize) -> Result<(), Abort> {
-        let backup = self.fleet.dir.join("backup").display().to_string();
+        let scratch = tempfile::tempdir_in(self.fleet.dir).map_err(|error| error.to_string())?;
+        let path = scratch.path().display();
+        let (verb, backup, count) = match self.fleet.target {
+            Target::Nodes => ("export", format!("{path}/backup"), count),
+            Target::Hosts => ("backup", format!("file://{path}"), 1),
+        };
+
         let pause = self.load.pause();
         // After a write of its own, a member has applied all earlier ones.
         self.fleet.require("a write", |fleet| fleet.members[order[0]].probe.takes_writes())?;
-        self.fleet.paxosctl(order[0], &["export", "DIR", &backup])?;
+        self.fleet.paxosctl(order[0], &[verb, "DIR", &backup])?;
         order.iter().try_for_each(|index| self.fleet.members[*index].wipe())?;
         drop(pause);
 
@@ -228,7 +241,7 @@ impl Operator<'_, '_> {
             let address = self.fleet.members[*index].address.to_string();
             self.fleet.paxosctl(*index, &["restore", &backup, "DIR", "--address", &address])?;
         }
-        fs::remove_file(&backup).map_err(|error| format!("{backup}: {error}"))?;
+        drop(scratch);
 
         for index in self.rng.shuffled(order) {
             self.fleet.start(index)?;

@@ -13,6 +13,8 @@ use std::sync::mpsc::Receiver;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use testkit::Process;
+
 use super::machine::{Machine, Provider};
 use super::{Abort, Target};
 use crate::capabilities::must;
@@ -22,6 +24,7 @@ use crate::programs::Program;
 /// The longest wait for something that must happen.
 const PATIENCE: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const ZONES: [&str; 3] = ["a", "b", "c"];
 
 pub(super) struct Fleet<'run> {
     pub(super) members: Vec<Machine>,
@@ -50,7 +53,10 @@ impl<'run> Fleet<'run> {
         let mut provider = Provider::new(server.find(options)?, &paxosctl, target, dir)?;
 
         let members = (1..=options.nodes).map(|id| provider.machine(&format!("member-{id}")));
-        let members = members.collect::<Result<_, _>>()?;
+        let mut members = members.collect::<Result<Vec<_>, _>>()?;
+        for (member, zone) in members.iter_mut().zip(ZONES.iter().cycle()) {
+            member.zone = zone;
+        }
         Ok(Self { members, provider, target, dir, paxosctl, alarms, interrupted })
     }
 
@@ -86,6 +92,12 @@ impl<'run> Fleet<'run> {
         let arguments: Vec<_> =
             arguments.iter().map(|word| if *word == "DIR" { &*dir } else { *word }).collect();
         must(&self.paxosctl.to_string_lossy(), &arguments)
+    }
+
+    /// Starts `paxosctl` in the background, with a member's directory as its last argument.
+    pub(super) fn spawn_paxosctl(&self, index: usize, arguments: &[&str]) -> Process {
+        let mut command = testkit::command(&self.paxosctl);
+        Process::spawn(command.args(arguments).arg(&self.members[index].dir))
     }
 
     /// Fails if the run must end.

@@ -22,8 +22,10 @@ const SETTINGS: [(&str, &str); 3] = [
 /// With the default timers, unoptimized hosts on a busy machine keep losing their leaders.
 const HOST_TIMERS: [(&str, &str); 2] =
     [("PAXOS_HEARTBEAT_INTERVAL", "250ms"), ("PAXOS_ELECTION_TIMEOUT", "1250ms")];
-/// Longer than any action keeps a member down that is to return with its directory.
+/// Longer than most actions keep a member down that is to return with its directory.
 const REMOVE_AFTER: (&str, &str) = ("PAXOS_REMOVE_AFTER", "20s");
+/// Shorter than that, so that repair comes first.
+const DEAD_AFTER: (&str, &str) = ("PAXOS_HOST_DEAD_AFTER", "8s");
 /// The number of loopback addresses that are used in turn.
 const ADDRESSES: usize = 250;
 
@@ -33,7 +35,7 @@ pub(super) struct Provider {
     target: Target,
     dir: PathBuf,
     has_status_flag: bool,
-    has_remove_after: bool,
+    has_newer_settings: bool,
     secret: String,
     addresses_used: usize,
 }
@@ -46,8 +48,8 @@ impl Provider {
         dir: &Path,
     ) -> Result<Self, String> {
         let help = must(&program.to_string_lossy(), &["run", "--help"])?;
-        // Release 3a366149 has neither this verb nor that setting, and refuses unknown settings.
-        let has_remove_after = must(&paxosctl.to_string_lossy(), &["health", "--help"]).is_ok();
+        // Release 3a366149 has neither this verb nor the newer settings, and refuses unknown ones.
+        let has_newer_settings = must(&paxosctl.to_string_lossy(), &["health", "--help"]).is_ok();
         let mut rng = Rng::new(std::process::id().into(), 0);
 
         Ok(Self {
@@ -55,7 +57,7 @@ impl Provider {
             target,
             dir: dir.to_owned(),
             has_status_flag: help.contains("--status"),
-            has_remove_after,
+            has_newer_settings,
             secret: [(); 4].map(|()| format!("{:016x}", rng.next_u64())).concat(),
             addresses_used: 0,
         })
@@ -82,27 +84,36 @@ impl Provider {
             log: self.dir.join(format!("{name}.log")),
         };
 
-        let mut machine =
-            Machine { probe, dir: self.dir.join(name), address, may_exit: false, child: None };
+        let mut machine = Machine {
+            probe,
+            dir: self.dir.join(name),
+            address,
+            zone: "other",
+            may_exit: false,
+            child: None,
+        };
         machine.wipe()?;
         Ok(machine)
     }
 
     /// Starts the server of a stopped machine.
     pub(super) fn start(&self, machine: &mut Machine, peers: &[SocketAddr]) -> Result<(), String> {
-        let Machine { probe, dir, address, child, .. } = machine;
+        let Machine { probe, dir, address, zone, child, .. } = machine;
         assert!(child.is_none(), "{} is stopped before it is started", probe.name);
         let peers: Vec<_> = peers.iter().map(SocketAddr::to_string).collect();
 
         let mut command = testkit::command(&self.program);
         command.envs(SETTINGS).env("PAXOS_SECRET", &self.secret);
-        command.envs(self.has_remove_after.then_some(REMOVE_AFTER));
+        command.envs(self.has_newer_settings.then_some(REMOVE_AFTER));
         command.args(["run", "--dir"]).arg(&dir).args(["--peers", &peers.join(",")]);
         command.args([format!("--listen={address}"), format!("--advertise={address}")]);
         command.arg(format!("--clients={}", probe.clients));
         command.args(probe.status.map(|status| format!("--status={status}")));
         if self.target == Target::Hosts {
             command.arg("--clock-bound=1ms").envs(HOST_TIMERS);
+            if self.has_newer_settings {
+                command.envs([DEAD_AFTER, ("PAXOS_HOST_ZONE", *zone)]);
+            }
         }
 
         let failed = |error: io::Error| format!("cannot start {}: {error}", probe.name);
@@ -122,6 +133,8 @@ pub(super) struct Machine {
     pub(super) dir: PathBuf,
     /// The address for its peers.
     pub(super) address: SocketAddr,
+    /// Short-lived hosts share a zone, so that no group's quorum comes to depend on them.
+    pub(super) zone: &'static str,
     /// Whether the operator has given the server a reason to exit.
     pub(super) may_exit: bool,
     child: Option<Process>,

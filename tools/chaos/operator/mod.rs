@@ -5,6 +5,7 @@
 
 mod actions;
 mod fleet;
+mod hosts;
 mod machine;
 mod probe;
 

@@ -53,7 +53,7 @@ fn usage_errors_print_one_line_and_exit_with_2() {
         &["--preset", "netsplit"],
         &["--preset", "howard"],
         &["--smoke", "--actions", "wipe"],
-        &["--smoke", "--operator", "hosts", "--actions", "restore"],
+        &["--smoke", "--operator", "nodes", "--actions", "shrink"],
         &["--frobnicate"],
         &[],
     ] {

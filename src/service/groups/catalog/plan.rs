@@ -1,4 +1,4 @@
-//! Chooses the moves that repair groups, and those that even out replicas and leaders.
+//! Chooses the moves that redirect a repair, and those that even out replicas and leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use paxos_core::ids::{Epoch, GroupId, ReplicaId};
 use super::{Catalog, Entry};
 
 /// A group, the host that it leaves and the host that it joins.
-type Move = (GroupId, ReplicaId, ReplicaId);
+pub(super) type Move = (GroupId, ReplicaId, ReplicaId);
 
 /// Returns the voter that leader balancing ranks first.
 pub(super) fn preferred_leader(group: GroupId, voters: &BTreeSet<ReplicaId>) -> Option<ReplicaId> {
@@ -48,6 +48,11 @@ impl Leaders {
 }
 
 impl Catalog {
+    /// Counts a group's other replicas in the zone of `to`, once that has replaced `from`.
+    fn zone_peers_after(&self, entry: &Entry, from: ReplicaId, to: ReplicaId) -> usize {
+        self.roster().zone_peers(to, entry.target.iter().filter(|host| **host != from))
+    }
+
     /// Returns a reachable destination for each group that lacks a voter and is moving to a host
     /// that is `down`, for at most `moves_max` groups.
     pub(in crate::service::groups) fn plan_redirects(
@@ -56,11 +61,15 @@ impl Catalog {
         unreachable: &[ReplicaId],
         moves_max: usize,
     ) -> Vec<Move> {
+        if down.is_empty() {
+            return Vec::new();
+        }
+
         let mut loads = self.loads.clone();
-        loads.retain(|host, _| !unreachable.contains(host));
+        loads.retain(|host, _| !unreachable.contains(host) && !self.roster().is_excluded(*host));
 
         let redirect = |(group, entry): (GroupId, &Entry)| {
-            let votes = |host: &ReplicaId| entry.membership.voter_index(*host).is_some();
+            let votes = |host: &ReplicaId| entry.is_voter(*host);
             let from = entry.target.iter().find(|host| down.contains(host) && !votes(host))?;
             if self.listed_hosts().filter(votes).count() >= entry.target.len() {
                 return None;
@@ -69,8 +78,10 @@ impl Catalog {
             // A voter that was about to leave is the best choice: it has the data.
             let (to, load) = loads
                 .iter_mut()
-                .filter(|(host, _)| !entry.target.contains(host) && !entry.left.contains(host))
-                .min_by_key(|(host, load)| (!votes(host), **load))?;
+                .filter(|(host, _)| entry.may_add(**host))
+                .min_by_key(|(host, load)| {
+                    (!votes(host), self.zone_peers_after(entry, *from, **host), **load)
+                })?;
             *load += 1;
             Some((group, *from, *to))
         };
@@ -78,7 +89,7 @@ impl Catalog {
     }
 
     /// Returns moves from the most to the least loaded hosts. Afterwards at most `moving_max` groups
-    /// are moving.
+    /// are moving. No move spreads a group less evenly over the zones.
     ///
     /// There are none until the catalog has the hosts of `epoch`. It would count a removed host,
     /// and move a group away from a host that the group is about to need.
@@ -91,8 +102,24 @@ impl Catalog {
             return Vec::new();
         }
 
-        let moving = self.groups.values().filter(|entry| entry.is_moving()).count();
+        let roster = self.roster();
         let mut loads: Vec<_> = self.loads.iter().map(|(host, load)| (*load, *host)).collect();
+        loads.retain(|(_, host)| !self.is_elastic() || roster.is_eligible(*host));
+
+        // Groups on dead or leaving hosts are left to repair, and may be stuck there.
+        let is_intact = |entry: &Entry| !entry.target.iter().any(|host| roster.is_excluded(*host));
+        let mut moving = 0;
+        let mut resting = BTreeMap::<_, Vec<_>>::new();
+        for (group, entry) in self.entries().filter(|(_, entry)| is_intact(entry)) {
+            if entry.is_moving() {
+                moving += 1;
+                continue;
+            }
+            for host in &entry.target {
+                resting.entry(*host).or_default().push((group, entry));
+            }
+        }
+
         let mut leaders = Leaders::of(self);
         let mut moves = Vec::<Move>::new();
 
@@ -105,15 +132,14 @@ impl Catalog {
             let found = uneven.find_map(|(from, to)| {
                 let source = loads[from].1;
                 let destination = loads[to].1;
-                let movable = self.entries().filter(|(group, entry)| {
-                    entry.target.contains(&source)
-                        && !entry.target.contains(&destination)
-                        && !entry.left.contains(&destination)
-                        && !entry.is_moving()
+                let movable = resting.get(&source)?.iter().copied().filter(|(group, entry)| {
+                    entry.may_add(destination)
+                        && self.zone_peers_after(entry, source, destination)
+                            <= roster.zone_peers(source, &entry.target)
                         && moves.iter().all(|(planned, ..)| planned != group)
                 });
 
-                // A group cannot return to a host, so one that has left the fewest goes first.
+                // The group that is barred from the fewest hosts goes first.
                 let (group, entry) = movable.min_by_key(|(group, entry)| {
                     let left = entry.left.iter().filter(|host| self.loads.contains_key(host));
                     (left.count(), leaders.cost(entry, (*group, source, destination)))

@@ -1,0 +1,56 @@
+//! `decommission`: empties hosts and removes them, and shows the progress.
+
+use paxos::ReplicaId;
+use paxos::admin::{Answer, DecommissionReport, DecommissionStep, Request};
+use serde_json::json;
+
+use crate::args::OneHost;
+use crate::ask::{self, RequestError};
+use crate::groups::count_groups;
+use crate::nodes;
+use crate::outcome::{Failure, print_line};
+
+pub(crate) fn run(target: &OneHost, hosts: &[ReplicaId], cancel: bool) -> Result<(), Failure> {
+    let socket = nodes::one("decommission", &target.host)?;
+    let mut step = if cancel { DecommissionStep::Cancel } else { DecommissionStep::Start };
+    let mut shown = Vec::new();
+    loop {
+        let request = Request::Decommission { hosts: hosts.to_vec(), step };
+        let report = match ask::one(&socket, request, target.timeout) {
+            Ok(Answer::Decommissioning(report)) => report,
+            Ok(_) => return Err(ask::unexpected(&socket).into()),
+            Err(RequestError::NoAnswer(why)) => {
+                let hint = "it is safe to run this again, on any host";
+                return Err(Failure::NoAnswer(format!("{why}; {hint}")));
+            }
+            Err(error) => return Err(error.into()),
+        };
+
+        let lines = if target.json {
+            vec![json!(report).to_string()]
+        } else {
+            describe(hosts, &report, cancel)
+        };
+        lines.iter().filter(|line| !shown.contains(*line)).for_each(print_line);
+        if cancel || report.remaining.is_empty() {
+            return Ok(());
+        }
+
+        shown = lines;
+        step = DecommissionStep::Wait;
+    }
+}
+
+fn describe(hosts: &[ReplicaId], report: &DecommissionReport, cancel: bool) -> Vec<String> {
+    let line = |id: &ReplicaId| match report.remaining.iter().find(|host| host.replica == *id) {
+        None => {
+            format!("{id} was removed: it stops automatically, and you can delete its directory")
+        }
+        Some(_) if cancel => format!("{id} stays in the cluster"),
+        Some(host) if host.groups == 0 => format!("{id} is empty, and is being removed"),
+        Some(host) => format!("{id} has {} left to move", count_groups(host.groups)),
+    };
+    let obstacle =
+        report.obstacle.iter().filter(|_| !cancel).map(|why| format!("! waiting: {why}"));
+    hosts.iter().map(line).chain(obstacle).collect()
+}

@@ -1,0 +1,164 @@
+//! Starts, follows and cancels the decommissioning of hosts (rule G6).
+//!
+//! The catalog records that they are leaving. Group 0's leader then moves their replicas
+//! (`groups::repair`) and removes them (`voters`), whether or not the caller still waits.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::{Change, Membership};
+use paxos_core::output::Halt;
+use paxos_core::quorum::QuorumRule;
+use tokio::time::{Instant, sleep};
+
+use crate::admin::{DecommissionReport, DecommissionStep};
+use crate::error::StopReason;
+use crate::service::error::OperationError;
+use crate::service::forward::{self, group_error};
+use crate::service::groups::{Command, Groups, RosterChange};
+use crate::service::state::State;
+use crate::service::{HostService, admit};
+use crate::standby::is_standby;
+
+/// The longest time for which [`DecommissionStep::Wait`] holds its report.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+impl HostService {
+    /// Moves all replicas off these hosts, removes them from the cluster, and waits for that. Unlike
+    /// [`HostService::remove_host`], it leaves no group short of a replica meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// Refused if too few hosts would remain for a group's replicas, if the level has not been raised
+    /// after an upgrade, or if an operator cancels it. Repeating the call is safe.
+    ///
+    /// # Cancel safety
+    ///
+    /// The cluster goes on if the future is dropped.
+    pub async fn decommission(&self, hosts: &[ReplicaId]) -> Result<(), OperationError> {
+        let mut step = DecommissionStep::Start;
+        while !run(&self.state, hosts, step).await?.remaining.is_empty() {
+            step = DecommissionStep::Wait;
+        }
+        Ok(())
+    }
+}
+
+/// Carries out one step, and reports the progress.
+pub(super) async fn run(
+    state: &State,
+    hosts: &[ReplicaId],
+    step: DecommissionStep,
+) -> Result<DecommissionReport, OperationError> {
+    let waiting = || OperationError::Unavailable(state.health().to_string());
+    let groups = state.groups.get().ok_or_else(waiting)?;
+    let highest = admit::highest_id(&groups.hosts.membership());
+    if let Some(host) = hosts.iter().find(|host| **host > highest) {
+        return Err(OperationError::Refused(format!("{host} is not a member")));
+    }
+
+    let named = members(groups, hosts)?;
+    match step {
+        _ if named.is_empty() => {}
+        DecommissionStep::Start => start(state, groups, named).await?,
+        DecommissionStep::Wait => wait(groups, hosts).await?,
+        DecommissionStep::Cancel => {
+            groups.refresh().await.map_err(group_error)?;
+            if groups.catalog().is_elastic() {
+                let stay = Command::Roster(RosterChange::Stay(named));
+                groups.execute(stay).await.map_err(group_error)?;
+            }
+        }
+    }
+
+    let remaining = members(groups, hosts)?;
+    let obstacle = groups.obstacle_to_leaving(&remaining);
+    Ok(DecommissionReport { remaining: groups.host_reports(remaining), obstacle })
+}
+
+/// Returns those of `hosts` whose removal has not taken effect.
+fn members(groups: &Groups, hosts: &[ReplicaId]) -> Result<BTreeSet<ReplicaId>, OperationError> {
+    let stopped = groups.hosts.stopped.borrow().clone();
+    let memberships = groups.hosts.memberships();
+    let mut members: BTreeSet<_> = hosts.iter().copied().collect();
+    members.retain(|host| memberships.iter().any(|(_, membership)| membership.contains(*host)));
+    if matches!(stopped, Some(StopReason::Halt(Halt::Removed { .. }))) {
+        members.remove(&groups.host.id());
+    }
+
+    match stopped.filter(|_| !members.is_empty()) {
+        Some(reason) => Err(OperationError::Unknown(format!(
+            "this host has stopped ({reason}); repeat the request on another"
+        ))),
+        None => Ok(members),
+    }
+}
+
+async fn start(
+    state: &State,
+    groups: &Arc<Groups>,
+    hosts: BTreeSet<ReplicaId>,
+) -> Result<(), OperationError> {
+    groups.refresh().await.map_err(group_error)?;
+    groups.report_hosts().await.map_err(group_error)?;
+    let leaving = &groups.catalog().roster().leaving | &hosts;
+    check_voters(&groups.hosts.membership(), &leaving).map_err(OperationError::Refused)?;
+
+    if groups.catalog().is_elastic() {
+        let leave = Command::Roster(RosterChange::Leave(hosts));
+        return groups.execute(leave).await.map_err(group_error);
+    }
+    if groups.catalog().entries().len() > 0 {
+        return Err(OperationError::Refused(
+            "decommissioning needs library level 1: upgrade every host, and run `paxosctl raise`"
+                .to_owned(),
+        ));
+    }
+
+    // There is nothing to move. This host goes last, because it then stops.
+    let mut hosts = Vec::from_iter(hosts);
+    hosts.sort_by_key(|host| *host == groups.host.id());
+    for host in hosts {
+        forward::reconfigure(state, Change::Remove(host)).await?;
+    }
+    Ok(())
+}
+
+/// Requires that group 0 can do without the votes of the `leaving` hosts.
+fn check_voters(membership: &Membership, leaving: &BTreeSet<ReplicaId>) -> Result<(), String> {
+    let is_majority = *membership.quorums().rule() == QuorumRule::Majority;
+    let voter = membership.voters().iter().find(|voter| leaving.contains(&voter.id));
+    if let Some(voter) = voter.filter(|_| !is_majority) {
+        return Err(format!(
+            "{} votes under a quorum rule other than a majority; first make it an observer with \
+             `paxosctl set`",
+            voter.id
+        ));
+    }
+
+    let standbys = membership.observers().iter().filter(|observer| is_standby(observer));
+    if membership.voters().iter().chain(standbys).all(|host| leaving.contains(&host.id)) {
+        return Err("no voter would remain; add a host first".to_owned());
+    }
+    Ok(())
+}
+
+/// Waits briefly for the removals. A host that is itself removed can then still report that.
+async fn wait(groups: &Groups, hosts: &[ReplicaId]) -> Result<(), OperationError> {
+    let deadline = Instant::now() + WAIT_MAX;
+    while !members(groups, hosts)?.is_empty() && Instant::now() < deadline {
+        sleep(POLL_PAUSE).await;
+    }
+
+    let catalog = groups.catalog();
+    let mut named = catalog.listed_hosts().filter(|host| hosts.contains(host));
+    match named.find(|host| catalog.is_elastic() && !catalog.roster().leaving.contains(host)) {
+        Some(host) => {
+            Err(OperationError::Refused(format!("the decommissioning of {host} was cancelled")))
+        }
+        None => Ok(()),
+    }
+}

@@ -24,7 +24,7 @@ async fn fifth_snapshot_is_refused_until_another_ends() {
     let client = core.client(0).await;
     // More than a call can buffer.
     for key in ["a", "b", "c", "d"] {
-        client.put(key, vec![0; 1 << 20]).await.unwrap();
+        testkit::eventually("a write", async || client.put(key, vec![0; 1 << 20]).await.ok()).await;
     }
 
     let mut stalled = Vec::new();

@@ -6,7 +6,7 @@ pub(crate) mod histogram;
 mod protocol;
 
 use core::fmt;
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -60,6 +60,8 @@ macro_rules! meters {
             $(pub(crate) $cell: Cell,)*
             $(pub(crate) $gauge: Cell,)*
             $(pub(crate) $histogram: Arc<Histogram>,)*
+            /// Set by the journal, which the groups of a host share.
+            pub(crate) is_disk_low: Arc<AtomicBool>,
         }
 
         impl Meters {
@@ -68,6 +70,7 @@ macro_rules! meters {
                     $($cell: Cell::default(),)*
                     $($gauge: Cell::default(),)*
                     $($histogram: Arc::new(Histogram::new($bounds)),)*
+                    is_disk_low: Arc::default(),
                 }
             }
 
@@ -77,6 +80,7 @@ macro_rules! meters {
                     $($cell: Cell::default(),)*
                     $($gauge: Cell::default(),)*
                     $($histogram: Arc::clone(&self.$histogram),)*
+                    is_disk_low: Arc::clone(&self.is_disk_low),
                 }
             }
 

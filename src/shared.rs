@@ -202,6 +202,10 @@ impl Shared {
         callers.fail(error, &self.numbering);
     }
 
+    pub(crate) fn is_disk_low(&self) -> bool {
+        self.meters.is_disk_low.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the state has lost an audit and is not repaired yet.
     pub(crate) fn is_diverged(&self) -> bool {
         self.standing.get().is_some_and(|standing| standing.is_diverged())

@@ -40,6 +40,17 @@ pub enum DiskSpace {
     Full,
 }
 
+/// The limits that the free space on its disk sets for a storage.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub struct Headroom {
+    /// The size above which the log should be trimmed, so that snapshots still fit.
+    pub log_bytes_max: u64,
+    /// The temporary space that replacing snapshots takes.
+    pub snapshot_bytes: u64,
+    /// Whether snapshots would soon stop fitting if the state grew, however short the log is.
+    pub is_low: bool,
+}
+
 /// Whether calls to a storage block.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Blocking {
@@ -193,6 +204,13 @@ pub trait Storage: Send {
     /// again.
     fn room(&self) -> DiskSpace;
 
+    /// Returns the limits that the disk sets. Called after every write, so it must be cheap. Like
+    /// [`Storage::room`], it is refreshed by [`Storage::persist`], also with no batches. With the
+    /// default, `None`, trimming does not depend on free space.
+    fn headroom(&self) -> Option<Headroom> {
+        None
+    }
+
     /// Estimates the size of a group's log at startup.
     ///
     /// Returns committed slots, each with the total bytes of untrimmed values up to that slot. Both
@@ -246,7 +264,8 @@ pub trait Storage: Send {
     }
 
     /// If the log is larger than `bytes_max`, returns the groups that keep its oldest part from
-    /// being freed. The host then has them make a snapshot and trim. The default returns none.
+    /// being freed. The host then has them make a snapshot and trim. With 0, returns all groups
+    /// that have anything to trim. The default returns none.
     fn groups_to_trim(&self, _bytes_max: u64) -> Vec<GroupId> {
         Vec::new()
     }

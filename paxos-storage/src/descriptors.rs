@@ -222,6 +222,14 @@ impl<F: FileSystem> FileSystem for RetryFs<F> {
         self.inner.wait(duration);
     }
 
+    fn total_bytes(&self, dir: &Path) -> Option<u64> {
+        self.inner.total_bytes(dir)
+    }
+
+    fn needs_parity(&self) -> bool {
+        self.inner.needs_parity()
+    }
+
     fn free_bytes(&self, dir: &Path) -> Option<u64> {
         self.inner.free_bytes(dir)
     }

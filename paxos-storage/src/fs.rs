@@ -69,6 +69,18 @@ pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
     /// leave less.
     fn free_bytes(&self, dir: &Path) -> Option<u64>;
 
+    /// Returns the size of a directory's file system, if known. Only then does the log adapt its
+    /// size to the free space.
+    fn total_bytes(&self, _dir: &Path) -> Option<u64> {
+        None
+    }
+
+    /// Returns whether files get the parity and copies from which a bad block is repaired. A file
+    /// system that repairs blocks itself can do without.
+    fn needs_parity(&self) -> bool {
+        true
+    }
+
     /// Runs a job on a background thread, or inline if the platform has no threads.
     fn background(&self, job: Box<dyn FnOnce() + Send>);
 
@@ -346,6 +358,11 @@ impl FileSystem for RealFs {
         let stats = rustix::fs::statvfs(dir).ok()?;
         // Some file systems report zero blocks, and so zero free blocks.
         (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
+    }
+
+    fn total_bytes(&self, dir: &Path) -> Option<u64> {
+        let stats = rustix::fs::statvfs(dir).ok()?;
+        (stats.f_blocks > 0).then(|| stats.f_blocks.saturating_mul(stats.f_frsize))
     }
 
     fn background(&self, job: Box<dyn FnOnce() + Send>) {

@@ -12,6 +12,7 @@ use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot};
 use paxos_core::port::{Format, LoadRange, Loaded, Recovered, SnapshotReader, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
@@ -23,6 +24,7 @@ use crate::layout::{End, SegmentHead, segment_name};
 use crate::locations::Location;
 use crate::log::{Chunk, read_value};
 use crate::meta::{Meta, MetaGroup};
+use crate::repair::SegmentBytes;
 use crate::replay::{self, Found};
 use crate::snapshots::{self, Inventory, SNAPSHOTS_DIR};
 use crate::wal::{LOG_DIR, lock, read_meta};
@@ -64,6 +66,8 @@ pub struct Inspection<F: FileSystem = ReadOnlyFs> {
     group: GroupId,
     /// The most recently read segment.
     open: Option<(u64, F::File)>,
+    /// The contents of that segment, if they needed a repair.
+    repaired: Option<Bytes>,
     /// Declared last, so that the lock is released after every file is closed.
     _lock: F::Lock,
 }
@@ -111,7 +115,18 @@ impl<F: FileSystem> Inspection<F> {
         let dir = dir.to_owned();
         let group = meta.format().group;
         let positions = meta.groups.iter().map(|founded| founded.format.group).zip(0..).collect();
-        Ok(Self { fs, dir, meta, found, inventories, positions, group, open: None, _lock: lock })
+        Ok(Self {
+            fs,
+            dir,
+            meta,
+            found,
+            inventories,
+            positions,
+            group,
+            open: None,
+            repaired: None,
+            _lock: lock,
+        })
     }
 
     /// Returns the directory's groups in the order they were added.
@@ -267,8 +282,17 @@ impl<F: FileSystem> Inspection<F> {
         let path = self.dir.join(LOG_DIR).join(segment_name(location.sequence));
         let file = match self.open.take() {
             Some((sequence, file)) if sequence == location.sequence => file,
-            Some(_) | None => self.fs.open(&path).map_err(failed("cannot open", &path))?,
+            Some(_) | None => {
+                let read = || SegmentBytes::read(&self.fs, &path, location.sequence, Vec::new());
+                let repaired = self.found.is_repaired(&path).then(read).transpose()?;
+                self.repaired = repaired.map(|segment| segment.bytes.into());
+                self.fs.open(&path).map_err(failed("cannot open", &path))?
+            }
         };
+        if let Some(bytes) = &self.repaired {
+            *chunk = Chunk::of_segment(location.sequence, bytes.clone());
+        }
+
         let (_, file) = self.open.insert((location.sequence, file));
         let runs = self.found.runs();
         let head = runs.iter().find(|(head, _)| head.sequence == location.sequence);

@@ -57,7 +57,9 @@ mod log;
 mod memory;
 mod meta;
 mod options;
+mod parity;
 pub mod private;
+mod repair;
 mod replay;
 #[cfg(feature = "ctl")]
 pub mod report;

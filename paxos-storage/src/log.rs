@@ -12,6 +12,7 @@
 
 mod groups;
 mod rewrite;
+mod space;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +23,7 @@ use paxos_core::codec::decode_value;
 use paxos_core::durable::WriteBatch;
 use paxos_core::ids::{GroupId, Incarnation, Slot};
 use paxos_core::message::Origin;
-use paxos_core::port::{DiskSpace, LoadRange, Loaded, StorageError};
+use paxos_core::port::{LoadRange, Loaded, StorageError};
 use paxos_core::value::Value;
 
 use crate::error::{damaged_since_start, failed};
@@ -33,9 +34,14 @@ use crate::layout::{
     SEGMENT_HEADER_LEN, SegmentHead, claimed_len, record_len, segment_name, take_record,
 };
 use crate::locations::{Holds, Location};
+use crate::parity::{Stripe, trailer_len};
+use crate::repair::SegmentBytes;
 use crate::spare::Spares;
 use crate::writer::Writer;
 use rewrite::Rewrites;
+use space::Space;
+
+pub(crate) use space::{SnapshotUsage, fit_segment};
 
 /// Space reserved at the end of each segment for a Freed record, its copy, a seal and a watermark.
 const RESERVE: u64 = 4 * RECORD_HEADER_LEN as u64;
@@ -113,6 +119,8 @@ pub(crate) struct Log<F: FileSystem> {
     writer: Writer,
     older: Option<OlderSegment<F::File>>,
     rewrite_below_percent: u8,
+    /// `None` if the disk's size is unknown.
+    space: Option<Space>,
     healthy: bool,
 }
 
@@ -138,6 +146,7 @@ impl<F: FileSystem> Log<F> {
         from.segments.push(from.sequence, opened.0.capacity);
 
         let log = Self {
+            space: from.fs.total_bytes(&from.dir).map(Space::new),
             fs: from.fs,
             dir: from.dir,
             owner: from.owner,
@@ -189,6 +198,11 @@ impl<F: FileSystem> Log<F> {
         }
 
         assert_eq!(self.writer.end.offset - start, need, "records have the precomputed length");
+        if self.writer.is_stripe_full()
+            && self.has_room(RECORD_HEADER_LEN as u64 + self.writer.trailer_len(0))
+        {
+            self.writer.put_parity();
+        }
         self.flush()
     }
 
@@ -228,7 +242,12 @@ impl<F: FileSystem> Log<F> {
 
     /// Returns whether `need` bytes fit in the open segment.
     fn has_room(&self, need: u64) -> bool {
-        self.writer.end.offset + need + RESERVE <= self.current.capacity
+        self.fits(need + RESERVE)
+    }
+
+    /// Returns whether `len` bytes of records and their trailer fit, using the reserve.
+    fn fits(&self, len: u64) -> bool {
+        self.writer.end.offset + len + self.writer.trailer_len(len) <= self.current.capacity
     }
 
     /// Seals the open segment and rolls to a new one, unless `need` bytes fit.
@@ -274,7 +293,7 @@ impl<F: FileSystem> Log<F> {
     /// Writes and fsyncs the buffered records.
     fn flush(&mut self) -> Result<(), StorageError> {
         let writer = &mut self.writer;
-        let offset = writer.end.offset - writer.buffer.len() as u64;
+        let offset = writer.finish();
         write_all(&mut self.current.file, &writer.buffer, offset)
             .map_err(failed("cannot write to", &self.current.path))?;
         sync(&mut self.current.file).map_err(failed("cannot sync", &self.current.path))?;
@@ -320,12 +339,26 @@ impl<F: FileSystem> Log<F> {
     }
 
     /// Truncates the segment that recovery took over from, so that repeated restarts do not fill
-    /// the disk with nearly empty segments.
-    pub(crate) fn cut(&mut self, sequence: u64, size: u64) -> Result<(), StorageError> {
+    /// the disk with nearly empty segments. `trailer` protects its new end.
+    pub(crate) fn cut(
+        &mut self,
+        sequence: u64,
+        size: u64,
+        trailer: &[u8],
+    ) -> Result<(), StorageError> {
         let path = self.dir.join(segment_name(sequence));
         let mut file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
         file.set_size(size).map_err(failed("cannot truncate", &path))?;
         self.segments.resize(sequence, size);
+        if trailer.is_empty() {
+            return Ok(());
+        }
+
+        match write_all(&mut file, trailer, size).and_then(|()| sync(&mut file)) {
+            Ok(()) => self.segments.resize(sequence, size + trailer.len() as u64),
+            Err(error) if is_full(&error) => {}
+            Err(error) => return Err(failed("cannot write to", &path)(error)),
+        }
         Ok(())
     }
 
@@ -360,10 +393,6 @@ impl<F: FileSystem> Log<F> {
 
     pub(crate) fn group(&self, group: GroupId) -> Option<&Group> {
         self.groups.get(&group)
-    }
-
-    pub(crate) fn room(&self) -> DiskSpace {
-        if self.spares.is_full() { DiskSpace::Full } else { DiskSpace::Ample }
     }
 
     /// Reads values back.
@@ -417,9 +446,37 @@ impl<F: FileSystem> Log<F> {
             chunk.read_ahead = Some(run as usize);
         }
 
+        self.read_or_repair(location, chunk, |file, chunk| {
+            read_value(file, group, slot, location, chunk)
+        })
+    }
+
+    /// Reads from the segment of `location`. If that fails, repairs the segment and reads again.
+    fn read_or_repair<T>(
+        &mut self,
+        location: Location,
+        chunk: &mut Chunk,
+        read: impl Fn((&F::File, u32, &Path), &mut Chunk) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
         let path = self.segment_path(location);
-        let (file, salt) = self.segment(location.sequence)?;
-        read_value((file, salt, &path), group, slot, location, chunk)
+        let attempt = |log: &mut Self, chunk: &mut Chunk| {
+            let (file, salt) = log.segment(location.sequence)?;
+            read((file, salt, &path), chunk)
+        };
+        let error = match attempt(self, chunk) {
+            Err(error) if self.fs.needs_parity() => error,
+            result => return result,
+        };
+
+        let segment = SegmentBytes::read(&self.fs, &path, location.sequence, Vec::new())?;
+        if segment.patches.is_empty() {
+            return Err(error);
+        }
+
+        segment.patches.iter().try_for_each(|patch| patch.write(&self.fs))?;
+        self.older = None;
+        *chunk = Chunk::default();
+        attempt(self, chunk)
     }
 
     fn segment_path(&self, location: Location) -> PathBuf {
@@ -451,10 +508,11 @@ impl<F: FileSystem> Drop for Log<F> {
     /// Appends a watermark that confirms the last record, so that the next start can tell damage
     /// from a torn write. This is best effort and is not fsynced.
     fn drop(&mut self) {
+        let room = self.fits(RECORD_HEADER_LEN as u64);
         let writer = &mut self.writer;
-        let room = writer.end.offset + RECORD_HEADER_LEN as u64 <= self.current.capacity;
         if self.healthy && room && writer.buffer.is_empty() {
-            let offset = writer.put(RecordFields::of_log(Kind::Watermark), &[]);
+            writer.put(RecordFields::of_log(Kind::Watermark), &[]);
+            let offset = writer.finish();
             let _ = write_all(&mut self.current.file, &writer.buffer, offset);
         }
     }
@@ -487,7 +545,9 @@ impl<F: FileSystem> NewSegment<'_, F> {
         let moved_len = moved.iter().map(|record| record_len(record.payload.len()) as u64);
         let need = need + turns * record_len(0) as u64 + moved_len.sum::<u64>();
         let head = head_len(&checkpoint);
-        let least = (head + need + RESERVE).next_multiple_of(4096);
+        let used = head + need + RESERVE;
+        let trailer = if self.fs.needs_parity() { trailer_len(used) } else { 0 };
+        let least = (used + trailer).next_multiple_of(4096);
         let for_head = (HEADS_PER_SEGMENT * head).next_multiple_of(4096);
 
         if least > CAPACITY_MAX {
@@ -520,6 +580,8 @@ impl<F: FileSystem> NewSegment<'_, F> {
         };
 
         let offsets = fill_head(writer, &head, &checkpoint, moved);
+        writer.stripe = self.fs.needs_parity().then(|| Stripe::new(0));
+        writer.finish();
         write_all(&mut file, &writer.buffer, 0).map_err(failed("cannot write to", &spare))?;
         sync(&mut file).map_err(failed("cannot sync", &spare))?;
 
@@ -634,6 +696,11 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
+    /// Returns a chunk that holds a whole segment.
+    pub(crate) fn of_segment(sequence: u64, bytes: Bytes) -> Self {
+        Self { sequence, offset: 0, bytes, read_ahead: None }
+    }
+
     /// Returns whether the whole record at `location` is cached.
     fn holds(&self, location: Location) -> bool {
         let whole = |bytes: &Bytes| claimed_len(bytes).is_some_and(|len| len <= bytes.len());

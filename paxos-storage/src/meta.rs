@@ -280,9 +280,21 @@ impl Meta {
         if !fs.exists(&path).map_err(MetaError::Io)? {
             return Ok(None);
         }
-        let file = fs.open(&path).map_err(MetaError::Io)?;
-        let bytes = read_up_to(&file, 0, LEN_MAX).map_err(MetaError::Io)?;
-        Self::decode(&bytes).map(Some)
+
+        let read = |path: &Path| read_up_to(&fs.open(path)?, 0, LEN_MAX);
+        let error = match read(&path).map_err(MetaError::Io).and_then(|bytes| Self::decode(&bytes))
+        {
+            Err(error @ (MetaError::Io(_) | MetaError::Damaged(_))) => error,
+            decoded => return decoded.map(Some),
+        };
+
+        // Each replacement renames this file, so it is never older than META. Its halves differ if
+        // it was not written completely.
+        let bytes = read(&dir.join(META_TMP)).unwrap_or_default();
+        let (first, second) = bytes.split_at(bytes.len() / 2);
+        let meta = Self::decode_once(first).ok().filter(|_| first == second).ok_or(error)?;
+        tracing::warn!(file = %path.display(), "using the copy of a damaged file; check the device");
+        Ok(Some(meta))
     }
 
     /// Atomically and durably replaces a directory's META.
@@ -299,15 +311,15 @@ impl Meta {
         fs.sync_dir(dir)
     }
 
-    /// Reserves disk space for the next replacement. Succeeds without doing so if the disk is
-    /// already full.
+    /// Reserves disk space for the next replacement, with a copy of META. Succeeds without doing so
+    /// if the disk is already full.
     pub(crate) fn reserve_meta_space<F: FileSystem>(&self, fs: &F, dir: &Path) -> io::Result<()> {
         let temporary = dir.join(META_TMP);
         if fs.exists(&temporary)? {
             return Ok(());
         }
 
-        let room = vec![0; self.encoded_len()];
+        let room = if fs.needs_parity() { self.encode() } else { vec![0; self.encoded_len()] };
         let kept = fs.create(&temporary).and_then(|mut file| write_all(&mut file, &room, 0));
         match kept {
             Err(error) if is_full(&error) => match fs.remove(&temporary) {

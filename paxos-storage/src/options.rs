@@ -21,7 +21,8 @@ pub const SPARES_MAX: usize = 16;
 pub struct WalOptions {
     /// The size of a segment: a multiple of 4 KiB from 64 KiB ([`SEGMENT_BYTES_MIN`]) to 4 GiB. A
     /// segment is made larger for a single write that does not fit, or for the checkpoints of very
-    /// many groups. Default 64 MiB.
+    /// many groups. On a disk that holds fewer than 32 segments they are made smaller, down to
+    /// 1 MiB. Default 64 MiB.
     pub segment_bytes: u64,
     /// The number of segments preallocated, from 1 to 16 ([`SPARES_MAX`]). While one is missing for
     /// lack of disk space, the log accepts no new commands. Default 2.

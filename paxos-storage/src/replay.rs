@@ -19,15 +19,16 @@ use paxos_core::port::{Recovered, RecoveredVote, Start, StorageError};
 use paxos_core::value::Value;
 
 use crate::error::{corrupt, failed};
-use crate::fs::{FileSystem, LogFile, Unreadable, read_around, read_up_to, sync, write_all};
+use crate::fs::{FileSystem, LogFile, Unreadable, read_up_to, sync, write_all};
 use crate::index::{Group, Segments};
 use crate::layout::{
     End, Joint, Record, RecordHead, SEGMENT_HEADER_LEN, SegmentHead, segment_name,
 };
 use crate::locations::{Holds, Location};
-use crate::log::{Chunk, Log, LogInit, Moved, is_moved};
+use crate::log::{Chunk, Log, LogInit, Moved, fit_segment, is_moved};
 use crate::meta::{Meta, MetaGroup};
 use crate::options::WalOptions;
+use crate::repair::{Patch, SegmentBytes};
 use crate::returns::EarlierReplicas;
 use crate::scan::{Damage, Reading, Scan, end_of};
 use crate::spare::Spares;
@@ -48,12 +49,18 @@ pub(crate) struct Found {
     tail: Tail,
     /// All segments in the directory, including freed ones.
     sequences: Vec<u64>,
+    patches: Vec<Patch>,
 }
 
 impl Found {
     /// Returns the sequence number of the newest segment.
     pub(crate) fn newest(&self) -> u64 {
         self.tail.sequence
+    }
+
+    /// Returns whether a segment's file differs from what was read, because parity repaired it.
+    pub(crate) fn is_repaired(&self, path: &Path) -> bool {
+        self.patches.iter().any(|patch| patch.path == path)
     }
 
     /// Returns each group's last trimmed slot.
@@ -114,7 +121,8 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
     };
 
     let sequences = sequences(fs, dir)?;
-    let mut tail = reading.read_all(&sequences, meta.newest)?;
+    let mut patches = Vec::new();
+    let mut tail = reading.read_all(&sequences, meta.newest, &mut patches)?;
     let Reading { groups, mut segments, runs, .. } = reading;
     let (retired, groups): (BTreeMap<_, _>, _) =
         groups.into_iter().partition(|(id, _)| earlier.retired.contains(*id));
@@ -123,7 +131,7 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
     }
 
     tail.moved.retain(|record| groups.contains_key(&record.group()));
-    Ok(Found { groups, segments, runs, tail, sequences })
+    Ok(Found { groups, segments, runs, tail, sequences, patches })
 }
 
 /// Truncates the newest segment after its last readable record.
@@ -146,7 +154,8 @@ pub(crate) fn begin<F: FileSystem>(
     found: Found,
     options: &WalOptions,
 ) -> Result<(Log<F>, Vec<Recovered>), StorageError> {
-    let Found { groups, segments, tail, sequences, .. } = found;
+    let Found { groups, segments, tail, sequences, patches, .. } = found;
+    patches.iter().try_for_each(|patch| patch.write(fs))?;
     if let Some(torn) = &tail.torn {
         save_torn(fs, dir, &tail, torn)?;
     }
@@ -155,7 +164,8 @@ pub(crate) fn begin<F: FileSystem>(
         fs.remove(&path).map_err(failed("cannot remove", &path))?;
     }
 
-    let spares = open_spares(fs, dir, options)?;
+    let segment_bytes = fit_segment(options.segment_bytes, fs.total_bytes(dir));
+    let spares = open_spares(fs, dir, &WalOptions { segment_bytes, ..options.clone() })?;
     if spares.is_empty() && !tail.ends_with_loss {
         // On a full disk, this frees space for the new segment. Evidence of a loss at the end must
         // stay until the new segment records it.
@@ -181,7 +191,7 @@ pub(crate) fn begin<F: FileSystem>(
         log.note_moved(record, offset);
     }
 
-    log.cut(tail.sequence, tail.durable.offset)?;
+    log.cut(tail.sequence, tail.durable.offset, &tail.trailer)?;
     log.free_segments()?;
     log.refill()?;
 
@@ -257,6 +267,8 @@ struct Tail {
     /// The value records after `durable`, to be copied into the new segment.
     moved: Vec<Moved>,
     torn: Option<Torn>,
+    /// The trailer to write after `durable`, or nothing.
+    trailer: Vec<u8>,
 }
 
 /// A torn write.
@@ -269,7 +281,12 @@ struct Torn {
 
 impl<F: FileSystem> Reading<'_, F> {
     /// Reads every segment, oldest first, into the state of the groups.
-    fn read_all(&mut self, sequences: &[u64], newest: u64) -> Result<Tail, StorageError> {
+    fn read_all(
+        &mut self,
+        sequences: &[u64],
+        newest: u64,
+        patches: &mut Vec<Patch>,
+    ) -> Result<Tail, StorageError> {
         let Some(last) = sequences.last().copied().filter(|last| *last >= newest) else {
             // META is updated just after a segment is created, so a later segment may be missing
             // too.
@@ -293,15 +310,17 @@ impl<F: FileSystem> Reading<'_, F> {
         let heads =
             run.iter().map(|sequence| self.read_head(*sequence)).collect::<Result<Vec<_>, _>>()?;
         // One buffer for all segments, as faulting in new memory is slower than the read.
-        let mut bytes = Vec::new();
+        let mut segment = SegmentBytes::default();
 
         for (at, head) in heads.iter().enumerate() {
-            let unreadable = self.read_segment(head.sequence, &mut bytes)?;
-            self.segments.push(head.sequence, bytes.len() as u64);
+            let path = self.path(head.sequence);
+            segment = SegmentBytes::read(self.fs, &path, head.sequence, segment.bytes)?;
+            patches.append(&mut segment.patches);
+            self.segments.push(head.sequence, segment.bytes.len() as u64);
 
             let next = heads.get(at + 1);
             let mut records = Vec::new();
-            let scan = self.scan(&bytes, head, next, &mut records)?;
+            let scan = self.scan(&segment.bytes, head, next, &mut records)?;
             self.runs.push((*head, scan.end));
 
             if next.is_none() {
@@ -311,11 +330,14 @@ impl<F: FileSystem> Reading<'_, F> {
                     return Err(corrupt(self.dir.display(), why));
                 }
 
-                let tail = self.end_of_log(&bytes, head, &scan, &records, run[0]);
-                return match unreadable {
+                let tail = self.end_of_log(&segment, head, &scan, &records, run[0]);
+                let is_end_known = segment.ends_at(scan.end.offset);
+                return match segment.unreadable {
                     // The unreadable blocks may hold the end of the log or a lost fact.
-                    Some(Unreadable { end, error }) if tail.is_err() || end > scan.end.offset => {
-                        Err(failed("cannot read", &self.path(head.sequence))(error))
+                    Some(Unreadable { end, error })
+                        if tail.is_err() || (end > scan.end.offset && !is_end_known) =>
+                    {
+                        Err(failed("cannot read", &path)(error))
                     }
                     Some(_) | None => tail,
                 };
@@ -331,10 +353,15 @@ impl<F: FileSystem> Reading<'_, F> {
     fn read_head(&self, sequence: u64) -> Result<SegmentHead, StorageError> {
         let path = self.path(sequence);
         let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
-        let bytes = read_up_to(&file, 0, SEGMENT_HEADER_LEN as usize)
-            .map_err(failed("cannot read", &path))?;
+        let stored = read_up_to(&file, 0, SEGMENT_HEADER_LEN as usize)
+            .map_err(failed("cannot read", &path))
+            .and_then(|bytes| SegmentHead::decode(&bytes).map_err(|why| why.of(&path)));
+        let head = match stored {
+            Ok(head) if head.sequence == sequence => head,
+            stored => self.repair_head(sequence).map_or(stored, Ok)?,
+        };
+
         let corrupt = |why: String| corrupt(format!("{}, offset 0", path.display()), why);
-        let head = SegmentHead::decode(&bytes).map_err(|why| why.of(&path))?;
         if head.owner != self.owner {
             return Err(StorageError::Mismatch {
                 what: format!(
@@ -359,15 +386,10 @@ impl<F: FileSystem> Reading<'_, F> {
         Ok(head)
     }
 
-    fn read_segment(
-        &self,
-        sequence: u64,
-        bytes: &mut Vec<u8>,
-    ) -> Result<Option<Unreadable>, StorageError> {
-        let path = self.path(sequence);
-        let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
-        let size = file.size().map_err(failed("cannot get the size of", &path))?;
-        read_around(&file, size as usize, bytes).map_err(failed("cannot read", &path))
+    fn repair_head(&self, sequence: u64) -> Option<SegmentHead> {
+        let segment =
+            SegmentBytes::read(self.fs, &self.path(sequence), sequence, Vec::new()).ok()?;
+        SegmentHead::decode(&segment.bytes).ok().filter(|_| !segment.patches.is_empty())
     }
 
     /// Applies the recovery table to a segment, and fails if the verdict is `Corrupt`.
@@ -394,7 +416,7 @@ impl<F: FileSystem> Reading<'_, F> {
     /// Checks the newest segment and collects the records to copy.
     fn end_of_log(
         &mut self,
-        bytes: &[u8],
+        segment: &SegmentBytes,
         head: &SegmentHead,
         scan: &Scan,
         records: &[(u64, Record<'_>)],
@@ -407,7 +429,7 @@ impl<F: FileSystem> Reading<'_, F> {
         };
         self.check(head, scan, Successor::None, vouched)?;
 
-        let rest = bytes.get(scan.end.offset as usize..).unwrap_or_default();
+        let rest = segment.bytes.get(scan.end.offset as usize..).unwrap_or_default();
         let torn = (scan.ending == Ending::Open && scan.torn > 0).then(|| Torn {
             lsn: scan.end.lsn + 1,
             bytes: rest[..scan.torn.min(TORN_BYTES_MAX)].to_vec(),
@@ -444,9 +466,23 @@ impl<F: FileSystem> Reading<'_, F> {
             group.records = group.records.saturating_sub(1);
         }
 
+        // Parity over bytes that were misread would later turn good ones into bad.
+        let is_protected = self.fs.needs_parity() && !scan.is_damaged;
+        let trailer =
+            if is_protected { segment.trailer_at(head.salt(), durable.offset) } else { Vec::new() };
+
         let end = scan.end.offset;
         let ends_with_loss = scan.ends_with_loss;
-        Ok(Tail { first, sequence: head.sequence, durable, end, ends_with_loss, moved, torn })
+        Ok(Tail {
+            first,
+            sequence: head.sequence,
+            durable,
+            end,
+            ends_with_loss,
+            moved,
+            torn,
+            trailer,
+        })
     }
 }
 

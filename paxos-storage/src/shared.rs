@@ -17,7 +17,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Slot};
 use paxos_core::port::{
-    Blocking, DiskSpace, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, Headroom, LoadRange, Loaded, Recovered, SnapshotStore, Storage,
+    StorageError,
 };
 
 /// A log shared by several nodes in one process, one node per group.
@@ -74,7 +75,7 @@ impl SharedLog {
 
     /// Returns the storage for one group's node. Each group can be recovered only once.
     pub fn group(&self, group: GroupId) -> GroupLog {
-        GroupLog { group, state: Arc::clone(&self.state), room: DiskSpace::Ample }
+        GroupLog { group, state: Arc::clone(&self.state), room: DiskSpace::Ample, headroom: None }
     }
 }
 
@@ -85,6 +86,7 @@ pub struct GroupLog {
     state: Arc<SharedState>,
     /// The disk space reported after the last write.
     room: DiskSpace,
+    headroom: Option<Headroom>,
 }
 
 struct SharedState {
@@ -120,7 +122,7 @@ enum State {
     Failed,
 }
 
-type Written = (Vec<Durable>, DiskSpace);
+type Written = (Vec<Durable>, DiskSpace, Option<Headroom>);
 
 impl fmt::Debug for SharedState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -171,12 +173,13 @@ impl SharedState {
         let mut shared = self.shared()?;
         let proofs = shared.storage.persist(calls.into_iter().flat_map(|(_, b)| b).collect())?;
         let room = shared.storage.room();
+        let headroom = shared.storage.headroom();
         drop(shared);
 
         let mut proofs = proofs.into_iter();
         let written = lengths
             .into_iter()
-            .map(|(call, length)| (call, (proofs.by_ref().take(length).collect(), room)));
+            .map(|(call, length)| (call, (proofs.by_ref().take(length).collect(), room, headroom)));
         let mut queue = self.queue();
         queue.written.extend(written);
         queue.state = State::Free;
@@ -227,8 +230,9 @@ impl Storage for GroupLog {
     }
 
     fn persist(&mut self, batches: Vec<WriteBatch>) -> Result<Vec<Durable>, StorageError> {
-        let (proofs, room) = self.state.persist(batches)?;
+        let (proofs, room, headroom) = self.state.persist(batches)?;
         self.room = room;
+        self.headroom = headroom;
         Ok(proofs)
     }
 
@@ -238,6 +242,15 @@ impl Storage for GroupLog {
 
     fn room(&self) -> DiskSpace {
         self.room
+    }
+
+    fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
+        let groups = self.state.shared().map(|shared| shared.storage.groups_to_trim(bytes_max));
+        groups.into_iter().flatten().filter(|group| *group == self.group).collect()
+    }
+
+    fn headroom(&self) -> Option<Headroom> {
+        self.headroom
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {

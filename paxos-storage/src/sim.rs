@@ -179,6 +179,19 @@ impl SimFs {
         self.disk().capacity = bytes;
     }
 
+    /// Like [`SimFs::set_capacity`], but also reports the limit as the disk's size. A log that starts
+    /// afterwards adapts to it, for which it reads the real clock.
+    pub fn set_total_bytes(&self, bytes: u64) {
+        self.set_capacity(Some(bytes));
+        self.disk().total_bytes = Some(bytes);
+    }
+
+    /// Sets whether a log that starts afterwards writes parity, as on a real disk. By default it does
+    /// not, so that a single fault reaches the rules for lost records.
+    pub fn set_parity(&self, needs_parity: bool) {
+        self.disk().needs_parity = needs_parity;
+    }
+
     /// Returns the total size of all files.
     pub fn used(&self) -> u64 {
         self.disk().used()

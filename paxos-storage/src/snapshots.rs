@@ -16,6 +16,7 @@ mod block;
 #[cfg(feature = "ctl")]
 pub(crate) mod check;
 mod cleanup;
+mod footer;
 mod inventory;
 mod manifest;
 mod note;
@@ -35,8 +36,10 @@ use paxos_core::snapshot::SnapshotMeta;
 use crate::error::failed;
 use crate::fs::{FileSystem, sync, write_all};
 use crate::layout::Owner;
+use crate::log::SnapshotUsage;
 use crate::retired::Retired;
 use block::Blocks;
+use footer::Footer;
 use manifest::{At, Manifest, Name, State};
 use reader::Reader;
 use removal::Removal;
@@ -151,6 +154,23 @@ impl<F: FileSystem> Snapshots<F> {
         self.kept().purge(groups)
     }
 
+    /// Returns the disk usage, or `None` if that would mean waiting for the store.
+    pub(crate) fn usage(&self) -> Option<SnapshotUsage> {
+        let kept = self.kept.try_lock().ok()?;
+        let mut largest = [0; 2];
+        let mut transient = 0;
+        for group in kept.groups.values() {
+            let mut sizes = group.finished.iter().map(|manifest| manifest.meta.bytes);
+            let newest = sizes.next_back().unwrap_or_default();
+            let is_writing = group.making.is_some() || group.receiving.is_some();
+            transient += sizes.sum::<u64>() + if is_writing { group.written } else { 0 };
+
+            largest[0] = newest.max(largest[0]);
+            largest.sort_unstable();
+        }
+        Some(SnapshotUsage { largest: largest.iter().sum(), transient })
+    }
+
     fn kept(&self) -> MutexGuard<'_, StoreState<F>> {
         lock(&self.kept)
     }
@@ -179,7 +199,8 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         let file = kept.forget_on_error(turn, created)?;
         let blocks = Blocks::new(kept.owner, group, number, kept.block_bytes);
         let blocks = blocks.compressed(kept.compress);
-        Ok(Box::new(Writer::new(Arc::clone(&self.kept), file, blocks, turn, None)))
+        let footer = kept.fs.needs_parity().then(Footer::default);
+        Ok(Box::new(Writer::new(Arc::clone(&self.kept), file, blocks, footer, turn, None)))
     }
 
     fn receive(&mut self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotWriter>, StorageError> {
@@ -193,6 +214,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         let begun = kept.resume_receiving(meta, turn);
         let (manifest, file) = kept.forget_on_error(turn, begun)?;
         let compress = kept.compress;
+        let footer = kept.fs.needs_parity().then(Footer::default);
         drop(kept);
 
         let number = manifest.number;
@@ -200,7 +222,7 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
         let blocks = Blocks::new(manifest.owner, meta.group, number, block_bytes);
         let blocks = blocks.compressed(compress);
         let kept = Arc::clone(&self.kept);
-        let mut writer = Writer::new(kept, file, blocks, turn, Some(&manifest));
+        let mut writer = Writer::new(kept, file, blocks, footer, turn, Some(&manifest));
         // This can be slow, so it runs without the store's lock.
         writer.resume()?;
         Ok(Box::new(writer))
@@ -279,13 +301,15 @@ struct GroupSnapshots {
     making: Option<(WriterId, u64)>,
     /// The writer and manifest of the image being received, which may be resumed.
     receiving: Option<(WriterId, Manifest)>,
+    /// The bytes that the latest writer has written.
+    written: u64,
 }
 
 impl GroupSnapshots {
     fn of(inventory: Inventory) -> Self {
         let Inventory { finished, damaged, receiving, .. } = inventory;
         let receiving = receiving.map(|manifest| (WriterId::default(), manifest));
-        Self { finished, damaged, making: None, receiving }
+        Self { finished, damaged, making: None, receiving, written: 0 }
     }
 
     /// Returns whether this writer has not been superseded.
@@ -357,7 +381,14 @@ impl<F: FileSystem> StoreState<F> {
         number
     }
 
+    fn note_written(&mut self, group: GroupId, bytes: u64) {
+        if let Some(group) = self.groups.get_mut(&group) {
+            group.written = bytes;
+        }
+    }
+
     fn turn(&mut self, group: GroupId) -> WriterId {
+        self.note_written(group, 0);
         self.turns += 1;
         WriterId { group, number: self.turns }
     }

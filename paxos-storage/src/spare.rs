@@ -46,6 +46,9 @@ pub(crate) struct Spares<F> {
     making: Option<Receiver<io::Result<u64>>>,
     /// Files to remove after the current removal job.
     surplus: Vec<PathBuf>,
+    /// The size of those files and of the ones in that job.
+    surplus_bytes: u64,
+    removing_bytes: u64,
     removing: Option<Receiver<io::Result<()>>>,
     /// Set when the log closes. Background jobs stop and leave the rest to the next start.
     closing: Arc<AtomicBool>,
@@ -68,6 +71,8 @@ impl<F: FileSystem> Spares<F> {
             ready: VecDeque::new(),
             making: None,
             surplus: Vec::new(),
+            surplus_bytes: 0,
+            removing_bytes: 0,
             removing: None,
             closing: Arc::default(),
             next: 1,
@@ -94,6 +99,25 @@ impl<F: FileSystem> Spares<F> {
     /// Returns the size of a spare in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.size
+    }
+
+    /// Returns the size of the spares, and of the files that await removal.
+    pub(crate) fn bytes(&self) -> u64 {
+        let removing = if self.removing.is_some() { self.removing_bytes } else { 0 };
+        self.ready.len() as u64 * self.size + self.surplus_bytes + removing
+    }
+
+    /// Returns the size of the spares that are created ahead.
+    pub(crate) fn wanted_bytes(&self) -> u64 {
+        self.wanted as u64 * self.size
+    }
+
+    /// Queues the other spares for removal.
+    pub(crate) fn release_recycled(&mut self) {
+        for number in self.ready.split_off(self.wanted.min(self.ready.len())) {
+            self.surplus.push(self.path(number));
+            self.surplus_bytes += self.size;
+        }
     }
 
     /// Returns whether no spare is ready.
@@ -139,6 +163,7 @@ impl<F: FileSystem> Spares<F> {
     pub(crate) fn recycle(&mut self, path: PathBuf, size: u64) -> io::Result<()> {
         if size != self.size || self.ready.len() >= self.kept {
             self.surplus.push(path);
+            self.surplus_bytes += size;
             return Ok(());
         }
 
@@ -160,6 +185,7 @@ impl<F: FileSystem> Spares<F> {
         let fs = self.fs.clone();
         let closing = Arc::clone(&self.closing);
         let files = core::mem::take(&mut self.surplus);
+        self.removing_bytes = core::mem::take(&mut self.surplus_bytes);
         self.fs.background(Box::new(move || {
             let mut files = files.iter().take_while(|_| !closing.load(Ordering::Relaxed));
             // The receiver is gone if the log has closed.

@@ -18,7 +18,8 @@ use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Incarnation, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::{
-    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, Format, Headroom, LoadRange, Loaded, Recovered, SnapshotStore, Storage,
+    StorageError,
 };
 
 use crate::descriptors::{RetryFs, WaitPermit};
@@ -377,6 +378,12 @@ impl<F: FileSystem> Wal<F> {
         kept.map_err(failed("cannot reserve space for META in", &self.dir))
     }
 
+    fn measure_space(&mut self) {
+        if let Phase::Running { log, snapshots, .. } = &mut self.phase {
+            log.measure_space(|| snapshots.usage());
+        }
+    }
+
     fn running(&mut self) -> Result<&mut Log<RetryFs<F>>, StorageError> {
         match &mut self.phase {
             Phase::Opened => panic!("a storage is recovered before anything else"),
@@ -404,6 +411,7 @@ impl<F: FileSystem> Storage for Wal<F> {
         let begun = self.begin_incarnation(nonce);
         let (phase, recovered) = self.poison(begun)?;
         self.phase = phase;
+        self.measure_space();
         Ok(recovered)
     }
 
@@ -413,6 +421,7 @@ impl<F: FileSystem> Storage for Wal<F> {
         let newest = self.poison(written)?;
         let counted = self.require_segment(newest);
         self.poison(counted)?;
+        self.measure_space();
         // Every batch was written and fsynced successfully.
         Ok(batches.into_iter().map(WriteBatch::into_durable).collect())
     }
@@ -428,6 +437,13 @@ impl<F: FileSystem> Storage for Wal<F> {
         match &self.phase {
             Phase::Running { log, .. } => log.room(),
             Phase::Opened | Phase::Poisoned => DiskSpace::Ample,
+        }
+    }
+
+    fn headroom(&self) -> Option<Headroom> {
+        match &self.phase {
+            Phase::Running { log, .. } => log.headroom(),
+            Phase::Opened | Phase::Poisoned => None,
         }
     }
 

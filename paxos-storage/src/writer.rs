@@ -21,6 +21,10 @@ use crate::layout::{
     End, Kind, Progress, RecordFields, RecordHead, RecordTag, peer_payload, put_record, record_len,
 };
 use crate::locations::{Holds, Location};
+use crate::parity::{Stripe, trailer_len};
+
+/// A stripe ends with the first write that makes it this long.
+const STRIPE_LEN: u64 = 128 << 10;
 
 /// Buffers the records of one write.
 #[derive(Debug)]
@@ -34,6 +38,8 @@ pub(crate) struct Writer {
     pub(crate) durable: u64,
     /// The number of facts in this segment.
     pub(crate) facts: u32,
+    /// The parity of the segment since its last parity record, if parity is written.
+    pub(crate) stripe: Option<Stripe>,
     /// The current group and its progress.
     group: GroupId,
     progress: Progress,
@@ -54,7 +60,18 @@ impl Writer {
         let buffer = Vec::new();
         let salt = 0;
         let facts = 0;
-        Self { buffer, salt, boot, end, durable: end.lsn, facts, group, progress, others }
+        Self {
+            buffer,
+            salt,
+            boot,
+            end,
+            durable: end.lsn,
+            facts,
+            stripe: None,
+            group,
+            progress,
+            others,
+        }
     }
 
     /// Returns the current group.
@@ -102,6 +119,47 @@ impl Writer {
         let turns = self.turns(batches.clone().map(|batch| batch.origin().group));
         let writes = batches.flat_map(WriteBatch::writes).map(write_len).sum::<usize>();
         turns * record_len(0) as u64 + writes as u64
+    }
+
+    /// Returns the length that the trailer has after `more` bytes of records.
+    pub(crate) fn trailer_len(&self, more: u64) -> u64 {
+        self.stripe
+            .as_ref()
+            .map_or(0, |stripe| trailer_len(self.end.offset + more - stripe.start()))
+    }
+
+    /// Returns whether the stripe is long enough for [`Writer::put_parity`].
+    pub(crate) fn is_stripe_full(&self) -> bool {
+        self.stripe.as_ref().is_some_and(|stripe| self.end.offset - stripe.start() >= STRIPE_LEN)
+    }
+
+    /// Ends the stripe with a record that holds its trailer. That record begins the next stripe.
+    pub(crate) fn put_parity(&mut self) {
+        self.extend_stripe();
+        let Some(stripe) = &mut self.stripe else { return };
+
+        let mut trailer = Vec::new();
+        stripe.put_trailer(self.salt, self.end.offset + record_len(0) as u64, &mut trailer);
+        *stripe = Stripe::new(self.end.offset);
+        self.put(RecordFields::of_log(Kind::Watermark), &trailer);
+    }
+
+    /// Completes the buffer with a trailer, which the next write overwrites. Returns the buffer's
+    /// offset in the segment.
+    pub(crate) fn finish(&mut self) -> u64 {
+        let offset = self.end.offset - self.buffer.len() as u64;
+        self.extend_stripe();
+        if let Some(stripe) = &self.stripe {
+            stripe.put_trailer(self.salt, self.end.offset, &mut self.buffer);
+        }
+        offset
+    }
+
+    fn extend_stripe(&mut self) {
+        if let Some(stripe) = &mut self.stripe {
+            let added = (self.end.offset - stripe.end()) as usize;
+            stripe.extend(&self.buffer[self.buffer.len() - added..]);
+        }
     }
 
     /// Appends a record, twice if it is a fact, and returns the offset of the last copy.

@@ -53,6 +53,14 @@ impl Diagnosis {
             };
 
             add_disk_problems(published, &mut problems);
+            if shared.is_disk_low() {
+                let cause = "snapshots will not fit on the disk if the state grows";
+                problems.push(Problem::warning(
+                    "disk_low",
+                    cause,
+                    "delete data or enlarge the volume",
+                ));
+            }
             problems.extend(delay(shared, published, is_overdue));
             add_warnings(published, &mut problems);
 

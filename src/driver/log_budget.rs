@@ -1,4 +1,4 @@
-//! Trims a group's log early, because the log that it shares with other groups is over its budget.
+//! Trims a group's log early, because the log is over its budget or the disk is short of space.
 //!
 //! The tail that the group would otherwise keep is given up. A snapshot is made only if trimming
 //! through the existing one was not enough.
@@ -11,7 +11,7 @@ use crate::pipeline::waiters::Waiter;
 /// Connected peers get this many election timeouts to fetch the slots that will be trimmed.
 const GRACE_TIMEOUTS: u32 = 2;
 
-/// A trim that the host asked for.
+/// A trim that the journal asked for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingTrim {
     through: Slot,
@@ -20,7 +20,7 @@ pub(super) struct PendingTrim {
 }
 
 impl<W: Waiter> Driver<W> {
-    /// Handles the host's request to trim. The host repeats it while the group pins the log.
+    /// Handles the journal's request to trim. The journal repeats it while the group pins the log.
     pub(super) fn on_trim_wanted(&mut self, now: Time) {
         let snapshots = &mut self.snapshots;
         if snapshots.jobs_tx.is_none() || snapshots.pending_trim.is_some() {

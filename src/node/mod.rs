@@ -136,6 +136,12 @@ impl<M: StateMachine> Node<M> {
         self.shared.metrics()
     }
 
+    /// Returns whether this node's disk has little space left for a larger state. An application
+    /// should then refuse commands that add data, so that those that delete it keep working.
+    pub fn is_disk_low(&self) -> bool {
+        self.shared.is_disk_low()
+    }
+
     /// Returns the list in which the application reports problems of this replica.
     pub fn problems(&self) -> &Problems {
         &self.shared.problems

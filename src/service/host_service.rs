@@ -109,6 +109,11 @@ impl HostService {
         Probes(self.state.clone())
     }
 
+    /// Returns whether this host's disk is [low](crate::Node::is_disk_low).
+    pub fn is_disk_low(&self) -> bool {
+        self.state.node().is_some_and(|node| node.shared().is_disk_low())
+    }
+
     /// Returns the list in which the application reports problems of its own.
     pub fn problems(&self) -> &Problems {
         &self.state.problems

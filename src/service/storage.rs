@@ -14,7 +14,8 @@ use std::sync::{Arc, Weak};
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{GroupId, Incarnation, Slot};
 use paxos_core::port::{
-    Blocking, DiskSpace, Format, LoadRange, Loaded, Recovered, SnapshotStore, Storage, StorageError,
+    Blocking, DiskSpace, Format, Headroom, LoadRange, Loaded, Recovered, SnapshotStore, Storage,
+    StorageError,
 };
 use paxos_storage::Wal;
 
@@ -153,6 +154,10 @@ impl Storage for CheckedStorage {
 
     fn room(&self) -> DiskSpace {
         self.storage.room()
+    }
+
+    fn headroom(&self) -> Option<Headroom> {
+        self.storage.headroom()
     }
 
     fn log_bytes(&self, group: GroupId, step: u64) -> Vec<(Slot, u64)> {

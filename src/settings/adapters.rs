@@ -95,6 +95,7 @@ impl Settings {
     /// | trim its log, or join nodes that have trimmed theirs | [`Storage::snapshots`] |
     /// | start with kinds of groups | [`Storage::create_groups`], [`Storage::retire_groups`], [`Storage::is_retired`] |
     /// | keep to `host.log_bytes` | [`Storage::groups_to_trim`] |
+    /// | trim before the disk is full | that and [`Storage::headroom`] |
     ///
     /// The node refuses a storage that is another replica's, was emptied, or is a copy from before
     /// its last start. A directory keeps the kind of storage that it was created with, but the nodes

@@ -22,6 +22,7 @@ use crate::error::{StartError, StopReason, panic_message};
 use crate::mailbox::{JobQueue, WorkerEvent};
 use crate::metrics::Meters;
 use crate::snapshot::log_bytes::STEP_BYTES;
+use crate::worker::budget::{LogBudget, record_bytes};
 
 /// A job for the storage.
 #[derive(Debug)]
@@ -233,13 +234,29 @@ impl StorageWorker {
     }
 }
 
+/// Waits for a job, or returns an empty write after `timeout`. Returns `None` once the queue closes.
+fn next_job(queue: &std_mpsc::Receiver<Job>, timeout: Option<Duration>) -> Option<Job> {
+    let Some(timeout) = timeout else { return queue.recv().ok() };
+    match queue.recv_timeout(timeout) {
+        Err(std_mpsc::RecvTimeoutError::Timeout) => Some(Job::Persist(Vec::new())),
+        received => received.ok(),
+    }
+}
+
 /// Runs queued jobs in order, merging writes, until the queue closes or the storage fails.
 fn serve(
     mut worker: StorageWorker,
     queue: &std_mpsc::Receiver<Job>,
     events_tx: &mpsc::UnboundedSender<WorkerEvent>,
 ) {
-    while let Ok(job) = queue.recv() {
+    let mut budget = LogBudget::new(u64::MAX);
+    loop {
+        let storage = worker.storage.as_ref();
+        if budget.is_due(storage) && !budget.check(storage, &worker.meters).is_empty() {
+            let _ = events_tx.send(WorkerEvent::TrimWanted);
+        }
+
+        let Some(job) = next_job(queue, budget.timeout()) else { return };
         let mut jobs = vec![job];
         for job in queue.try_iter() {
             match (jobs.last_mut(), job) {
@@ -250,6 +267,12 @@ fn serve(
 
         let only_reads = jobs.iter().all(|job| matches!(job, Job::Load(..)));
         for job in jobs {
+            if let Job::Persist(batches) = &job {
+                budget.on_written(
+                    batches.iter().flat_map(WriteBatch::writes).map(record_bytes).sum(),
+                );
+            }
+
             let result =
                 catch_unwind(AssertUnwindSafe(|| worker.work(job))).unwrap_or_else(|panic| {
                     worker.failed = true;

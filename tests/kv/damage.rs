@@ -20,7 +20,7 @@ fn scatter(state: &mut u64) -> u64 {
 }
 
 /// Flips one bit in a stopped replica's log, either in any record or in a written key, and returns
-/// its location.
+/// its location. The parity is erased, so that only the peers can repair it.
 fn flip(data: &Path, is_any: bool, state: &mut u64) -> String {
     let segments = Inspection::open(data).unwrap().segments();
     let mut places = Vec::new();
@@ -35,6 +35,7 @@ fn flip(data: &Path, is_any: bool, state: &mut u64) -> String {
     let (mut bytes, bit) = (fs::read(path).unwrap(), scatter(state) % 8);
     bytes[*byte] ^= 1 << bit;
     fs::write(path, bytes).unwrap();
+    testkit::erase_parity(path);
     format!("{}, byte {byte}, bit {bit}", path.display())
 }
 

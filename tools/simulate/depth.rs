@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use paxos_core::port::Format;
 use paxos_core::sim::{
     Case, Limits, Measured, Outcome, SimDisk, Totals, run_preset_on, run_seed, run_seed_on,
 };
@@ -39,7 +40,7 @@ impl Depth {
             Self::Core => run_seed(seed, limits),
             Self::Node => store::simulation(seed).run_seed(seed, limits),
             Self::Host => store::simulation(seed).run_seed_on_hosts(seed, limits),
-            Self::Log => run_seed_on(seed, limits, |format| Box::new(SimWal::new(format))),
+            Self::Log => run_seed_on(seed, limits, |format| Box::new(log(seed, format))),
         }
     }
 
@@ -49,7 +50,7 @@ impl Depth {
             Self::Core => {
                 run_preset_on(seed, case, limits, |format| Box::new(SimDisk::new(format)))
             }
-            Self::Log => run_preset_on(seed, case, limits, |format| Box::new(SimWal::new(format))),
+            Self::Log => run_preset_on(seed, case, limits, |format| Box::new(log(seed, format))),
             Self::Node => store::simulation(seed).run_preset(seed, case, limits),
             Self::Host => store::simulation(seed).run_preset_on_hosts(seed, case, limits),
         }
@@ -64,6 +65,14 @@ impl Depth {
             Self::Host => own.map(|(name, _)| (*name).to_owned()).collect(),
         }
     }
+}
+
+/// Creates a replica's log. Parity repairs most faults before the protocol sees them, so only every
+/// fourth seed has it.
+fn log(seed: u64, format: Format) -> SimWal {
+    let wal = SimWal::new(format);
+    wal.disk().set_parity(seed % 4 == 3);
+    wal
 }
 
 #[cfg(test)]

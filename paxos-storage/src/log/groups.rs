@@ -59,9 +59,12 @@ impl<F: FileSystem> Log<F> {
     }
 
     /// Returns the groups with live records in the segments that must be freed for the log to fit
-    /// in `bytes_max`. The open segment cannot be freed.
+    /// in `bytes_max`. The open segment cannot be freed, and counts only if that is 0.
     pub(crate) fn groups_to_trim(&self, bytes_max: u64) -> Vec<GroupId> {
-        let Some(through) = self.segments.last_excess(bytes_max) else { return Vec::new() };
+        let open = (bytes_max == 0).then_some(self.current.sequence);
+        let Some(through) = open.or_else(|| self.segments.last_excess(bytes_max)) else {
+            return Vec::new();
+        };
         self.groups.iter().filter(|(_, group)| group.pins(through)).map(|(id, _)| *id).collect()
     }
 }

@@ -139,9 +139,9 @@ impl<F: FileSystem> Log<F> {
         location: Location,
         chunk: &mut Chunk,
     ) -> Result<Moved, StorageError> {
-        let path = self.segment_path(location);
-        let (file, salt) = self.segment(location.sequence)?;
-        read_record((file, salt, &path), group, slot, location, chunk)
+        self.read_or_repair(location, chunk, |file, chunk| {
+            read_record(file, group, slot, location, chunk)
+        })
     }
 
     /// Points the index at the durable copies at `offsets` in the newest segment.

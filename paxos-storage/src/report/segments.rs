@@ -11,6 +11,7 @@ use crate::layout::{
     End, HeadError, Kind, RecordHead, SEGMENT_HEAD_LEN, SEGMENT_HEADER_LEN, SegmentHead,
     segment_name,
 };
+use crate::repair::SegmentBytes;
 use crate::replay::sequences;
 
 /// A segment and its header.
@@ -50,6 +51,11 @@ pub(super) fn segments<F: FileSystem>(fs: &F, dir: &Path) -> Result<Vec<Segment>
         let file = fs.open(&path).map_err(failed("cannot open", &path))?;
         let mut bytes = read_up_to(&file, 0, SEGMENT_HEADER_LEN as usize)
             .map_err(failed("cannot read", &path))?;
+        if SegmentHead::decode(&bytes).is_err() {
+            bytes = SegmentBytes::read(fs, &path, sequence, bytes)?.bytes;
+            bytes.truncate(SEGMENT_HEADER_LEN as usize);
+        }
+
         let damaged = flip::mend_copies(&mut bytes, SEGMENT_HEAD_LEN);
         let head = match SegmentHead::decode(&bytes) {
             Err(HeadError::Damaged(why)) => Err(why),

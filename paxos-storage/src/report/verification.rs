@@ -18,8 +18,9 @@ use crate::error::failed;
 use crate::flip;
 use crate::fs::{FileSystem, ReadOnlyFs, read_up_to};
 use crate::inspect::Inspection;
-use crate::layout::{End, Kind, META};
+use crate::layout::{End, Kind, META, SEGMENT_HEAD_LEN};
 use crate::meta::{self, Meta};
+use crate::repair::SegmentBytes;
 use crate::snapshots::{SNAPSHOTS_DIR, check};
 use crate::wal::{LOG_DIR, lock, read_meta};
 
@@ -199,8 +200,9 @@ impl Verification {
         segment: &Segment,
     ) -> Result<(), StorageError> {
         let path = &segment.path;
-        let bytes = segment.read(fs)?;
+        let mut bytes = segment.read(fs)?;
         self.count(1, bytes.len() as u64);
+        self.apply_parity(fs, segment, &mut bytes)?;
 
         let head = match &segment.head {
             Ok(head) => head,
@@ -214,7 +216,9 @@ impl Verification {
         };
 
         let is_readable = segment.damaged.len() < 2;
-        for (offset, flipped) in &segment.damaged {
+        let is_repaired =
+            bytes[..SEGMENT_HEAD_LEN] == bytes[SEGMENT_HEAD_LEN..][..SEGMENT_HEAD_LEN];
+        for (offset, flipped) in segment.damaged.iter().filter(|_| !(is_readable && is_repaired)) {
             let loss = if is_readable { Loss::Nothing } else { Loss::Memory };
             let bit = flipped.and_then(|(at, mask)| WrongBit::of(&bytes, at as u64, mask));
             let what = "the header of a segment";
@@ -222,6 +226,34 @@ impl Verification {
         }
 
         self.check_records(path, &bytes, Walk::new(&bytes, head, segment.end), segment.end);
+        Ok(())
+    }
+
+    /// Reports the damage that parity repairs, and corrects it in `bytes`.
+    fn apply_parity<F: FileSystem>(
+        &mut self,
+        fs: &F,
+        segment: &Segment,
+        bytes: &mut [u8],
+    ) -> Result<(), StorageError> {
+        for patch in SegmentBytes::read(fs, &segment.path, segment.sequence, Vec::new())?.patches {
+            let stored = &mut bytes[patch.offset as usize..][..patch.bytes.len()];
+            let pairs = (patch.offset..).zip(stored.iter().zip(&patch.bytes));
+            let wrong: Vec<_> = pairs
+                .filter(|(_, (is, was))| is != was)
+                .map(|(offset, (&is, &was))| WrongBit { offset, is, was })
+                .collect();
+            stored.copy_from_slice(&patch.bytes);
+
+            let Some(&first) = wrong.first() else { continue };
+            let bit =
+                (wrong.len() == 1 && (first.is ^ first.was).is_power_of_two()).then_some(first);
+            let what = "a block that the next start repairs from its parity";
+            self.damage.push(Damage {
+                bit,
+                ..Damage::new(&patch.path, first.offset, what, Loss::Nothing)
+            });
+        }
         Ok(())
     }
 

@@ -19,6 +19,7 @@ use paxos_core::port::{
 use paxos_core::sim::{CrashStorage, DiskFault, Rng};
 
 use super::{SECTOR_LEN, SimFs, SimOp};
+use crate::fs::FileSystem;
 use crate::layout::{Kind, SEGMENT_HEADER_LEN, SegmentHead, take_record};
 use crate::snapshots::SNAPSHOTS_DIR;
 use crate::{SEGMENT_BYTES_MIN, SNAPSHOT_BLOCK_BYTES_MIN, Wal, WalOptions};
@@ -336,7 +337,9 @@ impl CrashStorage for SimWal {
     }
 
     fn blank(&self, format: Format) -> Box<dyn CrashStorage> {
-        Box::new(Self::new(format))
+        let blank = Self::new(format);
+        blank.fs.set_parity(self.fs.needs_parity());
+        Box::new(blank)
     }
 
     fn would_rot(&self, mut rng: Rng) -> Option<Slot> {

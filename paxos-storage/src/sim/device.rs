@@ -34,6 +34,8 @@ pub(super) struct Disk {
     pub(super) durable_dirs: Dirs,
     pub(super) locks: Dirs,
     pub(super) capacity: Option<u64>,
+    pub(super) total_bytes: Option<u64>,
+    pub(super) needs_parity: bool,
     pub(super) faults: Vec<Fault>,
     /// The number of changes that succeed before the power fails.
     pub(super) power: Option<u64>,

@@ -149,6 +149,14 @@ impl FileSystem for SimFs {
 
     fn wait(&self, _duration: Duration) {}
 
+    fn total_bytes(&self, _dir: &Path) -> Option<u64> {
+        self.disk().total_bytes
+    }
+
+    fn needs_parity(&self) -> bool {
+        self.disk().needs_parity
+    }
+
     fn free_bytes(&self, _dir: &Path) -> Option<u64> {
         let disk = self.disk();
         disk.capacity.map(|most| most.saturating_sub(disk.used()))

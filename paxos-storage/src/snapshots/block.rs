@@ -7,11 +7,14 @@
 //! - A block is valid only in the image and at the position it was written for.
 
 use std::io;
+use std::path::Path;
 
 use bytes::{Buf, Bytes};
 use paxos_core::ids::GroupId;
+use paxos_core::snapshot::SnapshotMeta;
 
-use super::manifest::VERSION;
+use super::footer::{self, Footer};
+use super::manifest::{Manifest, VERSION};
 use crate::fs::{LogFile, read_up_to, write_all};
 use crate::layout::Owner;
 
@@ -26,6 +29,7 @@ const LACKS_LZ4: &str =
 /// The block size and checksum salt of one image.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blocks {
+    number: u64,
     block_bytes: usize,
     salt: u32,
     /// Whether new blocks are compressed when that makes them shorter.
@@ -48,11 +52,26 @@ impl Blocks {
         salt[16..18].copy_from_slice(&owner.replica.number().to_le_bytes());
         salt[18..26].copy_from_slice(&group.number().to_le_bytes());
         salt[26..].copy_from_slice(&number.to_le_bytes());
-        Self { block_bytes: block_bytes as usize, salt: crc32c::crc32c(&salt), compress: false }
+        Self {
+            number,
+            block_bytes: block_bytes as usize,
+            salt: crc32c::crc32c(&salt),
+            compress: false,
+        }
     }
 
     pub(super) const fn compressed(self, compress: bool) -> Self {
         Self { compress, ..self }
+    }
+
+    /// Returns the manifest of this image.
+    pub(super) fn manifest(self, owner: Owner, meta: &SnapshotMeta) -> Manifest {
+        Manifest {
+            owner,
+            number: self.number,
+            block_bytes: self.block_bytes as u32,
+            meta: meta.clone(),
+        }
     }
 
     /// Returns the number of image bytes in a full block.
@@ -86,18 +105,10 @@ impl Blocks {
         image_bytes: u64,
     ) -> io::Result<(u64, Bytes)> {
         let (offset, len) = self.extent(index, image_bytes);
-        let mut bytes = Bytes::from(read_up_to(file, offset, len)?);
-        if let Some(head) = bytes.first_chunk::<BLOCK_HEADER_LEN>()
-            && u16::from_le_bytes([head[14], head[15]]) == LZ4
-        {
-            let claimed = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
-            bytes.truncate(claimed.saturating_add(BLOCK_HEADER_LEN));
-        }
-        Ok((offset, bytes))
+        Ok((offset, stored_part(read_up_to(file, offset, len)?.into())))
     }
 
     /// Returns the seed of the block checksums.
-    #[cfg(feature = "ctl")]
     pub(super) const fn salt(self) -> u32 {
         self.salt
     }
@@ -108,8 +119,10 @@ impl Blocks {
         file: &mut impl LogFile,
         index: u64,
         block: &mut [u8],
+        footer: Option<&mut Footer>,
     ) -> io::Result<()> {
         assert!(block.len() <= self.block_bytes, "a block has a bounded length");
+        let plain_len = block.len();
         let mut packed = if self.compress { pack(&block[BLOCK_HEADER_LEN..]) } else { None };
         let form = if packed.is_some() { LZ4 } else { PLAIN };
         let block = packed.as_deref_mut().unwrap_or(block);
@@ -126,6 +139,9 @@ impl Blocks {
 
         let crc = crc32c::crc32c_append(self.salt, &block[4..]);
         block[..4].copy_from_slice(&crc.to_le_bytes());
+        if let Some(footer) = footer {
+            footer.add_block(block, plain_len);
+        }
         write_all(file, block, index * self.block_bytes as u64)
     }
 
@@ -136,8 +152,36 @@ impl Blocks {
         index: u64,
         image_bytes: u64,
     ) -> io::Result<Found> {
-        let due = self.extent(index, image_bytes).1 - BLOCK_HEADER_LEN;
         let (_, bytes) = self.look(file, index, image_bytes)?;
+        self.decode(&bytes, index, image_bytes)
+    }
+
+    /// Like [`Blocks::take`], but restores a damaged or unreadable block from the image's parity.
+    pub(super) fn take_or_restore(
+        self,
+        file: &impl LogFile,
+        path: &Path,
+        index: u64,
+        image_bytes: u64,
+    ) -> io::Result<Found> {
+        let found = self.take(file, index, image_bytes);
+        if matches!(found, Ok(Found::Whole(_))) {
+            return found;
+        }
+
+        let (offset, len) = self.extent(index, image_bytes);
+        let Some(bytes) = footer::restore(file, self.salt, offset, len) else { return found };
+        let restored = self.decode(&stored_part(bytes), index, image_bytes)?;
+        tracing::warn!(
+            file = %path.display(),
+            offset,
+            "read a damaged block of a snapshot from its parity; check the device"
+        );
+        Ok(restored)
+    }
+
+    fn decode(self, bytes: &Bytes, index: u64, image_bytes: u64) -> io::Result<Found> {
+        let due = self.extent(index, image_bytes).1 - BLOCK_HEADER_LEN;
         let Some(mut head) = bytes.first_chunk::<BLOCK_HEADER_LEN>().map(|head| &head[..]) else {
             return Ok(Found::Damaged(format!("the file ends after {} bytes of it", bytes.len())));
         };
@@ -174,6 +218,17 @@ impl Blocks {
             _ => Ok(Found::Damaged(format!("it has the unknown encoding {form}"))),
         }
     }
+}
+
+/// Removes the unused bytes after a compressed block.
+fn stored_part(mut bytes: Bytes) -> Bytes {
+    if let Some(head) = bytes.first_chunk::<BLOCK_HEADER_LEN>()
+        && u16::from_le_bytes([head[14], head[15]]) == LZ4
+    {
+        let claimed = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
+        bytes.truncate(claimed.saturating_add(BLOCK_HEADER_LEN));
+    }
+    bytes
 }
 
 /// Compresses `bytes` after space for a header. Returns `None` if that saves nothing.

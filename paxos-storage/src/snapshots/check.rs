@@ -8,6 +8,7 @@ use bytes::Buf;
 use paxos_core::port::StorageError;
 
 use super::block::{BLOCK_HEADER_LEN, Blocks, Found};
+use super::footer;
 use super::manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, State};
 use crate::damage::{Damage, Loss, WrongBit};
 use crate::error::failed;
@@ -48,6 +49,10 @@ pub(crate) fn images<F: FileSystem>(
             if let Some((byte, mask)) = find_before_checksum(&bytes) {
                 damage.bit = WrongBit::of(&bytes, byte as u64, mask);
                 bytes[byte] ^= mask;
+            }
+            if let Some(copy) = footer::manifest(fs, dir, at).and_then(|copy| copy.encode()) {
+                damage.loss = Loss::Nothing;
+                bytes = copy;
             }
             checked.damage.push(damage);
         }
@@ -95,7 +100,11 @@ impl Checked {
             self.bytes += bytes.len() as u64;
 
             let what = format!("block {index} of the snapshot of {slot}: {why}");
-            let mut damage = Damage::new(&path, offset, what, Loss::Snapshot);
+            let loss = match blocks.take_or_restore(&file, &path, index, image_bytes) {
+                Ok(Found::Whole(_)) => Loss::Nothing,
+                Ok(Found::Damaged(_)) | Err(_) => Loss::Snapshot,
+            };
+            let mut damage = Damage::new(&path, offset, what, loss);
             if let Some((mut checksum, covered)) = bytes.split_at_checked(4)
                 && let Some((byte, mask)) = find_in(covered, blocks.salt(), checksum.get_u32_le())
             {

@@ -15,6 +15,7 @@ use paxos_core::port::{SnapshotReader, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 
 use super::block::{Blocks, Found};
+use super::footer;
 use super::manifest::{At, MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, State, VERSION};
 use crate::error::{corrupt, failed};
 use crate::fs::{FileSystem, read_up_to};
@@ -186,7 +187,10 @@ impl<F: FileSystem> Reading<'_, F> {
                     Ok(manifest) => inventory.finished.push(manifest),
                     Err(why) => {
                         let path = self.dir.join(name.to_string());
-                        self.damage.push(Damage { at, path, why });
+                        match self.manifest_copy(at, &path) {
+                            Some(manifest) => inventory.finished.push(manifest),
+                            None => self.damage.push(Damage { at, path, why }),
+                        }
                     }
                 },
             }
@@ -194,6 +198,14 @@ impl<F: FileSystem> Reading<'_, F> {
 
         inventory.finished.sort_unstable_by_key(Manifest::at);
         Ok(inventory)
+    }
+
+    /// Returns the copy of the damaged manifest at `path`.
+    fn manifest_copy(&self, at: At, path: &Path) -> Option<Manifest> {
+        let copy =
+            footer::manifest(self.fs, self.dir, at).filter(|copy| copy.owner == self.owner)?;
+        tracing::warn!(file = %path.display(), "using the copy of a damaged file; check the device");
+        Some(copy)
     }
 
     /// Reads a manifest. The inner error is damage, and the outer one is fatal.
@@ -248,7 +260,7 @@ impl<F: FileSystem> Reading<'_, F> {
         let file = self.fs.open(path).map_err(failed("cannot open", path))?;
         let blocks = Blocks::new(manifest.owner, self.group, manifest.number, manifest.block_bytes);
         for index in 0..blocks.count(manifest.meta.bytes) {
-            match blocks.take(&file, index, manifest.meta.bytes) {
+            match blocks.take_or_restore(&file, path, index, manifest.meta.bytes) {
                 Ok(Found::Whole(_)) => {}
                 Ok(Found::Damaged(why)) => {
                     return Ok(Some(Why::Damaged(format!("block {index}: {why}"))));

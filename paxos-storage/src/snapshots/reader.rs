@@ -37,7 +37,7 @@ impl<File: LogFile> Reader<File> {
             return Ok(bytes.clone());
         }
 
-        let found = self.blocks.take(&self.file, index, self.image_bytes);
+        let found = self.blocks.take_or_restore(&self.file, &self.path, index, self.image_bytes);
         match found.map_err(failed("cannot read", &self.path))? {
             Found::Whole(bytes) => {
                 self.last = Some((index, bytes.clone()));

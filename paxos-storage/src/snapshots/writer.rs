@@ -13,10 +13,11 @@ use paxos_core::port::{SnapshotWriter, StorageError};
 use paxos_core::snapshot::{ImageDigest, ImageHasher, SnapshotMeta};
 
 use super::block::{BLOCK_HEADER_LEN, Blocks, Found};
+use super::footer::Footer;
 use super::manifest::Manifest;
 use super::{StoreState, WriterId, lock};
 use crate::error::failed;
-use crate::fs::{FileSystem, sync};
+use crate::fs::{FileSystem, sync, write_all};
 
 /// The number of blocks between fsyncs: 4 MiB at the default block size.
 const BLOCKS_UNSYNCED_MAX: u64 = 16;
@@ -28,6 +29,7 @@ pub(super) struct Writer<F: FileSystem> {
     file: F::File,
     path: PathBuf,
     blocks: Blocks,
+    footer: Option<Footer>,
     turn: WriterId,
     /// The metadata that the peer offered, if the image is being received.
     offered: Option<SnapshotMeta>,
@@ -45,6 +47,7 @@ impl<F: FileSystem> Writer<F> {
         kept: Arc<Mutex<StoreState<F>>>,
         (file, path): (F::File, PathBuf),
         blocks: Blocks,
+        footer: Option<Footer>,
         turn: WriterId,
         offered: Option<&Manifest>,
     ) -> Self {
@@ -55,6 +58,7 @@ impl<F: FileSystem> Writer<F> {
             file,
             path,
             blocks,
+            footer,
             turn,
             offered: offered.map(|manifest| manifest.meta.clone()),
             hasher: ImageHasher::new(),
@@ -122,18 +126,34 @@ impl<F: FileSystem> Writer<F> {
     fn put_block(&mut self) -> Result<(), StorageError> {
         {
             // Held during the write, so that a superseded writer cannot touch its successor's file.
-            let kept = lock(&self.kept);
+            let mut kept = lock(&self.kept);
             if !kept.is_current(self.turn) {
                 return Err(self.superseded());
             }
-            let put = self.blocks.put(&mut self.file, self.index, &mut self.block);
+            let put =
+                self.blocks.put(&mut self.file, self.index, &mut self.block, self.footer.as_mut());
             put.map_err(failed("cannot write", &self.path))?;
+            kept.note_written(self.turn.group, self.hasher.len());
         }
 
         self.index += 1;
         self.block.truncate(BLOCK_HEADER_LEN);
         self.unsynced += 1;
         if self.unsynced >= BLOCKS_UNSYNCED_MAX { self.sync() } else { Ok(()) }
+    }
+
+    fn put_footer(&mut self, meta: &SnapshotMeta) -> Result<(), StorageError> {
+        let Some(footer) = &self.footer else { return Ok(()) };
+        let kept = lock(&self.kept);
+        if !kept.is_current(self.turn) {
+            return Err(self.superseded());
+        }
+
+        // The commit reports a manifest that cannot be encoded.
+        let manifest = self.blocks.manifest(kept.owner, meta).encode().unwrap_or_default();
+        let bytes = footer.encode(self.blocks.salt(), &manifest);
+        write_all(&mut self.file, &bytes, footer.offset())
+            .map_err(failed("cannot write", &self.path))
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -177,6 +197,7 @@ impl<F: FileSystem> Writer<F> {
             self.put_block()?;
         }
 
+        self.put_footer(meta)?;
         self.sync()?;
         let mut kept = lock(&self.kept);
         if !kept.is_current(self.turn) {

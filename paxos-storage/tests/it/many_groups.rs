@@ -73,7 +73,8 @@ fn groups_in_the_segments_beyond_the_budget_are_named() {
     let segment = small().segment_bytes;
     assert_eq!(log.storage.groups_to_trim(3 * segment), []);
     assert_eq!(log.storage.groups_to_trim(2 * segment), [id(1)]);
-    assert_eq!(log.storage.groups_to_trim(0), [1, 2].map(id), "the open segment stays");
+    assert_eq!(log.storage.groups_to_trim(1), [1, 2].map(id), "the open segment stays");
+    assert_eq!(log.storage.groups_to_trim(0), [1, 2, 3].map(id));
     log.write(&[1], &[Write::Trimmed(Slot::FIRST)]).unwrap();
     assert_eq!(log.storage.groups_to_trim(2 * segment), []);
 }

@@ -81,6 +81,9 @@ fn paxos_wal_reads_a_stopped_replica_and_refuses_a_running_one() {
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
     file.write_all_at(&[byte[0] ^ 16], at).unwrap();
+    assert!(text(&paxos_wal(&["verify", home]), 3).contains("repairs from its parity"));
+
+    testkit::erase_parity(path.as_ref());
     let words = text(&paxos_wal(&["verify", home]), 3);
     let place = format!("the vote for slot 7 at ballot 1.1 (one bit is wrong: byte {at} is");
     let lost = "DAMAGED: the data of slot 7 is lost here. A start repairs it.";

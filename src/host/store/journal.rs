@@ -29,12 +29,11 @@ use crate::mailbox::WorkerEvent;
 use crate::metrics::Meters;
 use crate::replica_ids::{host_in, is_returned};
 use crate::snapshot::log_bytes::STEP_BYTES;
+use crate::worker::budget::LogBudget;
 
 /// A round stops reading after this many reads, or once they returned this many bytes.
 const READS_MAX: usize = 32;
 const READ_BYTES_MAX: usize = 1 << 20;
-/// The log's size is checked this many times while a budget's worth of bytes is written.
-const CHECKS_PER_BUDGET: u64 = 32;
 
 pub(in crate::host) struct SharedJournal {
     queues: Mutex<Queues>,
@@ -78,7 +77,7 @@ impl SharedJournal {
             ended: watch::Sender::new(None),
         });
 
-        let worker = Worker { storage, meters, log_bytes_max, unchecked_bytes: 0 };
+        let worker = Worker { storage, meters, budget: LogBudget::new(log_bytes_max) };
         if journal.blocking == Blocking::Never {
             let identity = journal.recover(worker, nonce)?;
             return Ok((journal, identity));
@@ -165,9 +164,15 @@ impl SharedJournal {
     }
 
     fn wait_for_work(&self) {
+        let timeout = self.worker().as_ref().and_then(|worker| worker.budget.timeout());
         let mut queues = self.queues();
         while !queues.is_ready() {
             queues.is_idle = true;
+            if let Some(timeout) = timeout {
+                (queues, _) =
+                    self.work.wait_timeout(queues, timeout).unwrap_or_else(PoisonError::into_inner);
+                break;
+            }
             queues = self.work.wait(queues).unwrap_or_else(PoisonError::into_inner);
         }
         queues.is_idle = false;
@@ -242,9 +247,7 @@ type Step = Result<(), Arc<StorageError>>;
 struct Worker {
     storage: Box<dyn Storage>,
     meters: Arc<Meters>,
-    log_bytes_max: u64,
-    /// Bytes written since the log's size was checked.
-    unchecked_bytes: u64,
+    budget: LogBudget,
 }
 
 impl Worker {
@@ -255,7 +258,7 @@ impl Worker {
         self.retire(queues)?;
 
         let has_trimmed = lock(queues).take_trimmed();
-        if has_trimmed || self.unchecked_bytes > self.log_bytes_max / CHECKS_PER_BUDGET {
+        if has_trimmed || self.budget.is_due(self.storage.as_ref()) {
             self.check_budget(queues);
         }
         if has_read && !has_written && self.storage.blocking() == Blocking::Device {
@@ -269,6 +272,9 @@ impl Worker {
     fn write(&mut self, queues: &Mutex<Queues>) -> Result<bool, StorageError> {
         let GroupCommit { batches, groups, bytes } = lock(queues).take_writes();
         if groups.is_empty() {
+            if self.budget.timeout().is_some_and(|left| left.is_zero()) {
+                self.storage.persist(Vec::new())?;
+            }
             return Ok(false);
         }
 
@@ -279,7 +285,7 @@ impl Worker {
             self.meters.sync.record_duration(begin.elapsed());
         }
 
-        self.unchecked_bytes += bytes as u64;
+        self.budget.on_written(bytes);
         let room = self.storage.room();
         let mut queues = lock(queues);
         for (group, count) in groups {
@@ -370,8 +376,7 @@ impl Worker {
     }
 
     fn check_budget(&mut self, queues: &Mutex<Queues>) {
-        self.unchecked_bytes = 0;
-        let groups = self.storage.groups_to_trim(self.log_bytes_max);
+        let groups = self.budget.check(self.storage.as_ref(), &self.meters);
         lock(queues).request_trims(&groups);
     }
 }

@@ -18,12 +18,11 @@ use tokio::sync::{mpsc, oneshot};
 use crate::error::StopReason;
 use crate::host::error::HostError;
 use crate::mailbox::WorkerEvent;
+use crate::worker::budget::record_bytes;
 use crate::worker::journal::Job;
 
 /// The size at which a write takes no further batch. Its groups get equal shares.
 pub(super) const WRITE_BYTES_MAX: usize = 8 << 20;
-/// The approximate size of a record without its value.
-const RECORD_BYTES: usize = 64;
 /// The number of ids whose retirement is cached.
 const ABSENT_MAX: usize = 1 << 16;
 
@@ -363,14 +362,6 @@ impl Queues {
             group.ended = None;
         }
     }
-}
-
-/// Estimates the size of a record in the log.
-fn record_bytes(write: &Write) -> usize {
-    if let Write::Accepted { value, .. } | Write::Chosen { value, .. } = write {
-        return RECORD_BYTES + value.encoded_len();
-    }
-    RECORD_BYTES
 }
 
 fn is_trim(batch: &WriteBatch) -> bool {

@@ -101,7 +101,9 @@ pub(super) struct SharedDisk(Arc<Mutex<Disk>>);
 impl SharedDisk {
     pub(super) fn new(format: Format) -> Self {
         let (jobs, done, recovered) = Default::default();
-        Self(Arc::new(Mutex::new(Disk { wal: SimWal::new(format), jobs, done, recovered })))
+        let wal = SimWal::new(format);
+        wal.disk().set_parity(true);
+        Self(Arc::new(Mutex::new(Disk { wal, jobs, done, recovered })))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Disk> {

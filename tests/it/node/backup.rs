@@ -412,6 +412,7 @@ async fn b6_reports_survivor_data_loss_before_recovery() {
             bytes[at + 98] ^= 1;
         }
         std::fs::write(&path, bytes).unwrap();
+        testkit::erase_parity(&path);
     }
     let survey = backup::survey(lost.home()).unwrap();
     let facts = survey.facts();

@@ -23,3 +23,12 @@ pub fn unpack(archive: impl AsRef<Path>) -> TempDir {
     assert!(tar.status().expect("tar is installed").success(), "{tar:?}");
     dir
 }
+
+/// Destroys the parity of a log segment, so that damage to it loses records.
+pub fn erase_parity(segment: &Path) {
+    let mut bytes = std::fs::read(segment).expect("the segment can be read");
+    for word in bytes.chunks_mut(8).filter(|word| *word == b"PAXOSPAR") {
+        word.fill(0);
+    }
+    std::fs::write(segment, bytes).expect("the segment can be written");
+}

@@ -14,7 +14,7 @@ pub mod proxy;
 pub mod recordings;
 mod rng;
 
-pub use crate::data::{should_regenerate, unpack};
+pub use crate::data::{erase_parity, should_regenerate, unpack};
 pub use crate::minio::Minio;
 pub use crate::poll::{
     PATIENCE, eventually, eventually_within, retry_within, until_within, wait_for, wait_for_within,

@@ -13,6 +13,7 @@ use crate::memory::MemoryNetwork;
 use crate::node::Node;
 
 const BUDGET_SEGMENTS: usize = 4;
+const SMALL_DISK_BYTES: u64 = 2 << 20;
 
 /// Counts its commands.
 #[derive(Default)]
@@ -96,5 +97,58 @@ async fn quiescent_and_busy_groups_trim_until_the_log_fits_its_budget() {
     let hosts = start_all().await;
     for (node, count) in hosts[0].1.iter().zip([2, 61]) {
         assert_eq!(node.client().execute(String::new()).await.unwrap(), count);
+    }
+}
+
+/// Writes three times the size of the disk.
+async fn overwrite(node: &Node<Counter>) {
+    let mut count = 0;
+    let write = async {
+        while count < 3 * SMALL_DISK_BYTES / 20_000 {
+            match node.client().execute("x".repeat(20_000)).await {
+                Ok(reply) => count = reply,
+                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        }
+    };
+    timeout(6 * PATIENCE, write).await.expect("the log is trimmed");
+}
+
+/// Takes the free space away until the node notices, and returns it while the node is idle.
+async fn squeeze(fs: &SimFs, node: &Node<Counter>) {
+    let write = async {
+        while !node.is_disk_low() {
+            fs.set_capacity(Some(fs.used() + SEGMENT_BYTES_MIN));
+            let _refused = node.client().execute("x".repeat(20_000)).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(6 * PATIENCE, write).await.expect("a low disk");
+
+    fs.set_capacity(Some(SMALL_DISK_BYTES));
+    until("space", || !node.is_disk_low()).await;
+}
+
+#[tokio::test]
+async fn host_and_plain_node_follow_the_free_space_of_a_small_disk() {
+    let replica = format(1).replica;
+    let format = Format { membership: Membership::voters_only([replica]).unwrap(), ..format(1) };
+    let transport = || MemoryNetwork::new().transport(replica);
+    let open = |fs: &SimFs| {
+        fs.set_total_bytes(SMALL_DISK_BYTES);
+        let options = WalOptions { segment_bytes: SEGMENT_BYTES_MIN, ..WalOptions::default() };
+        Wal::format_on(fs.clone(), "/data", &format, options).unwrap()
+    };
+
+    let disks = [SimFs::new(), SimFs::new()];
+    let host =
+        Host::builder().storage(open(&disks[0])).transport(transport()).open().await.unwrap();
+    let hosted = host.group(id(1)).start(Counter::default()).await.unwrap();
+    let builder = Node::builder().storage(open(&disks[1])).transport(transport());
+    let plain = builder.start(Counter::default()).await.unwrap();
+
+    for (fs, node) in disks.iter().zip([&hosted, &plain]) {
+        overwrite(node).await;
+        squeeze(fs, node).await;
     }
 }

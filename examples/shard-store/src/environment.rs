@@ -91,6 +91,11 @@ pub trait Environment: Send + Sync + 'static {
         command: Option<MapCommand>,
     ) -> impl Future<Output = Result<ShardMap, Failure>> + Send;
 
+    /// Returns whether this host's disk has little space for more data.
+    fn is_disk_low(&self) -> bool {
+        false
+    }
+
     /// Returns whether this host believes that it leads a group.
     fn leads(&self, group: GroupId) -> bool;
 

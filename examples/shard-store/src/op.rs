@@ -216,6 +216,17 @@ impl Action {
         }
     }
 
+    /// Returns whether it can make the store larger.
+    pub fn adds_data(&self) -> bool {
+        use Action::{Delete, Expect, Expire, GetDelete, GetExpire, Pop, Remove, Trim};
+        if let Expect(action, _) = self {
+            return action.adds_data();
+        }
+
+        let removes = matches!(self, Delete | GetDelete | Pop(..) | Remove(..) | Trim(..));
+        !(removes || self.is_read() || matches!(self, Expire(..) | GetExpire(_)))
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no data")]
     fn bytes(&self) -> usize {
         match self {

@@ -316,6 +316,10 @@ impl Environment for Network {
         }
     }
 
+    fn is_disk_low(&self) -> bool {
+        self.service.is_disk_low()
+    }
+
     fn leads(&self, group: GroupId) -> bool {
         if group == MAP_GROUP {
             let map = self.service.running_node::<Replicated<ShardMap>>(group);

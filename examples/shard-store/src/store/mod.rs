@@ -266,6 +266,11 @@ impl<E: Environment> Store<E> {
         session: &mut Session,
         whole: &Part,
     ) -> Result<Vec<Outcome>, StoreError> {
+        if self.0.env.is_disk_low() && whole.ops.iter().any(|op| op.action.adds_data()) {
+            let reason = "the disk is low: delete keys or enlarge the volume";
+            return Err(StoreError::Unavailable(reason.to_owned()));
+        }
+
         let work = self.write(whole, session.floor, session.reservation.take());
         self.answer(session, StoreError::Unknown, work).await?.ok_or(StoreError::Conflict)
     }

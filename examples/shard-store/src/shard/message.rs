@@ -104,6 +104,8 @@ pub enum Command {
     },
     /// Gives up the place of the transaction with this start.
     LeaveQueue(Timestamp),
+    /// Drops the versions that were replaced by this time, because a disk is low.
+    Prune(Timestamp),
     /// Deletes a span's unlocked keys at a timestamp above this one, and returns that timestamp.
     Clear(Span, Timestamp),
     /// Records that the store's time is at least this far ahead of the date, and raises the clock.

@@ -136,6 +136,7 @@ impl Shard {
             Command::Abort(attempt) => self.abort(attempt),
             Command::Resolve(id, verdict, keys) => self.resolve(id, verdict, &keys),
             Command::Finish(ids) => Ok(self.finish(&ids)),
+            Command::Prune(through) => Ok(self.prune(through)),
             Command::Advance(to) => {
                 self.header.clock.observe(to);
                 Ok(Reply::Done)
@@ -399,6 +400,18 @@ impl Shard {
             self.expiry.insert((decision.attempt.deadline, decision.attempt.id));
         }
         self.decisions.insert(decision.attempt.id, decision);
+    }
+
+    /// Returns whether [`Command::Prune`] would drop a version.
+    pub fn can_prune(&self, through: Timestamp) -> bool {
+        self.table.next_expiry().is_some_and(|at| at <= through)
+    }
+
+    fn prune(&mut self, through: Timestamp) -> Reply {
+        if self.can_prune(through) {
+            self.header.horizon = self.header.horizon.max(through.min(self.header.clock.last()));
+        }
+        Reply::Done
     }
 
     fn collect_garbage(&mut self) {

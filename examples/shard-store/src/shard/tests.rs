@@ -55,6 +55,18 @@ fn old_versions_are_readable_until_they_are_collected() {
 }
 
 #[test]
+fn pruning_drops_replaced_versions_early_and_keeps_the_newest() {
+    let mut shard = whole_shard();
+    write(&mut shard, "a", set("1"), SECOND);
+    write(&mut shard, "a", set("2"), 2 * SECOND);
+
+    shard.apply(Command::Prune(at(5 * SECOND)));
+    shard.apply(Command::Advance(at(3 * SECOND)));
+    assert!(read(&shard, "a", Action::Get, SECOND + 1).is_err_and(|why| why.contains("TooOld")));
+    assert_eq!(read(&shard, "a", Action::Get, 3 * SECOND), Ok(Outcome::String("2".into())));
+}
+
+#[test]
 fn split_moves_a_row_larger_than_a_command_and_the_source_refuses_its_keys() {
     let mut source = whole_shard();
     let mut target = Shard::default();

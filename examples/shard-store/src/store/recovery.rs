@@ -23,6 +23,8 @@ use crate::shard::{
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A leader recovers the attempts that it finds in two consecutive sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(1500);
+/// How long a replaced version stays on a low disk. Snapshots include such versions.
+const LOW_DISK_RETENTION: Duration = Duration::from_millis(500);
 const RECOVERIES_MAX: usize = 256;
 /// The time between reports of finished attempts, and the most attempts in one command.
 const FINISH_INTERVAL: Duration = Duration::from_millis(200);
@@ -155,6 +157,13 @@ impl<E: Environment> Store<E> {
                 && env.inspect(group, |shard| shard.has_garbage(now.earliest)) == Some(true)
             {
                 self.send_later(group, Command::Advance(now.earliest));
+            }
+
+            if env.is_disk_low() && env.allows_current_reads() {
+                let through = env.now().earliest.before(LOW_DISK_RETENTION);
+                if env.inspect(group, |shard| shard.can_prune(through)) == Some(true) {
+                    self.send_later(group, Command::Prune(through));
+                }
             }
 
             let mut unresolved = env.inspect(group, Shard::unresolved).unwrap_or_default();

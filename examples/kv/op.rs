@@ -25,6 +25,18 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns whether it can make the store larger.
+    pub fn adds_data(&self) -> bool {
+        use Write::{Del, Expire, Flush, GetDel, GetExpire};
+        let (Self::Many(ops) | Self::Guarded { ops, .. }) = self else { return false };
+        !ops.iter().all(|op| {
+            matches!(
+                op,
+                Op::Read(_) | Op::Write(Del(_) | GetDel(_) | Flush | Expire(..) | GetExpire(..))
+            )
+        })
+    }
+
     /// Returns the level that the log needs for it.
     pub fn level(&self) -> u32 {
         u32::from(!matches!(self, Self::Many(_)))

@@ -284,6 +284,10 @@ pub(crate) async fn execute(
     client: &Client<Machine>,
     command: Command,
 ) -> Result<Executed<Op>, Failure> {
+    if node.is_disk_low() && command.adds_data() {
+        return Err(Failure::Busy("the disk is low: delete keys or enlarge the volume".into()));
+    }
+
     if command.level() > 0 && command.level() > client.level().machine {
         Box::pin(raise(node, command.level())).await?;
     }

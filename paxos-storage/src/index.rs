@@ -340,6 +340,11 @@ impl Group {
         noted.filter(|(_, location)| location.holds.is_value()).map(|(slot, _)| slot).collect()
     }
 
+    /// Returns the oldest segment that an uncommitted slot needs.
+    pub(crate) fn oldest_undecided_segment(&self) -> Option<u64> {
+        self.locations.from(self.committed.next()).map(|(_, location)| location.sequence).min()
+    }
+
     /// Returns the group's state without its values.
     pub(crate) fn checkpoint(&self, group: GroupId, records: u64) -> GroupCheckpoint {
         GroupCheckpoint {
@@ -407,7 +412,7 @@ impl Segments {
     }
 
     /// Returns the total size of the segments before `sequence`.
-    fn before(&self, sequence: u64) -> u64 {
+    pub(crate) fn before(&self, sequence: u64) -> u64 {
         let older = self.list.iter().take_while(|segment| segment.sequence < sequence);
         older.map(|segment| segment.size).sum()
     }

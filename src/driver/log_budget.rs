@@ -52,7 +52,7 @@ impl<W: Waiter> Driver<W> {
             if let Err(error) = self.trim_on_request(Some(through)) {
                 tracing::warn!(replica = %self.id, %through, %error, "cannot trim the log");
             }
-        } else if !snapshots.maker.retry.is_due(now) {
+        } else if !snapshots.maker.retry.is_due_if_urgent(now) {
             snapshots.pending_trim = None;
         } else if snapshots.maker.since.is_none()
             && self.intake.reported >= through

@@ -80,15 +80,16 @@ impl Store {
     ) -> Result<Self, HostError> {
         let nonce = clock.seed() as u32;
         let snapshots = SnapshotPool::start(clock, options.snapshot_write_bytes_per_second)?;
+        let making = Permits::new(SNAPSHOTS_MAX);
         let (journal, identity) =
-            SharedJournal::start(storage, nonce, meters, log_bytes_max).await?;
+            SharedJournal::start(storage, nonce, meters, log_bytes_max, making.clone()).await?;
         Ok(Self(Arc::new(Inner {
             identity,
             journal,
             snapshots,
             send_rate: SharedRate::new(options.snapshot_send_bytes_per_second),
             receive_rate: SharedRate::new(options.snapshot_receive_bytes_per_second),
-            making: Permits::new(SNAPSHOTS_MAX),
+            making,
             receiving: Permits::new(SNAPSHOTS_MAX),
         })))
     }

@@ -53,6 +53,14 @@ impl Permits {
         Self(Arc::new(Mutex::new(Line { limit, holders, waiting, granted_at: Time::ZERO })))
     }
 
+    /// Changes the limit. Holders above it keep their permits.
+    pub(crate) fn set_limit(&self, limit: usize) {
+        let mut line = self.line();
+        if limit > core::mem::replace(&mut line.limit, limit) {
+            line.wake_first();
+        }
+    }
+
     /// Returns a group's handle, which holds no permit yet.
     pub(crate) fn handle(&self, group: GroupId, wake: Wake) -> Permit {
         Permit { permits: self.clone(), group, wake, state: State::Unused }

@@ -15,12 +15,13 @@ pub(crate) struct Retry {
     first: Duration,
     failures: u32,
     at: Time,
+    urgent_at: Time,
 }
 
 impl Retry {
     /// Creates a backoff whose initial delay is `first`.
     pub(crate) fn new(first: Duration) -> Self {
-        Self { first, failures: 0, at: Time::ZERO }
+        Self { first, failures: 0, at: Time::ZERO, urgent_at: Time::ZERO }
     }
 
     /// Records a failure and returns the delay before the next attempt.
@@ -28,6 +29,7 @@ impl Retry {
         let wait = self.first * (1 << self.failures.min(DOUBLINGS_MAX));
         self.failures = self.failures.saturating_add(1);
         self.at = now.after(wait);
+        self.urgent_at = now.after(wait / 10);
         wait
     }
 
@@ -35,6 +37,12 @@ impl Retry {
     pub(crate) fn succeeded(&mut self) {
         self.failures = 0;
         self.at = Time::ZERO;
+        self.urgent_at = Time::ZERO;
+    }
+
+    /// Returns whether a tenth of the delay has elapsed, which suffices for urgent work.
+    pub(crate) fn is_due_if_urgent(&self, now: Time) -> bool {
+        now >= self.urgent_at
     }
 
     /// Returns whether the delay has elapsed.

@@ -60,6 +60,14 @@ impl LogBudget {
         self.headroom.map_or(u64::MAX, |headroom| headroom.log_bytes_max).min(self.configured)
     }
 
+    /// Returns how many snapshots can be made at once. Beyond the first, they get as much space as
+    /// the log.
+    pub(crate) fn snapshots_max(&self) -> usize {
+        let more =
+            self.headroom.and_then(|room| room.log_bytes_max.checked_div(room.snapshot_bytes));
+        more.and_then(|more| usize::try_from(more).ok()).unwrap_or(usize::MAX).saturating_add(1)
+    }
+
     pub(crate) fn is_due(&self, storage: &dyn Storage) -> bool {
         let headroom = storage.headroom();
         self.unchecked_bytes > self.bytes_max() / CHECKS_PER_BUDGET

@@ -12,6 +12,7 @@ use paxos_core::port::{DiskSpace, Headroom};
 
 use super::Log;
 use crate::fs::FileSystem;
+use crate::index::Group;
 
 /// Segments are made smaller until a disk holds this many, but not below [`FITTED_BYTES_MIN`].
 const SEGMENTS_PER_DISK: u64 = 32;
@@ -21,6 +22,8 @@ const FITTED_BYTES_MIN: u64 = 1 << 20;
 const LOG_SHARE: u64 = 4;
 /// The disk is low with fewer segments' worth of unclaimed space.
 const LOW_SEGMENTS: u64 = 6;
+/// It is also low this close to the reserve, so that applications hold back before the log pauses.
+const WARNING_SEGMENTS: u64 = 3;
 /// The reserve allows for a state that grew by this many segments, or by a quarter if that is more.
 const GROWTH_SEGMENTS: u64 = 8;
 /// How long commands are refused in the hope of a trim, for each segment taken from the reserve.
@@ -54,16 +57,17 @@ pub(super) struct Space {
     /// The oldest and the newest segment.
     segments: (u64, u64),
     measured_at: Option<Instant>,
-    /// Set while the log has grown into the reserve.
-    shortage: Option<Shortage>,
+    shortage: Shortage,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Shortage {
-    /// The end of the current pause, if there is one.
-    paused_until: Option<Instant>,
-    /// Whether a pause has ended without enough being trimmed.
-    is_lasting: bool,
+/// Whether the log has grown into the reserve.
+#[derive(Clone, Copy, Debug, Default)]
+enum Shortage {
+    #[default]
+    None,
+    PausedUntil(Instant),
+    /// The pause has ended without a trim, and the log may fill its open segment.
+    Resumed,
 }
 
 impl Space {
@@ -72,24 +76,23 @@ impl Space {
     }
 
     fn note_shortage(&mut self, is_short: bool, has_grown: bool, now: Instant) {
-        let paused_until = Some(now + PAUSE_MAX);
-        self.shortage = is_short.then(|| match self.shortage {
-            None => Shortage { paused_until, is_lasting: false },
-            Some(Shortage { paused_until: Some(end), .. }) if now >= end => {
-                Shortage { paused_until: None, is_lasting: true }
-            }
-            Some(Shortage { paused_until: None, is_lasting }) if has_grown => {
-                Shortage { paused_until, is_lasting }
-            }
-            Some(shortage) => shortage,
-        });
+        self.shortage = match self.shortage {
+            _ if !is_short => Shortage::None,
+            Shortage::PausedUntil(end) if now < end => Shortage::PausedUntil(end),
+            Shortage::PausedUntil(_) => Shortage::Resumed,
+            Shortage::Resumed if !has_grown => Shortage::Resumed,
+            Shortage::None | Shortage::Resumed => Shortage::PausedUntil(now + PAUSE_MAX),
+        };
+    }
+
+    fn is_paused(&self) -> bool {
+        matches!(self.shortage, Shortage::PausedUntil(_))
     }
 }
 
 impl<F: FileSystem> Log<F> {
     pub(crate) fn room(&self) -> DiskSpace {
-        let shortage = self.space.as_ref().and_then(|space| space.shortage);
-        let is_paused = shortage.is_some_and(|shortage| shortage.paused_until.is_some());
+        let is_paused = self.space.as_ref().is_some_and(Space::is_paused);
         if is_paused || self.spares.is_full() { DiskSpace::Full } else { DiskSpace::Ample }
     }
 
@@ -132,16 +135,19 @@ impl<F: FileSystem> Log<F> {
         // The space for snapshots once the spares are complete and obsolete files are gone.
         let usable = free.saturating_add(transient + self.spares.bytes());
         let usable = usable.saturating_sub(self.spares.wanted_bytes());
-        let can_trim = log - self.current.capacity >= 2 * segment;
+        // A paused log takes no votes, so it cannot count on undecided slots being committed.
+        let can_trim = || {
+            let undecided = self.groups.values().filter_map(Group::oldest_undecided_segment).min();
+            self.segments.before(undecided.unwrap_or(self.current.sequence)) >= 2 * segment
+        };
         // If a snapshot is far from fitting, a pause would only delay the commands that delete.
         let is_worth_pausing = usable >= largest || usable < GROWTH_SEGMENTS * segment;
         let has_grown = self.current.sequence > space.segments.1;
-        space.note_shortage(usable < reserve && can_trim && is_worth_pausing, has_grown, now);
+        space.note_shortage(usable < reserve && can_trim() && is_worth_pausing, has_grown, now);
 
         let unclaimed = usable.saturating_add(log).saturating_sub(largest + 2 * segment);
         let is_low = unclaimed < (LOW_SEGMENTS * segment).min(space.total_bytes / 5)
-            || usable < largest
-            || space.shortage.is_some_and(|shortage| shortage.is_lasting);
+            || usable < reserve + (WARNING_SEGMENTS * segment).min(space.total_bytes / 16);
         let log_bytes_max = (unclaimed / LOG_SHARE).max(2 * segment);
 
         space.headroom = Some(Headroom { log_bytes_max, snapshot_bytes: largest, is_low });
@@ -160,14 +166,14 @@ mod tests {
         let mut space = Space::default();
         let mut step = |is_short, has_grown, seconds| {
             space.note_shortage(is_short, has_grown, start + Duration::from_secs(seconds));
-            space.shortage.map(|shortage| (shortage.paused_until.is_some(), shortage.is_lasting))
+            space.is_paused()
         };
 
-        assert_eq!(step(true, true, 0), Some((true, false)));
-        assert_eq!(step(true, true, 9), Some((true, false)));
-        assert_eq!(step(true, false, 10), Some((false, true)));
-        assert_eq!(step(true, false, 30), Some((false, true)));
-        assert_eq!(step(true, true, 31), Some((true, true)));
-        assert_eq!(step(false, false, 32), None);
+        assert!(step(true, true, 0));
+        assert!(step(true, true, 9));
+        assert!(!step(true, false, 10));
+        assert!(!step(true, false, 30));
+        assert!(step(true, true, 31));
+        assert!(!step(false, false, 32));
     }
 }

@@ -33,12 +33,13 @@ fn untrimmed_log_stops_while_a_grown_snapshot_still_fits() {
         });
         let slot = full_at.unwrap();
         let headroom = log.storage.headroom().unwrap();
-        assert!(!headroom.is_low);
+        assert!(headroom.is_low);
         assert_eq!(log.storage.groups_to_trim(headroom.log_bytes_max), [GROUP]);
 
         make(&mut store, slot, &image(2, 700_000)).unwrap();
         log.write(vec![Write::Trimmed(Slot::new(slot))]).unwrap();
         assert_eq!(log.storage.room(), DiskSpace::Ample);
+        assert!(!log.storage.headroom().unwrap().is_low);
     }
 }
 

@@ -22,10 +22,11 @@ use paxos_core::value::Value;
 use tokio::sync::{oneshot, watch};
 
 use super::queues::{GroupCommit, Queues, Reply, Stored};
-use super::{Identity, lock, refusal};
+use super::{Identity, SNAPSHOTS_MAX, lock, refusal};
 use crate::error::{StartError, StopReason, panic_message};
 use crate::host::error::HostError;
 use crate::mailbox::WorkerEvent;
+use crate::mailbox::permits::Permits;
 use crate::metrics::Meters;
 use crate::replica_ids::{host_in, is_returned};
 use crate::snapshot::log_bytes::STEP_BYTES;
@@ -66,6 +67,7 @@ impl SharedJournal {
         nonce: u32,
         meters: Arc<Meters>,
         log_bytes_max: u64,
+        making: Permits,
     ) -> Result<(Arc<Self>, Identity), StartError> {
         let journal = Arc::new(Self {
             queues: Mutex::default(),
@@ -77,7 +79,7 @@ impl SharedJournal {
             ended: watch::Sender::new(None),
         });
 
-        let worker = Worker { storage, meters, budget: LogBudget::new(log_bytes_max) };
+        let worker = Worker { storage, meters, budget: LogBudget::new(log_bytes_max), making };
         if journal.blocking == Blocking::Never {
             let identity = journal.recover(worker, nonce)?;
             return Ok((journal, identity));
@@ -248,6 +250,8 @@ struct Worker {
     storage: Box<dyn Storage>,
     meters: Arc<Meters>,
     budget: LogBudget,
+    /// The permits for making snapshots, whose number follows the free space.
+    making: Permits,
 }
 
 impl Worker {
@@ -377,6 +381,7 @@ impl Worker {
 
     fn check_budget(&mut self, queues: &Mutex<Queues>) {
         let groups = self.budget.check(self.storage.as_ref(), &self.meters);
+        self.making.set_limit(self.budget.snapshots_max().min(SNAPSHOTS_MAX));
         lock(queues).request_trims(&groups);
     }
 }

@@ -42,7 +42,7 @@ impl Shard {
         Reply::Done
     }
 
-    fn is_held(&self) -> bool {
+    pub(super) fn is_held(&self) -> bool {
         !self.extension.holds.is_empty()
     }
 

@@ -404,7 +404,7 @@ impl Shard {
 
     /// Returns whether [`Command::Prune`] would drop a version.
     pub fn can_prune(&self, through: Timestamp) -> bool {
-        self.table.next_expiry().is_some_and(|at| at <= through)
+        !self.is_held() && self.table.next_expiry().is_some_and(|at| at <= through)
     }
 
     fn prune(&mut self, through: Timestamp) -> Reply {

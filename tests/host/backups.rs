@@ -8,11 +8,23 @@ use futures::future::join_all;
 use paxos::archive::{Download, Upload};
 use paxos::service::{Dump, DumpError};
 use paxos::{GroupError, GroupId, HostService, Kinds, Settings, async_trait};
+use tokio::sync::Semaphore;
 
 use super::paxosctl::Operator;
-use super::{Counter, create, eventually, settings, start};
+use super::{Counter, create, eventually, start};
 
 const YES: &str = "--yes-lose-what-only-others-have";
+
+/// More clusters in one process keep each other from electing leaders on a slow machine.
+static RUNNING: Semaphore = Semaphore::const_new(2);
+
+fn settings(dir: &Path, count: usize, founders: usize) -> Vec<Settings> {
+    let mut all = super::settings(dir, count, founders);
+    for settings in &mut all {
+        settings.config.election_timeout = Duration::from_millis(1500);
+    }
+    all
+}
 
 fn kinds() -> Kinds {
     Kinds::new().app("counter", |_| Counter(0))
@@ -78,6 +90,7 @@ fn flip_a_byte(file: &Path) {
 /// it lists all groups and retired ids of the backup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_hosts_get_back_every_group_and_create_none_empty() {
+    let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let mut settings = settings(dir.path(), 3, 3);
@@ -126,6 +139,7 @@ async fn wiped_hosts_get_back_every_group_and_create_none_empty() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn main_group_is_restored_and_recovered_with_the_groups_beside_it() {
+    let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let settings = settings(dir.path(), 2, 2);
@@ -156,6 +170,7 @@ async fn main_group_is_restored_and_recovered_with_the_groups_beside_it() {
 /// prefix among them and, above it, the vote with the highest ballot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survivors_are_combined_and_a_group_without_one_needs_consent() {
+    let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let settings = settings(dir.path(), 3, 3);
@@ -186,6 +201,7 @@ async fn survivors_are_combined_and_a_group_without_one_needs_consent() {
 /// majority and know no leader, both before and after its data is copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_groups_are_replaced_while_the_others_serve() {
+    let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let mut settings = settings(dir.path(), 3, 3);
@@ -247,6 +263,7 @@ impl Dump for ValueDump {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_host_is_ready_until_the_applications_dump_is_loaded() {
+    let _turn = RUNNING.acquire().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let settings = settings(dir.path(), 2, 1);

@@ -272,7 +272,7 @@ mod tests {
     fn too_many_stopped_groups_end_the_epoch() {
         let (mut one, _) = connected();
         (0..=STOPPED_MAX as u64).for_each(|id| {
-            one.on_group_stopped(Stopped { group: GroupId::new(id), returned: None })
+            one.on_group_stopped(Stopped { group: GroupId::new(id), returned: None });
         });
         assert_eq!(one.epoch(at(100)), None);
     }

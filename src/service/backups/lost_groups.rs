@@ -124,6 +124,7 @@ async fn recover_one(
     let seed = match (&request.file, report.survivor) {
         (Some(file), _) => Seed::File(open_file(groups, group, file.clone()).await?),
         (None, Some(host)) => {
+            check_live_voters_run(state, groups, group).await?;
             let reply = ask(groups, host, Call::Recover(group)).await?;
             groups.refresh().await.map_err(text)?;
             return postcard::from_bytes(&reply).map_err(text);
@@ -137,11 +138,32 @@ async fn recover_one(
     replace(state, group, seed).await
 }
 
+/// Protects a voter that is starting or has stopped, and may have more than the chosen survivor.
+async fn check_live_voters_run(
+    state: &State,
+    groups: &Groups,
+    group: GroupId,
+) -> Result<(), String> {
+    let mut voters = groups.catalog().entry(group).map_err(text)?.placement(group).voters;
+    voters.retain(|host| state.up_members().contains(host));
+
+    for host in voters {
+        let reply = ask(groups, host, Call::Probe(group)).await?;
+        let replica: Option<ReplicaState> = postcard::from_bytes(&reply).map_err(text)?;
+        replica.ok_or_else(|| not_running(host))?;
+    }
+    Ok(())
+}
+
+fn not_running(host: ReplicaId) -> String {
+    format!("{host} stores a replica that is not running; check its health")
+}
+
 /// Protects the data of a survivor that is still starting, or has stopped.
 fn check_no_voter_is_up(state: &State, groups: &Groups, group: GroupId) -> Result<(), String> {
     let voters = groups.catalog().entry(group).map_err(text)?.placement(group).voters;
     match state.up_members().into_iter().find(|host| voters.contains(host)) {
-        Some(host) => Err(format!("{host} stores a replica that is not running; check its health")),
+        Some(host) => Err(not_running(host)),
         None => Ok(()),
     }
 }

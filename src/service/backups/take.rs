@@ -136,6 +136,7 @@ impl Job<'_> {
         };
 
         let total = specs.len();
+        let ids_before = total + layout.retired.len();
         let copies = specs.into_iter().map(|spec| async { (self.copy(spec.group).await, spec) });
         let mut copies = stream::iter(copies).buffered(COPIES_MAX);
         let mut files = Vec::new();
@@ -145,10 +146,22 @@ impl Job<'_> {
             if let Some((file, _)) = outcome? {
                 files.push(file);
                 layout.groups.push(spec);
+            } else if self.count_ids() > ids_before {
+                return Err(format!(
+                    "{} was retired during the backup, and its data may have moved to a new \
+                     group; try again",
+                    spec.group
+                ));
             } else {
                 layout.retired.push((spec.group, None));
             }
         }
+    }
+
+    /// Counts the groups that have ever been created.
+    fn count_ids(&self) -> usize {
+        let catalog = self.groups.catalog();
+        catalog.specs().len() + catalog.retired_ids().len()
     }
 
     /// Copies a group from the first host that can serve it. Returns `None` if it has been retired.

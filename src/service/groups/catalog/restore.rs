@@ -220,7 +220,15 @@ impl Catalog {
             left: BTreeSet::new(),
             version: 0,
         };
-        self.complete_target(group, &mut entry, avoid);
+
+        // Voters join one at a time, so one that is down must not come first. The group's first
+        // report completes the target.
+        let mut ranked: Vec<_> = self.ranked_hosts(group, avoid).collect();
+        if ranked.iter().any(|host| *host != founder && !avoid.contains(host)) {
+            ranked.retain(|host| !avoid.contains(host));
+        }
+        entry.target.retain(|host| self.loads.contains_key(host));
+        self.extend_target(&mut entry.target, replicas, &ranked, avoid);
         self.store(group, Some(entry));
     }
 }

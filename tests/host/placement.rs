@@ -19,12 +19,12 @@ static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// Unoptimized hosts in one process need slower timers, the more so as there are more of them.
 fn slow_settings(dir: &Path, count: usize) -> Vec<Settings> {
     let mut all = settings(dir, count, 3);
-    let interval = Duration::from_millis(300.max((count * count) as u64));
+    let interval = Duration::from_millis(400.max((count * count / 4) as u64));
     for settings in &mut all {
         settings.config.heartbeat_interval = interval;
-        settings.config.election_timeout = interval * 5;
+        settings.config.election_timeout = interval * 8;
         settings.node.request_timeout = interval * 25;
-        settings.network.handshake_timeout = interval * 25;
+        settings.network.handshake_timeout = interval * 8;
     }
     all
 }
@@ -171,10 +171,10 @@ async fn losing_one_of_three_zones_stops_no_group_beside_a_main_one() {
     let is_warned = || reports(&hosts[0], "groups_zone_dependent");
     eventually("the warning", async || is_warned().then_some(())).await;
 
-    let returned = join_all(settings[..2].iter().map(&open)).await;
+    let returned = open(&settings[0]).await;
     placed(&hosts[0], is_spread).await;
     eventually("the warning to end", async || (!is_warned()).then_some(())).await;
-    increment_all(&returned[0], 3).await;
+    increment_all(&returned, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

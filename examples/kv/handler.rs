@@ -203,6 +203,10 @@ impl<B: Backend> MapHandler<B> {
 
     async fn run(&mut self, connection: &mut Connection, task: Task) -> io::Result<()> {
         let reply = match task {
+            // Each is a commit of its own, so a pipeline of them could outlast a graceful stop.
+            Task::Script(_) if connection.is_closing() => {
+                Ok(Reply::Error(resp_server::STOPPING.to_owned()))
+            }
             Task::Exec(transaction) => return self.exec(connection, *transaction).await,
             Task::Script(script) => {
                 let keys = script.keys().to_vec();

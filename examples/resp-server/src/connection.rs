@@ -104,6 +104,11 @@ impl Connection {
         })
     }
 
+    /// Returns whether the server is stopping.
+    pub fn is_closing(&self) -> bool {
+        *self.closing.borrow()
+    }
+
     /// Serves the client until it disconnects, violates the protocol, or `closing` becomes true.
     /// Requests already read are answered first.
     pub(crate) async fn run(mut self, mut handler: impl Handler) -> io::Result<()> {

@@ -33,3 +33,6 @@ pub mod signals;
 pub mod systemd;
 mod tls;
 pub mod usage;
+
+/// The reply to a command that was not started, because the server is stopping.
+pub const STOPPING: &str = "BUSY the server is stopping";

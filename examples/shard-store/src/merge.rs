@@ -52,7 +52,10 @@ impl<E: Environment> Merges for Placer<E> {
         let founding = founding_boundaries(map);
         let fixed: BTreeSet<_> = founding.iter().chain(&self.layout.boundaries).collect();
         let small = map.shards().skip(1).filter(|(group, span)| {
-            !fixed.contains(&span.start) && env.leads(*group) && is_small(*group) == Some(true)
+            !fixed.contains(&span.start)
+                && env.leads(*group)
+                && is_small(*group) == Some(true)
+                && self.check_not_held(*group, &span.start).is_ok()
         });
 
         let mut timers = lock(&self.timers);

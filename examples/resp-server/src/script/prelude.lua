@@ -50,6 +50,12 @@ function table.insert(list, ...)
   return insert(list, ...)
 end
 
+local remove = table.remove
+function table.remove(list, ...)
+  if #list > 2 ^ 21 then error("the table is too long", 2) end
+  return remove(list, ...)
+end
+
 function table.sort(list, less)
   return sort(list, function(a, b)
     if less then return less(a, b) end

@@ -60,6 +60,12 @@ impl<E: Environment> Store<E> {
         self.0.env.skipped().as_millis() as i64
     }
 
+    /// Returns the time in milliseconds, once the other hosts' clocks confirm this one.
+    pub(super) async fn checked_millis(&self) -> Result<u64, StoreError> {
+        let now = self.retry(|_| async { self.now() }).await?;
+        Ok(now.latest.micros() / 1000)
+    }
+
     /// Returns whether some replica, which may lag, has a list under this key. It needs no quorum.
     pub async fn may_have_list(&self, key: &Key) -> bool {
         let Ok(group) = self.owner(key) else { return false };
@@ -84,6 +90,8 @@ impl<E: Environment> Store<E> {
         for (position, op) in whole.ops.iter_mut().enumerate() {
             deadlines.extend((op.action == Action::Deadline).then_some(position));
             if let Some(Expiry::At(date)) = op.action.expiry_mut() {
+                // A host that starts learns the skipped time when it compares clocks.
+                Box::pin(self.checked_millis()).await?;
                 *date = date.saturating_add(self.skipped_millis());
             }
         }

@@ -111,7 +111,7 @@ impl<E: Environment> Store<E> {
             self.reserve(&mut session, keys.clone()).await?;
         }
 
-        let now = self.millis();
+        let now = self.checked_millis().await.inspect_err(|_| self.release(&mut session))?;
         let mut scratch = Scratch {
             store: self.clone(),
             session,

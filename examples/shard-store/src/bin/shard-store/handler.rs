@@ -159,6 +159,11 @@ impl Handler for StoreHandler {
         let mut batches = Batches { commands_max: usize::MAX, has_failed: false };
         while let Some(step) = self.plan.pop_front() {
             let reply = match step {
+                // Each is a commit of its own, so a pipeline of them could outlast a graceful stop.
+                Step::Task(_) | Step::Exec(_) if connection.is_closing() => {
+                    batches.has_failed = true;
+                    Reply::Error(resp_server::STOPPING.to_owned())
+                }
                 // The store's futures are boxed, so that idle connections do not carry their state.
                 Step::Command(command @ Command::Data(_)) => {
                     self.plan.push_front(Step::Command(command));

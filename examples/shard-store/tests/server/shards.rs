@@ -39,13 +39,13 @@ fn flushed_shards_are_merged_and_the_other_database_stays() {
     }
     wait_for("the splits", || {
         assert_eq!(retry(&mut client, "DBSIZE"), ":2000");
-        retry(&mut client, "INFO").contains("\nshards:19\r").then_some(())
+        retry(&mut client, "INFO").contains(r"\nshards:19\r").then_some(())
     });
 
     for request in ["FLUSHDB", "SET last kept"] {
         assert_eq!(retry(&mut client, request), "OK");
     }
-    wait_for_info(&mut client, "\nshards:16\r");
+    wait_for_info(&mut client, r"\nshards:16\r");
 
     host.kill();
     host = start();
@@ -54,7 +54,7 @@ fn flushed_shards_are_merged_and_the_other_database_stays() {
     assert_eq!(retry(&mut client, "MGET a b"), "['1' '2']");
     assert_eq!(retry(&mut client, "SELECT 1"), "OK");
     assert_eq!(retry(&mut client, "RANGE a z"), "['last' 'kept']");
-    wait_for_info(&mut client, "\nmerges:0\r");
+    wait_for_info(&mut client, r"\nmerges:0\r");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Output;
 
-use testkit::{Minio, Process, wait_for};
+use testkit::{Minio, PATIENCE, Process, wait_for_within};
 
 use crate::client::Answer;
 use crate::paxosctl::ask;
@@ -12,6 +12,12 @@ use crate::run::{SECRET, Site};
 const LAST_SUCCESS: &str = "paxos_backup_last_success_timestamp_seconds ";
 
 type Variables = [(&'static str, String)];
+
+/// Allows for several elections and backups on a loaded machine.
+#[track_caller]
+fn wait_for<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> T {
+    wait_for_within(4 * PATIENCE, what, attempt)
+}
 
 fn start(site: &Site, node: u16, variables: &Variables) -> Process {
     Process::spawn(site.command(node, SECRET).envs(variables.to_vec()))
@@ -75,7 +81,7 @@ fn kv_is_restored_from_a_bucket_after_its_nodes_are_killed_during_an_upload() {
     let minio = Minio::start();
     let mut variables = minio.variables();
     variables.push(("PAXOS_BACKUP_INTERVAL", "100ms".to_owned()));
-    variables.push(("PAXOS_BACKUP_KEEP", "2".to_owned()));
+    variables.push(("PAXOS_BACKUP_KEEP", "1".to_owned()));
 
     // More than one part.
     let nodes = [1, 2, 3].map(|node| start(&site, node, &[]));

@@ -71,6 +71,15 @@ fn other_keys(client: &mut Client) -> Vec<Reply> {
     replies
 }
 
+/// Ends the transfers, also after a failure.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// Transfers until `is_over`. Each transfer also counts itself.
 fn transfer(port: u16, is_over: &AtomicBool, commits: &AtomicUsize) {
     let mut client = connect(port);
@@ -95,6 +104,7 @@ fn collect(base: u16, destination: &Destination, count: usize) -> Vec<(StoredBac
     let mut client = connect(base + 1);
 
     thread::scope(|scope| {
+        let _stop = SetOnDrop(is_over);
         for host in 1..=3 {
             scope.spawn(move || transfer(base + host, is_over, commits));
         }
@@ -116,7 +126,6 @@ fn collect(base: u16, destination: &Destination, count: usize) -> Vec<(StoredBac
         let backups = (0..count).map(next_backup).collect();
 
         wait_for("a split", || (shard_count(&mut client) > FIRST_SHARDS).then_some(()));
-        is_over.store(true, Ordering::Relaxed);
         backups
     })
 }

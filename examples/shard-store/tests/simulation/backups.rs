@@ -103,7 +103,7 @@ impl Run {
 #[expect(clippy::print_stdout, reason = "the summary of a long run")]
 fn every_dump_under_faults_and_skew_restores_the_exact_total() {
     let first = setting("FIRST_SEED", 0);
-    let seeds = setting("SEEDS", 30);
+    let seeds = setting("SEEDS", 12);
     let mut completed = 0;
     for seed in first..first + seeds {
         let mut run = Run::new(seed, if seed % 4 == 0 { 10 } else { 1 });

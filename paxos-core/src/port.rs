@@ -240,14 +240,15 @@ pub trait Storage: Send {
     ///
     /// # Errors
     ///
-    /// [`StorageError::Mismatch`] if a group exists or is retired, or if the storage cannot add
-    /// groups, which is the default. That error adds no group and does not poison the storage.
+    /// [`StorageError::Mismatch`] if a group exists, if its replica is retired, or if the storage
+    /// cannot add groups, which is the default. That error adds no group and does not poison the
+    /// storage.
     fn create_groups(&mut self, _formats: &[Format]) -> Result<Vec<Recovered>, StorageError> {
         Err(StorageError::Mismatch { what: "this storage cannot create groups".to_owned() })
     }
 
     /// Durably marks group ids as retired, whether or not they exist here, and deletes their logs
-    /// and snapshots. A retired id is never created again: an empty replica under it would have
+    /// and snapshots. A retired replica is never created again under its id, because it would have
     /// forgotten its promises.
     ///
     /// # Errors

@@ -150,8 +150,8 @@ impl<F: FileSystem> Snapshots<F> {
     }
 
     /// Durably removes what is left of these retired groups.
-    pub(crate) fn purge(&self, groups: &BTreeSet<GroupId>) -> Result<(), StorageError> {
-        self.kept().purge(groups)
+    pub(crate) fn delete_durably(&self, groups: &BTreeSet<GroupId>) -> Result<(), StorageError> {
+        self.kept().delete_durably(groups)
     }
 
     /// Returns the disk usage, or `None` if that would mean waiting for the store.

@@ -484,6 +484,11 @@ mod tests {
                 quorums: "weights:4=2,5=1,elect=3".parse().expect("it is a rule"),
             }),
             Request::Raise { level: 7 },
+            Request::Backup { url: Some("file:///backups".to_owned()) },
+            Request::RecoverGroups(RecoveryRequest {
+                only: Some(GroupId::new(7)),
+                ..RecoveryRequest::default()
+            }),
             Request::Groups,
             Request::Decommission { hosts: vec![ReplicaId::new(4)], step: DecommissionStep::Wait },
             Request::Drain,

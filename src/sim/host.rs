@@ -23,7 +23,7 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::membership::{Change, Member};
 use paxos_core::message::Message;
 use paxos_core::output::{Counters, Status, StatusSummary};
-use paxos_core::port::{Recovered, SnapshotStore, Transport, TransportEvent};
+use paxos_core::port::{Format, Recovered, SnapshotStore, Transport, TransportEvent};
 use paxos_core::session::Bounds;
 use paxos_core::sim::{
     ClockReadings, Effect, Host, HostInit, HostInput, Rng, StopReason as Ending,
@@ -182,7 +182,7 @@ impl<M: StateMachine> SimHost<M> {
         machine: M,
         common: &Common<M>,
     ) -> (Self, Client<Watched<M>>, Arc<Shared>) {
-        let id = recovered.format.replica;
+        let Format { replica: id, group, .. } = recovered.format;
         let (jobs_sender, jobs) = std_mpsc::channel();
         let (events_tx, events_rx) = mpsc::unbounded_channel();
         let ledger = Arc::clone(&common.ledger);
@@ -192,7 +192,6 @@ impl<M: StateMachine> SimHost<M> {
             Self::restore_at_startup(snapshots, &mut recovered, &mut machine, common.sessions);
         let (jobs_tx_sender, jobs_tx) = std_mpsc::channel();
 
-        let group = recovered.format.group;
         let worker = store.map(|store| SnapshotWorker::new(store, group, image::ReadMode::Inline));
         let jobs_tx_sender = worker.is_some().then(|| Box::new(jobs_tx_sender) as _);
         let (told_sender, told) = mpsc::unbounded_channel();

@@ -46,7 +46,10 @@ impl<F: FileSystem> StoreState<F> {
 
     /// Durably removes the manifests and notes of retired groups. An image without a manifest is
     /// never read.
-    pub(super) fn purge(&mut self, groups: &BTreeSet<GroupId>) -> Result<(), StorageError> {
+    pub(super) fn delete_durably(
+        &mut self,
+        groups: &BTreeSet<GroupId>,
+    ) -> Result<(), StorageError> {
         // The job could otherwise remove the next replica's note.
         self.removal.wait();
         if !self.fs.exists(&self.dir).map_err(failed("cannot access", &self.dir))? {

@@ -46,7 +46,7 @@ impl<F: FileSystem> Wal<F> {
             meta.newest = start.sequence;
             returning.insert(format.group);
         }
-        self.purge_snapshots(&returning)?;
+        self.delete_snapshots(&returning)?;
 
         let incarnation = meta.last.expect("a running log has an incarnation");
         let since = incarnation.boot();
@@ -63,11 +63,11 @@ impl<F: FileSystem> Wal<F> {
     }
 
     /// A failure is a refusal, because the snapshot store fails independently of the log.
-    fn purge_snapshots(&self, groups: &BTreeSet<GroupId>) -> Result<(), StorageError> {
+    fn delete_snapshots(&self, groups: &BTreeSet<GroupId>) -> Result<(), StorageError> {
         let (Phase::Running { snapshots, .. }, Some(group)) = (&self.phase, groups.first()) else {
             return Ok(());
         };
-        snapshots.purge(groups).map_err(|error| StorageError::Mismatch {
+        snapshots.delete_durably(groups).map_err(|error| StorageError::Mismatch {
             what: format!("cannot create {group} while an earlier replica has snapshots: {error}"),
         })
     }

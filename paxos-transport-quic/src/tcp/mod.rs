@@ -190,12 +190,8 @@ impl Connection {
             // One task per socket, so that a blocked socket does not stop the others' keep-alives.
             let out = Arc::clone(out);
             let end = Arc::clone(&end);
-            tokio::spawn(prioritized(keep_alive(
-                out,
-                Arc::downgrade(&connection),
-                end,
-                limits.keep_alive,
-            )));
+            let task = keep_alive(out, Arc::downgrade(&connection), end, limits.keep_alive);
+            tokio::spawn(prioritized(task));
         }
 
         registry.hold(number, &connection);

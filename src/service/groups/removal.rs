@@ -83,7 +83,7 @@ impl HostChange<'_> {
         Err(GroupError::Refused(format!(
             "{groups} would lose their quorum; nothing has changed. Start every host that is down \
              or empty from its old directory, and wait until `paxosctl groups` shows no group as \
-             stopped or moving. If a group is lost for good, see `paxosctl retire --help`"
+             stopped or moving. If a group is lost for good, use `paxosctl recover-groups`"
         )))
     }
 

@@ -89,7 +89,8 @@ impl<'a> Reader<'a> {
         let before = self.bytes;
         let (value, anchor) = match self.next()? {
             Event::SequenceEnd | Event::MappingEnd => return Ok(None),
-            Event::Scalar(text, ..) if text.contains(['\u{fffd}', '\u{a0}', '“', '”', '‘']) =>
+            Event::Scalar(text, ..)
+                if text.contains(['\u{fffd}', '\u{a0}', '\u{201c}', '\u{201d}', '\u{2018}']) =>
             {
                 return Err(self.error("use UTF-8, with plain spaces and straight quotes"));
             }

@@ -5,7 +5,7 @@ use crate::cli::{self, Invocation};
 
 const FILE: &str = "# A member.
 name: 01
-data-dir: '/var/lib/é'
+data-dir: '/var/lib/\u{e9}'
 wal-dir:
 cors: ~
 listen-client-urls: &urls https://a:1, https://b:1

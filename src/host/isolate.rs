@@ -18,9 +18,11 @@ use tokio::sync::{Semaphore, oneshot};
 pub(super) const SLOW_THREADS_MAX: usize = 32;
 
 /// A poll that takes longer than this is slow. One may be the operating system's doing, so a task
-/// moves only after `SLOW_POLLS_MAX` of them that outnumber its quick ones.
+/// moves only after `SLOW_POLLS_MAX` of them in close succession.
 const SLOW_POLL: Duration = Duration::from_millis(20);
 const SLOW_POLLS_MAX: u32 = 3;
+/// This many quick polls in a row end that succession. A few precede each call, for its messages.
+const QUICK_POLLS_MAX: u32 = 8;
 /// The time slice on a blocking thread. A task with no slow poll in it returns to the runtime.
 const TURN: Duration = Duration::from_secs(1);
 
@@ -49,8 +51,16 @@ where
     async move {
         let mut slow_polls = 0_u32;
         loop {
+            let mut quick_polls = 0_u32;
             let has_ended = poll_until(&mut task, |took| {
-                slow_polls = if took > SLOW_POLL { slow_polls + 1 } else { slow_polls / 2 };
+                if took > SLOW_POLL {
+                    slow_polls += 1;
+                    quick_polls = 0;
+                } else if quick_polls < QUICK_POLLS_MAX {
+                    quick_polls += 1;
+                } else {
+                    slow_polls = 0;
+                }
                 slow_polls >= SLOW_POLLS_MAX
             });
             if has_ended.await {

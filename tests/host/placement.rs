@@ -13,9 +13,6 @@ use super::{Counter, eventually, settings, start};
 
 const GROUPS: u64 = 6;
 
-/// Unoptimized handshakes are slow, so these clusters run one at a time, and their hosts join in turn.
-static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-
 /// Unoptimized hosts in one process need slower timers, the more so as there are more of them.
 fn slow_settings(dir: &Path, count: usize) -> Vec<Settings> {
     let mut all = settings(dir, count, 3);
@@ -88,7 +85,6 @@ fn reports(host: &HostService, problem: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g6_many_hosts_have_five_voters_and_shrink_to_three_without_reusing_an_id() {
     let count: usize = std::env::var("HOSTS").map_or(7, |count| count.parse().unwrap());
-    let _turn = TURN.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let settings = slow_settings(dir.path(), count + 1);
@@ -134,7 +130,6 @@ async fn g6_many_hosts_have_five_voters_and_shrink_to_three_without_reusing_an_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn losing_one_of_three_zones_stops_no_group_beside_a_main_one() {
-    let _turn = TURN.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let mut settings = slow_settings(dir.path(), 6);
@@ -179,7 +174,6 @@ async fn losing_one_of_three_zones_stops_no_group_beside_a_main_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_of_a_killed_host_are_rebuilt_unless_over_a_third_are_down() {
-    let _turn = TURN.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let mut settings = slow_settings(dir.path(), 5);
@@ -225,7 +219,6 @@ async fn replicas_of_a_killed_host_are_rebuilt_unless_over_a_third_are_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_only_a_main_group_is_decommissioned_through_its_own_socket() {
-    let _turn = TURN.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let opening = slow_settings(dir.path(), 3).into_iter().map(|own| paxos::open(own, Counter(0)));

@@ -45,6 +45,10 @@ const LOG: &str = "data";
 const ADAPTER_RECORD: &str = "storage.json";
 const ADAPTER_DIR: &str = "storage";
 const VERSION: u32 = 1;
+/// The record's version during a restore of many groups. Release 3a366149 would create them empty.
+const RESTORING_VERSION: u32 = 2;
+/// Exists until that restore has ended.
+const RESTORE_PLAN: &str = "restore/plan.json";
 /// Where the low-level API and the examples keep a log. Its directory must not pass for empty.
 const FOREIGN_LOGS: [&str; 5] = ["META", "data/META", "log/META", "1/data/META", "1/log/META"];
 /// How long to wait for the previous holder of the lock to finish stopping.
@@ -194,10 +198,10 @@ impl Directory {
 
         let damaged = |error| self.damaged(name, &error);
         match serde_json::from_slice::<Versioned<()>>(&text).map_err(damaged)?.version {
-            VERSION => serde_json::from_slice(&text).map_err(damaged),
+            VERSION | RESTORING_VERSION => serde_json::from_slice(&text).map_err(damaged),
             other => Err(self.failed(&format!(
-                "{REPLICA}/{name} has version {other}, but this release reads {VERSION}; start \
-                 the release that wrote it"
+                "{REPLICA}/{name} has version {other}, but this release reads up to \
+                 {RESTORING_VERSION}; start the release that wrote it"
             ))),
         }
     }
@@ -399,12 +403,23 @@ fn made_private(key: PathBuf) -> PathBuf {
     key
 }
 
+/// Rewrites the record in `dir`, if there is one, so that its version shows a restore.
+pub(super) fn mark_as_restoring(dir: &Path) -> io::Result<()> {
+    match fs::read(dir.join(RECORD)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        text => write_json(dir, RECORD, &serde_json::from_slice::<Record>(&text?)?),
+    }
+}
+
 pub(super) fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> {
+    let is_restoring = name == RECORD && dir.join(RESTORE_PLAN).try_exists()?;
+    let version = if is_restoring { RESTORING_VERSION } else { VERSION };
+
     let temporary = dir.join(name).with_extension("tmp");
     // A leftover of an interrupted write. If it cannot be removed, creating it fails too.
     let _ = fs::remove_file(&temporary);
     let mut file = private::create_file(&temporary)?;
-    file.write_all(&serde_json::to_vec_pretty(&Versioned { version: VERSION, contents: record })?)?;
+    file.write_all(&serde_json::to_vec_pretty(&Versioned { version, contents: record })?)?;
     file.sync_all()?;
     fs::rename(&temporary, dir.join(name))?;
     sync_dir(dir)

@@ -96,8 +96,8 @@ fn check_restored_application(
     match (&record.names.application, &settings.application) {
         (Some(stored), own) if record.is_unstarted && own.as_ref() != Some(stored) => {
             Err(directory.failed(&format!(
-                "it holds a backup of the application {stored:?}; start it with a program whose \
-                 setting `application` has that name"
+                "it holds a backup of the application {stored:?}; start it with that program, \
+                 or one whose setting `application` has that name"
             )))
         }
         _ => Ok(()),

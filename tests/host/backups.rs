@@ -64,6 +64,12 @@ fn wipe(settings: &[Settings]) {
     }
 }
 
+/// Requires a version of the first host's record that release 3a366149 refuses.
+fn assert_marked_as_restoring(dir: &Path) {
+    let record = fs::read_to_string(dir.join("1/replica/node.json")).unwrap();
+    assert!(record.contains("\"version\": 2"), "{record}");
+}
+
 fn restore_line(settings: &[Settings], host: usize) -> String {
     format!("restore saved {host} --address {}", settings[host - 1].listen.as_ref().unwrap())
 }
@@ -115,6 +121,7 @@ async fn wiped_hosts_get_back_every_group_and_create_none_empty() {
     operator.refuses(&restore_line(&settings, 1), "2.backup").await;
     flip_a_byte(&file);
     operator.prints(&restore_line(&settings, 1), "new cluster").await;
+    assert_marked_as_restoring(dir.path());
 
     let mut other = settings[0].clone();
     other.application = Some("other".to_owned());
@@ -189,6 +196,7 @@ async fn survivors_are_combined_and_a_group_without_one_needs_consent() {
     operator.refuses("recover 1 --with 2", "group 3, of hosts 3: no survivor").await;
     operator.refuses(&format!("recover 1 --with 2 {YES}"), "--allow-empty").await;
     operator.prints(&format!("recover 1 --with 2 --allow-empty {YES}"), "new cluster").await;
+    assert_marked_as_restoring(dir.path());
     operator.refuses(&format!("recover 1 {YES}"), "recovered already").await;
     wipe(&settings[1..]);
 

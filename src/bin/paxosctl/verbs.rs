@@ -239,7 +239,8 @@ pub(crate) enum Verb {
 
     /// Show the groups of a cluster of hosts: their states, leaders and voters
     ///
-    /// Groups with problems are listed first. A group is `unreported` if none of its hosts answered.
+    /// Groups with problems are listed first. A group is `unreported` if none of its hosts was named
+    /// here and answered.
     /// To change a group's voters, use `add`, `remove` or `replace` with --group and --replica; they
     /// need no address or key then. The exit code is 1 if some hosts do not answer, and 3 if none does.
     #[command(verbatim_doc_comment, mut_arg("group", |group| group.help("List only this group")))]

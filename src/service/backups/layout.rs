@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::GROUP_ZERO;
 use crate::backup::bootstrap::{Bootstrapper, fill, found};
 use crate::backup::{BackupError, Founded, Progress};
-use crate::service::directory::{create_durably, write_json};
+use crate::service::directory::{create_durably, mark_as_restoring, write_json};
 use crate::service::groups::GroupSpec;
 
 /// The name of the application's dump in a backup.
@@ -112,7 +112,9 @@ impl FirstLog<'_> {
 
         let plan = Plan { cluster, has_begun: false, layout, sizes };
         let what = format!("cannot write {PLAN_FILE} in {}", self.home.display());
-        plan.store(self.home).map_err(|source| BackupError::Io { what, source })?;
+        plan.store(self.home)
+            .and_then(|()| mark_as_restoring(self.home))
+            .map_err(|source| BackupError::Io { what, source })?;
         Ok(founded)
     }
 }

@@ -103,7 +103,7 @@ pub(crate) fn send(socket: &Path, request: Request) -> Answers {
     Answers { socket: socket.to_owned(), lines }
 }
 
-/// Sends `request` and forwards each answer until either end closes.
+/// Sends `request` and forwards each answer, until the last one or until either end closes.
 fn exchange(
     socket: &Path,
     request: &Request,
@@ -130,7 +130,8 @@ fn exchange(
             Ok(answer) => Ok(answer),
             Err(error) => Err(RequestError::Refused(format!("{}: {error}", socket.display()))),
         };
-        if answers.send(answer).is_err() {
+        let is_last = *request != Request::Watch && !matches!(answer, Ok(Answer::Progress(_)));
+        if answers.send(answer).is_err() || is_last {
             return Ok(());
         }
         line.clear();
@@ -198,5 +199,32 @@ pub(crate) fn combine_errors<T>(answers: Vec<Result<T, RequestError>>) -> Failur
         Failure::NoAnswer(text)
     } else {
         Failure::Failed(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    /// A verb that polls would otherwise use up the node's connections.
+    #[test]
+    fn connection_is_closed_after_the_answer() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let socket = dir.path().join("admin.sock");
+        let listener = UnixListener::bind(&socket)?;
+        let answers = send(&socket, Request::Metrics);
+
+        let (mut stream, _) = listener.accept()?;
+        stream.set_read_timeout(Some(testkit::PATIENCE))?;
+        stream.write_all(Answer::Metrics(String::new()).to_line().as_bytes())?;
+        let mut received = String::new();
+        stream.read_to_string(&mut received)?;
+
+        assert_eq!(received, Request::Metrics.to_line());
+        assert!(answers.next(None).is_ok());
+        Ok(())
     }
 }

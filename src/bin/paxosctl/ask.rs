@@ -130,7 +130,8 @@ fn exchange(
             Ok(answer) => Ok(answer),
             Err(error) => Err(RequestError::Refused(format!("{}: {error}", socket.display()))),
         };
-        let is_last = *request != Request::Watch && !matches!(answer, Ok(Answer::Progress(_)));
+        let is_last =
+            request.verb() != Request::Watch.verb() && !matches!(answer, Ok(Answer::Progress(_)));
         if answers.send(answer).is_err() || is_last {
             return Ok(());
         }

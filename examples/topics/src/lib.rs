@@ -1,0 +1,1 @@
+//! Replicated topics that speak the Kafka protocol.

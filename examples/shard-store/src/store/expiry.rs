@@ -12,7 +12,7 @@ use futures::future::join_all;
 use paxos::GroupId;
 use resp_server::expiry::Expiry;
 
-use super::{Page, Session, Setback, Store};
+use super::{Backoff, Page, Session, Setback, Store};
 use crate::environment::Environment;
 use crate::error::StoreError;
 use crate::key::Key;
@@ -95,11 +95,13 @@ impl<E: Environment> Store<E> {
                 *date = date.saturating_add(self.skipped_millis());
             }
         }
-        if whole.ops.iter().any(|op| op.level() > 0) && !self.0.env.allows_current_reads() {
-            Box::pin(self.fit_level(session, &mut whole.ops)).await?;
-        }
 
-        let mut outcomes = self.run_unexpired(session, &whole, are_separate).await?;
+        let needs_level = whole.ops.iter().any(|op| op.level() > 0);
+        let mut outcomes = if needs_level && !self.0.env.allows_current_reads() {
+            Box::pin(self.run_below_level(session, &whole, are_separate)).await?
+        } else {
+            self.run_unexpired(session, &whole, are_separate).await?
+        };
         for position in deadlines {
             outcomes[position] = as_date(&outcomes[position], self.skipped_millis());
         }
@@ -133,25 +135,56 @@ impl<E: Environment> Store<E> {
         self.run_write(session, whole).await.map_err(StoreError::before_writing)
     }
 
+    /// Runs a request with operations of level 1 before this host knows that it is raised.
+    async fn run_below_level(
+        &self,
+        session: &mut Session,
+        whole: &Part,
+        are_separate: bool,
+    ) -> Result<Vec<Outcome>, StoreError> {
+        let mut backoff = Backoff::new(&self.0.env);
+        loop {
+            let fitted = self.fit_level(session, whole.clone()).await?;
+            match self.run_unexpired(session, &fitted, are_separate).await {
+                Err(StoreError::Conflict) if whole.watched.is_empty() => {}
+                result => return result,
+            }
+
+            if !backoff.pause(&self.0.env).await {
+                return Err(StoreError::Unavailable("the key keeps changing".to_owned()));
+            }
+        }
+    }
+
     /// Replaces `TTL` and `KEEPTTL` by what the previous release sends for them. Any other
     /// operation of level 1 must wait for that level.
-    async fn fit_level(&self, session: &mut Session, ops: &mut [Op]) -> Result<(), StoreError> {
-        let new = || ops.iter().filter(|op| op.level() > 0);
+    async fn fit_level(&self, session: &mut Session, mut whole: Part) -> Result<Part, StoreError> {
+        let new = || whole.ops.iter().filter(|op| op.level() > 0);
         let Some(old) = new().map(|op| op.action.at_level_zero()).collect::<Option<Vec<_>>>()
         else {
-            return self.require_level().await;
+            return self.require_level().await.map(|()| whole);
         };
+
+        // A plain write would drop a deadline that another host sets after the look below.
+        let written: Vec<_> = new().filter(|op| !op.is_read()).map(|op| op.key.clone()).collect();
+        let mut watcher = Session { floor: session.floor, ..Session::default() };
+        if !written.is_empty() {
+            self.watch(&mut watcher, written).await?;
+            session.floor = watcher.floor;
+        }
 
         // A deadline proves that the level is raised, although this host has yet to learn that.
         let keys = look_at(new().map(|op| op.key.clone()));
         let outcomes = self.run_read(session, &keys, false).await?;
-        if !outcomes.iter().any(|outcome| matches!(outcome, Outcome::Expiring(..))) {
-            ops.iter_mut()
-                .filter(|op| op.level() > 0)
-                .zip(old)
-                .for_each(|(op, old)| op.action = old);
+        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Expiring(..))) {
+            return Ok(whole);
         }
-        Ok(())
+
+        for (op, old) in whole.ops.iter_mut().filter(|op| op.level() > 0).zip(old) {
+            op.action = old;
+        }
+        whole.watched.extend(watcher.watched);
+        Ok(whole)
     }
 
     pub(super) async fn require_level(&self) -> Result<(), StoreError> {

@@ -1,8 +1,9 @@
 //! Reads without a command, and what they require of snapshots and watches.
 
 use futures::FutureExt as _;
+use resp_server::expiry::Expiry;
 use shard_store::key::Database;
-use shard_store::op::{Action, Op, Outcome};
+use shard_store::op::{Action, Condition, Op, Outcome};
 use shard_store::{Environment as _, Session, StoreError};
 
 use crate::{Run, SECOND};
@@ -104,4 +105,25 @@ fn delayed_write_that_a_get_misses_fails_an_earlier_watch() {
         store.exec(&mut session, ops(&["a"], &Action::Delete)).await
     });
     assert!(matches!(result, Err(StoreError::Conflict)), "{result:?}");
+}
+
+#[test]
+fn keepttl_keeps_a_deadline_that_is_set_while_its_host_has_the_old_level() {
+    let set = |expiry| ops(&["a"], &Action::SetExpiring("1".into(), Condition::Always, expiry));
+    for delay in 0..12 {
+        let mut run = Run::quiet();
+        run.hosts[0].world().raised_at[0] = SECOND * 1000;
+        run.hosts[0].world().slowness[0] = SECOND / 10;
+
+        let store = run.stores[0].clone();
+        let keep = async move { store.execute(&mut Session::default(), set(Expiry::Keep)).await };
+        let (task, kept) = keep.remote_handle();
+        run.hosts[0].spawn(task.boxed());
+        run.run_for(SECOND / 30 * delay);
+        run.request(set(Expiry::At(2_000_000)));
+
+        assert_eq!(kept.now_or_never(), Some(Ok(vec![Outcome::Integer(1)])));
+        let deadline = run.request(ops(&["a"], &Action::Deadline));
+        assert_eq!(deadline, [Outcome::Integer(2_000_000)], "delay {delay}");
+    }
 }

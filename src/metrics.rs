@@ -213,7 +213,7 @@ meters! {
         states_diverged,
         /// Times that this replica rebuilt its diverged state from a peer's.
         states_repaired,
-        /// Batches not stamped with this leader's wall clock, because it was ahead of the voters'.
+        /// Batches for which this leader's wall clock was over 5 s ahead of the voters'.
         clock_readings_refused,
         /// Reads of the log.
         loads,

@@ -35,7 +35,7 @@ impl Context {
         self.slot
     }
 
-    /// Returns the log's time, in whole milliseconds. It follows the leader's wall clock, but never
+    /// Returns the log's time, in whole milliseconds. It follows the voters' wall clocks, but never
     /// goes back, even when the leader changes. See [`crate::ClockStatus`].
     pub fn now(&self) -> SystemTime {
         self.now

@@ -1,6 +1,6 @@
 //! Log time: the clock that a leader stamps batches with.
 //!
-//! Log time follows the leader's wall clock and never goes back (V1), so a timestamp from the
+//! Log time follows the voters' wall clocks and never goes back (V1), so a timestamp from the
 //! future is permanent. This module avoids such timestamps where it can, and keeps log time
 //! advancing if one enters the log anyway. Nodes exchange a [`Reading`] about once a second for
 //! both purposes.
@@ -8,8 +8,9 @@
 //! # Invariants
 //!
 //! - A stamp is at least the previous one plus the monotonic time since, less [`SLEW`].
-//! - A wall clock more than [`TOLERANCE`] ahead of the voters' median is not stamped.
-//! - Peers' wall clocks only ever lower a stamp.
+//! - A wall clock more than [`NOISE`] from the voters' median is replaced by it, so that log time
+//!   does not jump when the leader changes.
+//! - Peers' wall clocks raise a stamp by at most [`TOLERANCE`].
 //! - Nothing here affects safety: any stamp is valid once the replica has applied V1 to it.
 
 use core::time::Duration;
@@ -24,6 +25,8 @@ use crate::wire::frame::Reading;
 /// While log time is ahead of the wall clock it runs slow by one part in this many. That exceeds
 /// the error of a quartz clock, so small offsets shrink instead of adding up.
 const SLEW: u32 = 1000;
+/// A smaller difference between clocks is more likely the delay of a reading than an error.
+const NOISE: Duration = Duration::from_millis(20);
 
 /// The value of some clock at a moment of this node's monotonic clock.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +65,7 @@ struct PeerClocks {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     pub(crate) clock: LogClock,
-    /// Whether the wall clock was too far ahead of the voters' to be used.
+    /// Whether the wall clock was more than [`TOLERANCE`] ahead of the voters'.
     pub(crate) wall_refused: bool,
     /// The anchor from here on. It moves only when the wall clock leads: moving it with every
     /// batch would drop the fractions of a millisecond between batches.
@@ -137,7 +140,10 @@ impl LogTime {
     pub(super) fn stamp(&self, wall: Sample, is_voter: impl Fn(ReplicaId) -> bool) -> Stamp {
         let median = self.median(wall, is_voter);
         let wall_refused = wall.clock > plus(median, TOLERANCE);
-        let trusted = if wall_refused { median } else { wall.clock };
+        let agrees = wall.clock <= plus(median, NOISE) && median <= plus(wall.clock, NOISE);
+        let is_far_behind = median > plus(wall.clock, TOLERANCE);
+        let trusted = if agrees || is_far_behind { wall.clock } else { median };
+
         let anchor = self.best_anchor(wall.at);
         let running = anchor.log_at(wall.at);
         if trusted > running {

@@ -81,6 +81,16 @@ fn a_leader_ahead_of_the_voters_stamps_their_time() {
 }
 
 #[test]
+fn leaders_whose_clocks_differ_by_seconds_stamp_the_same_time() {
+    let mut walls = [TODAY - 3000, TODAY, TODAY + 3000];
+    for _ in 0..walls.len() {
+        let mut time = among(&walls[1..]);
+        assert_eq!(propose(&mut time, wall(walls[0], HOUR)), TODAY + HOUR, "{walls:?}");
+        walls.rotate_left(1);
+    }
+}
+
+#[test]
 fn a_jump_is_taken_when_the_leader_and_most_voters_made_it() {
     let ahead = TODAY + DECADE;
     assert_eq!(propose(&mut among(&[ahead, TODAY]), wall(ahead, 0)), ahead);

@@ -364,6 +364,22 @@ pub enum StartError {
         /// The highest slot that the storage holds anything for.
         stored: Slot,
     },
+    /// The state machine lacks slots that it had synced ([`crate::StateMachine::sync_state`]), and
+    /// the log no longer holds them.
+    #[error(
+        "the state machine's files are missing or too old: `applied()` is {applied}, but they were \
+         synced through {synced} and the log was trimmed; put the files back, or replace this \
+         replica"
+    )]
+    StateBehind {
+        /// The slot that the state machine reports.
+        applied: Slot,
+        /// The slot of the newest shallow snapshot.
+        synced: Slot,
+    },
+    /// [`crate::StateMachine::sync_state`] failed.
+    #[error("cannot sync the state machine's files: {0}; check their disk, and start again")]
+    SyncState(#[source] std::io::Error),
     /// The stored data does not fit the config or the state machine.
     #[error("{0}")]
     Recover(#[source] RecoverError),

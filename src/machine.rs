@@ -132,7 +132,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// A panic rejects the query with [`crate::Rejection::Answer`]; the node keeps running.
     async fn query(&self, query: Self::Query) -> Self::Answer;
 
-    /// Returns the last slot included in this machine's own durable state. Called once at startup.
+    /// Returns the last slot included in this machine's own durable state. Called at startup, and
+    /// after each [`StateMachine::sync_state`].
     ///
     /// Slots up to it are not applied again, although the node still reads them to rebuild the
     /// session table. The default, [`Slot::ZERO`], suits an in-memory machine, which is rebuilt
@@ -140,6 +141,35 @@ pub trait StateMachine: Send + Sync + 'static {
     /// [`crate::StartError::AheadOfLog`].
     fn applied(&self) -> Slot {
         Slot::ZERO
+    }
+
+    /// Makes the state durable through `slot`, so that the log can be trimmed without a copy of the
+    /// state. Return `Some` from every call or from none; the default is `None`.
+    ///
+    /// Once the future has succeeded, [`StateMachine::applied`] must be at least `slot`, also after
+    /// a power failure. Record `slot` itself, because the last slots may have held no commands.
+    /// After any crash, the state must include exactly the slots up to `applied`.
+    ///
+    /// Called between two batches with the last applied slot, and once at startup, when there may be
+    /// nothing to sync. The future runs beside later batches, on their task, so it should block
+    /// only in `spawn_blocking`. It ends before the next sync or [`StateMachine::restore`] begins.
+    /// An error stops the node.
+    ///
+    /// The machine's files are then this replica's only copy of the trimmed slots: without them it
+    /// fails to start with [`crate::StartError::StateBehind`]. `snapshot` and `restore` are still
+    /// required, for peers and backups. The stream of `snapshot` should do its work only when it is
+    /// polled, because the one made at startup is dropped unread.
+    fn sync_state(&mut self, _slot: Slot) -> Option<BoxFuture<'static, std::io::Result<()>>> {
+        None
+    }
+
+    /// Estimates the length of [`StateMachine::snapshot`], for a machine that implements
+    /// [`StateMachine::sync_state`]. It should be cheap. The default, 0, means unknown.
+    ///
+    /// The node does not begin an image that would not fit on its disk, and keeps up to this much
+    /// log for a replica that would otherwise need one.
+    fn state_bytes(&self) -> u64 {
+        0
     }
 
     /// Returns whether a crash erases every effect of [`StateMachine::apply`]. Called once at

@@ -325,6 +325,32 @@ pub trait SnapshotStore: Send {
     fn load_note(&mut self, _group: GroupId) -> Result<Option<Bytes>, StorageError> {
         Ok(None)
     }
+
+    /// Returns whether the store keeps shallow snapshots. With the default, false, the node makes
+    /// full images even of a state that is on disk.
+    fn supports_shallow(&self) -> bool {
+        false
+    }
+
+    /// Atomically and durably adds a *shallow* snapshot: the head of an image, without the state
+    /// machine's bytes. `meta` has the length and digest of `head`.
+    ///
+    /// It replaces the earlier shallow snapshots and any snapshot of the same slot, and does not
+    /// disturb an image that is being created. It is listed, recovered and removed like any other,
+    /// but [`SnapshotStore::open`] must refuse it.
+    fn save_shallow(&mut self, _meta: &SnapshotMeta, _head: Bytes) -> Result<(), StorageError> {
+        Err(StorageError::Mismatch { what: "this store keeps no shallow snapshots".to_owned() })
+    }
+
+    /// Returns the head of a snapshot if it is shallow.
+    fn load_shallow(&mut self, _meta: &SnapshotMeta) -> Result<Option<Bytes>, StorageError> {
+        Ok(None)
+    }
+
+    /// Returns the space that new images may take, if it is known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The largest note that a node passes to [`SnapshotStore::save_note`].

@@ -269,6 +269,12 @@ impl<F: FileSystem> Inspection<F> {
         self.inventory().open(&self.fs, &self.dir.join(SNAPSHOTS_DIR), meta)
     }
 
+    /// Returns the head of a snapshot if it is shallow. The state is then in the application's own
+    /// files, and [`Self::open_snapshot`] fails.
+    pub fn shallow_snapshot(&self, meta: &SnapshotMeta) -> Option<Bytes> {
+        self.inventory().shallow(meta)
+    }
+
     fn group(&self) -> &Group {
         self.found.group(self.group).expect("a group that META names has a log")
     }

@@ -22,6 +22,7 @@ mod manifest;
 mod note;
 mod reader;
 mod removal;
+mod shallow;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,7 +125,11 @@ impl<F: FileSystem> Snapshots<F> {
 
     /// Adds groups without snapshots.
     pub(crate) fn add_groups(&self, groups: impl Iterator<Item = GroupId>) {
-        self.kept().groups.extend(groups.map(|group| (group, GroupSnapshots::default())));
+        let mut kept = self.kept();
+        kept.turns += 1;
+        let added_at = kept.turns;
+        let empty = || GroupSnapshots { added_at, ..GroupSnapshots::default() };
+        kept.groups.extend(groups.map(|group| (group, empty())));
     }
 
     /// Removes retired groups now, and their files in the background. Their writers fail from now
@@ -159,7 +164,8 @@ impl<F: FileSystem> Snapshots<F> {
         let kept = self.kept.try_lock().ok()?;
         let mut largest = [0; 2];
         let mut transient = 0;
-        for group in kept.groups.values() {
+        // The other groups trim their logs without an image.
+        for group in kept.groups.values().filter(|group| !group.has_state_on_disk) {
             let mut sizes = group.finished.iter().map(|manifest| manifest.meta.bytes);
             let newest = sizes.next_back().unwrap_or_default();
             let is_writing = group.making.is_some() || group.receiving.is_some();
@@ -258,9 +264,30 @@ impl<F: FileSystem> SnapshotStore for Snapshots<F> {
 
     fn save_note(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), StorageError> {
         let mut kept = self.kept();
-        kept.group(group)?;
+        let writer = kept.group(group)?.identity(group);
         kept.make_ready()?;
-        note::save(&kept.fs, &kept.dir, group, bytes)
+        let fs = kept.fs.clone();
+        let dir = kept.dir.clone();
+        drop(kept);
+
+        note::save(&fs, &dir, group, bytes, |from, to| self.rename_for(writer, from, to))
+    }
+
+    fn supports_shallow(&self) -> bool {
+        true
+    }
+
+    fn save_shallow(&mut self, meta: &SnapshotMeta, head: Bytes) -> Result<(), StorageError> {
+        self.write_shallow(meta, head)
+    }
+
+    fn load_shallow(&mut self, meta: &SnapshotMeta) -> Result<Option<Bytes>, StorageError> {
+        Ok(manifest::head_of(&self.kept().group(meta.group)?.finished, meta))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let kept = self.kept();
+        kept.fs.free_bytes(&kept.root)
     }
 
     fn load_note(&mut self, group: GroupId) -> Result<Option<Bytes>, StorageError> {
@@ -275,6 +302,16 @@ fn open_image<F: FileSystem>(
     dir: &Path,
     manifest: &Manifest,
 ) -> Result<Box<dyn SnapshotReader>, StorageError> {
+    if manifest.head.is_some() {
+        return Err(StorageError::Mismatch {
+            what: format!(
+                "the snapshot of {} in {} is shallow: the state is in the application's own files",
+                manifest.meta.slot,
+                dir.display()
+            ),
+        });
+    }
+
     let path = dir.join(Name::Image(manifest.number).to_string());
     let file = fs.open(&path).map_err(failed("cannot open", &path))?;
     let group = manifest.meta.group;
@@ -303,13 +340,23 @@ struct GroupSnapshots {
     receiving: Option<(WriterId, Manifest)>,
     /// The bytes that the latest writer has written.
     written: u64,
+    /// Whether the group has had a shallow snapshot in this incarnation.
+    has_state_on_disk: bool,
+    /// The store's count of writers when the group was added.
+    added_at: u64,
 }
 
 impl GroupSnapshots {
     fn of(inventory: Inventory) -> Self {
         let Inventory { finished, damaged, receiving, .. } = inventory;
         let receiving = receiving.map(|manifest| (WriterId::default(), manifest));
-        Self { finished, damaged, making: None, receiving, written: 0 }
+        let has_state_on_disk = finished.iter().any(|manifest| manifest.head.is_some());
+        Self { finished, damaged, receiving, has_state_on_disk, ..Self::default() }
+    }
+
+    /// Returns a writer's id that is valid until this replica of the group is retired.
+    fn identity(&self, group: GroupId) -> WriterId {
+        WriterId { group, number: self.added_at }
     }
 
     /// Returns whether this writer has not been superseded.
@@ -430,7 +477,7 @@ impl<F: FileSystem> StoreState<F> {
             let owner = self.owner;
             let number = self.number();
             let block_bytes = self.block_bytes;
-            let manifest = Manifest { owner, number, block_bytes, meta: meta.clone() };
+            let manifest = Manifest { owner, number, block_bytes, meta: meta.clone(), head: None };
             self.group_state(meta.group)?.receiving = Some((turn, manifest.clone()));
             self.create(Name::Image(number))?;
             self.create(manifest.name(State::Receiving))?;
@@ -477,7 +524,8 @@ impl<F: FileSystem> StoreState<F> {
             (Some((_, number)), _) => {
                 let owner = self.owner;
                 let block_bytes = self.block_bytes;
-                let manifest = Manifest { owner, number, block_bytes, meta: meta.clone() };
+                let manifest =
+                    Manifest { owner, number, block_bytes, meta: meta.clone(), head: None };
                 self.suspect(meta.group, manifest.name(State::Making));
                 drop(self.create(manifest.name(State::Making))?);
                 self.sync_manifest(&manifest, State::Making)?;

@@ -60,8 +60,7 @@ pub(crate) async fn export(
         return Err(BackupError::Exists { path: file });
     }
 
-    control::make_snapshot(shared).await.map_err(BackupError::Snapshot)?;
-    let mut snapshot = control::open_snapshot(shared).await.map_err(BackupError::Snapshot)?;
+    let mut snapshot = control::open_image(shared).await.map_err(BackupError::Snapshot)?;
     let NodeIdentity { cluster, group, replica } = identity;
     let origin = BackupOrigin { source: BackupSource::Running, cluster, group, replica };
     let path = file.clone();

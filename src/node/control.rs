@@ -62,8 +62,10 @@ pub(crate) async fn trim(shared: &Shared, through: Option<Slot>) -> Result<Slot,
     shared.unless_stopped(reply_rx).await.unwrap_or(Err(TrimLogError::Stopped))
 }
 
-/// Opens the newest snapshot for reading.
-pub(crate) async fn open_snapshot(shared: &Shared) -> Result<OpenSnapshot, MakeSnapshotError> {
+/// Opens a full image of everything that this node knows to be committed.
+pub(crate) async fn open_image(shared: &Shared) -> Result<OpenSnapshot, MakeSnapshotError> {
+    make_snapshot(shared).await?;
+
     let (reply_tx, reply_rx) = oneshot::channel();
     shared.request(Control::Lend(reply_tx));
     let opened = shared.unless_stopped(reply_rx).await.ok_or(MakeSnapshotError::Stopped)?;

@@ -92,6 +92,14 @@ impl<M: StateMachine> StateMachine for Watched<M> {
         self.machine.applied()
     }
 
+    fn sync_state(&mut self, slot: Slot) -> Option<BoxFuture<'static, std::io::Result<()>>> {
+        self.machine.sync_state(slot)
+    }
+
+    fn state_bytes(&self) -> u64 {
+        self.machine.state_bytes()
+    }
+
     fn skipped(&mut self, through: Slot) {
         self.machine.skipped(through);
     }

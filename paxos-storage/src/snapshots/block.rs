@@ -71,6 +71,7 @@ impl Blocks {
             number: self.number,
             block_bytes: self.block_bytes as u32,
             meta: meta.clone(),
+            head: None,
         }
     }
 

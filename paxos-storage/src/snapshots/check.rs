@@ -57,7 +57,7 @@ pub(crate) fn images<F: FileSystem>(
             checked.damage.push(damage);
         }
 
-        if let Ok(manifest) = Manifest::decode(&bytes) {
+        if let Ok(manifest @ Manifest { head: None, .. }) = Manifest::decode(&bytes) {
             let blocks =
                 Blocks::new(owner, manifest.meta.group, manifest.number, manifest.block_bytes);
             checked.check_image(fs, dir, &manifest, blocks)?;

@@ -10,13 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use paxos_core::ids::{GroupId, Slot};
 use paxos_core::port::{SnapshotReader, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 
 use super::block::{Blocks, Found};
 use super::footer;
-use super::manifest::{At, MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, State, VERSION};
+use super::manifest::{
+    At, MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, SHALLOW_VERSION, State, VERSION, head_of,
+};
 use crate::error::{corrupt, failed};
 use crate::fs::{FileSystem, read_up_to};
 use crate::layout::Owner;
@@ -53,6 +56,10 @@ impl Inventory {
     /// Returns the slots of the damaged snapshots.
     pub(crate) fn damaged(&self) -> impl Iterator<Item = Slot> {
         self.damaged.iter().map(|at| at.slot)
+    }
+
+    pub(crate) fn shallow(&self, meta: &SnapshotMeta) -> Option<Bytes> {
+        head_of(&self.finished, meta)
     }
 
     /// Opens the image of a finished snapshot, or returns `None` if it does not exist.
@@ -222,8 +229,8 @@ impl<F: FileSystem> Reading<'_, F> {
             Err(ManifestError::Version(version)) => {
                 return Err(StorageError::Mismatch {
                     what: format!(
-                        "{} has format version {version}, and this release reads {VERSION}: run \
-                         the release that wrote it",
+                        "{} has format version {version}, and this release reads {VERSION} and \
+                         {SHALLOW_VERSION}: run the release that wrote it",
                         path.display()
                     ),
                 });
@@ -253,6 +260,9 @@ impl<F: FileSystem> Reading<'_, F> {
 
     /// Verifies every block of an image and returns the first problem.
     fn damage_of(&self, manifest: &Manifest, path: &Path) -> Result<Option<Why>, StorageError> {
+        if manifest.head.is_some() {
+            return Ok(None);
+        }
         if !self.fs.exists(path).map_err(failed("cannot access", path))? {
             return Ok(Some(Why::Damaged("it is missing".to_owned())));
         }

@@ -8,7 +8,7 @@
 
 use std::fmt;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use paxos_core::codec::{decode_snapshot_meta, encode_snapshot_meta};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::snapshot::SnapshotMeta;
@@ -18,8 +18,12 @@ use crate::layout::Owner;
 
 /// The format version of the snapshot store.
 pub(super) const VERSION: u16 = 3;
-/// The size limit of a manifest, which holds a few memberships of far less than 1 MiB each.
-pub(super) const MANIFEST_BYTES_MAX: usize = 16 << 20;
+/// The version of the manifest of a shallow snapshot, which earlier releases must refuse.
+pub(super) const SHALLOW_VERSION: u16 = 4;
+/// The size limit of a manifest without a head: a few memberships of far less than 1 MiB each.
+const METADATA_BYTES_MAX: usize = 16 << 20;
+/// The size limit of a manifest, which allows for a head with the largest session table.
+pub(super) const MANIFEST_BYTES_MAX: usize = 512 << 20;
 
 const MAGIC: [u8; 8] = *b"PAXOSSNP";
 const FIXED_LEN: usize = 48;
@@ -34,6 +38,13 @@ pub(super) struct Manifest {
     /// The length of a block of the image, its header included.
     pub(super) block_bytes: u32,
     pub(super) meta: SnapshotMeta,
+    /// The whole content of a shallow snapshot.
+    pub(super) head: Option<Bytes>,
+}
+
+/// Returns the head of this snapshot, if it is among `manifests` and shallow.
+pub(super) fn head_of(manifests: &[Manifest], meta: &SnapshotMeta) -> Option<Bytes> {
+    manifests.iter().find(|manifest| manifest.meta == *meta)?.head.clone()
 }
 
 /// The reason a manifest is unusable.
@@ -48,19 +59,24 @@ impl Manifest {
     /// Encodes the manifest. Returns `None` if the metadata is invalid or too large to read back.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let facts = encode_snapshot_meta(&self.meta);
-        let mut out = Vec::with_capacity(FIXED_LEN + facts.len() + 4);
+        let head = self.head.as_deref().unwrap_or_default();
+        let version = if self.head.is_some() { SHALLOW_VERSION } else { VERSION };
+
+        let mut out = Vec::with_capacity(FIXED_LEN + facts.len() + head.len() + 4);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&self.owner.replica.number().to_le_bytes());
         out.extend_from_slice(&self.block_bytes.to_le_bytes());
         out.extend_from_slice(&self.owner.cluster.bits().to_le_bytes());
         out.extend_from_slice(&self.number.to_le_bytes());
         out.extend_from_slice(&u64::try_from(facts.len()).ok()?.to_le_bytes());
         out.extend_from_slice(&facts);
+        out.extend_from_slice(head);
 
         let crc = crc32c::crc32c(&out);
         out.extend_from_slice(&crc.to_le_bytes());
-        let readable = out.len() <= MANIFEST_BYTES_MAX && decode_snapshot_meta(&facts).is_ok();
+        let readable = out.len() <= MANIFEST_BYTES_MAX.min(METADATA_BYTES_MAX + head.len())
+            && decode_snapshot_meta(&facts).is_ok();
         readable.then_some(out)
     }
 
@@ -86,7 +102,7 @@ impl Manifest {
         }
 
         let version = rest.get_u16_le();
-        if version != VERSION {
+        if version != VERSION && version != SHALLOW_VERSION {
             return Err(ManifestError::Version(version));
         }
 
@@ -95,13 +111,20 @@ impl Manifest {
         let cluster = ClusterId::new(rest.get_u128_le());
         let number = rest.get_u64_le();
         let len = rest.get_u64_le();
-        if len != rest.len() as u64 || !block_bytes_fit(block_bytes) {
+        if len > rest.len() as u64 || !block_bytes_fit(block_bytes) {
             return Err(damaged("its lengths are wrong"));
         }
 
-        let meta = decode_snapshot_meta(rest)
+        let (facts, head) = rest.split_at(len as usize);
+        let meta = decode_snapshot_meta(facts)
             .map_err(|error| ManifestError::Damaged(format!("its metadata: {error}")))?;
-        Ok(Self { owner: Owner { cluster, replica }, number, block_bytes, meta })
+        let is_shallow = version == SHALLOW_VERSION;
+        if head.len() as u64 != if is_shallow { meta.bytes } else { 0 } {
+            return Err(damaged("its lengths are wrong"));
+        }
+
+        let head = is_shallow.then(|| Bytes::copy_from_slice(head));
+        Ok(Self { owner: Owner { cluster, replica }, number, block_bytes, meta, head })
     }
 
     pub(super) fn name(&self, state: State) -> Name {

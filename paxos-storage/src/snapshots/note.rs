@@ -42,6 +42,7 @@ pub(super) fn save(
     dir: &Path,
     group: GroupId,
     note: &[u8],
+    rename: impl FnOnce(&Path, &Path) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let [path, temporary] = names(group).map(|name| dir.join(name));
     match fs.remove(&temporary) {
@@ -55,6 +56,6 @@ pub(super) fn save(
     write_all(&mut file, note, 0).map_err(failed("cannot write", &temporary))?;
     sync(&mut file).map_err(failed("cannot sync", &temporary))?;
     drop(file);
-    fs.rename(&temporary, &path).map_err(failed("cannot rename", &temporary))?;
+    rename(&temporary, &path)?;
     fs.sync_dir(dir).map_err(failed("cannot sync", dir))
 }

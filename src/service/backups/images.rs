@@ -64,8 +64,8 @@ pub(super) async fn open_snapshot(node: &Shared) -> Result<Option<OpenSnapshot>,
         return Err("the replica's state differs from the others'".to_owned());
     }
 
-    match control::make_snapshot(node).await {
-        Ok(_) => control::open_snapshot(node).await.map(Some).map_err(text),
+    match control::open_image(node).await {
+        Ok(image) => Ok(Some(image)),
         Err(MakeSnapshotError::Nothing) => Ok(None),
         Err(error) => Err(format!("cannot take a snapshot: {error}")),
     }

@@ -31,6 +31,8 @@ struct Received {
 struct Images {
     /// In ascending slot order.
     finished: Vec<(SnapshotMeta, Bytes)>,
+    /// The finished snapshot that is shallow.
+    shallow: Option<SnapshotMeta>,
     received: Option<Received>,
     note: Option<Bytes>,
     /// Number of crashes, used to invalidate writers from before the last one.
@@ -80,6 +82,25 @@ impl SnapshotStore for SimSnapshotStore {
         Ok(self.images().note.clone())
     }
 
+    fn supports_shallow(&self) -> bool {
+        true
+    }
+
+    fn save_shallow(&mut self, meta: &SnapshotMeta, head: Bytes) -> Result<(), StorageError> {
+        let mut images = self.images();
+        let earlier = images.shallow.replace(meta.clone());
+        images.finished.retain(|(old, _)| old.slot != meta.slot && Some(old) != earlier.as_ref());
+        images.finished.push((meta.clone(), head));
+        images.finished.sort_by_key(|(known, _)| known.slot);
+        Ok(())
+    }
+
+    fn load_shallow(&mut self, meta: &SnapshotMeta) -> Result<Option<Bytes>, StorageError> {
+        let images = self.images();
+        let found = images.finished.iter().find(|(found, _)| found == meta);
+        Ok(found.filter(|_| images.shallow.as_ref() == Some(meta)).map(|(_, head)| head.clone()))
+    }
+
     fn list(&mut self, _group: GroupId) -> Result<Vec<SnapshotMeta>, StorageError> {
         Ok(self.images().finished.iter().map(|(meta, _)| meta.clone()).collect())
     }
@@ -109,6 +130,10 @@ impl SnapshotStore for SimSnapshotStore {
     ) -> Result<Option<Box<dyn SnapshotReader>>, StorageError> {
         let images = self.images();
         let found = images.finished.iter().find(|(found, _)| found == meta);
+        if found.is_some() && images.shallow.as_ref() == Some(meta) {
+            let what = format!("the snapshot of {} is shallow", meta.slot);
+            return Err(StorageError::Mismatch { what });
+        }
         Ok(found.map(|(_, image)| Box::new(Reader(image.clone())) as Box<dyn SnapshotReader>))
     }
 
@@ -182,6 +207,7 @@ impl SnapshotWriter for Writer {
             return Err(StorageError::Corrupt { what });
         }
 
+        images.shallow.take_if(|shallow| shallow.slot == meta.slot);
         images.finished.retain(|(known, _)| known.slot != meta.slot);
         images.finished.push((meta.clone(), Bytes::from(bytes)));
         images.finished.sort_by_key(|(known, _)| known.slot);

@@ -1,1 +1,4 @@
 //! Replicated topics that speak the Kafka protocol.
+
+pub mod protocol;
+pub mod records;

@@ -1,0 +1,218 @@
+//! The Kafka wire protocol: requests, responses and their encoding.
+//!
+//! A message is one struct for all of its versions. Decoding allocates at most [`ELEMENTS_MAX`]
+//! array elements and a copy of the strings. Byte fields, such as records, are not copied.
+
+mod cluster;
+mod error_code;
+mod groups;
+mod partitions;
+mod versions;
+mod wire;
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+pub use self::cluster::*;
+pub use self::error_code::ErrorCode;
+pub use self::groups::*;
+pub use self::partitions::*;
+pub use self::versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+pub use self::wire::{Frame, Reader, Wire, Writer};
+
+/// The largest request, without its length prefix.
+pub const REQUEST_BYTES_MAX: usize = 32 << 20;
+/// The most elements in one array.
+pub const ARRAY_LENGTH_MAX: usize = 32_768;
+/// The most elements in all arrays of a message together.
+pub const ELEMENTS_MAX: usize = 131_072;
+
+/// Why a message could not be decoded. The protocol has no answer but to close the connection.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DecodeError {
+    /// The length prefix is negative or above [`REQUEST_BYTES_MAX`].
+    #[error(
+        "a request of {0} bytes is outside the limit of {REQUEST_BYTES_MAX}; check the client's \
+         request size and security protocol"
+    )]
+    RequestLength(i32),
+    /// A field extends past the end of the message.
+    #[error("the message ends in the middle of a field")]
+    Truncated,
+    /// A field has a value that its type does not allow.
+    #[error("the message is malformed: {0}")]
+    Malformed(&'static str),
+    /// An array is longer than [`ARRAY_LENGTH_MAX`].
+    #[error("an array has {0} elements, above the limit of {ARRAY_LENGTH_MAX}; split the request")]
+    ArrayTooLong(usize),
+    /// The arrays have more than [`ELEMENTS_MAX`] elements together.
+    #[error("the message has more than {ELEMENTS_MAX} array elements; split the request")]
+    TooManyElements,
+    /// The call or its version is not in [`CALLS`].
+    #[error("version {version} of API key {api_key} is not supported; {}", remedy(*api_key))]
+    Unsupported {
+        /// The call's number.
+        api_key: i16,
+        /// The requested version.
+        version: i16,
+    },
+}
+
+fn remedy(api_key: i16) -> &'static str {
+    match api_key {
+        17 | 36 => "configure the client without SASL",
+        24..=28 => "configure the client without transactions",
+        _ => "let the client negotiate versions with ApiVersions",
+    }
+}
+
+/// The fields that precede every request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RequestHeader {
+    /// The call's number.
+    pub api_key: i16,
+    /// The version of the request, and of its response.
+    pub version: i16,
+    /// A number that the response repeats.
+    pub correlation_id: i32,
+    /// The name that the client gives itself.
+    pub client_id: String,
+}
+
+/// The request of a supported call.
+pub trait Call: Wire {
+    /// The call's number.
+    const API_KEY: i16;
+    /// The supported versions.
+    const VERSIONS: RangeInclusive<i16>;
+    /// The answer.
+    type Response: Wire;
+}
+
+macro_rules! calls {
+    ($($key:literal $name:ident [$min:literal..=$max:literal] $request:ty => $response:ty,)*) => {
+        /// The supported calls and their versions.
+        pub const CALLS: &[ApiVersion] =
+            &[$(ApiVersion { api_key: $key, min_version: $min, max_version: $max },)*];
+
+        /// The request of any supported call.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum Request {
+            $(#[doc = concat!("API key ", $key, ".")] $name($request),)*
+        }
+
+        impl Request {
+            /// Returns the call's name in Kafka's protocol guide.
+            pub fn name(&self) -> &'static str {
+                match self {
+                    $(Self::$name(_) => stringify!($name),)*
+                }
+            }
+
+            /// Encodes the request, as [`encode_request`] does.
+            pub fn encode(&self, header: &RequestHeader) -> Frame {
+                match self {
+                    $(Self::$name(request) => encode_request(header, request),)*
+                }
+            }
+
+            fn read(api_key: i16, reader: &mut Reader) -> Result<Self, DecodeError> {
+                match (api_key, reader.version) {
+                    $(($key, $min..=$max) => reader.read().map(Self::$name),)*
+                    // A client cannot know the supported versions before this call's answer.
+                    (ApiVersionsRequest::API_KEY, _) => reader.read().map(Self::ApiVersions),
+                    (_, version) => Err(DecodeError::Unsupported { api_key, version }),
+                }
+            }
+        }
+
+        $(impl Call for $request {
+            const API_KEY: i16 = $key;
+            const VERSIONS: RangeInclusive<i16> = $min..=$max;
+            type Response = $response;
+        })*
+    };
+}
+
+calls! {
+    // librdkafka compresses only if version 0 is listed. The record formats that versions 0 to 2
+    // carry are refused when the batch is validated.
+    0 Produce [0..=8] ProduceRequest => ProduceResponse,
+    1 Fetch [4..=11] FetchRequest => FetchResponse,
+    2 ListOffsets [1..=5] ListOffsetsRequest => ListOffsetsResponse,
+    3 Metadata [0..=8] MetadataRequest => MetadataResponse,
+    8 OffsetCommit [2..=7] OffsetCommitRequest => OffsetCommitResponse,
+    9 OffsetFetch [1..=5] OffsetFetchRequest => OffsetFetchResponse,
+    10 FindCoordinator [0..=2] FindCoordinatorRequest => FindCoordinatorResponse,
+    11 JoinGroup [0..=5] JoinGroupRequest => JoinGroupResponse,
+    12 Heartbeat [0..=3] HeartbeatRequest => HeartbeatResponse,
+    13 LeaveGroup [0..=2] LeaveGroupRequest => LeaveGroupResponse,
+    14 SyncGroup [0..=3] SyncGroupRequest => SyncGroupResponse,
+    15 DescribeGroups [0..=4] DescribeGroupsRequest => DescribeGroupsResponse,
+    16 ListGroups [0..=2] ListGroupsRequest => ListGroupsResponse,
+    18 ApiVersions [0..=4] ApiVersionsRequest => ApiVersionsResponse,
+    19 CreateTopics [2..=4] CreateTopicsRequest => CreateTopicsResponse,
+    20 DeleteTopics [1..=3] DeleteTopicsRequest => DeleteTopicsResponse,
+    21 DeleteRecords [0..=1] DeleteRecordsRequest => DeleteRecordsResponse,
+    22 InitProducerId [0..=1] InitProducerIdRequest => InitProducerIdResponse,
+    32 DescribeConfigs [1..=2] DescribeConfigsRequest => DescribeConfigsResponse,
+    37 CreatePartitions [0..=1] CreatePartitionsRequest => CreatePartitionsResponse,
+    42 DeleteGroups [0..=1] DeleteGroupsRequest => DeleteGroupsResponse,
+    44 IncrementalAlterConfigs [0..=0]
+        IncrementalAlterConfigsRequest => IncrementalAlterConfigsResponse,
+}
+
+/// Checks a request's length prefix, and returns the number of bytes that follow it.
+pub fn request_length(prefix: i32) -> Result<usize, DecodeError> {
+    let length = usize::try_from(prefix).ok().filter(|length| *length <= REQUEST_BYTES_MAX);
+    length.ok_or(DecodeError::RequestLength(prefix))
+}
+
+/// Decodes the bytes after a request's length prefix. Like Kafka, it ignores trailing bytes.
+pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeError> {
+    let mut reader = Reader::new(frame, 0);
+    let header = RequestHeader {
+        api_key: reader.read()?,
+        version: reader.read()?,
+        correlation_id: reader.read()?,
+        client_id: reader.read::<Option<String>>()?.unwrap_or_default(),
+    };
+
+    reader.version = header.version;
+    let mut request = Request::read(header.api_key, &mut reader)?;
+    if let Request::Metadata(request) = &mut request {
+        // Version 0 has no null array, and asks for all topics with an empty one.
+        request.topics.take_if(|topics| header.version == 0 && topics.is_empty());
+    }
+    Ok((header, request))
+}
+
+/// Encodes the response to the request that had `header`.
+pub fn encode_response(header: &RequestHeader, response: &impl Wire) -> Frame {
+    let mut writer = Writer::new(header.version);
+    header.correlation_id.write(&mut writer);
+    response.write(&mut writer);
+    writer.finish()
+}
+
+/// Encodes a request, for a client.
+pub fn encode_request(header: &RequestHeader, request: &impl Call) -> Frame {
+    let mut writer = Writer::new(header.version);
+    header.api_key.write(&mut writer);
+    header.version.write(&mut writer);
+    header.correlation_id.write(&mut writer);
+    header.client_id.write(&mut writer);
+    request.write(&mut writer);
+    writer.finish()
+}
+
+/// Decodes the bytes after the length prefix of the response to the request that had `header`.
+pub fn decode_response<R: Wire>(header: &RequestHeader, frame: Bytes) -> Result<R, DecodeError> {
+    let mut reader = Reader::new(frame, header.version);
+    if reader.read::<i32>()? != header.correlation_id {
+        return Err(DecodeError::Malformed("the correlation id belongs to another request"));
+    }
+    reader.read()
+}

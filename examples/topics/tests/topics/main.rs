@@ -1,0 +1,6 @@
+//! The tests of `topics`, in one binary so that the library is linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+pub mod batch;
+pub mod client;

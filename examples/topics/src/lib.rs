@@ -2,3 +2,4 @@
 
 pub mod protocol;
 pub mod records;
+pub mod timeline;

@@ -9,6 +9,7 @@
 mod retryable;
 
 use core::fmt::{self, Write as _};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
@@ -380,6 +381,14 @@ pub enum StartError {
     /// [`crate::StateMachine::sync_state`] failed.
     #[error("cannot sync the state machine's files: {0}; check their disk, and start again")]
     SyncState(#[source] std::io::Error),
+    /// An on-disk state machine could not be opened.
+    #[error("cannot open the state machine's files in {}: {source}", dir.display())]
+    OpenState {
+        /// Its directory.
+        dir: PathBuf,
+        /// The cause.
+        source: std::io::Error,
+    },
     /// The stored data does not fit the config or the state machine.
     #[error("{0}")]
     Recover(#[source] RecoverError),
@@ -502,6 +511,20 @@ pub enum StopReason {
     /// The tokio runtime that ran the node was dropped or shut down.
     #[error("the node's tokio runtime was dropped: keep it until `Node::shutdown` has returned")]
     RuntimeDropped,
+    /// An on-disk state machine reported a failed read or write.
+    #[error(
+        "cannot use the state machine's files in {}: {what}; {}",
+        dir.display(),
+        if *is_damaged { "they are damaged" } else { "they are kept, so correct that and restart" }
+    )]
+    StateFiles {
+        /// Its directory.
+        dir: PathBuf,
+        /// The cause.
+        what: String,
+        /// Whether the replica must be rebuilt.
+        is_damaged: bool,
+    },
 }
 
 /// Extracts the message of a caught panic.

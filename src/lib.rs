@@ -213,8 +213,8 @@ pub use crate::service::TestCluster;
 #[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::service::{
-    AppClient, AppNode, Group, HostService, Kinds, Service, ServiceError, connect, connect_host,
-    open, open_host, open_with,
+    AppClient, AppNode, Group, HostService, Kinds, Service, ServiceError, StateDir, connect,
+    connect_host, open, open_host, open_with,
 };
 #[cfg(feature = "service")]
 #[doc(inline)]

@@ -110,6 +110,8 @@ pub(crate) struct Shared {
     /// Notifies one task when the leader or the published memberships have changed.
     pub(crate) roles_changed: Notify,
     pub(crate) stopped: watch::Sender<Option<StopReason>>,
+    /// The failure that the state machine reported, which becomes the reason of the stop.
+    pub(crate) failure: OnceLock<StopReason>,
     /// Each receiver is an [`EndGuard`].
     guards: watch::Sender<()>,
 }
@@ -163,6 +165,7 @@ impl Shared {
             leadership: watch::Sender::new(Leadership::Unknown),
             roles_changed: Notify::new(),
             stopped: watch::Sender::new(None),
+            failure: OnceLock::new(),
             guards: watch::Sender::new(()),
         })
     }
@@ -307,6 +310,13 @@ impl Shared {
     pub(crate) fn close(&self, closing: Closing) {
         self.closing.fetch_max(closing as u8, Ordering::AcqRel);
         self.wake();
+    }
+
+    /// Stops the node at once, with this reason.
+    #[cfg(feature = "service")]
+    pub(crate) fn fail(&self, reason: StopReason) {
+        self.failure.get_or_init(|| reason);
+        self.close(Closing::AtOnce);
     }
 
     /// Queues a request for the driver.

@@ -25,6 +25,8 @@ mod progress;
 pub(crate) mod recover;
 pub(crate) mod sink;
 #[cfg(feature = "wal")]
+pub(crate) mod state_files;
+#[cfg(feature = "wal")]
 pub(crate) mod stopped;
 #[cfg(test)]
 mod tests;

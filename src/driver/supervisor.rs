@@ -101,6 +101,7 @@ impl Supervisor {
     ) {
         let replica = self.replica;
         let (reason, released) = driving.await;
+        let reason = self.shared.failure.get().cloned().unwrap_or(reason);
 
         // A host that closes its transport logs the cause once, for all its groups.
         let is_host_stopping = self.is_hosted && matches!(reason, StopReason::Transport);

@@ -66,6 +66,12 @@ impl<M: StateMachine> GroupBuilder<M> {
         self
     }
 
+    /// Changes some of the host's default limits and timeouts for this group.
+    pub fn adjust_options(mut self, adjust: impl FnOnce(&mut NodeOptions)) -> Self {
+        adjust(&mut self.options);
+        self
+    }
+
     /// Replaces the host's [`crate::Config::priority`] for this group. Balancing decides only
     /// among hosts of the same priority, and treats those above 15 as 15.
     pub fn priority(mut self, priority: Priority) -> Self {

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/pending/   key.pem, until the node is a member
 //! DIR/replica/   key.pem, node.json, served, the log in data/, and conflict if it lost one
+//! DIR/replica/state/     the files of on-disk state machines
 //! DIR/replica/restore/   what a restore or a recovery has yet to do
 //! ```
 //!
@@ -414,12 +415,19 @@ pub(super) fn mark_as_restoring(dir: &Path) -> io::Result<()> {
 pub(super) fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> {
     let is_restoring = name == RECORD && dir.join(RESTORE_PLAN).try_exists()?;
     let version = if is_restoring { RESTORING_VERSION } else { VERSION };
+    write_atomically(
+        dir,
+        name,
+        &serde_json::to_vec_pretty(&Versioned { version, contents: record })?,
+    )
+}
 
+pub(super) fn write_atomically(dir: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
     let temporary = dir.join(name).with_extension("tmp");
     // A leftover of an interrupted write. If it cannot be removed, creating it fails too.
     let _ = fs::remove_file(&temporary);
     let mut file = private::create_file(&temporary)?;
-    file.write_all(&serde_json::to_vec_pretty(&Versioned { version, contents: record })?)?;
+    file.write_all(contents)?;
     file.sync_all()?;
     fs::rename(&temporary, dir.join(name))?;
     sync_dir(dir)

@@ -64,6 +64,7 @@ mod running;
 mod server;
 mod startup;
 mod state;
+mod state_dir;
 mod storage;
 #[cfg(feature = "sim")]
 mod test_cluster;
@@ -81,6 +82,7 @@ pub use self::health::Health;
 pub use self::host_service::{HostService, open_host};
 pub use self::leading::{LeaderTask, Leading};
 pub use self::routing::{Group, GroupType, HostClient, Machine, connect_host};
+pub use self::state_dir::StateDir;
 #[cfg(feature = "sim")]
 pub use self::test_cluster::TestCluster;
 use crate::app::{App, Replicated};

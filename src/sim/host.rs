@@ -451,6 +451,7 @@ impl<M: StateMachine> SimHost<M> {
             StopReason::Restore { .. } => Ending::Restore(reason.to_string()),
             StopReason::Apply { .. }
             | StopReason::Diverged { .. }
+            | StopReason::StateFiles { .. }
             | StopReason::HistoryDiverged { .. }
             | StopReason::Level { .. }
             | StopReason::Undecodable { .. }

@@ -4,6 +4,7 @@ use core::any::{Any, TypeId, type_name};
 use core::fmt;
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,6 +22,7 @@ use crate::host::{GroupBuilder, Host};
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
+use crate::service::state_dir::StateDir;
 use crate::service::{auto_raise, first_level};
 use crate::settings::{Codec, Settings};
 use crate::shared::Shared;
@@ -57,7 +59,7 @@ impl<M: StateMachine> AnyNode for Node<M> {
 }
 
 type Starting = BoxFuture<'static, Result<Arc<dyn AnyNode>, String>>;
-type Start = Box<dyn Fn(&Host, GroupId, &Settings) -> Starting + Send + Sync>;
+type Start = Box<dyn Fn(&Host, GroupId, &Settings, &StateDir) -> Starting + Send + Sync>;
 
 /// A registered kind.
 pub(in crate::service) struct Kind {
@@ -133,11 +135,14 @@ impl Kinds {
         new: impl Fn(GroupId) -> A + Send + Sync + 'static,
     ) -> Self {
         let queries = self.query_handler();
-        self.machine_queries::<Replicated<A>>().register(kind, move |group, builder, settings| {
-            let machine = Replicated::new(new(group)).drop_fields(&settings.drop_fields);
-            let machine = machine.with_queries(queries.clone());
-            async { Ok(builder.start(machine).await?) }
-        })
+        self.machine_queries::<Replicated<A>>().register(
+            kind,
+            move |group, builder, settings, _| {
+                let machine = Replicated::new(new(group)).drop_fields(&settings.drop_fields);
+                let machine = machine.with_queries(queries.clone());
+                async { Ok(builder.start(machine).await?) }
+            },
+        )
     }
 
     /// Registers a kind that runs a [`StateMachine`]. [`crate::HostService::group`] returns its
@@ -153,6 +158,38 @@ impl Kinds {
         })
     }
 
+    /// Registers a kind whose state machine keeps its state in files, and implements
+    /// [`StateMachine::sync_state`]. See docs/on-disk-state.md.
+    ///
+    /// `open` may block. It gets the replica's directory, which has none of the machine's files at
+    /// first, and is deleted when the replica is retired. If the files do not fit the log, or `open`
+    /// fails with [damage](StateDir::report), the replica is rebuilt from its peers.
+    pub fn on_disk<M: StateMachine>(
+        self,
+        kind: &str,
+        open: impl Fn(GroupId, &StateDir) -> io::Result<M> + Send + Sync + 'static,
+    ) -> Self {
+        self.on_disk_with(kind, open, |builder| builder)
+    }
+
+    /// Like [`Kinds::on_disk`], for a kind that sets its own options or codec in `configure`.
+    ///
+    /// A kind that sets its own codec serves only the hosts that have a replica.
+    pub fn on_disk_with<M: StateMachine>(
+        self,
+        kind: &str,
+        open: impl Fn(GroupId, &StateDir) -> io::Result<M> + Send + Sync + 'static,
+        configure: impl Fn(GroupBuilder<M>) -> GroupBuilder<M> + Send + Sync + 'static,
+    ) -> Self {
+        let open = Arc::new(open);
+        self.register(kind, move |group, builder, _, dir| {
+            let builder = configure(builder);
+            let open = Arc::clone(&open);
+            let dir = dir.clone();
+            async move { Ok(dir.start(builder, move |dir| open(group, dir)).await?) }
+        })
+    }
+
     /// Like [`Kinds::machine`], for a state machine whose creation is asynchronous or can fail, or
     /// that needs its own options or codec. `start` must end in [`GroupBuilder::start`].
     ///
@@ -165,7 +202,7 @@ impl Kinds {
     where
         F: Future<Output = Result<Node<M>, Box<dyn Error + Send + Sync>>> + Send + 'static,
     {
-        self.register(kind, move |group, builder, _| start(group, builder))
+        self.register(kind, move |group, builder, _, _| start(group, builder))
     }
 
     /// Lets [`crate::Group`] handles send queries of type `Q` to the groups of all kinds that run
@@ -210,14 +247,14 @@ impl Kinds {
     fn register<M: StateMachine, F>(
         mut self,
         kind: &str,
-        start: impl Fn(GroupId, GroupBuilder<M>, &Settings) -> F + Send + Sync + 'static,
+        start: impl Fn(GroupId, GroupBuilder<M>, &Settings, &StateDir) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<Node<M>, Box<dyn Error + Send + Sync>>> + Send + 'static,
     {
         let has_own_codec = Arc::new(AtomicBool::new(false));
         let codec_flag = Arc::clone(&has_own_codec);
-        let erased = move |host: &Host, group, settings: &Settings| {
+        let erased = move |host: &Host, group, settings: &Settings, dir: &StateDir| {
             let builder = host.group(group).commit_delay(settings.commit_delay);
             let builder = builder.audit_in(settings.dir.clone());
             let builder = match settings.codec {
@@ -231,7 +268,7 @@ impl Kinds {
                 codec_flag.fetch_or(!Arc::ptr_eq(&node.codec(), &codec), Ordering::Relaxed);
                 Arc::new(node) as Arc<dyn AnyNode>
             };
-            start(group, builder, settings)
+            start(group, builder, settings, dir)
                 .map(move |node| node.map(erase).map_err(|reason| reason.to_string()))
                 .boxed()
         };

@@ -33,6 +33,7 @@ use crate::service::groups::departures::Departures;
 use crate::service::groups::health::Monitor;
 use crate::service::groups::kinds::AnyNode;
 use crate::service::groups::{Catalog, Command, GroupError, Kinds};
+use crate::service::state_dir::{StateDir, delete_retired};
 use crate::settings::Settings;
 use crate::shared::{Closing, Shared};
 
@@ -52,14 +53,16 @@ pub(super) type Started = Result<Arc<dyn AnyNode>, GroupError>;
 /// A replica that this host should have.
 struct Replica {
     id: ReplicaId,
+    /// It exists only if the kind is on disk.
+    dir: StateDir,
     /// `None` until the first attempt to start it has ended.
     node: watch::Sender<Option<Started>>,
     entry_changed: Notify,
 }
 
 impl Replica {
-    fn new(id: ReplicaId) -> Arc<Self> {
-        Arc::new(Self { id, node: watch::Sender::new(None), entry_changed: Notify::new() })
+    fn new(id: ReplicaId, dir: StateDir) -> Arc<Self> {
+        Arc::new(Self { id, dir, node: watch::Sender::new(None), entry_changed: Notify::new() })
     }
 
     async fn started(&self) -> Started {
@@ -177,6 +180,7 @@ impl Groups {
         };
         futures::join!(
             follow,
+            delete_retired(&self.settings, &self.host),
             self.monitor_health(),
             self.keep_hosts_listed(),
             self.keep_repairing()
@@ -296,6 +300,12 @@ impl Groups {
             .collect()
     }
 
+    /// Returns whether this host's replica of a group has unusable files.
+    pub(in crate::service) fn needs_rebuild(&self, group: GroupId) -> bool {
+        let replica = self.local().replicas.get(&group).cloned();
+        replica.is_some_and(|replica| replica.dir.needs_rebuild())
+    }
+
     /// Explains why this host has no replica of a group.
     fn absence_error(&self, group: GroupId) -> GroupError {
         let hosts = self.catalog().entry(group).map(Entry::voters);
@@ -349,7 +359,7 @@ impl Groups {
             tasks.spawn(Arc::clone(self).retire(group));
         } else if let Some(id) = listed_id.filter(|_| stored_id <= listed_id) {
             // A stored replica with a higher id waits until this copy of the catalog lists it.
-            let replica = Replica::new(id);
+            let replica = Replica::new(id, StateDir::of(&self.settings, &self.host, group, id));
             replicas.insert(group, Arc::clone(&replica));
             stored.remove(&group);
             tasks.spawn(Arc::clone(self).run_replica(group, replica, stored_id.is_some()));
@@ -443,15 +453,23 @@ impl Groups {
         }
 
         let _permit = self.starts.acquire().await;
-        let starting = AssertUnwindSafe(async { start(&self.host, group, &self.settings).await });
+        let starting = AssertUnwindSafe(async {
+            start(&self.host, group, &self.settings, &replica.dir).await
+        });
         let panicked = |panic: Box<_>| Err(format!("it panicked: {}", panic_message(&*panic)));
         starting.catch_unwind().await.unwrap_or_else(panicked).map_err(failed)
     }
 
     /// Retires the stored replica, and starts its successor if the group has returned meanwhile.
     async fn retire(self: Arc<Self>, group: GroupId) {
+        let stored = self.host.replica_of(group);
         match self.host.retire(group).await {
-            Ok(()) => tracing::info!("retired this host's replica of {group}"),
+            Ok(()) => {
+                if let Some(id) = stored {
+                    StateDir::of(&self.settings, &self.host, group, id).delete().await;
+                }
+                tracing::info!("retired this host's replica of {group}");
+            }
             Err(error) => {
                 tracing::error!(%error, "cannot retire {group}; this is tried again after a restart");
             }

@@ -1,0 +1,279 @@
+//! The directory of one replica's on-disk state machine.
+//!
+//! # Invariants
+//!
+//! - A directory is created after its replica, and deleted only after the log has retired that.
+//! - Files that are marked as damaged, or as another replica's, are never opened.
+
+use core::fmt;
+use core::ops::Deref;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use paxos_core::ids::{GroupId, ReplicaId};
+use tokio::task::spawn_blocking;
+
+use crate::backup::state_files::{DAMAGED, OWNER, UNUSABLE, cluster_dir, owner_line, replica_dir};
+use crate::error::{StartError, StopReason};
+use crate::host::{GroupBuilder, Host, HostError};
+use crate::machine::StateMachine;
+use crate::node::{Node, NodeIdentity};
+use crate::service::directory::{REPLICA, create_durably, write_atomically};
+use crate::settings::Settings;
+use crate::shared::Shared;
+
+/// The error number of a failed device. It has no [`ErrorKind`].
+const EIO: i32 = 5;
+
+/// The directory in which one replica's state machine keeps its files. It dereferences to its path.
+///
+/// The library creates and deletes it. Leave the files in it whose names start with `paxos-` alone.
+/// Keep a clone, which is cheap, to [report](StateDir::report) failures.
+#[derive(Clone, Debug)]
+pub struct StateDir(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    path: PathBuf,
+    /// `None` if the library does not manage the directory.
+    owner: Option<NodeIdentity>,
+    status: Mutex<Status>,
+}
+
+#[derive(Debug, Default)]
+struct Status {
+    node: Weak<Shared>,
+    /// The first failure that was reported.
+    failure: Option<StopReason>,
+    needs_rebuild: bool,
+}
+
+impl Deref for StateDir {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.0.path
+    }
+}
+
+impl AsRef<Path> for StateDir {
+    fn as_ref(&self) -> &Path {
+        self
+    }
+}
+
+fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound)
+        || error.raw_os_error() == Some(EIO)
+}
+
+impl StateDir {
+    /// Wraps a directory of your own, for a unit test or the low-level API. Reports are only logged.
+    pub fn unmanaged(path: impl Into<PathBuf>) -> Self {
+        Self(Arc::new(Inner { path: path.into(), owner: None, status: Mutex::default() }))
+    }
+
+    /// Reports a failed read or write of the files, from any thread. The replica stops with
+    /// [`StopReason::StateFiles`].
+    ///
+    /// The kinds `InvalidData`, `UnexpectedEof` and `NotFound`, and a device's `EIO`, mean *damage*.
+    /// The call records that with an fsync, and the replica is rebuilt from its peers. After any other
+    /// error, such as a full disk, the files are kept, and the next start continues from them.
+    pub fn report(&self, error: &io::Error) {
+        self.fail(error, is_damage(error));
+    }
+
+    /// Unwraps a result where no error can be returned, as in `apply` and `query`.
+    ///
+    /// # Panics
+    ///
+    /// On an error, after [reporting](StateDir::report) it. The node catches the panic.
+    #[track_caller]
+    pub fn or_stop<T>(&self, result: io::Result<T>) -> T {
+        match result.inspect_err(|error| self.report(error)) {
+            Ok(value) => value,
+            Err(error) => panic!("cannot use the files in {}: {error}", self.display()),
+        }
+    }
+
+    pub(super) fn of(settings: &Settings, host: &Host, group: GroupId, replica: ReplicaId) -> Self {
+        let owner = NodeIdentity { cluster: host.cluster(), group, replica };
+        let path = replica_dir(&home(settings), owner);
+        Self(Arc::new(Inner { path, owner: Some(owner), status: Mutex::default() }))
+    }
+
+    fn status(&self) -> MutexGuard<'_, Status> {
+        self.0.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn fail(&self, cause: &dyn fmt::Display, is_damaged: bool) {
+        if self.0.owner.is_none() {
+            return tracing::error!(error = %cause, "cannot use the files in {}", self.display());
+        }
+
+        // The lock makes a second reporter wait for the mark, so the node stops only after it.
+        let mut status = self.status();
+        if status.failure.is_some() {
+            return;
+        }
+        if is_damaged {
+            self.mark(DAMAGED, cause);
+        }
+
+        let what = cause.to_string();
+        let failure = StopReason::StateFiles { dir: self.to_path_buf(), what, is_damaged };
+        status.needs_rebuild |= is_damaged;
+        status.failure = Some(failure.clone());
+        if let Some(node) = status.node.upgrade() {
+            node.fail(failure);
+        }
+    }
+
+    fn mark(&self, name: &str, cause: &dyn fmt::Display) {
+        match write_atomically(self, name, format!("{cause}\n").as_bytes()) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                tracing::error!(%error, "cannot write {}", self.join(name).display());
+            }
+            // A reader may outlive a retired replica's directory.
+            Ok(()) | Err(_) => {}
+        }
+    }
+
+    /// Returns whether the replica cannot run again on these files.
+    pub(super) fn needs_rebuild(&self) -> bool {
+        self.status().needs_rebuild
+    }
+
+    /// Opens the state machine off the runtime's threads, and starts its node.
+    pub(super) async fn start<M: StateMachine>(
+        &self,
+        builder: GroupBuilder<M>,
+        open: impl FnOnce(&Self) -> io::Result<M> + Send + 'static,
+    ) -> Result<Node<M>, HostError> {
+        let opened = self.off_runtime(|dir| dir.claim().and_then(|()| open(dir))).await;
+        let started = match opened.ok_or(HostError::Stopped)? {
+            Ok(machine) => builder.start(machine).await,
+            Err(source) => Err(StartError::OpenState { dir: self.to_path_buf(), source }.into()),
+        };
+
+        self.record_start(started.as_ref().map(Node::shared)).await;
+        started
+    }
+
+    async fn record_start(&self, outcome: Result<Arc<Shared>, &HostError>) {
+        match outcome {
+            Ok(node) => {
+                self.attach(&node);
+                // There is usually no such file.
+                let _removed = self.off_runtime(|dir| fs::remove_file(dir.join(UNUSABLE))).await;
+            }
+            Err(HostError::Start(error)) if is_unusable(error) => {
+                let cause = error.to_string();
+                self.off_runtime(move |dir| dir.mark(UNUSABLE, &cause)).await;
+                self.status().needs_rebuild = true;
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Lets reports stop the node, and marks the files as damaged if its state diverges.
+    fn attach(&self, node: &Arc<Shared>) {
+        let mut status = self.status();
+        status.node = Arc::downgrade(node);
+        if let Some(failure) = status.failure.clone() {
+            node.fail(failure);
+        }
+
+        let dir = self.clone();
+        let mut stopped = node.stopped.subscribe();
+        let guard = node.delay_end();
+        tokio::spawn(async move {
+            let reason = stopped.wait_for(Option::is_some).await.map(|reason| reason.clone());
+            if let Ok(Some(StopReason::Diverged { slot, .. })) = reason {
+                let cause = format!("the state differed from the majority's after {slot}");
+                dir.off_runtime(move |dir| dir.fail(&cause, true)).await;
+            }
+            drop(guard);
+        });
+    }
+
+    /// Returns `None` if the runtime is shutting down.
+    async fn off_runtime<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Option<T> {
+        let dir = self.clone();
+        match spawn_blocking(move || work(&dir)).await {
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            outcome => outcome.ok(),
+        }
+    }
+
+    /// Creates the directory, or checks that its files may be opened. Blocks on the disk.
+    fn claim(&self) -> io::Result<()> {
+        let invalid = |cause| Err(io::Error::new(ErrorKind::InvalidData, cause));
+        let read = |name| match fs::read_to_string(self.join(name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            text => text.map(Some),
+        };
+
+        create_durably(self)?;
+        if let Some(cause) = read(DAMAGED)? {
+            return invalid(format!("{DAMAGED} marks them as damaged ({:?})", cause.trim()));
+        }
+
+        let own = owner_line(self.0.owner.expect("only a managed directory is started"));
+        match read(OWNER)? {
+            None => write_atomically(self, OWNER, own.as_bytes()),
+            Some(found) if found == own => Ok(()),
+            Some(found) => invalid(format!("they belong to another replica ({:?})", found.trim())),
+        }
+    }
+
+    /// Deletes the directory of a retired replica, if it has one.
+    pub(super) async fn delete(&self) {
+        self.off_runtime(|dir| delete(dir)).await;
+    }
+}
+
+/// Returns whether a start failed because the state machine's files are damaged or do not fit the log.
+pub(super) fn is_unusable(error: &StartError) -> bool {
+    matches!(error, StartError::StateBehind { .. } | StartError::AheadOfLog { .. })
+        || matches!(error, StartError::OpenState { source, .. } if is_damage(source))
+}
+
+fn home(settings: &Settings) -> PathBuf {
+    settings.dir.as_ref().expect("a service that runs replicas has a directory").join(REPLICA)
+}
+
+pub(super) fn delete(dir: &Path) {
+    if let Err(error) = fs::remove_dir_all(dir)
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot delete {}; the next start tries again", dir.display());
+    }
+}
+
+/// Deletes the directories that a crash left behind after their replicas were retired.
+pub(super) async fn delete_retired(settings: &Settings, host: &Host) {
+    let parent = cluster_dir(&home(settings), host.cluster());
+    let store = host.resources().store.clone();
+    let is_retired = move |name: &str| {
+        let (group, replica) = name.split_once('-')?;
+        let group = GroupId::new(group.parse().ok().filter(|number| *number > 0)?);
+        let replica = ReplicaId::new(replica.parse().ok()?);
+        Some(store.replica_of(group).map_or_else(|| store.is_retired(group), |held| replica < held))
+    };
+
+    let deleting = spawn_blocking(move || {
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            if is_retired(&entry.file_name().to_string_lossy()) == Some(true) {
+                delete(&entry.path());
+            }
+        }
+    });
+    // It fails only if the runtime is shutting down.
+    let _deleted = deleting.await;
+}

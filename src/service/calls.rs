@@ -23,6 +23,7 @@ pub(super) const GOSSIP: u64 = 1;
 pub(super) const CENSUS: u64 = 2;
 pub(super) const CONDITIONS: u64 = 3;
 pub(super) const ROUTING: u64 = 4;
+pub(super) const LEADERS: u64 = 5;
 pub(super) const BACKUPS: u64 = 9;
 
 type Handler = Arc<dyn Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
@@ -87,8 +88,10 @@ pub(super) async fn serve(state: Arc<State>, switch: Switch) {
             (BACKUPS, _) => {
                 handlers.spawn(backups::answer_call(Arc::clone(&state), call));
             }
-            (GOSSIP, _) => {
-                let reply = gossip::answer_call(&state, &call.request.body);
+            (service @ (GOSSIP | LEADERS), _) => {
+                let table =
+                    if service == GOSSIP { &state.gossip } else { &state.leader_hints.gossip };
+                let reply = gossip::answer_call(&state, table, &call.request.body);
                 switch.answer(&call, reply.ok_or(CallKind::NotServed));
             }
             (CENSUS, _) => {

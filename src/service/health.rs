@@ -147,6 +147,7 @@ impl State {
         }
 
         metrics += &self.backup_meters.prometheus();
+        metrics += &self.application_metrics.borrow();
         gauges(&self.report()) + &certificates::metrics(self.endpoint.credentials()) + &metrics
     }
 }

@@ -342,6 +342,12 @@ impl HostService {
         self.state.prometheus()
     }
 
+    /// Sets the application's own metrics, as whole lines of Prometheus text. They follow the
+    /// host's wherever those are served.
+    pub fn publish_metrics(&self, text: String) {
+        self.state.application_metrics.send_replace(text);
+    }
+
     /// Stops all groups gracefully: leaders first transfer leadership. When it returns, the
     /// directory and the port are free. Any clone may call it, more than once.
     ///

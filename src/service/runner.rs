@@ -27,7 +27,7 @@ use crate::service::certificates::{self, Role};
 use crate::service::directory::{Directory, Record};
 use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
-use crate::service::gossip::{self, Gossip};
+use crate::service::gossip::{self, Gossip, LeaderHints};
 use crate::service::launch::Launch;
 use crate::service::opened::{Opened, open_directory};
 use crate::service::plan::Planner;
@@ -163,6 +163,8 @@ fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) ->
         recovering: tokio::sync::Mutex::default(),
         routing: Routing::new(settings),
         gossip: Gossip::new(),
+        leader_hints: LeaderHints::new(),
+        application_metrics: watch::Sender::default(),
         rotation: Rotation::default(),
         problems: Problems::default(),
         backup_meters: BackupMeters::default(),

@@ -22,7 +22,7 @@ use crate::service::calls::HandlerSlot;
 use crate::service::conflict::is_outdated_contact;
 use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
-use crate::service::gossip::Gossip;
+use crate::service::gossip::{Gossip, LeaderHints};
 use crate::service::groups::Groups;
 use crate::service::message::{self, Description, Probe, Standing, View};
 use crate::service::rotation::Rotation;
@@ -78,6 +78,9 @@ pub(super) struct State {
     pub(super) recovering: tokio::sync::Mutex<()>,
     pub(super) routing: Routing,
     pub(super) gossip: Gossip,
+    pub(super) leader_hints: LeaderHints,
+    /// The text given to [`super::HostService::publish_metrics`].
+    pub(super) application_metrics: watch::Sender<String>,
     pub(super) rotation: Rotation,
     pub(super) problems: Problems,
     pub(super) backup_meters: BackupMeters,

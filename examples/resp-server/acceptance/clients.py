@@ -152,5 +152,6 @@ def port_is_protected(cluster: Cluster) -> None:
             cluster.client(port, password="open sesame", **options).get("large")
 
     cluster.kill(port)
-    assert cluster.spawn(*cluster.command(port)).wait(PATIENCE) == 1
+    cluster.start(port)
+    assert cluster.processes[port].wait(PATIENCE) == 1
     assert "last protected by --password-file" in (cluster.dir / "log").read_text()

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use clap::Args;
 use ring::hmac;
 use ring::rand::SystemRandom;
+use server_kit::listen::Protections;
+use server_kit::tls::{PortOptions, Tls};
 
 use crate::arguments::{NAME_MAX, uppercase};
 use crate::session::{self, WRONG_PASSWORD};
-use crate::tls::{Tls, TlsFiles};
 
 const PASSWORD_BYTES_MAX: usize = 1024;
 const NO_AUTH: &str = "NOAUTH Authentication required.";
@@ -29,20 +30,13 @@ pub struct AccessOptions {
     /// Require this password, which other users of this machine can see in the process list
     #[arg(long, value_name = "PASSWORD")]
     requirepass: Option<String>,
-    /// Serve Redis clients only over TLS, with this PEM certificate chain
-    #[arg(long, value_name = "FILE", requires = "tls_key_file")]
-    tls_cert_file: Option<PathBuf>,
-    /// The PEM key of that certificate
-    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
-    tls_key_file: Option<PathBuf>,
-    /// Require a client certificate from an authority in this PEM file
-    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
-    tls_ca_cert_file: Option<PathBuf>,
+    #[command(flatten)]
+    port: PortOptions,
 }
 
 impl fmt::Debug for AccessOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.protections()).finish()
+        f.debug_list().entries(self.protections().flags).finish()
     }
 }
 
@@ -59,21 +53,15 @@ impl AccessOptions {
             None => self.requirepass.as_deref().map(Password::new).transpose()?,
         };
 
-        let authority = self.tls_ca_cert_file.clone();
-        let files = self.tls_cert_file.clone().zip(self.tls_key_file.clone());
-        let tls =
-            files.map(|(certificate, key)| Tls::new(TlsFiles { certificate, key, authority }));
-        Ok(Access { password, tls: tls.transpose()?.map(Arc::new) })
+        Ok(Access { password, tls: self.port.load()? })
     }
 
-    /// Returns the flag of each protection that is on.
-    pub(crate) fn protections(&self) -> Vec<&'static str> {
-        let flags = [
-            ("--password-file", self.password_file.is_some() || self.requirepass.is_some()),
-            ("--tls-cert-file", self.tls_cert_file.is_some()),
-            ("--tls-ca-cert-file", self.tls_ca_cert_file.is_some()),
-        ];
-        flags.into_iter().filter_map(|(flag, is_on)| is_on.then_some(flag)).collect()
+    pub(crate) fn protections(&self) -> Protections {
+        let mut protections = self.port.protections();
+        if self.password_file.is_some() || self.requirepass.is_some() {
+            protections.flags.insert(0, "--password-file");
+        }
+        protections
     }
 }
 

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use server_kit::tls::Socket;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -33,7 +34,6 @@ use crate::read_ahead::ReadAhead;
 use crate::resp::{Parser, Reply, write_array_head, write_bulk_head};
 use crate::server::Shared;
 use crate::session::Session;
-use crate::tls::Socket;
 
 /// The arguments for which a connection keeps memory between groups.
 const ARGUMENTS_KEPT: usize = 64;

@@ -1,18 +1,13 @@
 //! The Redis protocol front end that the `kv` and `shard-store` examples share.
 //!
 //! A server implements [`connection::Handler`] for its own commands, leaves the rest to
-//! [`builtin::parse`], and calls [`server::serve`]. The modules [`acceptor`], [`console`],
-//! [`descriptors`], [`digest`], [`log`], [`signals`] and [`usage`] suit any server process, and
-//! `consistent-core` uses most of them too.
+//! [`builtin::parse`], and calls [`server::serve`].
 
-pub mod acceptor;
 pub mod access;
 pub mod arguments;
 pub mod budget;
 pub mod builtin;
 pub mod connection;
-pub mod console;
-pub mod descriptors;
 pub mod digest;
 pub mod expiry;
 pub mod failure;
@@ -21,7 +16,6 @@ pub mod info;
 pub mod jobs;
 pub mod limits;
 pub mod listen;
-pub mod log;
 pub mod multi;
 mod read_ahead;
 pub mod resp;
@@ -29,10 +23,8 @@ pub mod scan;
 pub mod script;
 pub mod server;
 pub mod session;
-pub mod signals;
-pub mod systemd;
-mod tls;
-pub mod usage;
+
+pub use server_kit::{acceptor, console, descriptors, log, signals, systemd, usage};
 
 /// The reply to a command that was not started, because the server is stopping.
 pub const STOPPING: &str = "BUSY the server is stopping";

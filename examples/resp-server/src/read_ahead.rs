@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use server_kit::tls::Reader;
 use tokio::io::AsyncReadExt as _;
 
 use crate::budget::{Budget, Reservation};
 use crate::limits::{BUFFERS_BYTES_MAX, GROUP_BYTES_SOFT};
-use crate::tls::Reader;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// How long a write may wait before it counts as stalled. Until then backpressure applies.

@@ -9,10 +9,10 @@ use std::time::Instant;
 
 use tokio::io::{self, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
+use crate::acceptor::{Acceptor, REFUSAL_TIMEOUT};
 use crate::access::Access;
 use crate::budget::Budget;
 use crate::connection::{Connection, Handler};
@@ -75,45 +75,22 @@ pub async fn serve<H: Handler>(
     listener: TcpListener,
     mut handler: impl FnMut() -> H,
     shared: Arc<Shared>,
-    mut closing: watch::Receiver<bool>,
+    closing: watch::Receiver<bool>,
 ) {
-    // Each connection holds a sender; the receiver ends when the last one is dropped.
-    let (alive, mut all_gone) = mpsc::channel::<()>(1);
-    let mut acceptor = Acceptor::new(listener, Arc::clone(&shared.slots));
-    loop {
-        let accepted = tokio::select! {
-            accepted = acceptor.next() => accepted,
-            _ = closing.wait_for(|closing| *closing) => break,
-        };
-        let (socket, slot) = match accepted {
-            Accepted::Admitted(socket, slot) => (socket, slot),
-            Accepted::Surplus(socket, permit) => {
-                shared.refused.fetch_add(1, Ordering::Relaxed);
-                refuse(socket, permit);
-                continue;
-            }
-        };
+    let admit = |socket| {
         shared.accepted.fetch_add(1, Ordering::Relaxed);
-
         let connection =
             Connection::accept(H::SERVER, socket, Arc::clone(&shared), closing.clone());
         let handler = handler();
-        let alive = alive.clone();
-        tokio::spawn(async move {
-            if let Err(error) = async { connection.await?.run(handler).await }.await {
-                tracing::debug!(%error, "client connection failed");
-            }
-            drop((slot, alive));
-        });
-    }
+        async move { connection.await?.run(handler).await }
+    };
+    let refuse = |socket, permit| {
+        shared.refused.fetch_add(1, Ordering::Relaxed);
+        refuse(socket, permit);
+    };
 
-    drop((acceptor, alive));
-    if timeout(DRAIN_TIMEOUT, all_gone.recv()).await.is_err() {
-        tracing::warn!(
-            connections = shared.connections(),
-            "closing clients that did not read their replies in time"
-        );
-    }
+    let acceptor = Acceptor::new(listener, Arc::clone(&shared.slots));
+    acceptor.serve(closing.clone(), DRAIN_TIMEOUT, admit, refuse).await;
 }
 
 /// Tells a surplus client why it is disconnected.

@@ -65,7 +65,7 @@ pub struct ShardRow {
     pub start: String,
     /// The first key after it, described in the same way.
     pub end: Option<String>,
-    /// The reachable host that says that it leads it.
+    /// The reachable host that leads it.
     pub leader: Option<u16>,
     /// The hosts of its voters.
     pub voters: Vec<u16>,
@@ -148,16 +148,19 @@ impl Overview {
 
         let shards = map.shards().map(|(group, span)| {
             let placement = service.placement(group);
-            let leader = leaders.get(&group);
+            let reported = leaders.get(&group);
+            let is_up = |id: &_| gossip.iter().any(|host| host.id == *id && host.is_reachable);
+            let leader = service.leader_of(group).filter(is_up).map(ReplicaId::number);
             ShardRow {
                 group: group.number(),
                 start: key::describe(&span.start),
                 end: span.end.as_deref().map(key::describe),
-                leader: leader.map(|(host, _)| *host),
+                // Release 3a366149 names its shards only in its load report.
+                leader: leader.or(reported.map(|(host, _)| *host)),
                 voters: placement.as_ref().map(|of| numbers(&of.voters)).unwrap_or_default(),
                 replicas: placement.as_ref().map_or(0, |of| of.replicas),
                 moving_to: placement.filter(|of| of.is_moving).map(|of| numbers(&of.target)),
-                usage: leader.map(|(_, usage)| *usage),
+                usage: reported.map(|(_, usage)| *usage),
             }
         });
 

@@ -10,6 +10,7 @@ use paxos_core::membership::Member;
 use tokio::time::{sleep, timeout};
 
 use crate::service::address::record;
+use crate::service::calls;
 use crate::service::gossip::table::Table;
 use crate::service::gossip::{ROUND_INTERVAL, choose, send_over_link};
 use crate::service::message::{View, describe};
@@ -52,7 +53,8 @@ async fn record_next(state: &State, switch: &Switch) -> Option<()> {
     let moved: Vec<_> = view.membership.members().filter(has_moved).collect();
     let member = *choose(&moved)?;
     // The entry may be from an earlier run of that host.
-    state.gossip.sync(view.replica, |update| send_over_link(switch, member.id, update)).await?;
+    let send = |update| send_over_link(switch, member.id, calls::GOSSIP, update);
+    state.gossip.sync(view.replica, send).await?;
 
     let address = new_address(member)?;
     // The link may be one that the host has dialed. Rule J13.

@@ -4,9 +4,11 @@
 //! and membership stay in group 0. See docs/adr/0037-gossip-and-calls.md.
 
 mod addresses;
+mod leaders;
 mod table;
 mod version;
 
+pub(super) use self::leaders::LeaderHints;
 pub(super) use self::table::Update;
 
 use core::hash::BuildHasher as _;
@@ -116,10 +118,10 @@ impl Gossip {
 }
 
 /// Answers a peer's message that came over a link.
-pub(super) fn answer_call(state: &State, request: &[u8]) -> Option<Bytes> {
+pub(super) fn answer_call(state: &State, gossip: &Gossip, request: &[u8]) -> Option<Bytes> {
     let own = state.format.get()?.replica;
     let update = postcard::from_bytes(request).ok()?;
-    let reply = state.gossip.table().merge(own, update);
+    let reply = gossip.table().merge(own, update);
     encode(&reply)
 }
 
@@ -127,8 +129,13 @@ fn encode(update: &Update) -> Option<Bytes> {
     postcard::to_extend(update, Vec::new()).ok().map(Bytes::from)
 }
 
-async fn send_over_link(switch: &Switch, peer: ReplicaId, update: Update) -> Option<Update> {
-    let reply = calls::call(switch, peer, calls::GOSSIP, encode(&update)?, EXCHANGE_TIMEOUT);
+async fn send_over_link(
+    switch: &Switch,
+    peer: ReplicaId,
+    service: u64,
+    update: Update,
+) -> Option<Update> {
+    let reply = calls::call(switch, peer, service, encode(&update)?, EXCHANGE_TIMEOUT);
     postcard::from_bytes(&reply.await.ok()?).ok()
 }
 
@@ -207,9 +214,16 @@ async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
             .partition(|host| switch.is_reachable(host.id) || connected.contains(&host.id));
         let peers: Vec<_> =
             reachable.iter().map(|host| host.id).filter(|id| *id != own.id).collect();
+        let hints = Some(&state.leader_hints).filter(|hints| hints.is_enabled());
+        if let Some((hints, groups)) = hints.zip(state.groups.get()) {
+            hints.update(groups, &view);
+        }
         if let Some(&peer) = choose(&peers) {
-            let send = move |update| send_over_link(switch, peer, update);
-            rounds.push(state.gossip.sync(own.id, send).left_future());
+            let hints = hints.map(|hints| (&hints.gossip, calls::LEADERS));
+            for (gossip, service) in [(&state.gossip, calls::GOSSIP)].into_iter().chain(hints) {
+                let send = move |update| send_over_link(switch, peer, service, update);
+                rounds.push(gossip.sync(own.id, send).left_future());
+            }
         }
         if missing.is_empty() {
             continue;

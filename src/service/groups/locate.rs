@@ -6,6 +6,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 
 use crate::service::groups::{GroupError, Groups, Kind};
 use crate::shared::{Shared, Transition};
+use crate::status::Leadership;
 
 impl Groups {
     /// Returns the hosts that have a replica of a created group or are to get one, in ascending
@@ -28,6 +29,15 @@ impl Groups {
             Err(GroupError::Unknown(_)) => Box::pin(self.refresh()).await.and_then(|()| find()),
             found => found,
         }
+    }
+
+    /// Returns the created groups that this host leads, in ascending order, with their rounds.
+    pub(in crate::service) fn led(&self) -> impl Iterator<Item = (GroupId, u64)> {
+        self.replicas().into_iter().filter_map(|(group, node)| {
+            let leadership = *node?.ok()?.shared().leadership.borrow();
+            let Leadership::Leads(ballot) = leadership else { return None };
+            Some((group, ballot.round()))
+        })
     }
 
     /// Returns the kind of a created group. Group 0 has none.

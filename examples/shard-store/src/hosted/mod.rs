@@ -94,6 +94,7 @@ impl Hosted {
 
         let dir = settings.dir.clone();
         let service = paxos::open_host(settings, kinds).await?;
+        service.gossip_leaders();
         let store = Store::new(Network::new(service.clone(), Clock::new(&options), machines));
         let server = store.clone();
         service.serve_calls(move |_, request| {

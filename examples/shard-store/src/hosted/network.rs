@@ -5,16 +5,13 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::hash::RandomState;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use paxos::app::Replicated;
 use paxos::placement::{MAP_GROUP, MapCommand, ShardMap};
 use paxos::time::{ClockFault, Interval, PeerReading, Timestamp};
-use paxos::{
-    ClientError, Consistency, Group, GroupId, HostService, Leadership, Node, ReplicaId, Slot,
-};
+use paxos::{ClientError, Consistency, Group, GroupId, HostService, ReplicaId, Slot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -66,13 +63,6 @@ impl paxos::app::Query<ShardMap> for WholeMap {
     }
 }
 
-/// This host's replica of a shard.
-#[derive(Debug)]
-pub(super) struct Replica {
-    pub(super) node: Arc<Node<Machine>>,
-    pub(super) machine: Machine,
-}
-
 /// A real host, as the store sees it.
 #[derive(Debug)]
 pub struct Network {
@@ -91,10 +81,6 @@ pub(super) fn failure(error: ClientError) -> Failure {
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
     postcard::to_stdvec(message).expect("a message can be encoded").into()
-}
-
-fn is_leader<M: paxos::StateMachine>(node: &Node<M>) -> bool {
-    matches!(*node.leadership().borrow(), Leadership::Leads(_))
 }
 
 impl Network {
@@ -133,12 +119,10 @@ impl Network {
         Ok(self.map.get_or_init(|| map.with_timeout(COMMAND_TIMEOUT)))
     }
 
-    fn running(&self, group: GroupId) -> Option<Replica> {
+    fn running(&self, group: GroupId) -> Option<Machine> {
         let group = self.service.current_id(group);
-        Some(Replica {
-            node: self.service.running_node(group)?,
-            machine: self.machines.find(group)?,
-        })
+        self.service.running_node::<Machine>(group)?;
+        self.machines.find(group)
     }
 
     fn is_voter(&self, group: GroupId) -> bool {
@@ -147,7 +131,7 @@ impl Network {
     }
 
     /// Returns this host's replica, unless it is still catching up or is no longer a voter.
-    pub(super) fn replica(&self, group: GroupId) -> Option<Replica> {
+    pub(super) fn replica(&self, group: GroupId) -> Option<Machine> {
         self.running(group).filter(|_| self.is_voter(group))
     }
 
@@ -281,7 +265,7 @@ impl Environment for Network {
 
     async fn query(&self, group: GroupId, query: &Query) -> Result<Reply, Failure> {
         if let Some(replica) = self.replica(group) {
-            return Ok(replica.machine.state().query(query));
+            return Ok(replica.state().query(query));
         }
 
         let shard = self.shard(group).await?;
@@ -321,15 +305,11 @@ impl Environment for Network {
     }
 
     fn leads(&self, group: GroupId) -> bool {
-        if group == MAP_GROUP {
-            let map = self.service.running_node::<Replicated<ShardMap>>(group);
-            return map.is_some_and(|node| is_leader(&node));
-        }
-        self.running(group).is_some_and(|replica| is_leader(&replica.node))
+        self.service.leads(group)
     }
 
     fn inspect<T>(&self, group: GroupId, look: impl FnOnce(&Shard) -> T) -> Option<T> {
-        Some(look(&self.running(group)?.machine.state()))
+        Some(look(&self.running(group)?.state()))
     }
 
     async fn create(&self, group: GroupId) -> Result<(), Failure> {

@@ -53,7 +53,7 @@ impl Network {
         group: GroupId,
         query: &Query,
     ) -> Result<Reply, Failure> {
-        Ok(self.replica(group).ok_or_else(|| absent(group))?.machine.state().query(query))
+        Ok(self.replica(group).ok_or_else(|| absent(group))?.state().query(query))
     }
 
     pub(super) async fn map_for_old_host(

@@ -9,6 +9,7 @@ use paxos::{Settings, SettingsError};
 use resp_server::access::AccessOptions;
 use resp_server::descriptors::Allowance;
 use resp_server::usage::{address, addresses};
+use server_kit::demo::BASE_PORT_MAX;
 use shard_store::Options;
 
 const AFTER_HELP: &str = "\
@@ -27,8 +28,6 @@ The first word of an error reply tells the client what happened to its command:
 
 examples/shard-store/README.md lists the Redis commands and the limits.";
 
-/// The last host's peer port must fit in 16 bits.
-const BASE_PORT_MAX: u64 = u16::MAX as u64 - 23;
 /// A write waits twice the bound, and must be answered well within the request timeout.
 const CLOCK_BOUND_MAX: Duration = Duration::from_millis(500);
 /// Smaller shards would be mostly overhead.
@@ -65,7 +64,7 @@ pub(crate) struct DemoOptions {
     /// Clients connect on ports P+1 to P+3, status pages are on P+11 to P+13, and peers use P+21 to
     /// P+23. Stored on the first start [default: 7400]
     #[arg(long, value_name = "P")]
-    #[arg(value_parser = RangedU64ValueParser::<u16>::from(1..=BASE_PORT_MAX))]
+    #[arg(value_parser = RangedU64ValueParser::<u16>::from(1..=u64::from(BASE_PORT_MAX)))]
     pub(crate) base_port: Option<u16>,
     #[command(flatten)]
     pub(crate) access: AccessOptions,

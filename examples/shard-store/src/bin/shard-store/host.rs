@@ -9,7 +9,6 @@ use resp_server::console::say;
 use resp_server::jobs::Runner;
 use resp_server::limits::BUFFERS_BYTES_MAX;
 use resp_server::server::{self, Shared};
-use resp_server::signals::interrupted;
 use shard_store::Hosted;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -36,13 +35,6 @@ pub(crate) struct Gateway {
     pub(crate) cursors: Cursors,
     pub(crate) runner: Arc<Runner<Workspace>>,
     pub(crate) lines: Lines,
-}
-
-/// Listens on an address that the option `flag` determines.
-pub(crate) async fn bind(address: &str, purpose: &str, flag: &str) -> Result<TcpListener, String> {
-    TcpListener::bind(address).await.map_err(|error| {
-        format!("cannot listen for {purpose} on {address}: {error}; choose another with {flag}")
-    })
 }
 
 /// Serves until the signal arrives or a host stops by itself. Prints `banner` once all are ready.
@@ -84,25 +76,14 @@ pub(crate) async fn run(
         select_all(all.iter().map(|hosted| Box::pin(hosted.service().stopped()))).await;
     };
 
-    tokio::select! {
-        name = signal => say(format_args!("shard-store: {name}, stopping")),
-        () = stopped => {}
-    }
-
-    let again = interrupted()?;
     let stopping = async {
         closing.send_replace(true);
         for error in join_all(servers).await.into_iter().filter_map(Result::err) {
             tracing::error!(%error, "the Redis server task failed");
         }
         let ended = join_all(all.iter().map(|hosted| hosted.service().shutdown())).await;
-        ended.into_iter().collect::<Result<(), _>>()
+        let ended = ended.into_iter().collect::<Result<(), _>>();
+        ended.map_err(|error| format!("a host stopped by itself: {error}"))
     };
-
-    tokio::select! {
-        ended = stopping => ended.map_err(|error| format!("a host stopped by itself: {error}"))?,
-        name = again => return Err(format!("{name} again: exiting without a clean shutdown")),
-    }
-    say("shard-store: stopped; all acknowledged writes are on disk");
-    Ok(())
+    server_kit::program::supervise("shard-store", signal, stopped, stopping).await
 }

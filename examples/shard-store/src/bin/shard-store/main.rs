@@ -17,12 +17,12 @@ mod workspace;
 
 use std::process::ExitCode;
 
-use resp_server::console::{self, say};
+use resp_server::console::say;
 use resp_server::descriptors::Allowance;
 use resp_server::limits::CONNECTIONS_MAX;
 use resp_server::listen::listen;
 use resp_server::signals::interrupted;
-use resp_server::usage::{self, Parsed};
+use server_kit::listen::bind;
 use shard_store::Hosted;
 use tracing::Level;
 
@@ -33,25 +33,8 @@ use crate::host::Host;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Exit code for an invalid command line.
-const EXIT_USAGE: u8 = 2;
-
 fn main() -> ExitCode {
-    let ended = match usage::parse(std::env::args().skip(1).collect()) {
-        Ok(Parsed::Run(cli)) => start(cli).map_err(|error| (error, ExitCode::FAILURE)),
-        Ok(Parsed::Print(text)) => {
-            say(text);
-            Ok(())
-        }
-        Err(error) => Err((error, ExitCode::from(EXIT_USAGE))),
-    };
-
-    let (Ok(code) | Err(code)) = ended.map(|()| ExitCode::SUCCESS).map_err(|(error, code)| {
-        console::error_line(&format!("shard-store: {}", error.replace('\n', " ")));
-        code
-    });
-    console::finish();
-    code
+    server_kit::program::run("shard-store", start)
 }
 
 fn start(cli: Cli) -> Result<(), String> {
@@ -77,7 +60,7 @@ async fn open(options: RunOptions) -> Result<(Vec<Host>, String), String> {
     let settings = options.settings(allowance).map_err(|error| error.to_string())?;
     let dir = settings.dir.clone().ok_or("no directory is given: pass --dir, or set PAXOS_DIR")?;
     let status = match &options.status {
-        Some(address) => Some(host::bind(address, "the status page", "--status").await?),
+        Some(address) => Some(bind(address, "the status page", "--status").await?),
         None => None,
     };
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use clap::Args;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -16,16 +17,64 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use crate::listen::Protections;
+
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) type Reader = Box<dyn AsyncRead + Send + Sync + Unpin>;
+/// The options that protect a client port of any protocol.
+#[derive(Args, Clone, Debug, Default, Eq, PartialEq)]
+pub struct PortOptions {
+    /// Serve clients only over TLS, with this PEM certificate chain
+    #[arg(long, value_name = "FILE", requires = "tls_key_file")]
+    tls_cert_file: Option<PathBuf>,
+    /// The PEM key of that certificate
+    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
+    tls_key_file: Option<PathBuf>,
+    /// Require a client certificate from an authority in this PEM file
+    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
+    tls_ca_cert_file: Option<PathBuf>,
+    /// Let `run` serve clients with fewer protections than at its last start
+    #[arg(long)]
+    drop_protections: bool,
+}
+
+impl PortOptions {
+    /// Reads the files, if TLS is on.
+    pub fn load(&self) -> Result<Option<Arc<Tls>>, String> {
+        let authority = self.tls_ca_cert_file.clone();
+        let files = self.tls_cert_file.clone().zip(self.tls_key_file.clone());
+        let tls =
+            files.map(|(certificate, key)| Tls::new(TlsFiles { certificate, key, authority }));
+        Ok(tls.transpose()?.map(Arc::new))
+    }
+
+    /// Returns the protections that are on.
+    pub fn protections(&self) -> Protections {
+        let flags = [
+            self.tls_cert_file.as_ref().map(|_| "--tls-cert-file"),
+            self.tls_ca_cert_file.as_ref().map(|_| "--tls-ca-cert-file"),
+        ];
+        Protections {
+            flags: flags.into_iter().flatten().collect(),
+            may_drop: self.drop_protections,
+        }
+    }
+}
+
+/// The receiving half of a connection.
+pub type Reader = Box<dyn AsyncRead + Send + Sync + Unpin>;
+/// The sending half of a connection.
+pub type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 
 /// The two directions of a connection.
-pub(crate) struct Socket {
-    pub(crate) reader: Reader,
-    pub(crate) writer: Box<dyn AsyncWrite + Send + Sync + Unpin>,
-    pub(crate) peer: Option<SocketAddr>,
+pub struct Socket {
+    /// The client's bytes.
+    pub reader: Reader,
+    /// The server's bytes, which must be flushed.
+    pub writer: Writer,
+    /// The client's address.
+    pub peer: Option<SocketAddr>,
 }
 
 impl fmt::Debug for Socket {
@@ -36,7 +85,7 @@ impl fmt::Debug for Socket {
 
 impl Socket {
     /// Completes the handshake, if there is one.
-    pub(crate) async fn accept(stream: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
+    pub async fn accept(stream: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let peer = stream.peer_addr().ok();
         let Some(tls) = tls else {
@@ -51,11 +100,11 @@ impl Socket {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct TlsFiles {
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
+struct TlsFiles {
+    certificate: PathBuf,
+    key: PathBuf,
     /// If given, every client needs a certificate from an authority in this file.
-    pub(crate) authority: Option<PathBuf>,
+    authority: Option<PathBuf>,
 }
 
 impl TlsFiles {
@@ -94,15 +143,16 @@ fn unusable(file: &Path, error: impl fmt::Display) -> String {
     format!("cannot use {} for TLS: {error}", file.display())
 }
 
+/// The certificates of a client port.
 #[derive(Debug)]
-pub(crate) struct Tls {
+pub struct Tls {
     files: TlsFiles,
     /// The last valid configuration, and when the files were last read.
     current: Mutex<(Arc<ServerConfig>, Instant)>,
 }
 
 impl Tls {
-    pub(crate) fn new(files: TlsFiles) -> Result<Self, String> {
+    fn new(files: TlsFiles) -> Result<Self, String> {
         Ok(Self { current: Mutex::new((files.load()?, Instant::now())), files })
     }
 

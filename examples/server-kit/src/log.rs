@@ -28,7 +28,7 @@ pub fn start(program: &str, variable: &str, default: Level) -> Result<(), String
     // Of the QUIC and TLS libraries, only errors are of use to an operator.
     let targets = Targets::new()
         .with_default(Level::ERROR)
-        .with_targets(["paxos", "resp_server", program].map(|it| (it, level)));
+        .with_targets(["paxos", "resp_server", "server_kit", program].map(|it| (it, level)));
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(false)
         .event_format(Format)

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::timeout;
 
 /// The most refused connections that stay open while their clients read the reason.
 const LINGERING_MAX: usize = 16;
@@ -82,6 +83,47 @@ impl Acceptor {
         Accepted::Surplus(socket, Arc::clone(&self.lingering).try_acquire_owned().ok())
     }
 
+    /// Runs a task for each admitted client until `closing` becomes true. Then closes the listener,
+    /// and waits up to `drain_timeout` for the tasks.
+    pub async fn serve<F: Future<Output = io::Result<()>> + Send + 'static>(
+        mut self,
+        mut closing: watch::Receiver<bool>,
+        drain_timeout: Duration,
+        mut admit: impl FnMut(TcpStream) -> F,
+        mut refuse: impl FnMut(TcpStream, Option<OwnedSemaphorePermit>),
+    ) {
+        // Each connection holds a sender; the receiver ends when the last one is dropped.
+        let (alive, mut all_gone) = mpsc::channel::<()>(1);
+        loop {
+            let accepted = tokio::select! {
+                accepted = self.next() => accepted,
+                _ = closing.wait_for(|closing| *closing) => break,
+            };
+            match accepted {
+                Accepted::Surplus(socket, permit) => refuse(socket, permit),
+                Accepted::Admitted(socket, slot) => {
+                    // Without the box, the task would have space for the future twice.
+                    let connection = Box::pin(admit(socket));
+                    let alive = alive.clone();
+                    tokio::spawn(async move {
+                        if let Err(error) = connection.await {
+                            tracing::debug!(%error, "client connection failed");
+                        }
+                        drop((slot, alive));
+                    });
+                }
+            }
+        }
+
+        drop((self, alive));
+        if timeout(drain_timeout, all_gone.recv()).await.is_err() {
+            tracing::warn!(
+                connections = all_gone.sender_strong_count(),
+                "closing clients that did not read their replies in time"
+            );
+        }
+    }
+
     fn port(&self) -> Option<u16> {
         self.listener.local_addr().ok().map(|address| address.port())
     }
@@ -89,14 +131,14 @@ impl Acceptor {
 
 /// Rate-limits one kind of warning.
 #[derive(Debug, Default)]
-struct Throttle {
+pub struct Throttle {
     total: u64,
     warned: Option<Instant>,
 }
 
 impl Throttle {
     /// Counts an occurrence. Returns the total so far if a warning is due.
-    fn count(&mut self) -> Option<u64> {
+    pub fn count(&mut self) -> Option<u64> {
         self.total += 1;
         if self.warned.is_some_and(|warned| warned.elapsed() < WARNING_INTERVAL) {
             return None;

@@ -20,6 +20,8 @@ const CLIENTS_MIN: usize = 4;
 pub struct Allowance {
     /// The most client connections.
     pub clients: usize,
+    /// The most files that the state machines open.
+    pub files: usize,
     reserve: usize,
 }
 
@@ -27,16 +29,27 @@ impl Allowance {
     /// Raises the soft limit to the hard limit, and divides it between `replicas` that would each
     /// like `clients_max` connections. Warns if they get fewer.
     pub fn claim(replicas: usize, clients_max: usize) -> Result<Self, String> {
+        Self::claim_with_files(replicas, clients_max, 0)
+    }
+
+    /// Like [`Allowance::claim`], and sets up to `files_max` aside for each replica's state machines.
+    pub fn claim_with_files(
+        replicas: usize,
+        clients_max: usize,
+        files_max: usize,
+    ) -> Result<Self, String> {
         let limit = rlimit::increase_nofile_limit(u64::MAX)
             .or_else(|_| rlimit::Resource::NOFILE.get_soft())
             .map_err(|error| format!("cannot read the limit on open files: {error}"))?;
         // Includes whatever the parent process left open.
         let open = fs::read_dir("/dev/fd").map_or(0, Iterator::count);
         let free = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(open);
-        let allowance = Self::of(free / replicas, clients_max);
+
+        let files = files_max.min(free / replicas / 3);
+        let allowance = Self { files, ..Self::of(free / replicas - files, clients_max) };
         if allowance.clients < clients_max {
             let clients = allowance.clients;
-            let needed = open + replicas * (clients_max + RESERVE_MAX);
+            let needed = open + replicas * (clients_max + files_max + RESERVE_MAX);
             tracing::warn!(
                 "the limit of {limit} open files allows {clients} client connections per replica; \
                  raise it (`ulimit -Hn`, LimitNOFILE) to {needed} for {clients_max}"
@@ -49,7 +62,7 @@ impl Allowance {
     pub fn of(descriptors: usize, clients_max: usize) -> Self {
         let reserve = (descriptors / 2).clamp(RESERVE_MIN, RESERVE_MAX);
         let clients = descriptors.saturating_sub(reserve).max(CLIENTS_MIN).min(clients_max);
-        Self { clients, reserve }
+        Self { clients, files: 0, reserve }
     }
 
     /// Transport limits under which unauthenticated connections to the peer port stay within the reserve.

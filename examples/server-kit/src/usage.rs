@@ -6,6 +6,9 @@
 use clap::error::ErrorKind;
 use clap::{Arg, Parser};
 
+/// The options that take no value.
+const SWITCHES: [&str; 2] = ["--help", "--drop-protections"];
+
 /// The result of parsing a valid command line.
 #[derive(Debug)]
 pub enum Parsed<T> {
@@ -60,7 +63,10 @@ pub fn positionals(arguments: &[String]) -> Vec<usize> {
     while let Some((index, argument)) = arguments.next() {
         if !argument.starts_with('-') {
             found.push(index);
-        } else if argument.starts_with("--") && !argument.contains('=') && argument != "--help" {
+        } else if argument.starts_with("--")
+            && !argument.contains('=')
+            && !SWITCHES.contains(&argument.as_str())
+        {
             arguments.next();
         }
     }

@@ -4,6 +4,10 @@
 #[path = "../../examples/resp-server/src/limits.rs"]
 #[allow(dead_code, reason = "only the parser is fuzzed")]
 mod limits;
+#[path = "../../examples/topics/src/protocol/mod.rs"]
+pub mod protocol;
+#[path = "../../examples/topics/src/records/mod.rs"]
+pub mod records;
 #[path = "../../examples/resp-server/src/resp.rs"]
 #[allow(dead_code, reason = "only the parser is fuzzed")]
 mod resp;

@@ -32,11 +32,29 @@ fn core_codec() -> Seeds {
             name if name.starts_with("value/batch") => 5,
             _ => 0,
         };
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex digits");
-        let bytes = (0..hex.len()).step_by(2).map(byte);
-        (name.replace('/', "-"), std::iter::once(form).chain(bytes).collect())
+        (name.replace('/', "-"), input_from_hex(form, hex))
     };
     lines.map(entry).collect()
+}
+
+fn input_from_hex(first_byte: u8, hex: &str) -> Vec<u8> {
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex digits");
+    std::iter::once(first_byte).chain((0..hex.len()).step_by(2).map(byte)).collect()
+}
+
+/// Returns each call's newest request, and a batch of each codec, from the golden files.
+fn kafka() -> Seeds {
+    let requests = include_str!("../../examples/topics/tests/golden/messages.txt");
+    let batches = include_str!("../../examples/topics/tests/golden/batches.txt");
+
+    let mut seeds = Seeds::new();
+    for (selector, text, hex_column) in [(0, requests, 2), (1, batches, 1)] {
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            let columns: Vec<_> = line.split(' ').collect();
+            seeds.insert(columns[0].to_owned(), input_from_hex(selector, columns[hex_column]));
+        }
+    }
+    seeds
 }
 
 fn resp() -> Seeds {
@@ -94,6 +112,7 @@ fn of(target: &str) -> Seeds {
         "control_message" => control_message::seeds(),
         "core_codec" => core_codec(),
         "host_frame" => host_frame::seeds(),
+        "kafka" => kafka(),
         "log_recovery" => log_recovery(),
         "quic_wire" => quic_wire::seeds(),
         "resp" => resp(),

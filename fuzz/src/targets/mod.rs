@@ -4,6 +4,7 @@
 //! hidden `fuzzing` module of their crate.
 
 mod core_codec;
+mod kafka;
 mod log_recovery;
 mod resp;
 mod schedule;
@@ -16,12 +17,13 @@ use paxos::service::fuzzing as control_message;
 pub(crate) type Target = fn(&[u8]);
 
 /// Every target with its name, which is also that of its corpus.
-pub(crate) const ALL: [(&str, Target); 11] = [
+pub(crate) const ALL: [(&str, Target); 12] = [
     ("cbor", cbor::run),
     ("client_frame", client_frame::run),
     ("control_message", control_message::run),
     ("core_codec", core_codec::run),
     ("host_frame", host_frame::run),
+    ("kafka", kafka::run),
     ("log_recovery", log_recovery::run),
     ("quic_wire", quic_wire::run),
     ("resp", resp::run),

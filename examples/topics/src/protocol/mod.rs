@@ -216,3 +216,10 @@ pub fn decode_response<R: Wire>(header: &RequestHeader, frame: Bytes) -> Result<
     }
     reader.read()
 }
+
+/// Decodes the topics from the metadata with which a consumer joins a group.
+pub fn subscribed_topics(metadata: Bytes) -> Result<Vec<String>, DecodeError> {
+    let mut reader = Reader::new(metadata, 0);
+    let _version: i16 = reader.read()?;
+    reader.read()
+}

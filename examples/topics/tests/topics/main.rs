@@ -4,4 +4,6 @@
 
 pub mod batch;
 pub mod client;
+mod codec;
 mod partition;
+mod records;

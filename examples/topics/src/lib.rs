@@ -1,6 +1,11 @@
 //! Replicated topics that speak the Kafka protocol.
 
+mod api;
+pub mod broker;
+pub mod coordinator;
+pub mod metadata;
 pub mod partition;
 pub mod protocol;
 pub mod records;
+pub mod server;
 pub mod timeline;

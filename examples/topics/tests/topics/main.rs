@@ -4,6 +4,7 @@
 
 pub mod batch;
 pub mod client;
+pub mod cluster;
 mod codec;
 mod partition;
 mod records;

@@ -1,0 +1,145 @@
+//! Opens the brokers of either mode, with their listeners.
+
+use std::path::Path;
+
+use paxos::{Secret, Settings};
+use server_kit::console::say;
+use server_kit::demo::{Demo, HOSTS};
+use server_kit::descriptors::Allowance;
+use server_kit::listen::{bind, listen, remember, remembered};
+use tokio::net::TcpListener;
+use topics::broker::{Address, Broker};
+use topics::server::ServerOptions;
+
+use crate::cli::{CommonOptions, DemoOptions, RunOptions};
+
+/// The first broker gets Kafka's usual port.
+const BASE_PORT_DEFAULT: u16 = 9091;
+const CLIENTS_DEFAULT: &str = "127.0.0.1:9092";
+/// The descriptors for the files of a broker's partitions. Half of them are cached.
+const FILES_MAX: usize = 2048;
+
+/// The brokers of this process.
+#[derive(Debug)]
+pub(crate) struct Opened {
+    /// Each broker, with the listener for its clients.
+    pub(crate) brokers: Vec<(Broker, TcpListener)>,
+    pub(crate) server: ServerOptions,
+    /// The text to print when all are ready.
+    pub(crate) banner: String,
+}
+
+/// One broker's share of the process's descriptors.
+struct Share {
+    allowance: Allowance,
+    server: ServerOptions,
+    open_files_max: usize,
+}
+
+impl Share {
+    fn claim(brokers: u16, options: &CommonOptions) -> Result<Self, String> {
+        let wanted = usize::from(options.clients_max);
+        let allowance = Allowance::claim_with_files(brokers.into(), wanted, FILES_MAX)?;
+        let server = ServerOptions {
+            clients_max: allowance.clients,
+            idle_timeout: options.idle_timeout,
+            tls: options.port.load()?,
+        };
+        Ok(Self { allowance, server, open_files_max: (allowance.files / 2).max(1) })
+    }
+
+    fn adjust(&self, mut settings: Settings) -> Settings {
+        settings.auto_raise = true;
+        settings.network = self.allowance.transport_limits();
+        settings
+    }
+}
+
+/// Opens three brokers on loopback.
+pub(crate) async fn demo(options: DemoOptions) -> Result<Opened, String> {
+    let share = Share::claim(HOSTS, &options.common)?;
+    let demo = Demo::prepare("topics", &options.data, options.base_port, BASE_PORT_DEFAULT).await?;
+    let secret: Secret = demo.secret(&Secret::generate_text())?;
+    let first = demo.hosts[0].client_address.clone();
+
+    let mut brokers = Vec::new();
+    for host in demo.hosts {
+        let settings = Settings::new(&host.dir, demo.peers.clone(), secret.clone());
+        let settings = share.adjust(settings.listen(host.peer_address));
+        let options = options.common.broker(host.client_address.parse()?, share.open_files_max);
+        let broker = Broker::open(settings, options).await.map_err(|error| error.to_string())?;
+
+        tokio::spawn(broker.host().probes().serve(host.status));
+        say(format_args!(
+            "clients on {}, metrics on http://{}/metrics, data in {}",
+            host.client_address,
+            host.status_address,
+            host.dir.display()
+        ));
+        brokers.push((broker, host.clients));
+    }
+
+    let banner = format!(
+        "\ntry, in another shell:\n  \
+         echo hello | kcat -b {first} -t greetings -P\n  \
+         kcat -b {first} -t greetings -C -e\n\
+         Ctrl-C stops the cluster. Its data is kept for the next start.\n\
+         topics: ready"
+    );
+    Ok(Opened { brokers, server: share.server, banner })
+}
+
+/// Opens the broker of `topics run`.
+pub(crate) async fn single(options: RunOptions) -> Result<Opened, String> {
+    let share = Share::claim(1, &options.common)?;
+    let settings = options.settings(share.adjust(Settings::default()));
+    let settings = settings.map_err(|error| error.to_string())?;
+    let dir = settings.dir.clone().ok_or("no directory is given: pass --dir, or set PAXOS_DIR")?;
+
+    let clients = options.clients.clone().or_else(|| remembered(&dir, "clients"));
+    let clients = clients.unwrap_or_else(|| CLIENTS_DEFAULT.to_owned());
+    let address = advertised_address(&options, &dir, &clients, &settings.peers)?;
+    let status = match &options.status {
+        Some(status) => Some(bind(status, "probes", "--status").await?),
+        None => None,
+    };
+
+    let broker =
+        Broker::open(settings, options.common.broker(address.clone(), share.open_files_max));
+    let broker = broker.await.map_err(|error| error.to_string())?;
+    let listener = listen(&dir, &clients, &options.common.port.protections()).await?;
+    remember(&dir, "advertise-clients", &address.to_string());
+    say(format_args!("clients on {clients}, advertised as {address}, data in {}", dir.display()));
+    if let Some(listener) = status {
+        tokio::spawn(broker.host().probes().serve(listener));
+    }
+
+    let banner = "topics: ready".to_owned();
+    Ok(Opened { brokers: vec![(broker, listener)], server: share.server, banner })
+}
+
+/// Returns the address that all brokers will give to clients for this one.
+fn advertised_address(
+    options: &RunOptions,
+    dir: &Path,
+    clients: &str,
+    peers: &[String],
+) -> Result<Address, String> {
+    let last = remembered(dir, "advertise-clients").filter(|_| options.clients.is_none());
+    if let Some(address) = options.advertise_clients.clone().or_else(|| last?.parse().ok()) {
+        return Ok(address);
+    }
+
+    let is_remote = |peer: &String| peer.parse().is_ok_and(|peer: Address| !peer.is_loopback());
+    let reason = match clients.parse::<Address>() {
+        Ok(address) if address.is_loopback() && peers.iter().any(is_remote) => {
+            "it is a loopback address, and the peers' are not"
+        }
+        Ok(address) => return Ok(address),
+        Err(reason) => reason,
+    };
+    Err(format!(
+        "cannot advertise {clients}: {reason}; pass the address at which clients reach this broker \
+         as --clients or --advertise-clients"
+    ))
+}

@@ -1,0 +1,155 @@
+//! Reads and changes the metadata.
+//!
+//! # Invariants
+//!
+//! - The local copy never goes back, and is empty until the broker has caught up.
+//! - A topic or a partition is reported as unknown only after a linearizable read.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use paxos::{Consistency, GroupId, Slot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Broker;
+use crate::metadata::{Action, Change, Command, Format, Metadata, Refusal, Topics, refuse};
+use crate::partition::LogConfig;
+use crate::protocol::ErrorCode;
+
+/// Long enough for an election, and short enough that a client can still ask another broker.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// For this long after a failed read the next ones fail at once, so that a request with many
+/// partitions waits only once.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+impl Broker {
+    /// Returns this broker's copy of the topics, which may be old.
+    pub fn topics(&self) -> Arc<Topics> {
+        Arc::clone(&self.0.topics.borrow())
+    }
+
+    /// Returns the topics with every change made before the call, or `None` without a quorum.
+    pub async fn current_topics(&self) -> Option<Arc<Topics>> {
+        let failed_at = || self.0.read_failed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if failed_at().is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
+            return None;
+        }
+
+        let topics = self.read(Consistency::Linearizable).await;
+        *failed_at() = topics.is_none().then(Instant::now);
+        topics
+    }
+
+    /// Like [`Broker::current_topics`], with the error for an admin client.
+    pub async fn confirmed_topics(&self) -> Result<Arc<Topics>, Refusal> {
+        let message = "this broker does not reach a quorum; try again";
+        self.current_topics()
+            .await
+            .map_or_else(|| refuse(ErrorCode::REQUEST_TIMED_OUT, message), Ok)
+    }
+
+    /// Returns the group and the settings of a partition. It waits only if that seems unknown.
+    pub async fn partition(
+        &self,
+        topic: &str,
+        index: i32,
+    ) -> Result<(GroupId, LogConfig), ErrorCode> {
+        let find =
+            |topics: &Topics| Some((topics.group(topic, index)?, topics.get(topic)?.log_config()));
+        if let Some(found) = find(&self.topics()) {
+            return Ok(found);
+        }
+
+        let topics = self.current_topics().await.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        find(&topics).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+    }
+
+    /// Changes a topic, or only checks that this is possible. Its groups follow in the background.
+    pub async fn change(
+        &self,
+        topic: &str,
+        change: Change,
+        only_checks: bool,
+    ) -> Result<(), Refusal> {
+        let added = self.confirmed_topics().await?.check(topic, &change)?;
+        if added > 0 && self.host().is_disk_low() {
+            let message = "the broker's disk is low; free space before adding partitions";
+            return refuse(ErrorCode::KAFKA_STORAGE_ERROR, message);
+        }
+
+        if !only_checks {
+            self.execute(Action::Change(topic.to_owned(), change)).await?;
+            self.read(Consistency::AtLeast(Slot::ZERO)).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until each partition of a topic has a leader. Returns false at the deadline.
+    pub async fn wait_for_leaders(&self, topic: &str, deadline: Instant) -> bool {
+        let topics = self.topics();
+        for group in topics.get(topic).map_or(&[][..], |topic| &topic.partitions) {
+            while self.leader(*group).is_none() {
+                if Instant::now() >= deadline {
+                    return false;
+                }
+                sleep(POLL_PAUSE).await;
+            }
+        }
+        true
+    }
+
+    /// Returns a producer id that no other producer has or had.
+    pub async fn add_producer(&self) -> Result<i64, Refusal> {
+        self.execute(Action::AddProducer).await
+    }
+
+    /// Returns the current settings of all partitions.
+    pub(super) async fn log_configs(self) -> Option<Vec<(GroupId, LogConfig)>> {
+        let mut configs = Vec::new();
+        for (_, topic) in self.current_topics().await?.iter() {
+            let config = topic.log_config();
+            configs.extend(topic.partitions.iter().map(|group| (*group, config)));
+        }
+        Some(configs)
+    }
+
+    /// Updates the local copy after each command.
+    pub(super) async fn follow_metadata(self) {
+        loop {
+            if let Some(mut commands) = self.0.metadata.node().map(paxos::Node::commands)
+                && self.read(Consistency::Linearizable).await.is_some()
+            {
+                // The stream ends when a snapshot replaces the state.
+                while commands.next().await.is_ok() {
+                    self.read(Consistency::AtLeast(Slot::ZERO)).await;
+                }
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn execute(&self, action: Action) -> Result<i64, Refusal> {
+        let Some(cluster) = self.0.metadata.cluster() else {
+            return refuse(ErrorCode::REQUEST_TIMED_OUT, "this broker has not joined its cluster");
+        };
+
+        let command = Command { format: Format::V1, cluster: cluster.bits(), action };
+        let outcome = Box::pin(self.0.metadata.execute(command)).await;
+        outcome.unwrap_or_else(|error| refuse(ErrorCode::REQUEST_TIMED_OUT, error.to_string()))
+    }
+
+    async fn read(&self, consistency: Consistency) -> Option<Arc<Topics>> {
+        let read = Box::pin(self.0.metadata.read_with(consistency, Metadata::topics));
+        let topics = timeout(READ_TIMEOUT, read).await.ok()?.ok()?;
+
+        self.0.topics.send_if_modified(|known| {
+            let is_newer = topics.version() > known.version();
+            if is_newer {
+                *known = Arc::clone(&topics);
+            }
+            is_newer
+        });
+        Some(topics)
+    }
+}

@@ -1,0 +1,169 @@
+//! The coordinator's background work: taking over, running the timers, and cleaning up offsets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt, stream};
+use paxos::service::LeaderTask;
+use paxos::{Group, GroupId, HostService, Problem};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::{Active, Command, ConsumerGroups, GROUP, Leadership, lock};
+use crate::broker::Broker;
+use crate::metadata::Topics;
+use crate::partition::timeline_end;
+use crate::timeline::Timeline;
+
+const TIMER_INTERVAL: Duration = Duration::from_millis(200);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+/// Expiry visits every group, so it runs only ten times per retention period, or this often.
+const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(300);
+/// The most requests that one task has in flight.
+const REQUESTS_MAX: usize = 64;
+/// The most partitions that one command names.
+const PARTITIONS_MAX: usize = 16_384;
+const FULL: &str = "consumer_groups_full";
+
+/// Makes the broker the coordinator whenever it leads [`GROUP`]. Runs until it is dropped.
+pub async fn run(broker: Broker) {
+    let host = broker.host();
+    loop {
+        let Some((timeline, _registration)) = register(&broker).await else {
+            sleep(TIMER_INTERVAL).await;
+            continue;
+        };
+
+        // A forced recovery replaces the group, and the registration does not carry over.
+        while Timeline::current(host, GROUP) == Some(timeline) {
+            sleep(CLEANUP_INTERVAL).await;
+            report_fullness(&broker).await;
+        }
+    }
+}
+
+/// Cancels the leader's task when it is dropped.
+struct Registration(LeaderTask);
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
+
+async fn register(broker: &Broker) -> Option<(Timeline, Registration)> {
+    let timeline = Timeline::current(broker.host(), GROUP)?;
+    let group = broker.host().group::<ConsumerGroups>(GROUP).await.ok()?;
+
+    let broker = broker.clone();
+    let task = group.clone().while_leading(move |leading| {
+        coordinate(broker.clone(), group.clone(), Leadership { timeline, token: leading.token() })
+    });
+    Some((timeline, Registration(task.ok()?)))
+}
+
+async fn report_fullness(broker: &Broker) {
+    let is_full = match broker.coordinator().active() {
+        Ok(active) => active.read_local(ConsumerGroups::is_full).await == Ok(true),
+        Err(_) => false,
+    };
+
+    let problems = broker.host().problems();
+    if is_full {
+        problems.report(Problem::warning(
+            FULL,
+            "the coordinator is at its limit, and refuses new consumer groups",
+            "delete unused groups, or lower --offsets-retention",
+        ));
+    } else {
+        problems.clear(FULL);
+    }
+}
+
+/// Runs for one leadership, and is dropped at its end.
+async fn coordinate(broker: Broker, group: Group<ConsumerGroups>, leadership: Leadership) {
+    let (_lifetime_tx, lifetime_rx) = watch::channel(());
+    let active = Arc::new(Active::new(group, leadership, lifetime_rx));
+    while active.execute(Command::Lead(leadership)).await.is_err() {
+        sleep(TIMER_INTERVAL).await;
+    }
+
+    let coordinator = broker.coordinator();
+    *lock(&coordinator.active) = Arc::downgrade(&active);
+    tokio::join!(
+        run_timers(&active),
+        expire_offsets(&active, coordinator.offsets_retention),
+        follow_partitions(&active, &broker),
+    );
+}
+
+async fn run_timers(active: &Active) {
+    loop {
+        let started = Instant::now();
+        sleep(TIMER_INTERVAL).await;
+
+        // A timer stays expired, so a change that fails is proposed again.
+        let changes = active.advance_timers(started.elapsed()).await;
+        let propose = |(group, change): (String, _)| async move {
+            tracing::info!(?group, ?change, "members of a consumer group have timed out");
+            let _ = active.change(&group, change).await;
+        };
+        stream::iter(changes).for_each_concurrent(REQUESTS_MAX, propose).await;
+    }
+}
+
+async fn expire_offsets(active: &Active, retention: Duration) {
+    loop {
+        let has_empty_group =
+            active.read_local(|state| state.memberships().any(|(_, group)| group.is_empty()));
+        if has_empty_group.await == Ok(true) {
+            let _ = active.execute(Command::Expire(retention)).await;
+        }
+        sleep((retention / 10).clamp(CLEANUP_INTERVAL, EXPIRY_INTERVAL_MAX)).await;
+    }
+}
+
+/// Updates the offsets of partitions that were deleted, restored or recovered.
+async fn follow_partitions(active: &Active, broker: &Broker) {
+    loop {
+        let timelines =
+            active.read_local(|state| state.timelines().clone()).await.unwrap_or_default();
+
+        // The topics are read after the offsets, so a partition that they lack is not a new one.
+        if !deleted_partitions(&timelines, &broker.topics()).is_empty()
+            && let Some(topics) = broker.current_topics().await
+        {
+            let _ = active.execute(Command::Forget(deleted_partitions(&timelines, &topics))).await;
+        }
+
+        let ends = ended_timelines(broker.host(), timelines).await;
+        let partitions = ends.len();
+        if partitions > 0 && active.execute(Command::Rewind(ends)).await.is_ok() {
+            tracing::info!(partitions, "committed offsets were limited to the restored records");
+        }
+        sleep(CLEANUP_INTERVAL).await;
+    }
+}
+
+fn deleted_partitions(
+    timelines: &BTreeMap<GroupId, Timeline>,
+    topics: &Topics,
+) -> BTreeSet<GroupId> {
+    let live: BTreeSet<_> = topics.iter().flat_map(|(_, topic)| &topic.partitions).collect();
+    timelines.keys().filter(|id| !live.contains(id)).take(PARTITIONS_MAX).copied().collect()
+}
+
+/// Asks each partition whose timeline has ended where it did. Those that do not answer are left out.
+async fn ended_timelines(
+    host: &HostService,
+    timelines: BTreeMap<GroupId, Timeline>,
+) -> BTreeMap<GroupId, (Timeline, i64)> {
+    let ends = stream::iter(timelines).map(|(partition, stored)| async move {
+        let current =
+            Timeline::current(host, partition).filter(|current| stored.precedes(*current))?;
+        Some((partition, (current, timeline_end(host, partition, stored, current).await?)))
+    });
+    ends.buffer_unordered(REQUESTS_MAX).filter_map(ready).take(PARTITIONS_MAX).collect().await
+}

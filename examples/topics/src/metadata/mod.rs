@@ -1,0 +1,116 @@
+//! The state of the main group: topics, their settings, and producer ids.
+//!
+//! # Invariants
+//!
+//! - A group id is given to one partition, once. A recreated topic gets new ones.
+//! - Producer ids only grow, and differ from those of the cluster that this one was restored from.
+
+pub mod config;
+mod topics;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use paxos::{App, Context};
+use serde::{Deserialize, Serialize};
+
+pub use self::topics::{Change, NAME_BYTES_MAX, Topic, Topics, check_name};
+use crate::protocol::ErrorCode;
+
+/// The low bits of a producer id, which come from the cluster's id.
+const CLUSTER_BITS: u32 = 20;
+/// The latest time that a producer id follows. It leaves half of the ids for counting.
+const MILLIS_MAX: i64 = 1 << 42;
+
+/// The version of a command, of the state, or of a broker's gossip.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub enum Format {
+    /// The first one.
+    #[default]
+    V1,
+}
+
+/// An error for a client, with its explanation.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Refusal {
+    /// Kafka's code.
+    pub code: ErrorCode,
+    /// What is wrong, and what to do.
+    pub message: String,
+}
+
+/// Returns a [`Refusal`] as an error.
+pub fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, Refusal> {
+    Err(Refusal { code, message: message.into() })
+}
+
+/// A command of the main group.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Command {
+    /// Its version.
+    pub format: Format,
+    /// The id of the proposer's cluster, which a restore or a forced recovery changes.
+    pub cluster: u128,
+    /// What to do.
+    pub action: Action,
+}
+
+/// The effect of a [`Command`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub enum Action {
+    /// Changes the named topic.
+    Change(String, Change),
+    /// Allocates a producer id.
+    AddProducer,
+}
+
+/// The replicated state.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Metadata {
+    format: Format,
+    /// The cluster of the last command, as text.
+    cluster: Option<String>,
+    last_producer: i64,
+    topics: Arc<Topics>,
+}
+
+impl Metadata {
+    /// Returns a copy of the topics that later commands do not affect.
+    pub fn topics(&self) -> Arc<Topics> {
+        Arc::clone(&self.topics)
+    }
+
+    /// A counter alone would repeat the ids that were allocated after a backup. The time prevents
+    /// that, and the cluster's bits make it unlikely even if the clocks are wrong.
+    fn add_producer(&mut self, cluster: u128, now: SystemTime) {
+        let millis = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
+        let millis = i64::try_from(millis).unwrap_or(MILLIS_MAX).min(MILLIS_MAX);
+        let number = millis.max((self.last_producer >> CLUSTER_BITS) + 1);
+        self.last_producer = number << CLUSTER_BITS | (cluster % (1 << CLUSTER_BITS)) as i64;
+    }
+}
+
+impl App for Metadata {
+    type Command = Command;
+    /// The newest producer id.
+    type Reply = Result<i64, Refusal>;
+
+    fn apply(&mut self, cx: &Context, command: Command) -> Self::Reply {
+        let earlier = self.cluster.replace(format!("{:032x}", command.cluster));
+        if earlier.is_some() && earlier != self.cluster {
+            Arc::make_mut(&mut self.topics).skip_group_ids();
+        }
+
+        match command.action {
+            Action::Change(name, change) => {
+                Arc::make_mut(&mut self.topics).apply(name, change, self.last_producer + 1)?;
+            }
+            Action::AddProducer => self.add_producer(command.cluster, cx.now()),
+        }
+        Ok(self.last_producer)
+    }
+
+    fn fork(&self) -> Option<Self> {
+        Some(self.clone())
+    }
+}

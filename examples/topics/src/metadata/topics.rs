@@ -1,0 +1,214 @@
+//! The table of topics, and its changes.
+
+use std::collections::BTreeMap;
+
+use paxos::GroupId;
+use serde::{Deserialize, Serialize};
+
+use super::config::Overrides;
+use super::{Refusal, refuse};
+use crate::partition::LogConfig;
+use crate::protocol::ErrorCode;
+
+/// The longest name of a topic, as in Kafka.
+pub const NAME_BYTES_MAX: usize = 249;
+/// The group of the first partition. Lower ids are reserved.
+const FIRST_GROUP: u64 = 16;
+/// More ids than can be allocated during a backup, or lost in a forced recovery.
+const RESTORE_GAP: u64 = 1_000_000;
+
+/// Checks a topic's name by Kafka's rules. No path is ever made from it.
+pub fn check_name(name: &str) -> Result<(), Refusal> {
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if matches!(name, "" | "." | "..") || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_legal)
+    {
+        return refuse(
+            ErrorCode::INVALID_TOPIC_EXCEPTION,
+            format!(
+                "a topic's name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' or '-', \
+                 and is not '.' or '..'"
+            ),
+        );
+    }
+    Ok(())
+}
+
+/// A change of one topic.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub enum Change {
+    /// Creates it.
+    Create {
+        /// The number of its partitions.
+        partitions: i32,
+        /// The most partitions in all topics together.
+        partitions_max: usize,
+        /// Its settings.
+        overrides: Overrides,
+    },
+    /// Adds partitions.
+    Grow {
+        /// The new total.
+        partitions: i32,
+        /// The most partitions in all topics together.
+        partitions_max: usize,
+    },
+    /// Sets each setting, or resets it for `None`.
+    Configure(BTreeMap<String, Option<String>>),
+    /// Gives a new, empty group to the partition that has this retired one.
+    Replace(GroupId),
+    /// Deletes it.
+    Delete,
+}
+
+/// One topic.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Topic {
+    /// The group of each partition. A new one may not exist yet.
+    pub partitions: Vec<GroupId>,
+    /// The settings that were given for it.
+    pub overrides: Overrides,
+    /// Producers with lower ids may have written to an earlier topic of this name.
+    inherited_producers_below: i64,
+}
+
+impl Topic {
+    /// Returns the settings of its partitions.
+    pub fn log_config(&self) -> LogConfig {
+        let inherited_producers_below = self.inherited_producers_below;
+        LogConfig { inherited_producers_below, ..super::config::log_config(&self.overrides) }
+    }
+}
+
+/// All topics at one point of the log.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Topics {
+    version: u64,
+    /// The number of group ids that were allocated or skipped.
+    groups_used: u64,
+    /// The next producer id when a topic was last deleted.
+    next_producer_at_deletion: i64,
+    by_name: BTreeMap<String, Topic>,
+}
+
+impl Topics {
+    /// Returns a number that grows with each change.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns a topic.
+    pub fn get(&self, name: &str) -> Option<&Topic> {
+        self.by_name.get(name)
+    }
+
+    /// Returns a topic, or the error for a client that asked for it.
+    pub fn find(&self, name: &str) -> Result<&Topic, Refusal> {
+        let unknown = || refuse(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "the topic does not exist");
+        self.get(name).map_or_else(unknown, Ok)
+    }
+
+    /// Returns the topics in the order of their names.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Topic)> {
+        self.by_name.iter().map(|(name, topic)| (name.as_str(), topic))
+    }
+
+    /// Returns the group of a partition.
+    pub fn group(&self, name: &str, index: i32) -> Option<GroupId> {
+        self.get(name)?.partitions.get(usize::try_from(index).ok()?).copied()
+    }
+
+    /// Returns the groups of all partitions.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.by_name.values().flat_map(|topic| &topic.partitions).copied()
+    }
+
+    /// Checks whether a change can be made, and returns the number of partitions that it adds.
+    pub fn check(&self, name: &str, change: &Change) -> Result<usize, Refusal> {
+        match *change {
+            Change::Create { .. } if self.get(name).is_some() => {
+                refuse(ErrorCode::TOPIC_ALREADY_EXISTS, format!("topic '{name}' already exists"))
+            }
+            Change::Create { partitions, partitions_max, .. } => {
+                check_name(name)?;
+                self.check_growth(0, partitions, partitions_max)
+            }
+            Change::Grow { partitions, partitions_max } => {
+                self.check_growth(self.find(name)?.partitions.len(), partitions, partitions_max)
+            }
+            Change::Configure(_) | Change::Replace(_) | Change::Delete => {
+                self.find(name).map(|_| 0)
+            }
+        }
+    }
+
+    fn check_growth(&self, from: usize, to: i32, partitions_max: usize) -> Result<usize, Refusal> {
+        let added = usize::try_from(to).unwrap_or(0).saturating_sub(from);
+        if added == 0 {
+            let message = format!("the number of partitions must be above {from}");
+            return refuse(ErrorCode::INVALID_PARTITIONS, message);
+        }
+
+        let total = self.groups().count() + added;
+        if total > partitions_max {
+            let message = format!(
+                "the cluster would have {total} partitions, above its limit of {partitions_max}; \
+                 delete topics, or raise --partitions-max"
+            );
+            return refuse(ErrorCode::POLICY_VIOLATION, message);
+        }
+        Ok(added)
+    }
+
+    pub(super) fn apply(
+        &mut self,
+        name: String,
+        change: Change,
+        next_producer: i64,
+    ) -> Result<(), Refusal> {
+        let added = self.check(&name, &change)?;
+        self.version += 1;
+
+        let mut topic = self.by_name.remove(&name).unwrap_or(Topic {
+            partitions: Vec::new(),
+            overrides: Overrides::new(),
+            inherited_producers_below: self.next_producer_at_deletion,
+        });
+        topic.partitions.extend((0..added).map(|_| self.allocate_group()));
+
+        match change {
+            Change::Create { overrides, .. } => topic.overrides = overrides,
+            Change::Grow { .. } => {}
+            Change::Configure(settings) => {
+                for (setting, value) in settings {
+                    match value {
+                        Some(value) => topic.overrides.insert(setting, value),
+                        None => topic.overrides.remove(&setting),
+                    };
+                }
+            }
+            Change::Replace(retired) => {
+                if let Some(group) = topic.partitions.iter_mut().find(|group| **group == retired) {
+                    *group = self.allocate_group();
+                }
+            }
+            Change::Delete => {
+                self.next_producer_at_deletion = next_producer;
+                return Ok(());
+            }
+        }
+        self.by_name.insert(name, topic);
+        Ok(())
+    }
+
+    /// Skips the ids that the previous cluster may have allocated after this state. Their records
+    /// and committed offsets can be in the same backup, and must not appear in a new topic.
+    pub(super) fn skip_group_ids(&mut self) {
+        self.groups_used += RESTORE_GAP;
+    }
+
+    fn allocate_group(&mut self) -> GroupId {
+        let group = GroupId::new(FIRST_GROUP + self.groups_used);
+        self.groups_used += 1;
+        group
+    }
+}

@@ -1,0 +1,205 @@
+//! A cluster of `topics run` processes. Brokers are numbered from 0, whatever their ids.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::Command;
+
+use paxos::admin::{Answer, Request};
+use tempfile::TempDir;
+use testkit::{Process, eventually};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use topics::protocol::{
+    Call, CreatableConfig, CreatableTopic, CreateTopicsRequest, ErrorCode, MetadataRequest,
+    MetadataResponse,
+};
+
+use crate::client::Client;
+
+const SECRET: &str = "3f9c1e7ab2d84c56e01f7b93a6d2c8e45b1f0a97d3c6e284";
+/// Each broker has a port for clients, one for probes and one for peers.
+const PORTS: usize = 3;
+
+/// Limits the clusters that run at once, because a loaded machine causes elections.
+static TURNS: Semaphore = Semaphore::const_new(3);
+
+/// Returns a command for the binary, with a secret.
+pub fn program() -> Command {
+    let mut command = testkit::command(env!("CARGO_BIN_EXE_topics"));
+    command.env("PAXOS_SECRET", SECRET);
+    command
+}
+
+/// Describes a topic for `CreateTopics`.
+pub fn new_topic(name: &str, partitions: i32, configs: &[(&str, &str)]) -> CreatableTopic {
+    let config = |&(name, value): &(&str, &str)| CreatableConfig {
+        name: name.into(),
+        value: Some(value.into()),
+    };
+    let configs = configs.iter().map(config).collect();
+    CreatableTopic { name: name.into(), num_partitions: partitions, configs, ..Default::default() }
+}
+
+/// Asks for one topic, without creating it.
+pub fn metadata_request(topic: &str) -> MetadataRequest {
+    MetadataRequest {
+        topics: Some(vec![topic.into()]),
+        allow_auto_topic_creation: false,
+        ..Default::default()
+    }
+}
+
+/// The brokers, which are killed on drop.
+#[derive(Debug)]
+pub struct Cluster {
+    processes: Vec<Option<Process>>,
+    /// The further flags of each broker that starts from now on.
+    pub flags: Vec<String>,
+    first_port: usize,
+    root: TempDir,
+    _turn: SemaphorePermit<'static>,
+}
+
+impl Cluster {
+    /// Starts brokers, and waits until they are ready.
+    pub async fn start(brokers: usize) -> Self {
+        Self::start_with(brokers, &[]).await
+    }
+
+    /// Like [`Cluster::start`], with further flags.
+    pub async fn start_with(brokers: usize, flags: &[&str]) -> Self {
+        let mut cluster = Self {
+            _turn: TURNS.acquire().await.unwrap(),
+            processes: (0..brokers).map(|_| None).collect(),
+            flags: flags.iter().map(ToString::to_string).collect(),
+            first_port: testkit::free_ports((brokers * PORTS) as u16).into(),
+            root: TempDir::new().unwrap(),
+        };
+        (0..brokers).for_each(|broker| cluster.restart(broker));
+        cluster.ready().await;
+        cluster
+    }
+
+    /// Waits until each broker that was started has been ready.
+    pub async fn ready(&mut self) {
+        for process in self.processes.iter_mut().flatten() {
+            let is_ready = async || {
+                assert!(!process.has_exited(), "the broker exited: {}", process.output());
+                process.output().contains("topics: ready").then_some(())
+            };
+            eventually("the ready line", is_ready).await;
+        }
+    }
+
+    /// Returns a broker's address for clients.
+    pub fn address(&self, broker: usize) -> String {
+        self.address_of(broker, 0)
+    }
+
+    /// Returns a broker's address for probes.
+    pub fn status_address(&self, broker: usize) -> String {
+        self.address_of(broker, 1)
+    }
+
+    /// Returns a broker's address for peers.
+    pub fn peer_address(&self, broker: usize) -> String {
+        self.address_of(broker, 2)
+    }
+
+    /// Returns the broker that has this client port.
+    pub fn index_of(&self, port: i32) -> usize {
+        (usize::try_from(port).unwrap() - self.first_port) / PORTS
+    }
+
+    /// Returns a broker's directory.
+    pub fn dir(&self, broker: usize) -> PathBuf {
+        self.root.path().join(broker.to_string())
+    }
+
+    /// Returns the process of a broker that has not been killed.
+    pub fn process(&mut self, broker: usize) -> &mut Process {
+        self.processes[broker].as_mut().unwrap()
+    }
+
+    /// Sends SIGKILL to a broker, and waits for its exit.
+    pub fn kill(&mut self, broker: usize) {
+        self.processes[broker] = None;
+    }
+
+    /// Kills a broker if it runs, and starts it without waiting.
+    pub fn restart(&mut self, broker: usize) {
+        self.kill(broker);
+
+        let peers: Vec<_> = (0..self.processes.len()).map(|peer| self.peer_address(peer)).collect();
+        let mut command = program();
+        command.args(["run", "--peers", &peers.join(","), "--listen", &peers[broker]]);
+        command.args([
+            "--clients",
+            &self.address(broker),
+            "--status",
+            &self.status_address(broker),
+        ]);
+        command.arg("--dir").arg(self.dir(broker)).args(&self.flags);
+        self.processes[broker] = Some(Process::spawn(&mut command));
+    }
+
+    /// Connects to a broker, once it listens.
+    pub async fn client(&self, broker: usize) -> Client {
+        eventually("a connection", async || Client::connect(self.address(broker)).await.ok()).await
+    }
+
+    /// Sends a request on a new connection, until there is a response.
+    pub async fn call<C: Call>(&self, broker: usize, request: &C) -> C::Response {
+        eventually("a response", async || self.client(broker).await.call(request).await.ok()).await
+    }
+
+    /// Sends a request to a broker's admin socket.
+    pub fn admin(&self, broker: usize, request: &Request) -> Answer {
+        let mut stream = UnixStream::connect(self.dir(broker).join("admin.sock")).unwrap();
+        stream.write_all(request.to_line().as_bytes()).unwrap();
+
+        let lines = BufReader::new(stream).lines();
+        let mut answers = lines.map(|line| Answer::from_line(line.unwrap().as_bytes()).unwrap());
+        answers.find(|answer| !matches!(answer, Answer::Progress(_))).unwrap()
+    }
+
+    /// Creates a topic unless it exists.
+    pub async fn create_topic(&self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
+        let topics = vec![new_topic(name, partitions, configs)];
+        let request = CreateTopicsRequest { topics, ..Default::default() };
+        let create = async || {
+            let result = self.call(self.first_running(), &request).await.topics.remove(0);
+            match result.error_code {
+                ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS => Some(()),
+                ErrorCode::REQUEST_TIMED_OUT => None,
+                _ => panic!("{result:?}"),
+            }
+        };
+        eventually("the topic", create).await;
+    }
+
+    /// Returns a running broker that says that it leads a partition. That may change at any time.
+    pub async fn leader(&self, topic: &str, index: i32) -> usize {
+        let ask = async |broker| {
+            let MetadataResponse { topics, brokers, .. } =
+                self.call(broker, &metadata_request(topic)).await;
+            let partition =
+                topics[0].partitions.iter().find(|partition| partition.index == index)?;
+            let leader = brokers.iter().find(|broker| broker.node_id == partition.leader_id)?;
+            Some(self.index_of(leader.port)).filter(|leader| self.processes[*leader].is_some())
+        };
+        let confirm = async || {
+            let leader = ask(self.first_running()).await?;
+            (ask(leader).await? == leader).then_some(leader)
+        };
+        eventually("a leader", confirm).await
+    }
+
+    fn first_running(&self) -> usize {
+        self.processes.iter().position(Option::is_some).unwrap()
+    }
+
+    fn address_of(&self, broker: usize, purpose: usize) -> String {
+        format!("127.0.0.1:{}", self.first_port + broker * PORTS + purpose)
+    }
+}

@@ -214,7 +214,7 @@ pub use crate::service::TestCluster;
 #[doc(inline)]
 pub use crate::service::{
     AppClient, AppNode, Group, HostService, Kinds, Service, ServiceError, StateDir, connect,
-    connect_host, open, open_host, open_with,
+    connect_host, open, open_host, open_on_disk, open_with,
 };
 #[cfg(feature = "service")]
 #[doc(inline)]

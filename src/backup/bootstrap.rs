@@ -123,6 +123,17 @@ impl Bootstrapper<'_> {
         Ok(())
     }
 
+    fn begin_after(
+        &mut self,
+        meta: &SnapshotMeta,
+        table: &SessionTable,
+    ) -> Result<(), BackupError> {
+        self.filled.trimmed = meta.slot;
+        self.filled.clock = meta.clock;
+        self.filled.snapshot = Some(meta.clone());
+        self.begin(Some((meta, table)))
+    }
+
     fn bootstrap(&mut self) -> Result<&mut Bootstrap, BackupError> {
         if self.bootstrap.is_none() {
             self.begin(None)?;
@@ -139,6 +150,13 @@ impl Bootstrapper<'_> {
         }
         Ok(Recovered { committed: last, ..self.filled })
     }
+}
+
+fn sessions(meta: &SnapshotMeta, head: HeadReader) -> Result<SessionTable, BackupError> {
+    let table = head.finish().and_then(|head| head.table(Bounds::default()));
+    table.map_err(|error| BackupError::Damaged {
+        what: format!("the image of the snapshot of {}: {error}", meta.slot),
+    })
 }
 
 impl Sink for Bootstrapper<'_> {
@@ -161,16 +179,21 @@ impl Sink for Bootstrapper<'_> {
     fn image_end(&mut self) -> Result<(), BackupError> {
         let PendingImage { meta, writer, head } =
             self.image.take().expect("the metadata precedes the image");
-        let table = head.finish().and_then(|head| head.table(Bounds::default()));
-        let table = table.map_err(|why| BackupError::Damaged {
-            what: format!("the image of the snapshot of {}: {why}", meta.slot),
-        })?;
+        let table = sessions(&meta, head)?;
         writer.finish(&meta)?;
+        self.begin_after(&meta, &table)
+    }
 
-        self.filled.trimmed = meta.slot;
-        self.filled.clock = meta.clock;
-        self.filled.snapshot = Some(meta.clone());
-        self.begin(Some((&meta, &table)))
+    #[cfg(feature = "wal")]
+    fn shallow(&mut self, meta: &SnapshotMeta, head: bytes::Bytes) -> Result<(), BackupError> {
+        let format = &self.filled.format;
+        let meta = rebase_snapshot(meta, format.group, &format.membership);
+        let mut reader = HeadReader::new(&meta);
+        reader.feed(&head);
+        let table = sessions(&meta, reader)?;
+
+        self.storage.snapshot_store().ok_or(BackupError::NoSnapshots)?.save_shallow(&meta, head)?;
+        self.begin_after(&meta, &table)
     }
 
     fn value(&mut self, slot: Slot, value: Value) -> Result<(), BackupError> {

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use paxos_core::bootstrap::BootstrapError;
-use paxos_core::ids::ClusterId;
+use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::port::StorageError;
 
 use crate::backup::info::{UNNAMED_VERSION, VERSION};
@@ -63,6 +63,20 @@ pub enum BackupError {
     /// The node could not take a snapshot.
     #[error("cannot take a snapshot: {0}")]
     Snapshot(#[source] MakeSnapshotError),
+    /// A stopped replica's state is in files that only the application can read.
+    #[error(
+        "the state of {0} is in the application's own files, so a stopped replica cannot be \
+         exported: start the node and export then, which needs no quorum"
+    )]
+    StateOnDisk(GroupId),
+    /// A survivor's on-disk state is missing, marked as damaged, or another replica's.
+    #[error(
+        "the state machine's files in {dir} are missing or damaged: use another survivor or a backup"
+    )]
+    StateUnusable {
+        /// The state directory.
+        dir: PathBuf,
+    },
     /// The backup holds the data of another application.
     #[error("the backup is of {found}, not of {expected:?}: restore it with its own application")]
     OtherApplication {

@@ -12,7 +12,7 @@
 //! # Invariants
 //!
 //! - At any moment `DIR` holds the old log, no usable log, or the complete new log.
-//! - The old log is kept unmodified under another name.
+//! - The old log is kept unmodified under another name, and on-disk state is copied.
 //! - Rerunning an interrupted recovery completes it.
 
 use std::ffi::OsString;
@@ -33,7 +33,9 @@ use paxos_storage::{Wal, WalOptions, private};
 use crate::backup::bootstrap::{Founded, found};
 use crate::backup::error::{BackupError, failed};
 use crate::backup::in_place;
+use crate::backup::state_files::{self, StoredState};
 use crate::backup::stopped::{Extent, copy_directory};
+use crate::node::NodeIdentity;
 use crate::snapshot::status::SnapshotInfo;
 
 /// An error recovering a directory.
@@ -106,11 +108,16 @@ impl Paths {
     /// It is created inside the old one, where it inherits the log's owner, and then moved out. The
     /// move fails exactly when the old directory cannot be renamed: it is a mount point, or its
     /// parent is not writable.
-    fn stage(&self) -> Result<bool, BackupError> {
+    fn stage(&self, home: &Path, old: ClusterId) -> Result<bool, BackupError> {
         let inside = in_place::staging(&self.dir);
         for leftover in [&self.recovering, &inside] {
             if fs::symlink_metadata(leftover).is_ok() {
                 // Left by an earlier attempt. No replica has run on it.
+                if let Ok(Format { cluster, .. }) = Wal::format_of(leftover)
+                    && cluster != old
+                {
+                    state_files::delete(&state_files::cluster_dir(home, cluster));
+                }
                 fs::remove_dir_all(leftover).map_err(failed("cannot remove", leftover))?;
             }
         }
@@ -130,6 +137,9 @@ impl Paths {
 #[derive(Debug)]
 pub struct Survey {
     paths: Paths,
+    /// The directory that holds the log and the state directories.
+    pub(crate) home: PathBuf,
+    state: StoredState,
     pub(crate) inspection: Inspection,
     recovered: Recovered,
     found: SurveyFacts,
@@ -216,7 +226,12 @@ pub fn survey(dir: impl AsRef<Path>) -> Result<Survey, RecoveryError> {
         promised: recovered.promised,
         refused: inspection.refused(),
     };
-    Ok(Survey { paths, inspection, recovered, found })
+
+    // The log may be a link to another disk.
+    let mut home = std::path::absolute(&dir).map_err(failed("cannot resolve", dir.as_ref()))?;
+    home.pop();
+    let state = StoredState::find(&home, &inspection, &recovered);
+    Ok(Survey { paths, home, state, inspection, recovered, found })
 }
 
 /// Returns the committed slots that are in neither the log nor the snapshot.
@@ -282,6 +297,12 @@ impl Survey {
             ));
         }
 
+        if let StoredState::Managed(dir) = &self.state {
+            lines.push(format!("copied:    the state machine's files in {}", dir.display()));
+        } else if let StoredState::Unmanaged = self.state {
+            lines.push("needed:    the state machine's own files, which are elsewhere".to_owned());
+        }
+
         lines.extend(self.damage());
         lines.push(format!(
             "lost:      every write that only the other replicas accepted. Their number is \
@@ -322,6 +343,7 @@ impl Survey {
                 missing.len()
             ));
         }
+        lines.extend(self.state.check().err().map(|error| format!("missing:   {error}")));
         lines
     }
 
@@ -338,7 +360,9 @@ impl Survey {
     /// Fails if the old log is damaged or the new one cannot be written. A failed or interrupted
     /// recovery can be run again, and may then get a different cluster id.
     pub fn recover(self, options: WalOptions) -> Result<Recovery, RecoveryError> {
-        self.recover_with(options, |survey, wal, _| {
+        self.state.check()?;
+        self.recover_with(options, |survey, wal, format| {
+            survey.state.copy_to(&survey.home, NodeIdentity::of(format))?;
             found(wal, survey.found.cluster, |sink| {
                 copy_directory(&mut survey.inspection, &survey.recovered, Extent::Survivor, sink)
             })
@@ -360,7 +384,7 @@ impl Survey {
             return Err(BackupError::Exists { path: taken.clone() }.into());
         }
 
-        let is_beside = paths.stage()?;
+        let is_beside = paths.stage(&self.home, old)?;
         let (staging, kept) = if is_beside {
             (paths.recovering.clone(), kept_beside)
         } else {

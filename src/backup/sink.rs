@@ -18,6 +18,11 @@ pub(crate) trait Sink {
     fn image(&mut self, bytes: &[u8]) -> Result<(), BackupError>;
     /// Ends the image.
     fn image_end(&mut self) -> Result<(), BackupError>;
+    /// Receives a shallow snapshot, in place of the three calls above.
+    #[cfg(feature = "wal")]
+    fn shallow(&mut self, meta: &SnapshotMeta, _head: bytes::Bytes) -> Result<(), BackupError> {
+        Err(BackupError::StateOnDisk(meta.group))
+    }
     /// Receives the value of the next slot.
     fn value(&mut self, slot: Slot, value: Value) -> Result<(), BackupError>;
 }

@@ -1,12 +1,20 @@
-//! Where a node keeps the files of its on-disk state machines (docs/formats/state.md).
+//! Where a node keeps the files of its on-disk state machines (docs/formats/state.md), and how a
+//! recovery carries them into the new cluster. Every function blocks on the disk.
 
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use paxos_core::ids::ClusterId;
+use paxos_core::port::Recovered;
+use paxos_storage::inspect::Inspection;
+use paxos_storage::private;
 
+use crate::backup::error::{BackupError, failed};
+use crate::backup::in_place::sync_dir;
 use crate::node::NodeIdentity;
 
-const ROOT: &str = "state";
+pub(crate) const ROOT: &str = "state";
 /// Names the replica that a state directory belongs to.
 pub(crate) const OWNER: &str = "paxos-owner";
 /// Holds the damage that a running replica found. The files are not opened while it exists.
@@ -28,4 +36,107 @@ pub(crate) fn replica_dir(home: &Path, owner: NodeIdentity) -> PathBuf {
 pub(crate) fn owner_line(owner: NodeIdentity) -> String {
     let NodeIdentity { cluster, group, replica } = owner;
     format!("version 1 cluster {cluster} group {} replica {}\n", group.number(), replica.number())
+}
+
+/// Deletes a directory that is no longer needed, if it exists.
+pub(crate) fn delete(dir: &Path) {
+    if let Err(error) = fs::remove_dir_all(dir)
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot delete {}", dir.display());
+    }
+}
+
+/// Where a stopped replica has the state of its trimmed slots.
+#[derive(Debug)]
+pub(crate) enum StoredState {
+    /// In a full snapshot, if any slot is trimmed.
+    WithLog,
+    /// In files that only the application knows.
+    Unmanaged,
+    Managed(PathBuf),
+    /// In this directory, which is missing, damaged or another replica's.
+    Unusable(PathBuf),
+}
+
+impl StoredState {
+    pub(crate) fn find(home: &Path, inspection: &Inspection, recovered: &Recovered) -> Self {
+        if recovered.snapshot.as_ref().and_then(|meta| inspection.shallow_snapshot(meta)).is_none()
+        {
+            return Self::WithLog;
+        }
+
+        let owner = NodeIdentity::of(&recovered.format);
+        if !cluster_dir(home, owner.cluster).exists() {
+            return Self::Unmanaged;
+        }
+
+        let dir = replica_dir(home, owner);
+        let is_foreign =
+            fs::read_to_string(dir.join(OWNER)).is_ok_and(|line| line != owner_line(owner));
+        let is_marked = [DAMAGED, UNUSABLE].iter().any(|mark| dir.join(mark).exists());
+        let has_files = fs::read_dir(&dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|file| file.file_name() != OWNER);
+        if has_files && !is_foreign && !is_marked {
+            Self::Managed(dir)
+        } else {
+            Self::Unusable(dir)
+        }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), BackupError> {
+        let Self::Unusable(dir) = self else { return Ok(()) };
+        Err(BackupError::StateUnusable { dir: dir.clone() })
+    }
+
+    /// Gives the replica `owner` in `home` a durable copy of a managed directory.
+    pub(crate) fn copy_to(&self, home: &Path, owner: NodeIdentity) -> Result<(), BackupError> {
+        let Self::Managed(source) = self else { return self.check() };
+        let root = home.join(ROOT);
+        let parent = cluster_dir(home, owner.cluster);
+        for dir in [&root, &parent].into_iter().filter(|dir| !dir.exists()) {
+            private::create_dir(dir).map_err(failed("cannot create", dir))?;
+        }
+
+        let target = replica_dir(home, owner);
+        copy_tree(source, &target)?;
+        let path = target.join(OWNER);
+        let write_owner = || {
+            let mut file = private::create_file(&path)?;
+            file.write_all(owner_line(owner).as_bytes())?;
+            file.sync_all()
+        };
+        write_owner().map_err(failed("cannot write", &path))?;
+        [&target, &parent, &root, home].into_iter().try_for_each(sync_dir)
+    }
+}
+
+/// Copies a directory durably, without its [`OWNER`].
+fn copy_tree(source: &Path, target: &Path) -> Result<(), BackupError> {
+    private::create_dir(target).map_err(failed("cannot create", target))?;
+    for entry in fs::read_dir(source).map_err(failed("cannot list", source))? {
+        let entry = entry.map_err(failed("cannot list", source))?;
+        let from = entry.path();
+        let to = target.join(entry.file_name());
+
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            copy_tree(&from, &to)?;
+        } else if entry.file_name() != OWNER {
+            copy_file(&from, &to).map_err(failed("cannot copy", &from))?;
+        }
+    }
+    sync_dir(target)
+}
+
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    if !fs::symlink_metadata(from)?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+
+    let mut copy = private::create_file(to)?;
+    io::copy(&mut File::open(from)?, &mut copy)?;
+    copy.sync_all()
 }

@@ -34,8 +34,8 @@ pub(crate) enum Extent {
 ///
 /// # Errors
 ///
-/// Fails if the directory is in use, damaged or has nothing committed, or if `file` exists or
-/// cannot be written.
+/// Fails if the directory is in use, damaged or has nothing committed, if its state machine is on
+/// disk, or if `file` exists or cannot be written.
 pub fn export_stopped(
     dir: impl AsRef<Path>,
     file: impl AsRef<Path>,
@@ -88,9 +88,13 @@ pub(crate) fn copy_directory(
 ) -> Result<(), BackupError> {
     let mut copied = Slot::ZERO;
     if let Some(meta) = &recovered.snapshot {
-        let reader = inspection.open_snapshot(meta)?;
-        let mut reader = reader.expect("the snapshot was listed under the directory's lock");
-        copy_snapshot(reader.as_mut(), meta, sink)?;
+        if let Some(head) = inspection.shallow_snapshot(meta) {
+            sink.shallow(meta, head)?;
+        } else {
+            let reader = inspection.open_snapshot(meta)?;
+            let mut reader = reader.expect("the snapshot was listed under the directory's lock");
+            copy_snapshot(reader.as_mut(), meta, sink)?;
+        }
         copied = meta.slot;
     }
 

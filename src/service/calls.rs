@@ -24,6 +24,7 @@ pub(super) const CENSUS: u64 = 2;
 pub(super) const CONDITIONS: u64 = 3;
 pub(super) const ROUTING: u64 = 4;
 pub(super) const LEADERS: u64 = 5;
+pub(super) const REBUILD: u64 = 6;
 pub(super) const BACKUPS: u64 = 9;
 
 type Handler = Arc<dyn Fn(ReplicaId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
@@ -101,6 +102,10 @@ pub(super) async fn serve(state: Arc<State>, switch: Switch) {
             (CONDITIONS, _) => {
                 let groups = state.groups.get().expect("only a running host serves calls");
                 switch.answer(&call, Ok(groups.answer_conditions(&call.request.body)));
+            }
+            (REBUILD, _) => {
+                let groups = state.groups.get().expect("only a running host serves calls");
+                handlers.spawn(Arc::clone(groups).answer_rebuild(call));
             }
             (ROUTING, _) => {
                 let groups = state.groups.get().expect("only a running host serves calls");

@@ -5,6 +5,7 @@
 //! DIR/replica/   key.pem, node.json, served, the log in data/, and conflict if it lost one
 //! DIR/replica/state/     the files of on-disk state machines
 //! DIR/replica/restore/   what a restore or a recovery has yet to do
+//! DIR/replaced-replica/  a replica with unusable state, until the node has been rebuilt
 //! ```
 //!
 //! With a storage adapter, `storage.json` and `storage/` take the place of `data/`.
@@ -29,11 +30,13 @@ use paxos_transport_quic::Identity;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::state_files::{self, delete};
 use crate::service::error::ServiceError;
 use crate::service::profile::{Millis, Names, Origin, Source, wall_millis};
 
 pub(super) const PENDING: &str = "pending";
 pub(super) const REPLICA: &str = "replica";
+const REPLACED: &str = "replaced-replica";
 const KEY: &str = "key.pem";
 const RECORD: &str = "node.json";
 /// An empty file, last modified when the replica last knew a leader.
@@ -314,6 +317,28 @@ impl Directory {
         fs::rename(self.path.join(REPLICA), self.path.join(PENDING))
             .and_then(|()| sync_dir(&self.path))
             .map_err(|error| self.failed(&error))
+    }
+
+    /// Makes this the directory of an empty node, and keeps the replica's files under another name.
+    pub(super) fn set_replica_aside(&self) -> Result<(), ServiceError> {
+        self.delete_replaced();
+        fs::rename(self.path.join(REPLICA), self.path.join(REPLACED))
+            .and_then(|()| sync_dir(&self.path))
+            .map_err(|error| {
+                self.failed(&format!("cannot rename {REPLICA} to {REPLACED}: {error}"))
+            })
+    }
+
+    pub(super) fn delete_replaced(&self) {
+        // The log goes last, because it identifies the rest after a crash.
+        delete(&self.path.join(REPLACED).join(state_files::ROOT));
+        delete(&self.path.join(REPLACED));
+    }
+
+    /// Returns whether the replica that was set aside belonged to `cluster`.
+    pub(super) fn has_replaced(&self, cluster: ClusterId) -> bool {
+        let log = self.path.join(REPLACED).join(LOG);
+        Wal::format_of(log).is_ok_and(|format| format.cluster == cluster)
     }
 
     /// Returns the time of the last [`Directory::mark_served`], or else of the last write to the log.

@@ -77,6 +77,10 @@ fn remedy(reason: &StopReason) -> &'static str {
                 that handles them starts from it";
     }
 
+    if matches!(reason, StopReason::StateFiles { is_damaged: true, .. }) {
+        return "; restart this node, and it is rebuilt from its peers";
+    }
+
     let is_final = matches!(
         reason,
         StopReason::Halt(Halt::Removed { .. } | Halt::Refused { .. })

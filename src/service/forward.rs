@@ -139,6 +139,7 @@ pub(super) async fn execute(
             | Request::Join { .. }
             | Request::Move { .. }
             | Request::Concede { .. }
+            | Request::MayReplace { .. }
             | Request::Gossip { .. }
             | Request::Client(_) => {
                 unreachable!("only changes and transfers are forwarded")

@@ -65,7 +65,7 @@ use crate::switch::CallError;
 ///
 /// As [`super::open`], and if the directory holds a main group.
 pub async fn open_host(settings: Settings, kinds: Kinds) -> Result<HostService, ServiceError> {
-    let (state, runner) = runner::start(settings, Launch { main: None, kinds }).await?;
+    let (state, runner) = runner::start(settings, Launch::without_main(kinds)).await?;
     Ok(HostService { state, _runner: Arc::new(runner) })
 }
 

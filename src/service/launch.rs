@@ -1,5 +1,6 @@
 //! Starts a service's host on its log and transport, and group 0 on that host.
 
+use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -16,6 +17,7 @@ use crate::service::groups::{
     Catalog, DedicatedLog, EmbeddedCatalog, GroupZero, Groups, Kinds, MainLog,
 };
 use crate::service::running::Running;
+use crate::service::state_dir::StateDir;
 use crate::service::{auto_raise, first_level};
 use crate::settings::{Codec, Settings};
 
@@ -27,10 +29,23 @@ const CONTROL_BYTES_PER_GROUP: usize = 4 << 10;
 /// The state machines that a program runs.
 pub(super) struct Launch {
     pub(super) main: Option<Box<dyn MainMachine>>,
-    pub(super) kinds: Kinds,
+    pub(super) kinds: Arc<Kinds>,
 }
 
 impl Launch {
+    pub(super) fn with_main<M: StateMachine>(main: Main<M>, kinds: Kinds) -> Self {
+        Self { main: Some(Box::new(main)), kinds: Arc::new(kinds) }
+    }
+
+    pub(super) fn without_main(kinds: Kinds) -> Self {
+        Self { main: None, kinds: Arc::new(kinds) }
+    }
+
+    /// Returns a copy, if there is a main group whose state machine can be opened again.
+    pub(super) fn try_clone(&self) -> Option<Self> {
+        Some(Self { main: Some(self.main.as_ref()?.try_clone()?), kinds: Arc::clone(&self.kinds) })
+    }
+
     /// Returns whether the program can run groups other than the main one.
     pub(super) fn has_catalog(&self) -> bool {
         self.main.is_none() || !self.kinds.is_empty()
@@ -115,9 +130,19 @@ async fn start_catalog(
     Ok((Running::new(Arc::new(node)), zero))
 }
 
+type OpenMachine<M> = Arc<dyn Fn(&StateDir) -> io::Result<M> + Send + Sync>;
+
+/// The main group's state machine, or the function that opens it.
+pub(super) enum Main<M> {
+    Given(M),
+    OnDisk(OpenMachine<M>),
+}
+
 /// The main group's state machine, of any type.
 #[async_trait]
 pub(super) trait MainMachine: Send {
+    fn try_clone(&self) -> Option<Box<dyn MainMachine>>;
+
     async fn start(
         self: Box<Self>,
         host: &Host,
@@ -127,7 +152,12 @@ pub(super) trait MainMachine: Send {
 }
 
 #[async_trait]
-impl<M: StateMachine> MainMachine for M {
+impl<M: StateMachine> MainMachine for Main<M> {
+    fn try_clone(&self) -> Option<Box<dyn MainMachine>> {
+        let Self::OnDisk(open) = self else { return None };
+        Some(Box::new(Self::OnDisk(Arc::clone(open))))
+    }
+
     async fn start(
         self: Box<Self>,
         host: &Host,
@@ -145,7 +175,13 @@ impl<M: StateMachine> MainMachine for M {
             Codec::Postcard => builder.codec(Postcard),
         };
 
-        let node = Arc::new(builder.start(*self).await?);
+        let node = Arc::new(match *self {
+            Self::Given(machine) => builder.start(machine).await?,
+            Self::OnDisk(open) => {
+                let dir = StateDir::of(settings, host, GroupId::default(), host.id());
+                dir.start(builder, move |dir| open(dir)).await?
+            }
+        });
         if node.status().replica.incarnation.boot() == 1 {
             first_level::raise(&node);
         }

@@ -53,6 +53,8 @@ pub(super) enum Request {
     Move { address: String, process: u64 },
     /// Tells a member of `cluster` to stop, because `winner` is established at this address.
     Concede { cluster: ClusterId, winner: ClusterId, address: String },
+    /// Asks a member of `cluster` whether every group has a live quorum without this one.
+    MayReplace { cluster: ClusterId, replica: ReplicaId },
     /// Asks the leader for a membership change.
     Change(Change),
     /// Asks the leader to transfer leadership, to the best voter if none is named.
@@ -66,7 +68,7 @@ pub(super) enum Request {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum Response {
     Description(Box<Description>),
-    /// The answer to `Join`, `Move`, `Concede` and `Client`.
+    /// The answer to `Join`, `Move`, `Concede`, `MayReplace` and `Client`.
     Accepted,
     Changed(Changed),
     Transferred(Ballot),

@@ -1,7 +1,7 @@
 //! The high-level API: a node that sets up its own directory, keys and membership.
 //!
-//! [`open`] runs an [`App`], and [`open_machine`] any [`StateMachine`]. Every replica makes the
-//! same call with the same peers and credentials:
+//! [`open`] runs an [`App`], [`open_machine`] any [`StateMachine`], and [`open_on_disk`] one that
+//! keeps its state in files. Every replica makes the same call with the same peers and credentials:
 //!
 //! | The directory | The peers | The node |
 //! |---|---|---|
@@ -56,6 +56,7 @@ mod opened;
 mod peers;
 mod plan;
 mod profile;
+mod rejoin;
 mod reporter;
 mod rotation;
 mod routing;
@@ -70,6 +71,9 @@ mod storage;
 mod test_cluster;
 mod voters;
 
+use std::io;
+use std::sync::Arc;
+
 pub use self::app_client::AppClient;
 pub use self::app_group::AppGroup;
 pub use self::app_node::AppNode;
@@ -80,6 +84,7 @@ pub use self::groups::{GroupError, Kinds, Placement};
 pub use self::handle::Service;
 pub use self::health::Health;
 pub use self::host_service::{HostService, open_host};
+use self::launch::{Launch, Main};
 pub use self::leading::{LeaderTask, Leading};
 pub use self::routing::{Group, GroupType, HostClient, Machine, connect_host};
 pub use self::state_dir::StateDir;
@@ -180,7 +185,40 @@ pub async fn open_machine_with<M: StateMachine>(
     machine: M,
     kinds: Kinds,
 ) -> Result<Service<M>, ServiceError> {
-    let launch = launch::Launch { main: Some(Box::new(machine)), kinds };
+    let launch = Launch::with_main(Main::Given(machine), kinds);
+    let (state, runner) = runner::start(settings, launch).await?;
+    Ok(Service::new(state, runner))
+}
+
+/// Like [`open_machine`], for a state machine that keeps its state in files and implements
+/// [`StateMachine::sync_state`], so that it may be larger than memory. See docs/on-disk-state.md.
+///
+/// `open` may block. It gets the replica's directory, once the node is a member of a cluster. If the
+/// files there are missing, [damaged](StateDir::report) or do not fit the log, the node joins again
+/// under a new id, and `open` gets a new directory.
+///
+/// # Errors
+///
+/// As [`open`], if `open` fails, and if the files are unusable while the other nodes have no quorum
+/// without this one. The files are then kept.
+pub async fn open_on_disk<M: StateMachine>(
+    settings: Settings,
+    open: impl Fn(&StateDir) -> io::Result<M> + Send + Sync + 'static,
+) -> Result<Service<M>, ServiceError> {
+    open_on_disk_with(settings, open, Kinds::new()).await
+}
+
+/// Like [`open_on_disk`], for a program that also creates groups, as with [`open_with`].
+///
+/// # Errors
+///
+/// As [`open_on_disk`].
+pub async fn open_on_disk_with<M: StateMachine>(
+    settings: Settings,
+    open: impl Fn(&StateDir) -> io::Result<M> + Send + Sync + 'static,
+    kinds: Kinds,
+) -> Result<Service<M>, ServiceError> {
+    let launch = Launch::with_main(Main::OnDisk(Arc::new(open)), kinds);
     let (state, runner) = runner::start(settings, launch).await?;
     Ok(Service::new(state, runner))
 }

@@ -37,8 +37,9 @@ use crate::service::routing::Routing;
 use crate::service::running::Running;
 use crate::service::startup::{self, FirstStart};
 use crate::service::state::{Phase, State};
+use crate::service::state_dir::is_unusable;
 use crate::service::{
-    address, bootstrap, conflict, contact, credentials, network, server, storage, voters,
+    address, bootstrap, conflict, contact, credentials, network, rejoin, server, storage, voters,
 };
 use crate::settings::Settings;
 use crate::shared::Closing;
@@ -90,10 +91,21 @@ impl Drop for StopGuard {
 /// Opens the directory and the port, starts the replica if there is one, and spawns the task that
 /// does the rest. The future is boxed so that its code is not compiled again in each program.
 pub(super) fn start(settings: Settings, launch: Launch) -> BoxFuture<'static, Started> {
-    open_and_spawn(settings, launch).boxed()
+    open_or_rejoin(settings, launch).boxed()
 }
 
 type Started = Result<(Arc<State>, AbortOnDrop), ServiceError>;
+
+async fn open_or_rejoin(mut settings: Settings, launch: Launch) -> Started {
+    let Some(second) = launch.try_clone() else { return open_and_spawn(settings, launch).await };
+    match open_and_spawn(settings.clone(), launch).await {
+        Err(ServiceError::Start(cause)) if is_unusable(&cause) => {
+            rejoin::set_aside(&mut settings, second.has_catalog(), &cause).await?;
+            open_and_spawn(settings, second).await
+        }
+        started => started,
+    }
+}
 
 async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
     launch.adjust(&mut settings)?;
@@ -131,8 +143,12 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
 
     runner.check_directory().await?;
     let mut launch = Some(launch);
-    if let Some(launch) = launch.take_if(|_| state.format.get().is_some()) {
-        runner.start_replica(launch).await?;
+    if let Some(launch) = launch.take_if(|_| state.format.get().is_some())
+        && let Err(error) = runner.start_replica(launch).await
+    {
+        // The tasks hold the directory's lock.
+        runner.tasks.shutdown().await;
+        return Err(error);
     }
     Ok((state, AbortOnDrop(tokio::spawn(runner.run(launch)).abort_handle())))
 }
@@ -324,6 +340,12 @@ impl Runner {
         let is_additional = self.opened.format.is_none() && !is_replacement;
         voters::wait_for_role(&self.state, is_additional).await;
         catch_up(&self.state, running).await;
+
+        let directory = Arc::clone(&self.opened.directory);
+        let cluster = format.cluster;
+        let delete = move || directory.has_replaced(cluster).then(|| directory.delete_replaced());
+        // It fails only if the runtime is shutting down.
+        let _deleted = spawn_blocking(delete).await;
     }
 
     /// Stores `record` if it has changed. A full disk does not keep the node from running.

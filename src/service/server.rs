@@ -20,7 +20,7 @@ use crate::service::message::{self, Request, Response, WATCH_TIMEOUT};
 use crate::service::plan::canonical;
 use crate::service::running::Running;
 use crate::service::state::State;
-use crate::service::{address, admit, forward, gossip, rotation};
+use crate::service::{address, admit, forward, gossip, rejoin, rotation};
 
 /// How often a watch looks at the membership: as often as the driver publishes it by default.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -120,6 +120,10 @@ async fn on_replica(
         if state.format.get().is_some_and(|format| format.cluster == cluster) {
             state.discovery.stop(Conflict::Cluster { winner, address });
         }
+        return Ok(Response::Accepted);
+    }
+    if let Request::MayReplace { cluster, replica } = request {
+        rejoin::check_replaceable(state, node, cluster, replica).await?;
         return Ok(Response::Accepted);
     }
     forward::execute(state, node, request).await

@@ -13,9 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use paxos_core::ids::{GroupId, ReplicaId};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use crate::backup::state_files::{DAMAGED, OWNER, UNUSABLE, cluster_dir, owner_line, replica_dir};
+use crate::backup::state_files::{
+    DAMAGED, OWNER, UNUSABLE, cluster_dir, delete, owner_line, replica_dir,
+};
 use crate::error::{StartError, StopReason};
 use crate::host::{GroupBuilder, Host, HostError};
 use crate::machine::StateMachine;
@@ -34,12 +37,13 @@ const EIO: i32 = 5;
 #[derive(Clone, Debug)]
 pub struct StateDir(Arc<Inner>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Inner {
     path: PathBuf,
     /// `None` if the library does not manage the directory.
     owner: Option<NodeIdentity>,
     status: Mutex<Status>,
+    needs_rebuild: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +51,6 @@ struct Status {
     node: Weak<Shared>,
     /// The first failure that was reported.
     failure: Option<StopReason>,
-    needs_rebuild: bool,
 }
 
 impl Deref for StateDir {
@@ -72,7 +75,7 @@ fn is_damage(error: &io::Error) -> bool {
 impl StateDir {
     /// Wraps a directory of your own, for a unit test or the low-level API. Reports are only logged.
     pub fn unmanaged(path: impl Into<PathBuf>) -> Self {
-        Self(Arc::new(Inner { path: path.into(), owner: None, status: Mutex::default() }))
+        Self(Arc::new(Inner { path: path.into(), ..Inner::default() }))
     }
 
     /// Reports a failed read or write of the files, from any thread. The replica stops with
@@ -101,7 +104,7 @@ impl StateDir {
     pub(super) fn of(settings: &Settings, host: &Host, group: GroupId, replica: ReplicaId) -> Self {
         let owner = NodeIdentity { cluster: host.cluster(), group, replica };
         let path = replica_dir(&home(settings), owner);
-        Self(Arc::new(Inner { path, owner: Some(owner), status: Mutex::default() }))
+        Self(Arc::new(Inner { path, owner: Some(owner), ..Inner::default() }))
     }
 
     fn status(&self) -> MutexGuard<'_, Status> {
@@ -124,11 +127,11 @@ impl StateDir {
 
         let what = cause.to_string();
         let failure = StopReason::StateFiles { dir: self.to_path_buf(), what, is_damaged };
-        status.needs_rebuild |= is_damaged;
         status.failure = Some(failure.clone());
         if let Some(node) = status.node.upgrade() {
             node.fail(failure);
         }
+        self.0.needs_rebuild.send_modify(|needs_rebuild| *needs_rebuild |= is_damaged);
     }
 
     fn mark(&self, name: &str, cause: &dyn fmt::Display) {
@@ -143,7 +146,13 @@ impl StateDir {
 
     /// Returns whether the replica cannot run again on these files.
     pub(super) fn needs_rebuild(&self) -> bool {
-        self.status().needs_rebuild
+        *self.0.needs_rebuild.borrow()
+    }
+
+    /// Waits until [`StateDir::needs_rebuild`]. Cancel safe.
+    pub(super) async fn until_unusable(&self) {
+        // Cannot fail: `self` holds the sender.
+        drop(self.0.needs_rebuild.subscribe().wait_for(|needs_rebuild| *needs_rebuild).await);
     }
 
     /// Opens the state machine off the runtime's threads, and starts its node.
@@ -172,7 +181,7 @@ impl StateDir {
             Err(HostError::Start(error)) if is_unusable(error) => {
                 let cause = error.to_string();
                 self.off_runtime(move |dir| dir.mark(UNUSABLE, &cause)).await;
-                self.status().needs_rebuild = true;
+                self.0.needs_rebuild.send_replace(true);
             }
             Err(_) => {}
         }
@@ -246,14 +255,6 @@ pub(super) fn is_unusable(error: &StartError) -> bool {
 
 fn home(settings: &Settings) -> PathBuf {
     settings.dir.as_ref().expect("a service that runs replicas has a directory").join(REPLICA)
-}
-
-pub(super) fn delete(dir: &Path) {
-    if let Err(error) = fs::remove_dir_all(dir)
-        && error.kind() != ErrorKind::NotFound
-    {
-        tracing::warn!(%error, "cannot delete {}; the next start tries again", dir.display());
-    }
 }
 
 /// Deletes the directories that a crash left behind after their replicas were retired.

@@ -15,11 +15,12 @@ use paxos_storage::private;
 use tokio::time::{sleep, timeout};
 
 use crate::app::App;
+use crate::machine::StateMachine;
 use crate::mailbox::Control;
 use crate::remote::client::session::random_id;
 use crate::service::directory::{Directory, Record};
 use crate::service::runner::blocking;
-use crate::service::{AppNode, ServiceError, open, storage};
+use crate::service::{AppNode, Service, ServiceError, open, storage};
 use crate::settings::{AdminSocket, Secret, Settings};
 
 /// Generous, because other tests may be loading the machine.
@@ -138,19 +139,61 @@ impl TestCluster {
         &self,
         make: impl Fn() -> A,
     ) -> Result<Vec<AppNode<A>>, ServiceError> {
+        self.prepare().await?;
         let indexes = 0..self.settings.peers.len();
-        for index in indexes.clone().rev() {
-            self.stop(index).await;
-        }
-        if !indexes.clone().any(|index| self.dir(index).exists()) {
-            self.format().await?;
+        let nodes = try_join_all(indexes.map(|index| self.open(index, make()))).await?;
+
+        let services: Vec<_> = nodes.iter().map(|node| Service::clone(node)).collect();
+        self.elect(&services).await?;
+        Ok(nodes)
+    }
+
+    /// Like [`TestCluster::start`], for nodes that `open` starts from their settings, for example
+    /// with [`super::open_on_disk`].
+    pub async fn start_with<M: StateMachine, F>(
+        &self,
+        open: impl Fn(Settings) -> F,
+    ) -> Result<Vec<Service<M>>, ServiceError>
+    where
+        F: Future<Output = Result<Service<M>, ServiceError>>,
+    {
+        self.prepare().await?;
+        let mut nodes = Vec::new();
+        for index in 0..self.settings.peers.len() {
+            nodes.push(self.open_with(index, &open));
         }
 
-        let nodes = try_join_all(indexes.map(|index| self.open(index, make()))).await?;
-        // If this times out, the nodes hold an election of their own.
-        let _ = timeout(self.settings.config.election_timeout, campaign(&nodes[0])).await;
-        try_join_all(nodes.iter().map(ready)).await?;
+        let nodes = try_join_all(nodes).await?;
+        self.elect(&nodes).await?;
         Ok(nodes)
+    }
+
+    /// Like [`TestCluster::restart`], for a node that `open` starts from its settings.
+    pub async fn restart_with<M: StateMachine, F>(
+        &self,
+        index: usize,
+        open: impl FnOnce(Settings) -> F,
+    ) -> Result<Service<M>, ServiceError>
+    where
+        F: Future<Output = Result<Service<M>, ServiceError>>,
+    {
+        let node = self.open_with(index, open).await?;
+        ready(&node).await?;
+        Ok(node)
+    }
+
+    /// Like [`TestCluster::restart_with`], but does not wait until the node is ready.
+    pub async fn open_with<M: StateMachine, F>(
+        &self,
+        index: usize,
+        open: impl FnOnce(Settings) -> F,
+    ) -> Result<Service<M>, ServiceError>
+    where
+        F: Future<Output = Result<Service<M>, ServiceError>>,
+    {
+        let node = open(self.release(index).await).await?;
+        self.track(index, &node);
+        Ok(node)
     }
 
     /// Starts one node, after stopping it if it runs, and waits until it is ready.
@@ -170,14 +213,8 @@ impl TestCluster {
 
     /// Like [`TestCluster::restart`], but does not wait until the node is ready.
     pub async fn open<A: App>(&self, index: usize, state: A) -> Result<AppNode<A>, ServiceError> {
-        self.stop(index).await;
-        self.nodes()[index].reservation = None;
-        let node = open(self.settings(index), state).await?;
-
-        let handle = node.clone();
-        // The test's own handle reports a failure.
-        let shutdown = async move { drop(handle.shutdown().await) };
-        self.nodes()[index].shutdown = Some(Box::pin(shutdown));
+        let node = open(self.release(index).await, state).await?;
+        self.track(index, &node);
         Ok(node)
     }
 
@@ -186,6 +223,36 @@ impl TestCluster {
         let Some(shutdown) = self.nodes()[index].shutdown.take() else { return };
         shutdown.await;
         self.nodes()[index].reservation = UdpSocket::bind(&self.settings.peers[index]).ok();
+    }
+
+    /// Stops all nodes, and creates their replicas if none has run yet.
+    async fn prepare(&self) -> Result<(), ServiceError> {
+        let mut indexes = 0..self.settings.peers.len();
+        for index in indexes.clone().rev() {
+            self.stop(index).await;
+        }
+
+        if indexes.any(|index| self.dir(index).exists()) { Ok(()) } else { self.format().await }
+    }
+
+    /// Stops a node, frees its port and returns its settings.
+    async fn release(&self, index: usize) -> Settings {
+        self.stop(index).await;
+        self.nodes()[index].reservation = None;
+        self.settings(index)
+    }
+
+    fn track<M: StateMachine>(&self, index: usize, node: &Service<M>) {
+        let node = node.clone();
+        // The test's own handle reports a failure.
+        let shutdown = async move { drop(node.shutdown().await) };
+        self.nodes()[index].shutdown = Some(Box::pin(shutdown));
+    }
+
+    async fn elect<M: StateMachine>(&self, nodes: &[Service<M>]) -> Result<(), ServiceError> {
+        // If this times out, the nodes hold an election of their own.
+        let _ = timeout(self.settings.config.election_timeout, campaign(&nodes[0])).await;
+        try_join_all(nodes.iter().map(ready)).await.map(drop)
     }
 
     fn nodes(&self) -> MutexGuard<'_, Vec<TestNode>> {
@@ -235,7 +302,7 @@ fn founder(
 }
 
 /// Starts a campaign as soon as `node` reaches a quorum, instead of after the election timeout.
-async fn campaign<A: App>(node: &AppNode<A>) {
+async fn campaign<M: StateMachine>(node: &Service<M>) {
     let Some(replica) = node.node() else { return };
     let peers_needed = replica.membership().voters().len() / 2;
     while replica.status().replica.connected_peers.len() < peers_needed {
@@ -246,7 +313,7 @@ async fn campaign<A: App>(node: &AppNode<A>) {
     }
 }
 
-async fn ready<A: App>(node: &AppNode<A>) -> Result<(), ServiceError> {
+async fn ready<M: StateMachine>(node: &Service<M>) -> Result<(), ServiceError> {
     timeout(READY_TIMEOUT, node.ready()).await.unwrap_or_else(|_| {
         let reason = format!("a node is not ready after {READY_TIMEOUT:?}: {}", node.health());
         Err(ServiceError::Unreachable(reason))

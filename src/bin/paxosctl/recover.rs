@@ -118,6 +118,13 @@ fn print_recovery(recovery: &Recovery, json: bool) {
     if let Some(kept) = kept {
         print_line(format_args!("the old directory is kept as {kept}"));
     }
+    let states = recovery.dir.with_file_name("state");
+    if states.join(&cluster).exists() {
+        print_line(format_args!(
+            "the old cluster's on-disk state is kept too, in {}",
+            states.display()
+        ));
+    }
 
     if recovery.dir.ends_with("replica/data") {
         print_line("next, start this node as usual; the others join it with empty directories");

@@ -48,7 +48,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     } else {
         reports.iter().map(describe).for_each(print_line);
         print_line(LOSSES);
-        print_line("after the recovery, keep the lost hosts off and remove them: paxosctl remove");
+        print_line(
+            "after the recovery, keep the hosts that are down off and remove them: paxosctl remove",
+        );
     }
 
     match reports.iter().filter(|report| report.successor.is_none()).count() {

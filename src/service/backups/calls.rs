@@ -32,6 +32,8 @@ pub(super) enum Call {
     Probe(GroupId),
     /// Replaces a lost group with a copy of the host's replica, and returns the new id.
     Recover(GroupId),
+    /// Returns the groups whose replica on the host has unusable on-disk state.
+    Damaged,
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
@@ -41,7 +43,7 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 pub(super) async fn ask(groups: &Groups, host: ReplicaId, call: Call) -> Result<Bytes, String> {
     let limit = match call {
         Call::Open { .. } | Call::Recover(_) => COPY_TIMEOUT,
-        Call::Read { .. } | Call::Probe(_) => SHORT_TIMEOUT,
+        Call::Read { .. } | Call::Probe(_) | Call::Damaged => SHORT_TIMEOUT,
     };
     let switch = &groups.host.resources().switch;
     let reply = calls::call(switch, host, BACKUPS, encode(&call), limit).await.map_err(text)?;
@@ -69,6 +71,7 @@ pub(in crate::service) async fn answer_call(state: Arc<State>, call: Incoming) {
         }
         Ok(Call::Read { image }) => state.open_images.read(image).await,
         Ok(Call::Probe(group)) => Ok(encode(&lost_groups::probe(groups, group))),
+        Ok(Call::Damaged) => Ok(encode(&groups.damaged_groups())),
         Ok(Call::Recover(group)) => {
             lost_groups::replace_with_survivor(&state, group).await.map(|new| encode(&new))
         }

@@ -1,5 +1,6 @@
 //! Replaces the groups that have lost their quorum, while group 0 still has one. Rules B9 and B10.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
@@ -47,11 +48,30 @@ pub(super) fn probe(groups: &Groups, group: GroupId) -> Option<ReplicaState> {
     (state.has_leader || !is_empty_joiner).then_some(state)
 }
 
+/// The replicas whose on-disk state is unusable, by group and host. They count as lost.
+type Damaged = BTreeSet<(GroupId, ReplicaId)>;
+
+async fn find_damaged(state: &State, groups: &Groups) -> Damaged {
+    let mut damaged = Damaged::new();
+    for host in state.up_members() {
+        // A host that does not answer, as one of an earlier release, counts as intact.
+        let reply = ask(groups, host, Call::Damaged).await.unwrap_or_default();
+        let listed: Vec<GroupId> = postcard::from_bytes(&reply).unwrap_or_default();
+        damaged.extend(listed.into_iter().map(|group| (group, host)));
+    }
+    damaged
+}
+
 /// Describes a group if it has lost its quorum.
-async fn examine(state: &State, group: GroupId) -> Result<Option<LostGroupReport>, String> {
+async fn examine(
+    state: &State,
+    group: GroupId,
+    damaged: &Damaged,
+) -> Result<Option<LostGroupReport>, String> {
     let groups = running_groups(state)?;
     let placement = groups.catalog().entry(group).map_err(text)?.placement(group);
-    let up = state.up_members();
+    let mut up = state.up_members();
+    up.retain(|host| !damaged.contains(&(group, *host)));
     let lost: Vec<_> = placement.voters.iter().copied().filter(|host| !up.contains(host)).collect();
     if lost.len() * 2 < placement.voters.len() {
         return Ok(None);
@@ -93,9 +113,10 @@ pub(super) async fn recover(
     })?;
 
     let all = || groups.catalog().entries().map(|(group, _)| group).collect();
+    let damaged = find_damaged(state, groups).await;
     let mut reports = Vec::new();
     for group in request.only.map_or_else(all, |group| vec![groups.current_id(group)]) {
-        reports.extend(examine(state, group).await?);
+        reports.extend(examine(state, group, &damaged).await?);
     }
     if !reports.is_empty() && groups.hosts.level().library < catalog::LEVEL {
         return Err("this cluster's level was not raised after its upgrade, so its groups cannot \
@@ -106,7 +127,7 @@ pub(super) async fn recover(
     let total = reports.len();
     for (done, report) in reports.iter_mut().enumerate().filter(|_| request.confirmed) {
         progress.set_step(format!("recovering {}, {} of {total}", report.group, done + 1));
-        match recover_one(state, request, report).await {
+        match recover_one(state, request, report, &damaged).await {
             Ok(successor) => report.successor = Some(successor),
             Err(error) => report.error = Some(error),
         }
@@ -118,19 +139,26 @@ async fn recover_one(
     state: &State,
     request: &RecoveryRequest,
     report: &LostGroupReport,
+    damaged: &Damaged,
 ) -> Result<GroupId, String> {
     let groups = running_groups(state)?;
     let group = report.group;
     let seed = match (&request.file, report.survivor) {
         (Some(file), _) => Seed::File(open_file(groups, group, file.clone()).await?),
         (None, Some(host)) => {
-            check_live_voters_run(state, groups, group).await?;
+            check_live_voters_run(groups, group, live_voters(state, group, damaged)?).await?;
             let reply = ask(groups, host, Call::Recover(group)).await?;
             groups.refresh().await.map_err(text)?;
             return postcard::from_bytes(&reply).map_err(text);
         }
         (None, None) if request.allow_empty => {
-            check_no_voter_is_up(state, groups, group)?;
+            // A replica that is starting, or has stopped, may still have the data.
+            if let Some(host) = live_voters(state, group, damaged)?.pop() {
+                return Err(not_running(host));
+            }
+            if request.only.is_none() && damaged.iter().any(|(other, _)| *other == group) {
+                return Err("this deletes its damaged files; name it with --group".to_owned());
+            }
             Seed::Empty
         }
         (None, None) => return Err("no replica of it runs; use --from or --allow-empty".to_owned()),
@@ -138,15 +166,21 @@ async fn recover_one(
     replace(state, group, seed).await
 }
 
+/// Returns the voters whose host is up, and whose files are not known to be damaged.
+fn live_voters(state: &State, group: GroupId, damaged: &Damaged) -> Result<Vec<ReplicaId>, String> {
+    let up = state.up_members();
+    let mut voters =
+        running_groups(state)?.catalog().entry(group).map_err(text)?.placement(group).voters;
+    voters.retain(|host| up.contains(host) && !damaged.contains(&(group, *host)));
+    Ok(voters)
+}
+
 /// Protects a voter that is starting or has stopped, and may have more than the chosen survivor.
 async fn check_live_voters_run(
-    state: &State,
     groups: &Groups,
     group: GroupId,
+    voters: Vec<ReplicaId>,
 ) -> Result<(), String> {
-    let mut voters = groups.catalog().entry(group).map_err(text)?.placement(group).voters;
-    voters.retain(|host| state.up_members().contains(host));
-
     for host in voters {
         let reply = ask(groups, host, Call::Probe(group)).await?;
         let replica: Option<ReplicaState> = postcard::from_bytes(&reply).map_err(text)?;
@@ -157,15 +191,6 @@ async fn check_live_voters_run(
 
 fn not_running(host: ReplicaId) -> String {
     format!("{host} stores a replica that is not running; check its health")
-}
-
-/// Protects the data of a survivor that is still starting, or has stopped.
-fn check_no_voter_is_up(state: &State, groups: &Groups, group: GroupId) -> Result<(), String> {
-    let voters = groups.catalog().entry(group).map_err(text)?.placement(group).voters;
-    match state.up_members().into_iter().find(|host| voters.contains(host)) {
-        Some(host) => Err(not_running(host)),
-        None => Ok(()),
-    }
 }
 
 /// Verifies a backup file, and that it is one of `group`.
@@ -216,7 +241,8 @@ async fn bootstrap(
     seed: Seed,
 ) -> Result<(), String> {
     let committed = async || {
-        let report = examine(state, old).await?.ok_or("it has a quorum again")?;
+        let damaged = find_damaged(state, groups).await;
+        let report = examine(state, old, &damaged).await?.ok_or("it has a quorum again")?;
         Ok::<_, String>(report.committed)
     };
     let before = committed().await?;

@@ -56,7 +56,7 @@ pub(super) fn read_dedicated(
     let replay = async {
         let mut settings = Settings::default();
         settings.node.request_timeout = REPLAY_TIMEOUT;
-        let launch = Launch { main: None, kinds: Kinds::new().level(u32::MAX) };
+        let launch = Launch::without_main(Kinds::new().level(u32::MAX));
         let transport = Box::new(MemoryNetwork::new().transport(replica));
         let started = launch.start(&settings, Box::new(storage), transport).await;
         let (running, groups) = started.map_err(text)?;
@@ -97,6 +97,12 @@ impl Sink for EmbeddedReader {
         let head = self.head.take().expect("the metadata precedes the image").finish();
         let (image, _) = head.and_then(|head| head.split()).map_err(damaged)?;
         image.map_or(Ok(()), |image| self.catalog.restore(&image)).map_err(damaged)
+    }
+
+    fn shallow(&mut self, meta: &SnapshotMeta, head: bytes::Bytes) -> Result<(), BackupError> {
+        self.snapshot_meta(meta)?;
+        self.image(&head)?;
+        self.image_end()
     }
 
     fn value(&mut self, _: Slot, value: Value) -> Result<(), BackupError> {

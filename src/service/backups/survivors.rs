@@ -12,8 +12,10 @@ use paxos_storage::inspect::Inspection;
 use super::layout::{FirstLog, Layout, PLAN_FILE, Plan, RESTORE_DIR};
 use super::{GROUP_ZERO, stored_catalog};
 use crate::backup::recover::missing;
+use crate::backup::state_files::StoredState;
 use crate::backup::stopped::{Extent, copy_directory};
 use crate::backup::{Progress, Recovery, RecoveryError, Survey, survey};
+use crate::node::NodeIdentity;
 use crate::service::directory::{Directory, REPLICA};
 use crate::service::groups::Catalog;
 
@@ -40,7 +42,8 @@ pub struct SurvivingGroup {
 pub struct Survivors {
     directory: Directory,
     first: Survey,
-    others: Vec<Inspection>,
+    /// The other survivors' logs, each with the directory that holds it.
+    others: Vec<(Inspection, PathBuf)>,
     layout: Layout,
     groups: Vec<SurvivingGroup>,
 }
@@ -80,7 +83,7 @@ impl Survivors {
             if inspection.format().cluster != cluster {
                 return Err(refusal(format!("{} is not of cluster {cluster}", other.display())));
             }
-            inspections.push(inspection);
+            inspections.push((inspection, other.join(REPLICA)));
         }
 
         progress.set_step("reading the catalog of groups");
@@ -177,7 +180,8 @@ impl Survivors {
                 // The id of an empty successor may be that of an unfinished one (rule B5).
                 let is_listed = groups.binary_search_by_key(&group, |listed| listed.group).is_ok();
                 let merged = merge(first, &mut others, group)?.filter(|_| is_listed);
-                merged.map_or(Ok(()), |Merged { inspection, recovered, .. }| {
+                merged.map_or(Ok(()), |Merged { inspection, recovered, state, .. }| {
+                    state.copy_to(home, NodeIdentity { group, ..NodeIdentity::of(format) })?;
                     copy_directory(inspection, &recovered, Extent::Survivor, sink)
                 })
             })
@@ -196,38 +200,47 @@ fn lock(dir: &Path) -> Result<Directory, RecoveryError> {
 struct Merged<'a> {
     inspection: &'a mut Inspection,
     recovered: Recovered,
+    state: StoredState,
     hosts: Vec<ReplicaId>,
 }
 
 fn merge<'a>(
     first: &'a mut Survey,
-    others: &'a mut [Inspection],
+    others: &'a mut [(Inspection, PathBuf)],
     group: GroupId,
 ) -> Result<Option<Merged<'a>>, StorageError> {
     let mut hosts = Vec::new();
     let mut replicas = Vec::new();
-    for inspection in [&mut first.inspection].into_iter().chain(others) {
+    let others = others.iter_mut().map(|(inspection, home)| (inspection, &*home));
+    for (inspection, home) in [(&mut first.inspection, &first.home)].into_iter().chain(others) {
         inspection.turn_to(GROUP_ZERO);
         let host = inspection.format().replica;
         if inspection.turn_to(group) {
             let recovered = inspection.recovered()?;
             let is_empty_joiner = known_prefix(&recovered) == Slot::ZERO
                 && recovered.format.membership.epoch() > Epoch::FIRST;
-            if !is_empty_joiner && missing(&recovered).is_empty() {
+            let state = StoredState::find(home, inspection, &recovered);
+            let has_state = match state {
+                StoredState::WithLog | StoredState::Managed(_) => true,
+                StoredState::Unmanaged => *home == first.home,
+                StoredState::Unusable(_) => false,
+            };
+
+            if has_state && !is_empty_joiner && missing(&recovered).is_empty() {
                 hosts.push(host);
-                replicas.push((inspection, recovered));
+                replicas.push((inspection, recovered, state));
             }
         }
     }
     hosts.sort_unstable();
     hosts.dedup();
 
-    replicas.sort_by_key(|(_, recovered)| known_prefix(recovered));
-    let Some((inspection, mut recovered)) = replicas.pop() else { return Ok(None) };
-    for (_, other) in replicas {
+    replicas.sort_by_key(|(_, recovered, _)| known_prefix(recovered));
+    let Some((inspection, mut recovered, state)) = replicas.pop() else { return Ok(None) };
+    for (_, other, _) in replicas {
         add_votes(&mut recovered, other);
     }
-    Ok(Some(Merged { inspection, recovered, hosts }))
+    Ok(Some(Merged { inspection, recovered, state, hosts }))
 }
 
 fn add_votes(recovered: &mut Recovered, other: Recovered) {

@@ -17,6 +17,7 @@ mod kinds;
 mod locate;
 mod moves;
 mod rebalance;
+mod rebuild;
 mod removal;
 mod repair;
 mod replicas;

@@ -192,6 +192,15 @@ impl Groups {
         self.check_change(&change, &departing).await
     }
 
+    /// Like [`Groups::check_removal`], for a change that is not about to be made.
+    pub(in crate::service) async fn check_unannounced(
+        self: &Arc<Self>,
+        hosts: &Membership,
+        next: &Membership,
+    ) -> Result<(), GroupError> {
+        self.check_change(&HostChange { hosts, next }, &[]).await
+    }
+
     async fn check_change(
         self: &Arc<Self>,
         change: &HostChange<'_>,

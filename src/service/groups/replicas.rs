@@ -32,6 +32,7 @@ use crate::service::groups::catalog_log::CatalogLog;
 use crate::service::groups::departures::Departures;
 use crate::service::groups::health::Monitor;
 use crate::service::groups::kinds::AnyNode;
+use crate::service::groups::rebuild::RebuildDelays;
 use crate::service::groups::{Catalog, Command, GroupError, Kinds};
 use crate::service::state_dir::{StateDir, delete_retired};
 use crate::settings::Settings;
@@ -102,7 +103,8 @@ pub(in crate::service) struct Groups {
     pub(super) moves: Semaphore,
     pub(super) departures: Departures,
     pub(super) monitor: Monitor,
-    pub(in crate::service) kinds: Kinds,
+    pub(super) rebuild_delays: RebuildDelays,
+    pub(in crate::service) kinds: Arc<Kinds>,
     /// The main group's node, if the cluster has one.
     pub(in crate::service) main: Option<Arc<dyn AnyNode>>,
     pub(in crate::service) log: Box<dyn CatalogLog>,
@@ -117,7 +119,7 @@ impl Groups {
     pub(in crate::service) fn new(
         host: Host,
         zero: GroupZero,
-        kinds: Kinds,
+        kinds: Arc<Kinds>,
         settings: Settings,
     ) -> Self {
         let with_id = |group| Some((group, host.replica_of(group)?));
@@ -137,6 +139,7 @@ impl Groups {
             moves: Semaphore::new(MOVES_MAX),
             departures: Departures::default(),
             monitor: Monitor::default(),
+            rebuild_delays: RebuildDelays::default(),
             kinds,
             main: zero.main,
             log: zero.log,
@@ -300,10 +303,11 @@ impl Groups {
             .collect()
     }
 
-    /// Returns whether this host's replica of a group has unusable files.
-    pub(in crate::service) fn needs_rebuild(&self, group: GroupId) -> bool {
-        let replica = self.local().replicas.get(&group).cloned();
-        replica.is_some_and(|replica| replica.dir.needs_rebuild())
+    /// Returns the groups whose replica on this host has unusable files.
+    pub(in crate::service) fn damaged_groups(&self) -> BTreeSet<GroupId> {
+        let local = self.local();
+        let damaged = local.replicas.iter().filter(|(_, replica)| replica.dir.needs_rebuild());
+        damaged.map(|(group, _)| *group).collect()
     }
 
     /// Explains why this host has no replica of a group.
@@ -386,8 +390,27 @@ impl Groups {
             self.name_application(shared);
         }
         replica.node.send_replace(Some(node));
+
+        let rebuild = async {
+            replica.dir.until_unusable().await;
+            Box::pin(self.request_rebuild(group, replica.id)).await
+        };
+        tokio::select! {
+            () = self.follow_entry(group, &replica, shared.as_deref()) => {}
+            never = rebuild => match never {},
+        }
+        Box::pin(self.retire(group)).await;
+    }
+
+    /// Takes a replica's part in the moves of its group, until it is obsolete.
+    async fn follow_entry(
+        self: &Arc<Self>,
+        group: GroupId,
+        replica: &Replica,
+        shared: Option<&Shared>,
+    ) {
         while !self.catalog().is_obsolete(group, self.host.id(), replica.id) {
-            let Some(shared) = &shared else {
+            let Some(shared) = shared else {
                 replica.entry_changed.notified().await;
                 continue;
             };
@@ -398,7 +421,6 @@ impl Groups {
                 () = shared.roles_changed.notified() => {}
             }
         }
-        Box::pin(self.retire(group)).await;
     }
 
     /// Creates this host's replica. While the storage refuses, as it does on a full disk, the

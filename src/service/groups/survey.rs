@@ -6,6 +6,7 @@ use paxos_core::membership::Membership;
 use crate::admin::{Diagnosis, LeaderContact, has_quorum};
 use crate::problem::Problem;
 use crate::service::groups::catalog::Entry;
+use crate::service::groups::rebuild::damage_problem;
 use crate::service::groups::replicas::Started;
 use crate::service::groups::{GroupError, Groups};
 
@@ -199,6 +200,7 @@ impl Groups {
             unreachable: self.unreachable_hosts(),
         };
         let replicas = self.replicas();
+        let damaged = self.damaged_groups();
         let catalog = self.catalog();
 
         let mut survey = Survey {
@@ -210,7 +212,13 @@ impl Groups {
             ..Survey::default()
         };
         for (group, entry) in catalog.entries() {
-            let local = diagnose(&replicas, group);
+            let mut local = diagnose(&replicas, group);
+            if let Some(local) = local.as_mut().filter(|local| local.is_stopped)
+                && damaged.contains(&group)
+            {
+                local.problems.iter_mut().for_each(|stop| *stop = damage_problem(&stop.cause));
+            }
+
             survey.count_voters(group, entry, &hosts, local.as_ref());
             survey.check_replica(group, entry, &hosts, local);
         }

@@ -64,6 +64,8 @@ pub(crate) enum ApplyMsg<W> {
     },
     /// Requests an image of the state, if the applied slot is above this one.
     Image { above: Slot },
+    /// Has the state machine sync its state.
+    Sync,
     /// Restores the state machine from this snapshot.
     Restore(SnapshotMeta, Image),
     /// The node has stopped.
@@ -87,7 +89,7 @@ pub(crate) enum Control {
     Reconfigure(Box<ReconfigureRequest>),
     Page(PageRequest),
     Snapshot(SnapshotRequest),
-    /// Opens the newest snapshot.
+    /// Opens a full image that includes the newest snapshot.
     Lend(OpenRequest),
     /// Trims through this slot, or through the newest snapshot.
     Trim(Option<Slot>, oneshot::Sender<Result<Slot, TrimLogError>>),
@@ -100,6 +102,13 @@ pub(crate) enum WorkerEvent {
     Loaded(LoadTicket, Loaded),
     /// The apply task's reply to [`ApplyMsg::Image`].
     Image(ImageResult),
+    /// The apply task's reply to [`ApplyMsg::Sync`], with the state machine's estimate of its size.
+    SyncBegan {
+        head: Head,
+        state_bytes: u64,
+    },
+    /// The state is durable through the slot of that head.
+    Synced,
     /// A result from the snapshot thread.
     Snapshot(SnapshotEvent),
     /// The state machine now includes this snapshot.
@@ -108,7 +117,8 @@ pub(crate) enum WorkerEvent {
     Digest(SlotDigest),
     Audit(Box<AuditEvent>),
     /// The host's log is over its budget, and this group keeps the oldest part from being freed.
-    TrimWanted,
+    /// Holds the result of `LogBudget::excess_bytes`.
+    TrimWanted(u64),
     /// The group is first in line for a permit to make or receive a snapshot, and should ask again.
     PermitDue,
     Failed(StopReason),
@@ -170,10 +180,12 @@ impl fmt::Debug for Image {
 #[derive(Debug)]
 pub(crate) enum SnapshotJob {
     /// Writes a local snapshot and makes it durable. The length and digest in `meta` are not known
-    /// yet.
-    Make { meta: SnapshotMeta, head: Bytes, image: Image },
-    /// Starts or resumes receiving a peer's snapshot.
-    Hold(SnapshotMeta),
+    /// yet. With `expected_bytes`, it fails instead of filling the disk.
+    Make { meta: SnapshotMeta, head: Bytes, image: Image, expected_bytes: Option<u64> },
+    /// Stores this head as a shallow snapshot.
+    SaveShallow(SnapshotMeta, Bytes),
+    /// Starts or resumes receiving a peer's snapshot. A state on disk needs room to restore it too.
+    Hold { meta: SnapshotMeta, is_on_disk: bool },
     /// Appends to the snapshot being received.
     Write(Bytes),
     /// Makes the received snapshot durable.
@@ -197,6 +209,7 @@ pub(crate) enum SnapshotJob {
 pub(crate) enum SnapshotEvent {
     /// A local snapshot is durable, or failed with this message.
     Made(Result<SnapshotMeta, String>),
+    SavedShallow(Result<SnapshotMeta, String>),
     Began(Name, u64),
     Written(Name, u64),
     Finished(SnapshotMeta, Result<(), StorageError>),
@@ -204,6 +217,7 @@ pub(crate) enum SnapshotEvent {
     Read(Wanted, Result<Option<Bytes>, StorageError>),
     /// `None` if the snapshot was removed in the meantime.
     Opened(SnapshotMeta, Result<Option<Image>, StorageError>),
+    /// Holds the full images that remain.
     Removed(Result<Vec<SnapshotMeta>, StorageError>),
 }
 

@@ -193,6 +193,10 @@ meters! {
         dropped_too_large,
         /// Snapshots made by this node.
         snapshots_made,
+        /// Snapshots made by this node that hold a copy of the state.
+        full_images_made,
+        /// Snapshots made by this node for which the state machine synced its own files.
+        shallow_snapshots_made,
         /// Snapshots received from peers.
         snapshots_received,
         /// Snapshots from peers that were installed while the node was running.

@@ -384,7 +384,7 @@ pub struct SnapshotReport {
 
 impl SnapshotReport {
     pub(crate) fn of(replica: ReplicaId, info: &SnapshotInfo, took: Duration) -> Self {
-        let SnapshotInfo { slot, bytes, digest } = *info;
+        let SnapshotInfo { slot, bytes, digest, .. } = *info;
         Self { replica, slot, bytes, digest: digest.to_string(), took }
     }
 }

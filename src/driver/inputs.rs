@@ -184,11 +184,15 @@ impl<W: Waiter> Driver<W> {
                     }
                 }
                 WorkerEvent::Image(image) => self.on_image(image, now),
+                WorkerEvent::SyncBegan { head, state_bytes } => {
+                    self.on_sync_began(&head, state_bytes);
+                }
+                WorkerEvent::Synced => self.on_synced(now),
                 WorkerEvent::Snapshot(event) => self.on_snapshot_event(event, now),
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
                 WorkerEvent::Digest(slot_digest) => self.on_own_digest(slot_digest),
                 WorkerEvent::Audit(event) => self.on_audit_event(*event, now),
-                WorkerEvent::TrimWanted => self.on_trim_wanted(now),
+                WorkerEvent::TrimWanted(excess_bytes) => self.on_trim_wanted(excess_bytes, now),
                 // Every step asks for the permits that it needs.
                 WorkerEvent::PermitDue => {}
                 WorkerEvent::Failed(reason) => {

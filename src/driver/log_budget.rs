@@ -9,19 +9,19 @@ use crate::driver::Driver;
 use crate::pipeline::waiters::Waiter;
 
 /// Connected peers get this many election timeouts to fetch the slots that will be trimmed.
-const GRACE_TIMEOUTS: u32 = 2;
+pub(super) const GRACE_TIMEOUTS: u32 = 2;
 
 /// A trim that the journal asked for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingTrim {
-    through: Slot,
+    pub(super) through: Slot,
     /// The time after which lagging peers no longer delay it.
     grace_until: Time,
 }
 
 impl<W: Waiter> Driver<W> {
     /// Handles the journal's request to trim. The journal repeats it while the group pins the log.
-    pub(super) fn on_trim_wanted(&mut self, now: Time) {
+    pub(super) fn on_trim_wanted(&mut self, excess_bytes: u64, now: Time) {
         let snapshots = &mut self.snapshots;
         if snapshots.jobs_tx.is_none() || snapshots.pending_trim.is_some() {
             return;
@@ -30,8 +30,9 @@ impl<W: Waiter> Driver<W> {
         let held = snapshots.newest_held(self.intake.reported);
         let through = held.filter(|held| *held > snapshots.trimmed);
         let through = through.unwrap_or_else(|| self.replica.committed());
+        let through = self.spare_peers(through, excess_bytes, now);
         let grace_until = now.after(self.config.election_timeout * GRACE_TIMEOUTS);
-        snapshots.pending_trim = Some(PendingTrim { through, grace_until });
+        self.snapshots.pending_trim = Some(PendingTrim { through, grace_until });
     }
 
     /// Makes the snapshot that the pending trim needs, and then trims.
@@ -41,7 +42,13 @@ impl<W: Waiter> Driver<W> {
         snapshots.senders.forget_silent(now);
 
         // A peer that downloads a snapshot needs the slots after it, or it would never catch up.
-        if through <= snapshots.trimmed || snapshots.senders.lowest().is_some() {
+        let pinned = match &snapshots.on_disk {
+            Some(on_disk) => on_disk.pinned(snapshots.trimmed),
+            None => snapshots.senders.lowest().map(|_| Slot::ZERO),
+        };
+        let through = pinned.map_or(through, |pinned| pinned.min(through));
+
+        if through <= snapshots.trimmed {
             snapshots.pending_trim = None;
         } else if snapshots.newest_held(self.intake.reported) >= Some(through) {
             let is_needed = self.replica.peer_prefixes().any(|(_, prefix)| prefix < through);
@@ -52,9 +59,10 @@ impl<W: Waiter> Driver<W> {
             if let Err(error) = self.trim_on_request(Some(through)) {
                 tracing::warn!(replica = %self.id, %through, %error, "cannot trim the log");
             }
-        } else if !snapshots.maker.retry.is_due_if_urgent(now) {
+        } else if !snapshots.routine_maker().retry.is_due_if_urgent(now) {
             snapshots.pending_trim = None;
-        } else if snapshots.maker.since.is_none()
+        } else if snapshots.on_disk.is_none()
+            && snapshots.maker.since.is_none()
             && self.intake.reported >= through
             && snapshots.newest().is_none_or(|newest| newest.slot < through)
             && self.has_snapshot_turn(now)

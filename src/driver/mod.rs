@@ -23,6 +23,7 @@ mod lockout;
 mod log_budget;
 mod log_pages;
 mod log_time;
+mod on_disk;
 mod outputs;
 mod peer_config;
 mod progress;

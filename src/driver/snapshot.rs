@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - At most one snapshot is being made at a time.
+//! - At most one full image is being made at a time.
 //! - The log is trimmed only after a snapshot is durable, and keeps a tail.
 //! - The replica installs a snapshot only after the state machine has restored it.
 
@@ -22,6 +22,7 @@ use crate::mailbox::{
 use crate::pipeline::waiters::Waiter;
 use crate::problem::Problem;
 use crate::snapshot::frame::{self, Name, SnapshotFrame};
+use crate::snapshot::image::Head;
 use crate::snapshot::receive::Act;
 use crate::snapshot::status::SnapshotInfo;
 
@@ -56,7 +57,9 @@ impl<W: Waiter> Driver<W> {
             self.shared.meters.dropped_undecodable.add(1);
             return;
         };
-        if matches!(frame, SnapshotFrame::Offer(_)) && !self.may_learn_from(from) {
+        if matches!(frame, SnapshotFrame::Offer(_) | SnapshotFrame::Preparing)
+            && !self.may_learn_from(from)
+        {
             // The receiver asks for the snapshot again.
             self.prepare_to_learn_from(from);
             return;
@@ -65,38 +68,26 @@ impl<W: Waiter> Driver<W> {
         let snapshots = &mut self.snapshots;
         let known = if self.shared.is_diverged() { &[] } else { &snapshots.known[..] };
         let answer = match frame {
-            SnapshotFrame::Ask { above, wanted } => {
-                Some(snapshots.senders.ask(from, above, wanted, known, now))
-            }
+            SnapshotFrame::Ask { above, wanted } => Some(self.answer_ask(from, above, wanted, now)),
             SnapshotFrame::Read { name, offset, len } => {
+                if let Some(on_disk) = &mut snapshots.on_disk
+                    && let Some(meta) = known.iter().find(|meta| Name::of(meta) == name)
+                    && meta.slot >= snapshots.trimmed
+                {
+                    on_disk.on_read(from, meta, now);
+                }
                 snapshots.senders.read(from, name, offset, len, known, now)
             }
             SnapshotFrame::Offer(meta) => {
-                let replica = &self.replica;
-                let is_restorable = snapshots.is_restorable(&meta);
-                let repair_above = self.repair.wanted_above();
-                let is_acceptable = |meta: &SnapshotMeta| match replica.accepts_snapshot(meta) {
-                    Ok(()) => is_restorable,
-                    Err(InstallError::Old { .. })
-                        if repair_above.is_some_and(|above| meta.slot > above) =>
-                    {
-                        is_restorable
-                    }
-                    Err(error) => {
-                        tracing::debug!(%from, slot = %meta.slot, %error, "ignored a snapshot offer");
-                        false
-                    }
-                };
-
-                // An offer may come so late that the permit has been returned.
-                let may_receive = snapshots.receive_permit.as_ref().is_none_or(Permit::is_held);
-                if snapshots.jobs_tx.is_some() && may_receive {
-                    snapshots.receiver.offered(from, meta, is_acceptable, now);
-                }
+                self.on_offer(from, meta, now);
                 None
             }
             SnapshotFrame::Nothing { .. } => {
                 snapshots.receiver.refused(from);
+                None
+            }
+            SnapshotFrame::Preparing => {
+                snapshots.receiver.preparing(from, now);
                 None
             }
             SnapshotFrame::Chunk { name, offset, bytes } => {
@@ -115,6 +106,31 @@ impl<W: Waiter> Driver<W> {
                 self.offer_checkpoint(from, meta);
             }
             self.send_snapshot(from, &answer);
+        }
+    }
+
+    fn on_offer(&mut self, from: ReplicaId, meta: SnapshotMeta, now: Time) {
+        let snapshots = &mut self.snapshots;
+        let replica = &self.replica;
+        let is_restorable = snapshots.is_restorable(&meta);
+        let repair_above = self.repair.wanted_above();
+        let is_acceptable = |meta: &SnapshotMeta| match replica.accepts_snapshot(meta) {
+            Ok(()) => is_restorable,
+            Err(InstallError::Old { .. })
+                if repair_above.is_some_and(|above| meta.slot > above) =>
+            {
+                is_restorable
+            }
+            Err(error) => {
+                tracing::debug!(%from, slot = %meta.slot, %error, "ignored a snapshot offer");
+                false
+            }
+        };
+
+        // An offer may come so late that the permit has been returned.
+        let may_receive = snapshots.receive_permit.as_ref().is_none_or(Permit::is_held);
+        if snapshots.jobs_tx.is_some() && may_receive {
+            snapshots.receiver.offered(from, meta, is_acceptable, now);
         }
     }
 
@@ -155,23 +171,18 @@ impl<W: Waiter> Driver<W> {
                 self.early.image = Some(Box::new(result));
             }
             ImageResult::Image(head, image) => {
-                let slot = head.slot;
-                let clock = head.clock;
-                let Some(governs) = self.replica.memberships_above(slot) else {
-                    let reason = format!("the membership after {slot} is not known yet");
+                let Some(meta) = self.describe_snapshot(&head) else {
+                    let reason = format!("the membership after {} is not known yet", head.slot);
                     return self.finish_snapshot(&Err(MakeSnapshotError::Failed(reason)), now);
                 };
 
-                let meta = SnapshotMeta {
-                    group: self.group,
-                    slot,
-                    clock,
-                    governs,
-                    bytes: 0,
-                    digest: paxos_core::snapshot::ImageDigest::default(),
-                };
                 self.checkpoint_own(&meta);
-                self.submit_snapshot_job(SnapshotJob::Make { meta, head: head.encode(), image });
+                let head = head.encode();
+                let job = match &mut self.snapshots.on_disk {
+                    Some(on_disk) => on_disk.build(meta, head, image),
+                    None => SnapshotJob::Make { meta, head, image, expected_bytes: None },
+                };
+                self.submit_snapshot_job(job);
             }
             ImageResult::Unchanged => {
                 // A snapshot found damaged in the meantime does not count.
@@ -184,6 +195,18 @@ impl<W: Waiter> Driver<W> {
                 self.finish_snapshot(&Err(MakeSnapshotError::Failed(error)), now);
             }
         }
+    }
+
+    /// Returns a new snapshot's metadata without length and digest, if its memberships are known.
+    pub(super) fn describe_snapshot(&self, head: &Head) -> Option<SnapshotMeta> {
+        Some(SnapshotMeta {
+            group: self.group,
+            slot: head.slot,
+            clock: head.clock,
+            governs: self.replica.memberships_above(head.slot)?,
+            bytes: 0,
+            digest: paxos_core::snapshot::ImageDigest::default(),
+        })
     }
 
     pub(super) fn submit_snapshot_job(&mut self, job: SnapshotJob) {
@@ -206,10 +229,14 @@ impl<W: Waiter> Driver<W> {
             SnapshotEvent::Made(Err(error)) => {
                 self.finish_snapshot(&Err(MakeSnapshotError::Failed(error)), now);
             }
+            SnapshotEvent::SavedShallow(saved) => self.on_shallow_saved(saved, now),
             SnapshotEvent::Began(name, held) => self.snapshots.receiver.began(name, held, now),
             SnapshotEvent::Written(name, held) => self.snapshots.receiver.written(name, held, now),
             SnapshotEvent::Failed(name, error) => {
                 tracing::warn!(replica = %self.id, slot = %name.slot, %error, "cannot receive a snapshot");
+                if name.slot > self.replica.committed() {
+                    self.report_image(Some(error.to_string()), now);
+                }
                 self.snapshots.receiver.failed(name, now);
             }
             SnapshotEvent::Finished(meta, result) => {
@@ -223,6 +250,7 @@ impl<W: Waiter> Driver<W> {
                 if result.is_ok() {
                     self.replica.handle_snapshot(&meta);
                     self.shared.meters.snapshots_received.add(1);
+                    self.report_image(None, now);
                     self.trace(now, || Event::SnapshotKept { slot: meta.slot });
                     self.snapshots.insert_known(meta);
                 }
@@ -292,7 +320,12 @@ impl<W: Waiter> Driver<W> {
 
     /// Advances all snapshot work: making, receiving, sending and trimming.
     pub(super) fn tend_snapshots(&mut self, now: Time) {
-        self.make_if_due(now);
+        if self.snapshots.on_disk.is_some() {
+            self.tend_images(now);
+            self.sync_if_due(now);
+        } else {
+            self.make_if_due(now);
+        }
         if self.snapshots.jobs_tx.is_none() {
             return;
         }
@@ -310,7 +343,10 @@ impl<W: Waiter> Driver<W> {
             match action {
                 // A lost request is retried.
                 Act::Send(to, frame) => drop(self.send_snapshot(to, &frame)),
-                Act::Hold(meta) => self.submit_snapshot_job(SnapshotJob::Hold(meta)),
+                Act::Hold(meta) => {
+                    let is_on_disk = self.snapshots.on_disk.is_some();
+                    self.submit_snapshot_job(SnapshotJob::Hold { meta, is_on_disk });
+                }
                 Act::Write(bytes) => self.submit_snapshot_job(SnapshotJob::Write(bytes)),
                 Act::Finish(meta) => {
                     self.checkpoint_received(&meta);
@@ -368,15 +404,23 @@ impl<W: Waiter> Driver<W> {
             let _ = request.send(Err(MakeSnapshotError::Nothing));
         } else {
             // Include everything acknowledged so far, even if it is not yet applied here.
-            self.snapshots.maker.next_includes = self.replica.committed();
-            self.snapshots.maker.next.push(request);
+            let maker = self.snapshots.routine_maker_mut();
+            maker.next_includes = self.replica.committed();
+            maker.next.push(request);
         }
     }
 
-    /// Opens the newest snapshot for a backup.
+    /// Opens a full image that includes the newest snapshot, for a backup.
     pub(super) fn open_newest_snapshot(&mut self, request: OpenRequest) {
+        let includes = self.snapshots.last().map_or(Slot::ZERO, |info| info.slot);
+        if let Some(on_disk) = &mut self.snapshots.on_disk
+            && !self.shared.is_diverged()
+        {
+            return on_disk.queue_backup(includes, request);
+        }
+
         match self.snapshots.newest().cloned() {
-            Some(_) if self.shared.is_diverged() => {
+            _ if self.shared.is_diverged() => {
                 drop(request.send(Err(Rejection::Diverged.to_string())));
             }
             Some(newest) => self.submit_snapshot_job(SnapshotJob::Lend(newest, request)),
@@ -400,7 +444,10 @@ impl<W: Waiter> Driver<W> {
         }
 
         if asked > self.snapshots.trimmed {
-            tracing::info!(replica = %self.id, through = %asked, "trimmed the log on request");
+            // A host asks a group whose state is on disk every few seconds.
+            if self.snapshots.on_disk.is_none() {
+                tracing::info!(replica = %self.id, through = %asked, "trimmed the log on request");
+            }
             self.snapshots.trimmed = asked;
             self.snapshots.log.forget(asked);
         }
@@ -444,61 +491,50 @@ impl<W: Waiter> Driver<W> {
     /// Records the outcome of making a snapshot and answers the requests for it.
     fn finish_snapshot(&mut self, result: &Result<SnapshotInfo, MakeSnapshotError>, now: Time) {
         self.snapshots.make_permit.iter_mut().for_each(Permit::release);
-        let maker = &mut self.snapshots.maker;
-        let began = maker.since.take().unwrap_or(now);
-        match result {
-            Ok(info) => {
-                maker.took = now.since(began);
-                maker.last_at = now;
-                maker.failed = None;
-                maker.retry.succeeded();
-                self.shared.problems.clear(SNAPSHOT_FAILED);
-                self.shared.meters.snapshots_made.add(1);
-                let took = maker.took;
-                let SnapshotInfo { slot, bytes, .. } = info;
-                tracing::info!(replica = %self.id, %slot, bytes, ?took, "made a snapshot");
-            }
-            Err(error) => {
-                let retry_in = maker.retry.failed(now);
-                maker.failed = Some(error.to_string());
-                tracing::warn!(replica = %self.id, %error, again_in = ?retry_in, "cannot make a snapshot");
-
-                if let MakeSnapshotError::Failed(cause) = error {
-                    self.shared.problems.report(Problem::warning(
-                        SNAPSHOT_FAILED,
-                        format!(
-                            "cannot make a snapshot, so the log grows and backups fail: {cause}"
-                        ),
-                        "correct the cause, and confirm it with `paxosctl snapshot`",
-                    ));
-                }
-            }
+        if self.snapshots.on_disk.is_some() {
+            return self.finish_image(result, now);
         }
 
-        let requests: Vec<SnapshotRequest> = core::mem::take(&mut maker.requests);
-        for request in requests {
-            // The caller may have stopped waiting.
-            let _ = request.send(result.clone());
+        self.snapshots.maker.finish(result, self.id, &self.shared.meters, now);
+        self.report_snapshot(result);
+        self.snapshots.maker.answer(result);
+    }
+
+    /// Publishes the outcome of a snapshot that lets the log be trimmed.
+    pub(super) fn report_snapshot(&mut self, result: &Result<SnapshotInfo, MakeSnapshotError>) {
+        if let Err(MakeSnapshotError::Failed(cause)) = result {
+            self.shared.problems.report(Problem::warning(
+                SNAPSHOT_FAILED,
+                format!("cannot make a snapshot, so the log grows and backups fail: {cause}"),
+                "correct the cause, and confirm it with `paxosctl snapshot`",
+            ));
+        } else if result.is_ok() {
+            self.shared.problems.clear(SNAPSHOT_FAILED);
         }
         self.timer.published = None;
     }
 
-    /// Removes snapshots that no peer is reading, and trims the log, keeping a tail and the slots
-    /// that connected peers still need.
-    fn trim_and_prune(&mut self, now: Time) {
+    /// Removes old snapshots that no peer is reading, and returns the last slot that may be trimmed.
+    fn prune(&mut self, now: Time) -> Slot {
         let snapshots = &mut self.snapshots;
-        snapshots.checked_at = now;
-        let Some(newest) = snapshots.newest_held(self.intake.reported) else { return };
+        let Some(newest) = snapshots.newest_held(self.intake.reported) else { return Slot::ZERO };
         snapshots.senders.forget_silent(now);
 
         let below = snapshots.senders.lowest().map_or(newest, |slot| slot.min(newest));
-        if snapshots.known.first().is_some_and(|meta| meta.slot < below) {
+        let shallow = snapshots.shallow.take_if(|meta| meta.slot < below);
+        if shallow.is_some() || snapshots.known.first().is_some_and(|meta| meta.slot < below) {
             self.submit_snapshot_job(SnapshotJob::Remove(below));
         }
 
         let lowest_peer_prefix = self.replica.peer_prefixes().map(|(_, prefix)| prefix).min();
-        let through =
-            self.snapshots.trimmable(self.intake.reported, lowest_peer_prefix, &self.options);
+        self.snapshots.trimmable(self.intake.reported, lowest_peer_prefix, &self.options)
+    }
+
+    /// Removes unused snapshots and trims the log, keeping a tail and the slots that peers need.
+    pub(super) fn trim_and_prune(&mut self, now: Time) {
+        self.snapshots.checked_at = now;
+        let is_on_disk = self.snapshots.on_disk.is_some();
+        let through = if is_on_disk { self.prune_on_disk(now) } else { self.prune(now) };
         if through <= self.snapshots.trimmed {
             return;
         }
@@ -520,6 +556,11 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn settle_snapshots(&mut self, now: Time) -> bool {
         let super::Snapshots { maker, senders, receiver, receive_permit, .. } = &self.snapshots;
         let is_busy = maker.since.is_some()
+            || self
+                .snapshots
+                .on_disk
+                .as_ref()
+                .is_some_and(|on_disk| on_disk.is_busy() || self.snapshots.newest().is_some())
             || self.turns.is_busy()
             || !maker.next.is_empty()
             || receive_permit.as_ref().is_some_and(Permit::is_held)
@@ -537,23 +578,25 @@ impl<W: Waiter> Driver<W> {
         let snapshots = &self.snapshots;
         snapshots.jobs_tx.as_ref()?;
 
-        let newest = snapshots.newest().map_or(Slot::ZERO, |meta| meta.slot);
+        let maker = snapshots.routine_maker();
+        let newest = snapshots.last().map_or(Slot::ZERO, |info| info.slot);
         let interval = self
             .options
             .snapshot_interval
-            .filter(|_| snapshots.maker.since.is_none() && self.shared.applied() > newest);
-        let due = interval.map(|interval| {
-            snapshots.maker.last_at.after(interval).max(snapshots.maker.retry.at())
-        });
+            .filter(|_| maker.since.is_none() && self.shared.applied() > newest);
+        let due = interval.map(|interval| maker.last_at.after(interval).max(maker.retry.at()));
         let check = (!self.is_quiescent()
             && (snapshots.trimmed < newest || snapshots.known.len() > 1))
             .then(|| snapshots.checked_at.after(self.config.election_timeout));
 
         // The apply task does not wake the driver for every slot, so poll.
-        let is_in_line = snapshots.make_permit.as_ref().is_some_and(Permit::is_waiting);
+        let sync_permit = snapshots.on_disk.as_ref().and_then(|on_disk| on_disk.permit.as_ref());
+        let is_in_line =
+            sync_permit.or(snapshots.make_permit.as_ref()).is_some_and(Permit::is_waiting);
         let trim = snapshots.pending_trim.filter(|_| !is_in_line);
         let trim = trim.map(|_| now.after(self.config.heartbeat_interval));
-        let permits = snapshots.make_permit.iter().chain(&snapshots.receive_permit);
+        let permits =
+            snapshots.make_permit.iter().chain(&snapshots.receive_permit).chain(sync_permit);
         let times = [due, check, trim, snapshots.senders.wake_at(), snapshots.receiver.wake_at()];
         // A past deadline is handled in the next step anyway.
         times.into_iter().chain(permits.map(Permit::wake_at)).flatten().filter(|at| *at > now).min()

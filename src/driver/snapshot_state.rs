@@ -14,8 +14,11 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::driver::log_budget::PendingTrim;
+use crate::driver::on_disk::OnDisk;
+use crate::error::MakeSnapshotError;
 use crate::mailbox::permits::Permit;
 use crate::mailbox::{JobQueue, SnapshotJob, SnapshotRequest};
+use crate::metrics::Meters;
 use crate::options::NodeOptions;
 use crate::snapshot::frame::{CHUNK_HEAD_LEN, Name};
 use crate::snapshot::log_bytes::LogBytes;
@@ -51,10 +54,11 @@ pub(super) struct Maker {
     pub(super) retry: Retry,
     pub(super) took: Duration,
     pub(super) failed: Option<String>,
+    pub(super) made: u64,
 }
 
 impl Maker {
-    fn new(now: Time) -> Self {
+    pub(super) fn new(now: Time) -> Self {
         Self {
             since: None,
             requests: Vec::new(),
@@ -64,6 +68,48 @@ impl Maker {
             retry: Retry::new(RETRY_AFTER),
             took: Duration::ZERO,
             failed: None,
+            made: 0,
+        }
+    }
+
+    /// Records, counts and logs the outcome of the snapshot in progress.
+    pub(super) fn finish(
+        &mut self,
+        result: &Result<SnapshotInfo, MakeSnapshotError>,
+        replica: ReplicaId,
+        meters: &Meters,
+        now: Time,
+    ) {
+        let took = now.since(self.since.take().unwrap_or(now));
+        self.failed = result.as_ref().err().map(ToString::to_string);
+        let SnapshotInfo { slot, bytes, is_shallow, .. } = match result {
+            Ok(info) => *info,
+            Err(error) => {
+                let again_in = self.retry.failed(now);
+                return tracing::warn!(%replica, %error, ?again_in, "cannot make a snapshot");
+            }
+        };
+
+        self.took = took;
+        self.last_at = now;
+        self.made += 1;
+        self.retry.succeeded();
+
+        meters.snapshots_made.add(1);
+        if is_shallow {
+            meters.shallow_snapshots_made.add(1);
+            tracing::debug!(%replica, %slot, bytes, ?took, "made a shallow snapshot");
+        } else {
+            meters.full_images_made.add(1);
+            tracing::info!(%replica, %slot, bytes, ?took, "made a snapshot");
+        }
+    }
+
+    /// Answers the requests for the snapshot that has ended.
+    pub(super) fn answer(&mut self, result: &Result<SnapshotInfo, MakeSnapshotError>) {
+        for request in self.requests.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = request.send(result.clone());
         }
     }
 }
@@ -84,14 +130,21 @@ fn paced_chunk_bytes(
 pub(super) struct Snapshots {
     /// The snapshot thread's queue; `None` if snapshots are not supported.
     pub(super) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
-    /// Durable snapshots, oldest first.
+    /// Durable full images, oldest first.
     pub(super) known: Vec<SnapshotMeta>,
+    /// The newest durable shallow snapshot.
+    pub(super) shallow: Option<SnapshotMeta>,
+    /// Present if the node makes shallow snapshots.
+    pub(super) on_disk: Option<Box<OnDisk>>,
+    /// The state machine's own applied slot at startup. It has no image of an earlier slot.
+    pub(super) included: Slot,
     /// Snapshots that could not be restored at startup.
     pub(super) unrestorable: Vec<Name>,
     /// Snapshots that could not be read since, and that the store still lists.
     pub(super) damaged: Vec<Name>,
     /// When a snapshot was last found to be unreadable.
     damaged_at: Option<Time>,
+    /// Makes the full images.
     pub(super) maker: Maker,
     pub(super) senders: Senders,
     pub(super) receiver: Receiver,
@@ -119,17 +172,6 @@ impl Snapshots {
         timeout: Duration,
         now: Time,
     ) -> Self {
-        let SnapshotInit {
-            jobs_tx,
-            known,
-            unrestorable,
-            unfinished,
-            weights,
-            trimmed,
-            lost_slot,
-            ..
-        } = init;
-
         let frame_bytes_max = init.frame_bytes_max;
         let chunk_bytes_max = frame_bytes_max.saturating_sub(CHUNK_HEAD_LEN).max(1);
         let chunk_bytes = options.snapshot_chunk_bytes.min(chunk_bytes_max);
@@ -142,7 +184,7 @@ impl Snapshots {
             receive_rate,
             timeout,
         );
-        if let Some(unfinished) = &unfinished {
+        if let Some(unfinished) = &init.unfinished {
             receiver.holds(unfinished);
         }
 
@@ -157,18 +199,23 @@ impl Snapshots {
         );
 
         senders.share_rate(init.send_rate);
+        let patience = timeout.max(init.fetch_timeout);
+        let on_disk = |bytes| Box::new(OnDisk::new(bytes, init.sync_permit, patience, now));
         Self {
-            jobs_tx,
-            known,
-            unrestorable,
+            jobs_tx: init.jobs_tx,
+            known: init.known,
+            shallow: init.shallow,
+            on_disk: init.state_bytes.map(on_disk),
+            included: init.included,
+            unrestorable: init.unrestorable,
             damaged: Vec::new(),
             damaged_at: None,
             maker: Maker::new(now),
             senders,
             receiver,
-            log: LogBytes::recalled(&weights),
-            trimmed,
-            lost_slot,
+            log: LogBytes::recalled(&init.weights),
+            trimmed: init.trimmed,
+            lost_slot: init.lost_slot,
             applied_at_receive_start: None,
             checked_at: now,
             pending_trim: None,
@@ -199,11 +246,32 @@ impl Snapshots {
         if let Some(permit) = &mut self.make_permit {
             permit.settle(self.maker.since.is_some());
         }
+        if let Some(on_disk) = &mut self.on_disk
+            && let Some(permit) = &mut on_disk.permit
+        {
+            permit.settle(on_disk.maker.since.is_some());
+        }
         if let Some(permit) = &mut self.receive_permit {
             permit.settle(self.receiver.is_active(now));
         }
     }
 
+    /// Returns the maker of the snapshots that let the log be trimmed.
+    pub(super) fn routine_maker(&self) -> &Maker {
+        self.on_disk.as_ref().map_or(&self.maker, |on_disk| &on_disk.maker)
+    }
+
+    pub(super) fn routine_maker_mut(&mut self) -> &mut Maker {
+        self.on_disk.as_mut().map_or(&mut self.maker, |on_disk| &mut on_disk.maker)
+    }
+
+    /// Returns the newest snapshot, full or shallow.
+    pub(super) fn last(&self) -> Option<SnapshotInfo> {
+        let shallow = self.shallow.iter().map(SnapshotInfo::of_shallow);
+        shallow.chain(self.newest().map(SnapshotInfo::of)).max_by_key(|info| info.slot)
+    }
+
+    /// Returns the newest full image.
     pub(super) fn newest(&self) -> Option<&SnapshotMeta> {
         self.known.last()
     }
@@ -211,7 +279,12 @@ impl Snapshots {
     /// Returns the newest snapshot that the state machine includes. A peer's snapshot that was not
     /// restored must not displace the one that the node depends on.
     pub(super) fn newest_held(&self, applied: Slot) -> Option<Slot> {
-        self.known.iter().map(|meta| meta.slot).rfind(|slot| *slot <= applied)
+        self.held(applied).map(|meta| meta.slot)
+    }
+
+    fn held(&self, applied: Slot) -> Option<&SnapshotMeta> {
+        let snapshots = self.known.iter().chain(&self.shallow);
+        snapshots.filter(|meta| meta.slot <= applied).max_by_key(|meta| meta.slot)
     }
 
     /// Returns whether the snapshot is not known to be unrestorable.
@@ -225,7 +298,7 @@ impl Snapshots {
         stored.retain(|meta| self.is_restorable(meta) && !self.damaged.contains(&Name::of(meta)));
         // Keep a snapshot that finished after the store made its list.
         let newest = core::mem::replace(&mut self.known, stored).pop();
-        if let Some(meta) = newest {
+        if let Some(meta) = newest.filter(|_| self.on_disk.is_none()) {
             self.insert_known(meta);
         }
     }
@@ -245,6 +318,7 @@ impl Snapshots {
     pub(super) fn insert_known(&mut self, meta: SnapshotMeta) {
         let name = Name::of(&meta);
         self.damaged.retain(|damaged| *damaged != name);
+        self.shallow.take_if(|shallow| shallow.slot == meta.slot);
 
         let index = self.known.partition_point(|known| known.slot < meta.slot);
         match self.known.get_mut(index) {
@@ -274,7 +348,7 @@ impl Snapshots {
         let slot = newest.map_or(Slot::ZERO, |meta| meta.slot);
         // Never write more snapshot bytes than log bytes.
         let bytes = options.snapshot_log_bytes.max(newest.map_or(0, |meta| meta.bytes));
-        if applied <= slot || !self.maker.retry.is_due(now) {
+        if applied <= slot || applied < self.included || !self.maker.retry.is_due(now) {
             return false;
         }
 
@@ -308,8 +382,7 @@ impl Snapshots {
         lowest_peer_prefix: Option<Slot>,
         options: &NodeOptions,
     ) -> Slot {
-        let held = self.known.iter().rfind(|meta| meta.slot <= applied);
-        let Some(newest) = held else { return Slot::ZERO };
+        let Some(newest) = self.held(applied) else { return Slot::ZERO };
         let reserve = options.trim_reserve_bytes;
         let tail = Slot::new(applied.number().saturating_sub(options.trim_tail_slots));
         let tail = tail.max(self.log.within(reserve));
@@ -326,12 +399,15 @@ impl Snapshots {
     }
 
     pub(super) fn status(&self) -> SnapshotStatus {
+        let routine = self.routine_maker();
         SnapshotStatus {
             supported: self.jobs_tx.is_some(),
-            last: self.newest().map(SnapshotInfo::of),
-            last_duration: self.maker.took,
-            making: self.maker.since.is_some(),
-            failed: self.maker.failed.clone(),
+            last: self.last(),
+            last_duration: routine.took,
+            making: routine.since.or(self.maker.since).is_some(),
+            failed: routine.failed.as_ref().or(self.maker.failed.as_ref()).cloned(),
+            full_made: self.maker.made,
+            shallow_made: self.on_disk.as_ref().map_or(0, |on_disk| on_disk.maker.made),
             sending: self.senders.status(),
             receiving: self.receiver.status(),
         }
@@ -342,8 +418,14 @@ impl Snapshots {
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotInit {
     pub(crate) jobs_tx: Option<Box<dyn JobQueue<SnapshotJob>>>,
-    /// Restorable snapshots, oldest first.
+    /// Restorable full images, oldest first.
     pub(crate) known: Vec<SnapshotMeta>,
+    /// The shallow snapshot that the node starts from.
+    pub(crate) shallow: Option<SnapshotMeta>,
+    /// The state machine's estimate of its size, if both it and the store support shallow snapshots.
+    pub(crate) state_bytes: Option<u64>,
+    /// The state machine's own applied slot.
+    pub(crate) included: Slot,
     /// Stored snapshots that could not be restored.
     pub(crate) unrestorable: Vec<Name>,
     pub(crate) unfinished: Option<SnapshotMeta>,
@@ -353,12 +435,15 @@ pub(crate) struct SnapshotInit {
     /// The last applied slot that the log lost to damage.
     pub(crate) lost_slot: Slot,
     pub(crate) frame_bytes_max: usize,
+    /// The interval at which a replica repeats its request for a snapshot.
+    pub(crate) fetch_timeout: Duration,
     pub(crate) checkpoints: crate::history::Checkpoints,
     /// The rate limits that all groups of a host share.
     pub(crate) send_rate: Option<SharedRate>,
     pub(crate) receive_rate: Option<SharedRate>,
     /// The group's handles to the host's limits on snapshots in progress.
     pub(crate) make_permit: Option<Permit>,
+    pub(crate) sync_permit: Option<Permit>,
     pub(crate) receive_permit: Option<Permit>,
 }
 

@@ -27,8 +27,10 @@ pub(crate) const PEER_CONFIG: u64 = 2;
 pub(crate) const HISTORY: u64 = 4;
 /// Nodes exchange clock readings.
 pub(crate) const CLOCKS: u64 = 8;
+/// The node understands that a peer is still making the image that it asked for.
+pub(crate) const PREPARING: u64 = 1 << 13;
 /// All optional features of this release.
-const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS;
+const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING;
 /// Commands are checked before they are proposed. It depends on the codec.
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.

@@ -86,6 +86,7 @@ pub fn seeds() -> Seeds {
         ("chunk", 0, chunk.clone()),
         ("chunk-signed", 1, chunk),
         ("gone", 0, SnapshotFrame::Gone { name }),
+        ("preparing", 0, SnapshotFrame::Preparing),
     ];
 
     let encode =
@@ -104,5 +105,5 @@ pub fn assert_complete(corpus: &[(String, Vec<u8>)]) {
             frame::decode(GroupId::new(0), frame).and(kind)
         })
         .collect();
-    assert_eq!(kinds, (1..=6).collect(), "the corpus must cover every snapshot frame");
+    assert_eq!(kinds, (1..=7).collect(), "the corpus must cover every snapshot frame");
 }

@@ -146,6 +146,11 @@ impl HistoryCheck {
         self.save(self.offered.of(meta));
     }
 
+    /// Keeps the digest of this snapshot from being the next to be evicted.
+    pub(crate) fn keep_checkpoint(&mut self, meta: &SnapshotMeta) {
+        self.checkpoints.retain_for(core::slice::from_ref(meta));
+    }
+
     fn save(&mut self, checkpoint: Option<HistoryDigest>) {
         if let Some(checkpoint) = checkpoint {
             self.checkpoints.insert(checkpoint);

@@ -49,6 +49,8 @@ struct Inner {
     send_rate: SharedRate,
     receive_rate: SharedRate,
     making: Permits,
+    /// For shallow snapshots, which must not wait for full images.
+    syncing: Permits,
     receiving: Permits,
 }
 
@@ -90,6 +92,7 @@ impl Store {
             send_rate: SharedRate::new(options.snapshot_send_bytes_per_second),
             receive_rate: SharedRate::new(options.snapshot_receive_bytes_per_second),
             making,
+            syncing: Permits::new(SNAPSHOTS_MAX),
             receiving: Permits::new(SNAPSHOTS_MAX),
         })))
     }
@@ -200,6 +203,7 @@ impl Store {
         init: &mut SnapshotInit,
     ) -> oneshot::Receiver<()> {
         init.make_permit = Some(self.0.making.handle(group, done.clone()));
+        init.sync_permit = Some(self.0.syncing.handle(group, done.clone()));
         init.receive_permit = Some(self.0.receiving.handle(group, done.clone()));
         let (jobs, end) = self.0.snapshots.add(store, group, done);
         init.jobs_tx = Some(jobs);

@@ -7,6 +7,7 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures::stream::{self, StreamExt};
 use paxos_core::config::Config;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot, Time};
 use paxos_core::output::RecoverError;
@@ -293,10 +294,7 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     let Some(mut store) = store else { return Ok(restored) };
 
     let group = recovered.format.group;
-    restored.snapshot_init.known = store.list(group).map_err(StartError::Storage)?;
-    restored.snapshot_init.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
-    restored.snapshot_init.checkpoints = Checkpoints::load(store.as_mut(), group);
-
+    let stored = store.list(group).map_err(StartError::Storage)?;
     let replica = recovered.format.replica;
     let trimmed = recovered.trimmed;
     let mut included = machine.applied();
@@ -305,10 +303,29 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
 
     while let Some(meta) = recovered.snapshot.take() {
         let slot = meta.slot;
+        let older = stored.iter().rfind(|older| (trimmed..slot).contains(&older.slot));
+        let is_shallow = store.load_shallow(&meta).map_err(StartError::Storage)?.is_some();
+        // Rule N10.
+        if is_shallow && included < slot {
+            if older.is_none()
+                && let Some((slot, why)) = first_failure
+            {
+                return Err(StartError::Restore { slot, trimmed, why });
+            }
+            if older.is_none() && trimmed > Slot::ZERO {
+                return Err(StartError::StateBehind { applied: included, synced: slot });
+            }
+
+            tracing::warn!(%replica, %slot, "the state lacks slots that it had synced; rebuilding");
+            recovered.snapshot = older.cloned();
+            continue;
+        }
+
         match restore(store.as_mut(), &meta, machine, included, bounds, read_mode).await? {
             Ok(session_state) => {
                 tracing::info!(%replica, %slot, "restored a snapshot");
                 restored.session_state = session_state;
+                restored.snapshot_init.shallow = is_shallow.then(|| meta.clone());
                 recovered.snapshot = Some(meta);
                 break;
             }
@@ -319,8 +336,6 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
             Err(error) => {
                 tracing::error!(%replica, %slot, %error, "a snapshot cannot be restored");
                 restored.snapshot_init.unrestorable.push(Name::of(&meta));
-                let known = &mut restored.snapshot_init.known;
-                known.retain(|known| known.slot < slot);
 
                 let (newest, error) = first_failure.take().unwrap_or((slot, error));
                 // The failed attempt may have changed the state, so the older snapshot must replace
@@ -329,7 +344,7 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
                     included = Slot::ZERO;
                 }
 
-                let Some(older) = known.last().filter(|older| older.slot >= trimmed) else {
+                let Some(older) = older else {
                     if trimmed == Slot::ZERO && !can_restore {
                         // The state is untouched and the log is complete: replay it.
                         break;
@@ -345,8 +360,44 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     // Applied slots that the log lost can reach peers only through a new snapshot.
     let lost = recovered.lost.iter().rfind(|slot| **slot <= included);
     restored.snapshot_init.lost_slot = lost.copied().unwrap_or_default();
-    restored.store = supports_snapshots(machine, can_restore, replica).await.then_some(store);
+    restored.snapshot_init.included = included;
+    restored.adopt_store(store, recovered, machine).await?;
     Ok(restored)
+}
+
+impl Restored {
+    /// Finds out which kinds of snapshot the restored state machine and the store support.
+    async fn adopt_store(
+        &mut self,
+        mut store: Box<dyn SnapshotStore>,
+        recovered: &Recovered,
+        machine: &mut impl StateMachine,
+    ) -> Result<(), StartError> {
+        let Format { group, replica, .. } = recovered.format;
+        let init = &mut self.snapshot_init;
+        let restored = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
+        init.known = snapshot::list_full(store.as_mut(), group).map_err(StartError::Storage)?;
+        init.known.retain(|meta| meta.slot <= restored);
+        init.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
+        init.checkpoints = Checkpoints::load(store.as_mut(), group);
+
+        let can_restore = implements_restore(machine);
+        if !supports_snapshots(machine, can_restore, replica).await {
+            return Ok(());
+        }
+
+        if store.supports_shallow()
+            && let Some(sync) = machine.sync_state(init.included.max(restored))
+        {
+            sync.await.map_err(StartError::SyncState)?;
+            init.state_bytes = Some(machine.state_bytes());
+        } else if init.shallow.is_some() {
+            // The state machine no longer syncs, and peers need a full image of the trimmed slots.
+            init.lost_slot = init.lost_slot.max(restored);
+        }
+        self.store = Some(store);
+        Ok(())
+    }
 }
 
 /// Returns whether the state machine implements both `snapshot` and `restore`.
@@ -376,6 +427,12 @@ async fn restore<M: StateMachine>(
     bounds: Bounds,
     read_mode: ReadMode,
 ) -> Result<Result<SessionState, SnapshotError>, StartError> {
+    if let Some(head) = store.load_shallow(meta).map_err(StartError::Storage)? {
+        assert!(included >= meta.slot, "a shallow snapshot has no state to restore");
+        let image = Image(stream::iter([Ok(head)]).boxed());
+        return Ok(restore_image(machine, included, meta, image, bounds).await);
+    }
+
     let Some(reader) = store.open(meta).map_err(StartError::Storage)? else {
         let gone = std::io::Error::new(std::io::ErrorKind::NotFound, "its image is gone");
         return Ok(Err(SnapshotError::Io(gone)));
@@ -432,7 +489,9 @@ pub(crate) fn assemble<M: StateMachine>(
     let (requests_tx, requests) = mpsc::unbounded_channel();
     let (apply_tx, apply_rx) = apply_queue();
     let log_codec = log_codec::checked(&codec, &shared);
-    let is_in_memory = machine.is_in_memory() && machine.applied() == Slot::ZERO;
+    let is_in_memory = machine.is_in_memory()
+        && machine.applied() == Slot::ZERO
+        && snapshot_init.state_bytes.is_none();
     let mut applier = Applier::new(
         machine,
         session_state,
@@ -487,6 +546,7 @@ fn recover(
     seed: u64,
     now: Time,
 ) -> Result<(Replica, HistoryCheck), StartError> {
+    snapshot_init.fetch_timeout = config.fetch_timeout;
     let checkpoints = core::mem::take(&mut snapshot_init.checkpoints);
     let history = HistoryCheck::new(checkpoints, recovered.snapshot.as_ref(), recovered.committed);
     let replica = Replica::recover(config.clone(), recovered, snapshot_slot, seed, now);

@@ -49,6 +49,8 @@ pub(crate) enum SnapshotFrame {
     Chunk { name: Name, offset: u64, bytes: Bytes },
     /// Reports that the snapshot is not, or no longer, available from this node.
     Gone { name: Name },
+    /// Answers an `Ask`: this node makes an image for as long as the request is repeated.
+    Preparing,
 }
 
 /// Encodes a frame as a list of buffers.
@@ -60,6 +62,7 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
         SnapshotFrame::Read { .. } => 4,
         SnapshotFrame::Chunk { .. } => 5,
         SnapshotFrame::Gone { .. } => 6,
+        SnapshotFrame::Preparing => 7,
     };
 
     let mut head = BytesMut::with_capacity(CHUNK_HEAD_LEN);
@@ -99,6 +102,7 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
             return vec![head.freeze(), bytes.clone()];
         }
         SnapshotFrame::Gone { name } => put_name(&mut head, name),
+        SnapshotFrame::Preparing => {}
     }
     vec![head.freeze()]
 }
@@ -144,6 +148,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
             SnapshotFrame::Chunk { name, offset, bytes }
         }
         6 => SnapshotFrame::Gone { name: name(rest)? },
+        7 => SnapshotFrame::Preparing,
         _ => return None,
     };
     rest.is_empty().then_some(frame)

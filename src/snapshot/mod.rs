@@ -3,6 +3,7 @@
 pub(crate) mod frame;
 pub(crate) mod image;
 pub(crate) mod log_bytes;
+pub(crate) mod pins;
 pub(crate) mod rate_limit;
 pub(crate) mod receive;
 pub(crate) mod retry;

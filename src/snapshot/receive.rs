@@ -11,7 +11,7 @@
 //! 4. A snapshot is installed only after all of it is durable.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use paxos_core::ids::{ReplicaId, Slot, Time};
@@ -99,6 +99,10 @@ pub(crate) struct Receiver {
     /// The snapshot that was partly downloaded in an earlier incarnation or from an unresponsive
     /// peer.
     part: Option<Name>,
+    /// The peers that have answered that they lack `part`, and would have to make a new image.
+    lacking: BTreeSet<ReplicaId>,
+    /// The peer that is making an image, and the time until which no other is asked.
+    preparer: Option<(ReplicaId, Time)>,
     chunk_bytes: usize,
     patience: Duration,
     pace: RateLimiter,
@@ -114,6 +118,8 @@ impl Receiver {
         Self {
             state: State::Idle,
             part: None,
+            lacking: BTreeSet::new(),
+            preparer: None,
             chunk_bytes,
             patience,
             pace: RateLimiter::new(bytes_per_second),
@@ -141,6 +147,7 @@ impl Receiver {
     /// Handles the replica's request for a snapshot above `above` from `from`. The replica repeats
     /// the request, rotating through its peers.
     pub(crate) fn wanted(&mut self, from: ReplicaId, above: Slot, now: Time) {
+        let from = self.preparer(now).unwrap_or(from);
         let silence = self.patience * SILENCES;
         match &mut self.state {
             State::Idle if self.retry.is_due(now) => {}
@@ -206,12 +213,33 @@ impl Receiver {
         }
 
         self.part = Some(Name::of(&meta));
+        self.lacking.clear();
+        self.preparer = None;
         self.acts.push(Act::Hold(meta.clone()));
         self.state = State::Holding { from, meta, said: now };
     }
 
+    fn preparer(&self, now: Time) -> Option<ReplicaId> {
+        self.preparer.filter(|(_, until)| now < *until).map(|(peer, _)| peer)
+    }
+
+    /// Handles a peer's reply that it makes an image. Further requests go to that peer alone, once
+    /// the others have had their turn to resume a partial download.
+    pub(crate) fn preparing(&mut self, from: ReplicaId, now: Time) {
+        if matches!(self.state, State::Asking { from: asked, .. } if asked == from) {
+            self.state = State::Idle;
+        } else if !matches!(&self.state, State::Pulling(pulling) if pulling.other == Some(from)) {
+            return;
+        }
+
+        if self.part.is_none() || !self.lacking.insert(from) {
+            self.preparer = Some((from, now.after(self.patience * SILENCES)));
+        }
+    }
+
     /// Handles a peer's reply that it has no snapshot to offer.
     pub(crate) fn refused(&mut self, from: ReplicaId) {
+        self.preparer.take_if(|(preparer, _)| *preparer == from);
         if matches!(self.state, State::Asking { from: asked, .. } if asked == from) {
             self.state = State::Idle;
         }
@@ -230,6 +258,7 @@ impl Receiver {
 
     /// Handles the loss of the link to `peer`.
     pub(crate) fn on_down(&mut self, peer: ReplicaId) {
+        self.preparer.take_if(|(preparer, _)| *preparer == peer);
         match &mut self.state {
             State::Asking { from, .. } if *from == peer => self.state = State::Idle,
             // Expire the timeouts, so that another peer, or this one after reconnecting, can resume
@@ -458,7 +487,9 @@ impl Receiver {
 
     /// Returns whether a snapshot is being downloaded or installed, or an offer is expected.
     pub(crate) fn is_active(&self, now: Time) -> bool {
-        matches!(self.state, State::Asking { until, .. } if now < until) || self.status().is_some()
+        matches!(self.state, State::Asking { until, .. } if now < until)
+            || self.preparer(now).is_some()
+            || self.status().is_some()
     }
 
     /// Returns the progress of the download, if there is one.

@@ -223,6 +223,11 @@ impl Senders {
         }
     }
 
+    /// Ends the sessions of the peers that `is_kept` rejects.
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(ReplicaId) -> bool) {
+        self.sessions.retain(|peer, _| is_kept(*peer));
+    }
+
     /// Removes expired sessions.
     pub(crate) fn forget_silent(&mut self, now: Time) {
         let silence = self.silence;

@@ -14,13 +14,19 @@ pub struct SnapshotInfo {
     pub slot: Slot,
     /// Size of the image in bytes.
     pub bytes: u64,
-    /// Digest of the image. Replicas whose digests differ at the same slot have diverged.
+    /// Digest of the image. Replicas whose full images of one slot differ have diverged.
     pub digest: ImageDigest,
+    /// Whether the image omits the state, which the state machine has synced to its own files.
+    pub is_shallow: bool,
 }
 
 impl SnapshotInfo {
     pub(crate) fn of(meta: &SnapshotMeta) -> Self {
-        Self { slot: meta.slot, bytes: meta.bytes, digest: meta.digest }
+        Self { slot: meta.slot, bytes: meta.bytes, digest: meta.digest, is_shallow: false }
+    }
+
+    pub(crate) fn of_shallow(meta: &SnapshotMeta) -> Self {
+        Self { is_shallow: true, ..Self::of(meta) }
     }
 }
 
@@ -71,6 +77,10 @@ pub struct SnapshotStatus {
     pub making: bool,
     /// The error of the last attempt to take a snapshot. A success clears it.
     pub failed: Option<String>,
+    /// The number of full images made since the node started.
+    pub full_made: u64,
+    /// The number of shallow snapshots made since the node started.
+    pub shallow_made: u64,
     /// Outgoing transfers.
     pub sending: Vec<Sending>,
     /// The incoming transfer, if any.

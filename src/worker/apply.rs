@@ -15,6 +15,7 @@ mod audit;
 mod images;
 mod inbox;
 mod replies;
+mod sync;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -117,7 +118,10 @@ impl<M: StateMachine> Applier<M> {
 
     async fn work(mut self) {
         while !self.inbox.ended {
-            self.inbox.listen().await;
+            // A sync may have ended during a query.
+            if self.inbox.work.is_empty() {
+                self.inbox.listen().await;
+            }
             let applied = match self.apply_all().await {
                 Ok(()) if !self.inbox.reads.is_empty() => self.answer_reads().await,
                 outcome => outcome,
@@ -126,9 +130,12 @@ impl<M: StateMachine> Applier<M> {
                 self.inbox.stop();
                 // The driver may have stopped already.
                 let _ = self.events_tx.send(WorkerEvent::Failed(reason));
-                return;
+                break;
             }
         }
+
+        // The next incarnation may open the same files. No snapshot depends on the outcome.
+        let _ = self.await_sync().await;
     }
 
     async fn apply_all(&mut self) -> Result<(), StopReason> {
@@ -142,6 +149,8 @@ impl<M: StateMachine> Applier<M> {
                 Work::Value(slot, _) if slot <= self.applied => continue,
                 Work::Value(slot, value) => self.apply_value(slot, &value).await?,
                 Work::Image { above } => self.send_image(above).await?,
+                Work::Sync => self.begin_sync()?,
+                Work::Synced(slot, result) => self.end_sync(slot, result)?,
                 Work::Restore(meta, image) => self.restore(meta, image).await?,
             }
 
@@ -152,6 +161,7 @@ impl<M: StateMachine> Applier<M> {
             }
 
             if !self.inbox.work.is_empty() {
+                self.inbox.check_sync().await;
                 self.inbox.yield_now().await;
             }
         }

@@ -68,6 +68,21 @@ impl LogBudget {
         more.and_then(|more| usize::try_from(more).ok()).unwrap_or(usize::MAX).saturating_add(1)
     }
 
+    /// Returns by how much the log exceeds its budget, rounded down to 0 or to half the budget times
+    /// a power of two. Returns `u64::MAX` if the disk allows no more.
+    pub(crate) fn excess_bytes(&self, storage: &dyn Storage) -> u64 {
+        let exceeds = |bytes: u64| !storage.groups_to_trim(bytes).is_empty();
+        if storage.room() == DiskSpace::Full
+            || self.headroom.is_some_and(|room| exceeds(room.log_bytes_max.saturating_mul(2)))
+        {
+            return u64::MAX;
+        }
+
+        let budget = self.bytes_max();
+        let steps = core::iter::successors(Some(budget / 2 + 1), |step| step.checked_mul(2));
+        steps.take_while(|step| exceeds(budget.saturating_add(*step))).last().unwrap_or(0)
+    }
+
     pub(crate) fn is_due(&self, storage: &dyn Storage) -> bool {
         let headroom = storage.headroom();
         self.unchecked_bytes > self.bytes_max() / CHECKS_PER_BUDGET

@@ -253,7 +253,7 @@ fn serve(
     loop {
         let storage = worker.storage.as_ref();
         if budget.is_due(storage) && !budget.check(storage, &worker.meters).is_empty() {
-            let _ = events_tx.send(WorkerEvent::TrimWanted);
+            let _ = events_tx.send(WorkerEvent::TrimWanted(budget.excess_bytes(storage)));
         }
 
         let Some(job) = next_job(queue, budget.timeout()) else { return };

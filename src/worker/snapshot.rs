@@ -29,10 +29,43 @@ use crate::snapshot::image::{self, ReadMode};
 use crate::snapshot::rate_limit::RateLimiter;
 use crate::snapshot::send::Wanted;
 
+/// An image of a state on disk must leave a quarter of its size free, within these limits.
+const MARGIN_BYTES_MIN: u64 = 4 << 20;
+const MARGIN_BYTES_MAX: u64 = 256 << 20;
+
+/// Fails unless `more_bytes` fit on the disk, with the margin for an image of `image_bytes`.
+fn check_space(
+    store: &dyn SnapshotStore,
+    more_bytes: u64,
+    image_bytes: u64,
+) -> Result<(), StorageError> {
+    let margin = (image_bytes / 4).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
+    let needed = more_bytes.saturating_add(margin);
+    let Some(free) = store.free_bytes().filter(|free| *free < needed) else { return Ok(()) };
+    Err(StorageError::Io {
+        what: format!("a full image needs {needed} free bytes, but the disk has {free}"),
+        source: std::io::ErrorKind::StorageFull.into(),
+    })
+}
+
 struct PartialSnapshot {
+    /// The length at which the free space is checked again, if it is checked.
+    check_at: Option<u64>,
     meta: SnapshotMeta,
     writer: Box<dyn SnapshotWriter>,
     image: SnapshotStream,
+}
+
+impl PartialSnapshot {
+    fn write(&mut self, chunk: &[u8], store: &dyn SnapshotStore) -> Result<(), StorageError> {
+        if let Some(check_at) = &mut self.check_at
+            && self.writer.held() >= *check_at
+        {
+            check_space(store, chunk.len() as u64, self.writer.held())?;
+            *check_at = self.writer.held() + MARGIN_BYTES_MIN / 2;
+        }
+        self.writer.write(chunk)
+    }
 }
 
 /// The store, with the snapshots being written and read.
@@ -54,26 +87,19 @@ impl SnapshotWorker {
     /// Runs one job.
     pub(crate) fn work(&mut self, job: SnapshotJob) -> Option<SnapshotEvent> {
         match job {
-            SnapshotJob::Make { meta, head, image } => match self.begin(meta, &head, image.0) {
-                Ok(making) => {
-                    self.making = Some(making);
-                    None
-                }
-                Err(error) => Some(SnapshotEvent::Made(Err(error.to_string()))),
-            },
-            SnapshotJob::Hold(meta) => {
-                let name = Name::of(&meta);
-                // Drop the previous writer first: a store receives one snapshot at a time.
-                self.receiving = None;
-                Some(match self.store.receive(&meta) {
-                    Ok(writer) => {
-                        let held = writer.held();
-                        self.receiving = Some((name, writer));
-                        SnapshotEvent::Began(name, held)
-                    }
-                    Err(error) => SnapshotEvent::Failed(name, error),
-                })
+            SnapshotJob::Make { meta, head, image, expected_bytes } => {
+                let error = self.begin(meta, &head, image.0, expected_bytes).err()?;
+                Some(SnapshotEvent::Made(Err(error.to_string())))
             }
+            SnapshotJob::SaveShallow(meta, head) => {
+                self.readers.retain(|_, (name, _)| name.slot != meta.slot);
+                let saved = self.store.save_shallow(&meta, head).map(|()| meta);
+                Some(SnapshotEvent::SavedShallow(saved.map_err(|error| error.to_string())))
+            }
+            SnapshotJob::Hold { meta, is_on_disk } => Some(match self.hold(&meta, is_on_disk) {
+                Ok(held) => SnapshotEvent::Began(Name::of(&meta), held),
+                Err(error) => SnapshotEvent::Failed(Name::of(&meta), error),
+            }),
             SnapshotJob::Write(bytes) => {
                 // After a failure the writer is gone, and chunks still queued are dropped.
                 let (name, writer) = self.receiving.as_mut()?;
@@ -134,10 +160,32 @@ impl SnapshotWorker {
         meta: SnapshotMeta,
         head: &[u8],
         image: SnapshotStream,
-    ) -> Result<PartialSnapshot, StorageError> {
+        expected_bytes: Option<u64>,
+    ) -> Result<(), StorageError> {
+        if let Some(bytes) = expected_bytes {
+            check_space(self.store.as_ref(), bytes, bytes)?;
+        }
+
         let mut writer = self.store.create(meta.group)?;
         writer.write(head)?;
-        Ok(PartialSnapshot { meta, writer, image })
+        let check_at = expected_bytes.map(|_| 0);
+        self.making = Some(PartialSnapshot { check_at, meta, writer, image });
+        Ok(())
+    }
+
+    /// Starts or resumes receiving an image, and returns how much of it the store has.
+    fn hold(&mut self, meta: &SnapshotMeta, is_on_disk: bool) -> Result<u64, StorageError> {
+        // Drop the previous writer first: a store receives one snapshot at a time.
+        self.receiving = None;
+        let writer = self.store.receive(meta)?;
+        let held = writer.held();
+        if is_on_disk {
+            let more_bytes = meta.bytes.saturating_mul(2).saturating_sub(held);
+            check_space(self.store.as_ref(), more_bytes, meta.bytes)?;
+        }
+
+        self.receiving = Some((Name::of(meta), writer));
+        Ok(held)
     }
 
     fn read(&mut self, request: &Wanted) -> Result<Option<Bytes>, StorageError> {
@@ -162,7 +210,7 @@ impl SnapshotWorker {
     fn remove(&mut self, below: Slot) -> Result<Vec<SnapshotMeta>, StorageError> {
         self.store.remove_below(self.group, below)?;
         self.readers.retain(|_, (name, _)| name.slot >= below);
-        self.store.list(self.group)
+        list_full(self.store.as_mut(), self.group)
     }
 
     /// Returns whether an image is open for a peer.
@@ -188,7 +236,9 @@ impl SnapshotWorker {
     ) -> Option<SnapshotEvent> {
         let making = self.making.as_mut()?;
         let written = match wait(&mut making.image) {
-            Some(Ok(chunk)) => making.writer.write(&chunk).map_err(|error| error.to_string()),
+            Some(Ok(chunk)) => {
+                making.write(&chunk, self.store.as_ref()).map_err(|error| error.to_string())
+            }
             Some(Err(error)) => Err(format!("the state machine's image: {error}")),
             None => {
                 let PartialSnapshot { mut meta, writer, .. } = self.making.take()?;
@@ -203,6 +253,20 @@ impl SnapshotWorker {
         self.making = None;
         Some(SnapshotEvent::Made(Err(error)))
     }
+}
+
+/// Lists the snapshots that are not shallow, oldest first. Rule N11.
+pub(crate) fn list_full(
+    store: &mut dyn SnapshotStore,
+    group: GroupId,
+) -> Result<Vec<SnapshotMeta>, StorageError> {
+    let mut full = Vec::new();
+    for meta in store.list(group)? {
+        if store.load_shallow(&meta)?.is_none() {
+            full.push(meta);
+        }
+    }
+    Ok(full)
 }
 
 /// The thread yields after writing this many bytes, so that heartbeats are not delayed.

@@ -382,7 +382,9 @@ impl Worker {
     fn check_budget(&mut self, queues: &Mutex<Queues>) {
         let groups = self.budget.check(self.storage.as_ref(), &self.meters);
         self.making.set_limit(self.budget.snapshots_max().min(SNAPSHOTS_MAX));
-        lock(queues).request_trims(&groups);
+        let excess_bytes =
+            if groups.is_empty() { 0 } else { self.budget.excess_bytes(self.storage.as_ref()) };
+        lock(queues).request_trims(&groups, excess_bytes);
     }
 }
 

@@ -169,7 +169,7 @@ impl Queues {
         group.ended = Some(ended);
 
         if group.owes_trim {
-            group.tell(WorkerEvent::TrimWanted);
+            group.tell(WorkerEvent::TrimWanted(0));
         }
         Ok(*stored)
     }
@@ -320,7 +320,7 @@ impl Queues {
     }
 
     /// Asks exactly these groups to trim their logs. One that has not started is asked when it does.
-    pub(super) fn request_trims(&mut self, ids: &[GroupId]) {
+    pub(super) fn request_trims(&mut self, ids: &[GroupId], excess_bytes: u64) {
         if core::mem::take(&mut self.trims_owed) > 0 {
             self.groups.values_mut().for_each(|group| group.owes_trim = false);
         }
@@ -329,7 +329,7 @@ impl Queues {
             let Some(group) = self.groups.get_mut(id) else { continue };
             if !core::mem::replace(&mut group.owes_trim, true) {
                 self.trims_owed += 1;
-                group.tell(WorkerEvent::TrimWanted);
+                group.tell(WorkerEvent::TrimWanted(excess_bytes));
             }
         }
     }

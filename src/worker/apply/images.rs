@@ -82,6 +82,8 @@ impl<M: StateMachine> Applier<M> {
     ) -> Result<(), StopReason> {
         let slot = meta.slot;
         if slot > self.applied {
+            self.await_sync().await?;
+
             let failed = |what: String| StopReason::Restore { slot, what };
             let bounds = self.dedup.table().bounds();
             let restored = restore_image(&mut self.machine, self.included, &meta, image, bounds);

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
 use paxos_core::ids::{Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
@@ -34,7 +35,12 @@ pub(super) const TIME_SLICE: Duration = Duration::from_micros(250);
 #[derive(Debug)]
 pub(super) enum Work {
     Value(Slot, Value),
-    Image { above: Slot },
+    Image {
+        above: Slot,
+    },
+    Sync,
+    /// The sync through this slot has ended. It goes before all other work.
+    Synced(Slot, std::io::Result<()>),
     Restore(SnapshotMeta, Image),
 }
 
@@ -53,6 +59,8 @@ pub(super) struct ApplyInbox<W> {
     apply_rx: ApplyReceiver<W>,
     messages: Vec<ApplyMsg<W>>,
     pub(super) work: VecDeque<Work>,
+    /// The state machine's sync in progress.
+    pub(super) sync: Option<BoxFuture<'static, Work>>,
     pub(super) wake: bool,
     pub(super) waiters: Waiters<W>,
     /// Reads waiting for their read index to be applied.
@@ -84,6 +92,7 @@ impl<W: Waiter> ApplyInbox<W> {
             apply_rx,
             messages: Vec::new(),
             work: VecDeque::new(),
+            sync: None,
             wake: false,
             waiters: Waiters::new(shared.applied(), Arc::clone(&shared.numbering)),
             reads: BTreeMap::new(),
@@ -100,8 +109,26 @@ impl<W: Waiter> ApplyInbox<W> {
         }
     }
 
+    /// Polls the sync in progress, and returns whether it has just ended.
+    fn poll_sync(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(sync) = &mut self.sync else { return false };
+        let Poll::Ready(synced) = sync.poll_unpin(cx) else { return false };
+        self.sync = None;
+        self.work.push_front(synced);
+        true
+    }
+
+    /// Lets the sync advance between the slots of a backlog.
+    pub(super) async fn check_sync(&mut self) {
+        poll_fn(|cx| Poll::Ready(self.poll_sync(cx))).await;
+    }
+
     /// Collects the queued messages, or else polls the alarm. Ready with whether it rang.
-    fn poll_inputs(&mut self, cx: &Context<'_>) -> Poll<bool> {
+    fn poll_inputs(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        if self.poll_sync(cx) {
+            return Poll::Ready(false);
+        }
+
         if let Poll::Ready(is_open) = self.apply_rx.poll_take(cx, &mut self.messages) {
             self.ended |= !is_open;
             // Restart a paused timer with a sweep.
@@ -150,6 +177,7 @@ impl<W: Waiter> ApplyInbox<W> {
                     self.wake |= wake;
                 }
                 ApplyMsg::Image { above } => self.work.push_back(Work::Image { above }),
+                ApplyMsg::Sync => self.work.push_back(Work::Sync),
                 ApplyMsg::Restore(meta, image) => self.work.push_back(Work::Restore(meta, image)),
                 ApplyMsg::Stop => stopped = true,
             }
@@ -206,8 +234,18 @@ impl<W: Waiter> ApplyInbox<W> {
                     self.shared.set_call_started(None);
                     return result.map_err(|panic| panic_message(panic.as_ref()));
                 }
-                () = self.listen(), if !self.ended => {}
+                () = self.assist() => {}
             }
+        }
+    }
+
+    /// Like [`ApplyInbox::listen`], but after the end it polls only the sync, for which the state
+    /// machine may be waiting.
+    async fn assist(&mut self) {
+        if self.ended {
+            poll_fn(|cx| if self.poll_sync(cx) { Poll::Ready(()) } else { Poll::Pending }).await;
+        } else {
+            self.listen().await;
         }
     }
 

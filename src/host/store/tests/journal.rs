@@ -212,16 +212,16 @@ async fn groups_that_pin_the_log_are_asked_to_trim_in_turn() {
     *lock(&gate.pinning) = vec![id(2)];
     hot.write(1 << 20);
     gate.pass().await;
-    assert!(matches!(next(&mut idle.events).await, WorkerEvent::TrimWanted));
+    assert!(matches!(next(&mut idle.events).await, WorkerEvent::TrimWanted(_)));
 
     *lock(&gate.pinning) = vec![id(1), id(3)];
     idle.submit(Write::Trimmed(Slot::FIRST));
     gate.pass().await;
     hot.proofs().await;
-    assert!(matches!(next(&mut hot.events).await, WorkerEvent::TrimWanted));
+    assert!(matches!(next(&mut hot.events).await, WorkerEvent::TrimWanted(_)));
 
     let mut late = Attached::to(&store, 3).await;
-    assert!(matches!(next(&mut late.events).await, WorkerEvent::TrimWanted));
+    assert!(matches!(next(&mut late.events).await, WorkerEvent::TrimWanted(_)));
 }
 
 #[tokio::test]

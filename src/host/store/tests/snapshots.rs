@@ -26,7 +26,12 @@ impl Making {
         let mut init = SnapshotInit::default();
         let end = store.start_snapshots(storage.snapshots().unwrap(), id(group), done, &mut init);
         let meta = paxos_core::snapshot::SnapshotMeta { group: id(group), ..meta(1, 0) };
-        let job = SnapshotJob::Make { meta, head: Bytes::new(), image: Image(image) };
+        let job = SnapshotJob::Make {
+            meta,
+            head: Bytes::new(),
+            image: Image(image),
+            expected_bytes: None,
+        };
         init.jobs_tx.as_ref().unwrap().push(job);
         Self { init, events, end }
     }

@@ -1,0 +1,73 @@
+//! The files of simulated state machines that keep their state on disk. A crash loses whatever was
+//! not synced.
+
+use core::future::poll_fn;
+use core::task::Poll;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::snapshot::SnapshotMeta;
+
+/// A sync takes fewer polls than this. Each may wait for a turn of the apply task.
+const POLLS_MAX: u64 = 8;
+
+/// The synced states of one group's replicas. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StateDisks(Arc<Mutex<Files>>);
+
+#[derive(Debug, Default)]
+struct Files {
+    /// Earlier states are kept for a directory that is rolled back.
+    synced: BTreeMap<ReplicaId, BTreeMap<Slot, Vec<Bytes>>>,
+    /// The first snapshot of each slot, by whether it is shallow.
+    snapshots: BTreeMap<(Slot, bool), SnapshotMeta>,
+}
+
+impl StateDisks {
+    fn files(&self) -> MutexGuard<'_, Files> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a future at whose end `state` is durable.
+    pub(super) fn sync(
+        &self,
+        id: ReplicaId,
+        slot: Slot,
+        state: Vec<Bytes>,
+    ) -> BoxFuture<'static, io::Result<()>> {
+        let disks = self.clone();
+        let mut polls = 0..(slot.number() + u64::from(id.number())) % POLLS_MAX;
+        Box::pin(poll_fn(move |cx| {
+            if polls.next().is_some() {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            disks.files().synced.entry(id).or_default().insert(slot, state.clone());
+            Poll::Ready(Ok(()))
+        }))
+    }
+
+    /// Returns the state that a replica starts with. It is wiped or rolled back together with the
+    /// log, which ends at `stored`.
+    pub(super) fn recover(&self, id: ReplicaId, stored: Slot) -> Option<(Slot, Vec<Bytes>)> {
+        let mut files = self.files();
+        let states = files.synced.get_mut(&id)?;
+        states.retain(|slot, _| *slot <= stored);
+        states.last_key_value().map(|(slot, state)| (*slot, state.clone()))
+    }
+
+    /// Asserts rules N2 and N9 for a snapshot that has become durable.
+    pub(super) fn check(&self, id: ReplicaId, meta: &SnapshotMeta, is_shallow: bool) {
+        let mut files = self.files();
+        let slot = meta.slot;
+        let synced = files.synced.get(&id).and_then(|states| states.keys().next_back());
+        assert!(!is_shallow || synced >= Some(&slot), "{id} has not synced {slot} (N9)");
+
+        let first = files.snapshots.entry((slot, is_shallow)).or_insert_with(|| meta.clone());
+        assert_eq!(first, meta, "the snapshot of {id} differs from its peers' (N2)");
+    }
+}

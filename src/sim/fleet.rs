@@ -35,6 +35,7 @@ use crate::sim::raiser::Raiser;
 use crate::sim::session_client::{Held, SessionClient, Verdict};
 use crate::sim::settings::{draw_bounds, draw_options};
 use crate::sim::simulation::Setting;
+use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::Flag;
 use crate::sim::watched::Watched;
 use crate::sim::{Answer, HistoryOf, Question};
@@ -187,6 +188,9 @@ fn count_met(tally: &mut RequestCounts, meters: &Meters) {
     for (name, cell) in MET {
         *tally.met.entry(name).or_default() += cell(meters).get();
     }
+    if let count @ 1.. = meters.shallow_snapshots_made.get() {
+        *tally.met.entry("shallow snapshot made by a node").or_default() += count;
+    }
 }
 
 fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
@@ -286,6 +290,7 @@ where
                 sessions,
                 ledger: Arc::new(ledger.with_unordered(setting.unordered)),
                 full,
+                disks: setting.is_on_disk.then(StateDisks::default),
             },
             raiser: Raiser::new(setting.level, options.seed, commands),
             setting,
@@ -659,6 +664,10 @@ where
         if let Some(place) = self.places[usize::from(id.number()) - 1].take() {
             count_met(&mut self.tally, &place.shared.meters);
         }
+    }
+
+    fn compares_images(&self) -> bool {
+        self.setting.is_on_disk
     }
 
     fn clients(&self) -> usize {

@@ -43,10 +43,12 @@ use crate::metrics::Meters;
 use crate::node::Node;
 use crate::node::builder::{Environment, Parts, Restored, assemble, restore_at_startup};
 use crate::node::client::Client;
+use crate::node::machine_checks::last_stored;
 use crate::options::NodeOptions;
 use crate::shared::Shared;
 use crate::sim::clock::SimClock;
 use crate::sim::ledger::{Ledger, Numbered};
+use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::{Flag, poll_to_end};
 use crate::sim::watched::Watched;
 use crate::sim::wire::Wire;
@@ -93,6 +95,7 @@ pub(super) struct SimHost<M: StateMachine> {
     installed: u64,
     is_in_memory: bool,
     snapshots: SnapshotThread,
+    disks: Option<StateDisks>,
     clock: SimClock,
     wire: Wire,
     ledger: Arc<Ledger<M>>,
@@ -158,6 +161,8 @@ pub(super) struct Common<M: StateMachine> {
     pub(super) ledger: Arc<Ledger<M>>,
     /// Chance per thousand that a lane rejects a frame as full. Zero after the fault phase.
     pub(super) full: Arc<AtomicU32>,
+    /// Present if the state is on disk.
+    pub(super) disks: Option<StateDisks>,
 }
 
 impl<M: StateMachine> SimHost<M> {
@@ -187,7 +192,7 @@ impl<M: StateMachine> SimHost<M> {
         let (events_tx, events_rx) = mpsc::unbounded_channel();
         let ledger = Arc::clone(&common.ledger);
         let codec = Numbered { codec: Arc::clone(&common.codec), ledger: Arc::clone(&ledger) };
-        let mut machine = Watched { id, machine, ledger: Arc::clone(&ledger) };
+        let mut machine = Watched::new(id, machine, Arc::clone(&ledger), common.disks.clone());
         let Restored { session_state, snapshot_init, store } =
             Self::restore_at_startup(snapshots, &mut recovered, &mut machine, common.sessions);
         let (jobs_tx_sender, jobs_tx) = std_mpsc::channel();
@@ -242,6 +247,7 @@ impl<M: StateMachine> SimHost<M> {
             installed: 0,
             is_in_memory,
             snapshots: SnapshotThread { worker, jobs_tx, job: None, waits: false },
+            disks: common.disks.clone(),
             clock,
             wire,
             ledger: Arc::clone(&common.ledger),
@@ -262,6 +268,7 @@ impl<M: StateMachine> SimHost<M> {
         let id = machine.id;
         let ledger = Arc::clone(&machine.ledger);
         ledger.begins(id);
+        machine.recover(last_stored(recovered));
 
         let restored =
             restore_at_startup(snapshots, recovered, machine, sessions, image::ReadMode::Inline);
@@ -343,8 +350,16 @@ impl<M: StateMachine> SimHost<M> {
     /// Runs one turn of the snapshot thread.
     fn go_aside(&mut self, effects: &mut Vec<Effect>) {
         let event = self.snapshots.turn();
-        if let Some(SnapshotEvent::Made(Ok(meta)) | SnapshotEvent::Finished(meta, Ok(()))) = &event
+        if let Some(
+            SnapshotEvent::Made(Ok(meta))
+            | SnapshotEvent::SavedShallow(Ok(meta))
+            | SnapshotEvent::Finished(meta, Ok(())),
+        ) = &event
         {
+            if let Some(disks) = &self.disks {
+                let is_shallow = matches!(event, Some(SnapshotEvent::SavedShallow(_)));
+                disks.check(self.status().replica, meta, is_shallow);
+            }
             effects.push(Effect::SnapshotKept(meta.clone()));
         }
         if let Some(event) = event {

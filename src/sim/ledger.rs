@@ -91,6 +91,8 @@ struct State<M: StateMachine> {
     applied: BTreeMap<ReplicaId, Slot>,
     /// Replicas restored in their current incarnation. Snapshots hold no cached replies.
     restored: BTreeSet<ReplicaId>,
+    /// The slot through which a replica's machine had its state on disk at its start.
+    resumed: BTreeMap<ReplicaId, Slot>,
     /// The log's level, and the slot that first raised it.
     level: Level,
     first_raise: Option<Slot>,
@@ -262,6 +264,7 @@ impl<M: StateMachine> Ledger<M> {
             session_model: SessionModel::new(sessions_max),
             applied: BTreeMap::new(),
             restored: BTreeSet::new(),
+            resumed: BTreeMap::new(),
             level: Level::default(),
             first_raise: None,
             restoring: BTreeMap::new(),
@@ -426,6 +429,15 @@ impl<M: StateMachine> Ledger<M> {
         state.restoring.remove(&id);
         state.applied.remove(&id);
         state.included.remove(&id);
+        state.resumed.remove(&id);
+    }
+
+    /// Records that a replica starts with a state that includes `slot`.
+    pub(super) fn resumes(&self, id: ReplicaId, slot: Slot) {
+        let mut state = self.state();
+        state.restored.insert(id);
+        state.included.insert(id, slot);
+        state.resumed.insert(id, slot);
     }
 
     /// Checks a replica's state after it restored a snapshot of `slot`.
@@ -476,12 +488,13 @@ impl<M: StateMachine> Ledger<M> {
             (state.unordered.is_none() && !state.restored.contains(&by)).then(|| digest_of(table));
         let table = digest_of(&table.encode_without_replies());
         let applied = state.applied.get(&by) == Some(&slot);
+        let is_included = state.resumed.get(&by) >= Some(&slot);
         // A slot without a batch changes no table.
         let Some(truth) = state.truths.get_mut(&slot) else { return };
 
         let known = *truth.table.get_or_insert(table);
         let kept = whole.is_none_or(|whole| *truth.replies_kept.get_or_insert(whole) == whole);
-        let to_apply = truth.replies.len();
+        let to_apply = if is_included { 0 } else { truth.replies.len() };
         if applied != (to_apply > 0) {
             state.fail(|| {
                 format!("{by} in {slot}: applied={applied}, expected {to_apply} commands")

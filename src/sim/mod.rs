@@ -65,6 +65,7 @@ mod session_client;
 mod session_model;
 mod settings;
 mod simulation;
+mod state_disks;
 pub mod suite;
 pub mod transactions;
 mod turn;

@@ -52,6 +52,7 @@ pub(super) struct Setting<M: StateMachine> {
     pub(super) storage: MakeStorage,
     /// The level to raise the log to, whether or not a command needs it.
     pub(super) level: u32,
+    pub(super) is_on_disk: bool,
 }
 
 impl<M: StateMachine> Clone for Setting<M> {
@@ -66,6 +67,7 @@ impl<M: StateMachine> Clone for Setting<M> {
             limits: self.limits.clone(),
             storage: Arc::clone(&self.storage),
             level: self.level,
+            is_on_disk: self.is_on_disk,
         }
     }
 }
@@ -122,8 +124,18 @@ where
             limits: Limits::default(),
             storage: Arc::new(usual_storage),
             level: 0,
+            is_on_disk: false,
         };
         Self { setting, seeds: 0..10 }
+    }
+
+    /// Runs the machine as if its state were on disk: nodes make shallow snapshots, and a crash
+    /// loses what was not synced. The simulated files are written with [`StateMachine::snapshot`];
+    /// the machine's own [`StateMachine::sync_state`] is never called in a simulation.
+    #[must_use]
+    pub fn on_disk(mut self) -> Self {
+        self.setting.is_on_disk = true;
+        self
     }
 
     /// Sets the seeds to run.

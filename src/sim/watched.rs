@@ -10,12 +10,40 @@ use paxos_core::ids::{ReplicaId, Slot};
 use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 use crate::node::machine_checks::implements_restore;
 use crate::sim::ledger::Ledger;
+use crate::sim::state_disks::StateDisks;
+use crate::sim::turn::poll_to_end;
 
-/// The state machine of one incarnation of a node. Forwards every call unchanged.
+/// The state machine of one incarnation of a node. Forwards every call, but simulates its syncs.
 pub(super) struct Watched<M: StateMachine> {
     pub(super) id: ReplicaId,
     pub(super) machine: M,
     pub(super) ledger: Arc<Ledger<M>>,
+    /// Present if the state is on disk.
+    disks: Option<StateDisks>,
+    /// The slot of the recovered state, or of the latest sync.
+    synced: Slot,
+}
+
+impl<M: StateMachine> Watched<M> {
+    pub(super) fn new(
+        id: ReplicaId,
+        machine: M,
+        ledger: Arc<Ledger<M>>,
+        disks: Option<StateDisks>,
+    ) -> Self {
+        Self { id, machine, ledger, disks, synced: Slot::ZERO }
+    }
+
+    /// Loads the state that an earlier incarnation synced, beside a log that ends at `stored`.
+    pub(super) fn recover(&mut self, stored: Slot) {
+        let found = self.disks.as_ref().and_then(|disks| disks.recover(self.id, stored));
+        let Some((slot, state)) = found.filter(|(slot, _)| *slot > Slot::ZERO) else { return };
+
+        let restored = poll_to_end(self.machine.restore(slot, stream::iter(state).map(Ok).boxed()));
+        restored.and_then(Result::ok).expect("the synced state can be restored at once");
+        self.synced = slot;
+        self.ledger.resumes(self.id, slot);
+    }
 }
 
 #[async_trait]
@@ -89,11 +117,15 @@ impl<M: StateMachine> StateMachine for Watched<M> {
     }
 
     fn applied(&self) -> Slot {
-        self.machine.applied()
+        self.machine.applied().max(self.synced)
     }
 
     fn sync_state(&mut self, slot: Slot) -> Option<BoxFuture<'static, std::io::Result<()>>> {
-        self.machine.sync_state(slot)
+        let disks = self.disks.as_ref()?;
+        let state =
+            poll_to_end(async { self.machine.snapshot().await.ok()?.try_collect().await.ok() });
+        self.synced = slot;
+        Some(disks.sync(self.id, slot, state.flatten().expect("the state can be saved at once")))
     }
 
     fn state_bytes(&self) -> u64 {

@@ -836,4 +836,22 @@ mod tests {
         }
         assert_eq!(fetched, [0, 100, 300, 700, 1500, 3100]);
     }
+
+    #[test]
+    fn only_one_peer_is_asked_twice_to_prepare_an_image() {
+        for (has_part, expected) in [(false, [1, 1, 1, 1]), (true, [1, 2, 1, 1])] {
+            let mut receiver = Receiver::new(100, u64::MAX, Duration::from_secs(1));
+            if has_part {
+                receiver.holds(&meta(9, 1000));
+            }
+
+            let asked = [1, 2, 1, 2].map(|next| {
+                receiver.wanted(ReplicaId::new(next), Slot::ZERO, Time::ZERO);
+                let [Act::Send(peer, _)] = receiver.take_acts()[..] else { panic!("no request") };
+                receiver.preparing(peer, Time::ZERO);
+                peer.number()
+            });
+            assert_eq!(asked, expected);
+        }
+    }
 }

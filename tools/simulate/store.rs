@@ -160,10 +160,11 @@ fn draw(rng: &mut Rng) -> Question<Padded, u8> {
 }
 
 /// Returns a simulation of nodes that run the store. In seeds that end in 2 or 9, leaders apply
-/// commands before their own fsync (rule D8).
+/// commands before their own fsync (rule D8). In those that end in 4 or 7, the state is on disk.
 pub(crate) fn simulation(seed: u64) -> Simulation<Store> {
     let is_in_memory = matches!(seed % 10, 2 | 9);
-    Simulation::new(move || Store { values: BTreeMap::new(), is_in_memory }, draw)
+    let simulation = Simulation::new(move || Store { values: BTreeMap::new(), is_in_memory }, draw)
         .digest(|store| digest_of(&store.values))
-        .linearizable(StoreSpec)
+        .linearizable(StoreSpec);
+    if matches!(seed % 10, 4 | 7) { simulation.on_disk() } else { simulation }
 }

@@ -29,6 +29,7 @@ mod program;
 mod returns;
 mod same_round;
 mod scripts;
+mod shallow;
 mod simulated;
 mod snapshot_crashes;
 mod snapshot_damage;

@@ -59,6 +59,13 @@ impl OnDisk {
         self.backups.push((includes, request));
     }
 
+    fn fail_backups(&mut self, cause: &str) {
+        for (_, request) in self.backups.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = request.send(Err(cause.to_owned()));
+        }
+    }
+
     /// Keeps an image that a peer reads, and the log after it.
     pub(in crate::driver) fn on_read(&mut self, peer: ReplicaId, meta: &SnapshotMeta, now: Time) {
         self.pins.on_transfer(peer, meta, now);
@@ -110,6 +117,12 @@ impl<W: Waiter> Driver<W> {
         let Some(on_disk) = &mut snapshots.on_disk else { return };
         if on_disk.failed_at.take_if(|at| now.since(*at) >= FAILURE_MEMORY).is_some() {
             self.shared.problems.clear(IMAGE_FAILED);
+        }
+
+        if self.leader.is_none() && self.replica.committed() < snapshots.included {
+            on_disk.fail_backups(
+                "the state is ahead of what is known to be committed, and there is no leader",
+            );
         }
 
         on_disk.backups.retain(|(_, request)| !request.is_closed());
@@ -171,10 +184,7 @@ impl<W: Waiter> Driver<W> {
         maker.answer(result);
         let failure = result.as_ref().err().map(ToString::to_string);
         if let Some(cause) = &failure {
-            for (_, request) in on_disk.backups.drain(..) {
-                // The caller may have stopped waiting.
-                let _ = request.send(Err(cause.clone()));
-            }
+            on_disk.fail_backups(cause);
         }
         self.report_image(failure, now);
     }

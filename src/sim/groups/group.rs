@@ -83,7 +83,10 @@ where
         let stored = if id == MAIN { Stored::Present } else { Stored::Absent };
         let retirements = *rng.pick(&[0, 0, 1, hosts.len()]);
         Self {
-            monitor: (id != MAIN).then(|| GroupMonitor::new(&membership, options.replicas.into())),
+            monitor: (id != MAIN).then(|| {
+                GroupMonitor::new(&membership, options.replicas.into())
+                    .comparing_images(!setting.is_on_disk)
+            }),
             membership,
             fleet: SimFleet::new(Arc::clone(setting), &own, commands, is_usual),
             stored: hosts.into_iter().map(|host| (host, stored)).collect(),

@@ -228,6 +228,10 @@ where
     }
 
     /// The operator, and one for all clients of each group.
+    fn compares_images(&self) -> bool {
+        self.get().groups[&MAIN].fleet.compares_images()
+    }
+
     fn clients(&self) -> usize {
         1 + self.get().groups.len()
     }

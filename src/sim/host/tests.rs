@@ -59,6 +59,7 @@ fn r7_clock_is_read_after_read_request_arrives() {
         snapshots: None,
     };
     let common = Common {
+        disks: None,
         codec: Arc::new(Postcard),
         options: NodeOptions { trace: Some(readings.clone()), ..NodeOptions::default() },
         sessions: Bounds::default(),

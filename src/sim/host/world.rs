@@ -133,6 +133,7 @@ impl World {
         };
 
         let common = Common {
+            disks: None,
             codec: Arc::new(Postcard),
             options: NodeOptions::default(),
             sessions: Bounds::default(),

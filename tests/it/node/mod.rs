@@ -13,6 +13,7 @@ mod groups;
 mod guest;
 mod membership;
 mod memory;
+mod on_disk;
 mod quic;
 mod reads;
 mod remote;

@@ -167,7 +167,8 @@ pub struct Check {
     replicas: Vec<ReplicaHistory>,
     ballots: BTreeMap<Ballot, Incarnation>,
     /// Metadata of the first snapshot seen for each slot.
-    images: BTreeMap<Slot, SnapshotMeta>,
+    /// `None` if the fleet compares them.
+    pub(crate) images: Option<BTreeMap<Slot, SnapshotMeta>>,
     commands: Commands,
     /// Slots chosen since the last [`Check::take_chosen`], with their ballots.
     fresh: Vec<(Slot, Ballot)>,
@@ -187,7 +188,7 @@ impl Check {
             known: Slot::ZERO,
             replicas: (0..replicas).map(|_| ReplicaHistory::default()).collect(),
             ballots: BTreeMap::new(),
-            images: BTreeMap::new(),
+            images: Some(BTreeMap::new()),
             commands: Commands::default(),
             fresh: Vec::new(),
             violation: None,

@@ -33,6 +33,8 @@ pub(crate) struct Observer {
     verdict: Option<Verdict>,
     places: Vec<ReplicaView>,
     saw_replacement: bool,
+    /// False if the fleet compares them.
+    pub(crate) compares_images: bool,
     /// Replicas that ever reported a lost slot.
     damaged: BTreeSet<ReplicaId>,
     /// Digests of the batches that hosts proposed.
@@ -108,6 +110,7 @@ impl Observer {
             verdict: None,
             places: (0..places).map(|_| ReplicaView::default()).collect(),
             saw_replacement: false,
+            compares_images: true,
             damaged: BTreeSet::new(),
             witnessed: BTreeSet::new(),
             described: BTreeSet::new(),
@@ -339,7 +342,7 @@ impl Observer {
         let governs: Vec<(u64, u128)> = governs.collect();
         let snapshot = monitor::Snapshot {
             slot: meta.slot.number(),
-            image: meta.digest.0,
+            image: if self.compares_images { meta.digest.0 } else { 0 },
             clock: meta.clock.millis(),
             governs: &governs,
         };

@@ -41,7 +41,8 @@ impl Check {
     }
 
     fn require_same_image(&mut self, by: ReplicaId, meta: &SnapshotMeta) {
-        let known = self.images.entry(meta.slot).or_insert_with(|| meta.clone());
+        let Some(images) = &mut self.images else { return };
+        let known = images.entry(meta.slot).or_insert_with(|| meta.clone());
         let same = *known == *meta;
         self.require(same, Invariant::SnapshotFirst, || {
             format!("the snapshot by {by} of {} differs from its peers'", meta.slot)

@@ -213,6 +213,12 @@ pub trait Fleet: Debug {
     /// Records that the process of `id` ended.
     fn stopped(&mut self, id: ReplicaId, now: Time);
 
+    /// Returns whether the fleet itself compares the images of each slot (N2), because only it can
+    /// tell shallow snapshots from full ones.
+    fn compares_images(&self) -> bool {
+        false
+    }
+
     /// Returns the number of clients.
     fn clients(&self) -> usize;
 

@@ -163,6 +163,10 @@ impl Cluster {
         let machine = Machine::Volatile;
         let options = Options { machine, trim: false, codec: true, lives_apart: false, ..options };
         let mut cluster = Self::without_processes(options, make);
+        if fleet.compares_images() {
+            cluster.check.images = None;
+            cluster.observer.compares_images = false;
+        }
         cluster.fleet = Some(fleet);
         cluster.start_all();
         cluster.queue(Time::ZERO, Due::Links);

@@ -33,6 +33,13 @@ impl GroupMonitor {
         Self(Observer::new(membership, hosts))
     }
 
+    /// Sets whether the monitor compares the images of each slot, which it does by default.
+    #[must_use]
+    pub fn comparing_images(mut self, compares_images: bool) -> Self {
+        self.0.compares_images = compares_images;
+        self
+    }
+
     /// Returns the first step that the protocol does not allow.
     pub fn verdict(&self) -> Option<&Verdict> {
         self.0.verdict()

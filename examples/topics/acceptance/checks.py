@@ -1,0 +1,75 @@
+"""The short checks, which CI runs."""
+
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import clients
+import reports
+from cluster import Cluster, running
+from history_test import checker_finds_each_anomaly
+
+Check = Callable[[Cluster], None]
+
+WITHOUT_FAULTS: list[Check] = [
+    clients.kcat_resumes,
+    clients.confluent_kafka_resumes,
+    clients.kafka_python_resumes,
+    clients.aiokafka_resumes,
+    clients.kafkajs_resumes,
+    reports.retention_never_shifts_offsets,
+    reports.time_lookups_are_exact_inside_compressed_batches,
+    reports.kcat_compresses,
+]
+WITH_EXPIRY: list[Check] = [
+    reports.producer_continues_after_its_state_expires,
+    reports.offsets_of_abandoned_groups_expire,
+]
+WITH_FAULTS: list[Check] = [
+    reports.retries_after_a_leader_kill_return_their_offsets,
+    reports.leader_changes_never_reset_a_consumer,
+    reports.failed_write_has_no_offset_and_blocks_no_consumer,
+    reports.consuming_works_after_expiry_and_a_restart,
+    reports.each_offset_has_one_value_under_pauses_and_kills,
+]
+
+FLAGS = ["--retention-interval=200ms", "--default-partitions=2"]
+EXPIRY_FLAGS = ["--producer-expiry=2s", "--offsets-retention=2s"]
+# With their defaults, some clients give up during an election, so a slow machine must cause none.
+STABLE_LEADERS = {
+    "PAXOS_ELECTION_TIMEOUT": "4s",
+    "PAXOS_REQUEST_TIMEOUT": "30s",
+    "PAXOS_DISK_STALL": "30s",
+}
+
+
+def run_check(cluster: Cluster, check: Check) -> None:
+    start = time.monotonic()
+    cluster.wait_healthy()
+    check(cluster)
+    print(f"ok {check.__name__} ({time.monotonic() - start:.1f} s)\n", end="")
+
+
+def run(program: Path, port: int, only: str = "") -> None:
+    """Checks five clients and ten public reports, or those whose names contain ONLY."""
+    names = [check.__name__ for check in WITHOUT_FAULTS + WITH_EXPIRY + WITH_FAULTS]
+    if not any(only in name for name in names):
+        raise SystemExit(f"the checks are {', '.join(names)}")
+
+    checker_finds_each_anomaly()
+    print("ok checker_finds_each_anomaly")
+
+    for checks, flags in ((WITHOUT_FAULTS, FLAGS), (WITH_EXPIRY, FLAGS + EXPIRY_FLAGS)):
+        if chosen := [check for check in checks if only in check.__name__]:
+            with (
+                running(program, port, *flags, **STABLE_LEADERS) as cluster,
+                ThreadPoolExecutor(len(chosen)) as pool,
+            ):
+                list(pool.map(partial(run_check, cluster), chosen))
+
+    if chosen := [check for check in WITH_FAULTS if only in check.__name__]:
+        with running(program, port, *FLAGS) as cluster:
+            for check in chosen:
+                run_check(cluster, check)

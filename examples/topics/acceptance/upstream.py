@@ -1,0 +1,35 @@
+"""Runs the integration tests of kafka-python, from its source distribution on PyPI."""
+
+import os
+import subprocess
+import sys
+from importlib.metadata import version
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from cluster import running
+
+EXCLUDED = ("transactional", "acls", "log_dirs", "elect_leaders")
+
+
+def run(program: Path, port: int, only: str = "test") -> None:
+    """Runs kafka-python's producer, consumer and admin tests, or those whose names contain ONLY."""
+    with TemporaryDirectory() as source:
+        download = ["download", "--quiet", "--no-deps", "--no-binary=kafka-python", "-d", source]
+        release = f"kafka-python=={version('kafka-python')}"
+        subprocess.run([sys.executable, "-m", "pip", *download, release], check=True)
+        [archive] = Path(source).glob("*.tar.gz")
+        subprocess.run(["tar", "-xf", archive, "--strip-components=1"], cwd=source, check=True)
+
+        pytest = [sys.executable, "-m", "pytest", "-q", "-rfEs", "--tb=short", "--show-capture=no"]
+        pytest += ["-k", " and not ".join((only, *EXCLUDED))]
+        for client in ("producer", "consumer", "admin"):
+            pytest.append(f"test/integration/test_{client}_integration.py")
+        environment = os.environ | {
+            "KAFKA_URI": f"kafka://127.0.0.1:{port}",
+            "KAFKA_VERSION": "2.3.0",
+            "KAFKA_ROOT": source,
+        }
+        with running(program, port, "--default-partitions=4"):
+            status = subprocess.call(pytest, cwd=source, env=environment)
+    sys.exit(status)

@@ -1,5 +1,6 @@
-//! A partition's state machine, on real files and without a cluster.
+//! Partitions: the state machine on real files, and the handlers in real brokers.
 
+mod handlers;
 mod producers;
 mod reads;
 mod recovery;

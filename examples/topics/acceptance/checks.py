@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 
@@ -35,11 +36,14 @@ WITH_FAULTS: list[Check] = [
     reports.each_offset_has_one_value_under_pauses_and_kills,
 ]
 
-FLAGS = ["--retention-interval=200ms", "--default-partitions=2"]
-EXPIRY_FLAGS = ["--producer-expiry=2s", "--offsets-retention=2s"]
+FLAGS = ["--retention-interval=500ms", "--default-partitions=2"]
+EXPIRY_FLAGS = [*FLAGS, "--producer-expiry=2s", "--offsets-retention=2s"]
+# For a debug build on a busy machine.
+SLOW_TIMERS = {"PAXOS_HEARTBEAT_INTERVAL": "250ms", "PAXOS_ELECTION_TIMEOUT": "1s"}
 # With their defaults, some clients give up during an election, so a slow machine must cause none.
 STABLE_LEADERS = {
-    "PAXOS_ELECTION_TIMEOUT": "4s",
+    "PAXOS_HEARTBEAT_INTERVAL": "500ms",
+    "PAXOS_ELECTION_TIMEOUT": "3s",
     "PAXOS_REQUEST_TIMEOUT": "30s",
     "PAXOS_DISK_STALL": "30s",
 }
@@ -47,9 +51,16 @@ STABLE_LEADERS = {
 
 def run_check(cluster: Cluster, check: Check) -> None:
     start = time.monotonic()
-    cluster.wait_healthy()
     check(cluster)
+    cluster.wait_healthy()
     print(f"ok {check.__name__} ({time.monotonic() - start:.1f} s)\n", end="")
+
+
+def run_suite(checks: list[Check], only: str, brokers: AbstractContextManager[Cluster]) -> None:
+    if chosen := [check for check in checks if only in check.__name__]:
+        threads = 1 if checks is WITH_FAULTS else len(chosen)
+        with brokers as cluster, ThreadPoolExecutor(threads) as pool:
+            list(pool.map(partial(run_check, cluster), chosen))
 
 
 def run(program: Path, port: int, only: str = "") -> None:
@@ -61,15 +72,15 @@ def run(program: Path, port: int, only: str = "") -> None:
     checker_finds_each_anomaly()
     print("ok checker_finds_each_anomaly")
 
-    for checks, flags in ((WITHOUT_FAULTS, FLAGS), (WITH_EXPIRY, FLAGS + EXPIRY_FLAGS)):
-        if chosen := [check for check in checks if only in check.__name__]:
-            with (
-                running(program, port, *flags, **STABLE_LEADERS) as cluster,
-                ThreadPoolExecutor(len(chosen)) as pool,
-            ):
-                list(pool.map(partial(run_check, cluster), chosen))
-
-    if chosen := [check for check in WITH_FAULTS if only in check.__name__]:
-        with running(program, port, *FLAGS) as cluster:
-            for check in chosen:
-                run_check(cluster, check)
+    # The checks mostly wait, so three clusters run at once.
+    with ThreadPoolExecutor() as pool:
+        suites = [
+            pool.submit(run_suite, checks, only, cluster)
+            for checks, cluster in (
+                (WITH_FAULTS, running(program, port, *FLAGS, **SLOW_TIMERS)),
+                (WITHOUT_FAULTS, running(program, port + 9, *FLAGS, **STABLE_LEADERS)),
+                (WITH_EXPIRY, running(program, port + 18, *EXPIRY_FLAGS, **STABLE_LEADERS)),
+            )
+        ]
+    for suite in suites:
+        suite.result()

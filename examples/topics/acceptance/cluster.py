@@ -35,6 +35,11 @@ TRANSIENT = RETRIABLE | {
 }
 
 
+def check_error(error: KafkaError | None) -> None:
+    if error is not None:
+        raise Retriable(error) if error.code() in TRANSIENT else KafkaException(error)
+
+
 def persist_call(call: Callable[[], T]) -> T:
     """Like `persist`, for a call of confluent-kafka."""
 
@@ -42,8 +47,7 @@ def persist_call(call: Callable[[], T]) -> T:
         try:
             return call()
         except KafkaException as error:
-            if error.args[0].code() in TRANSIENT:
-                raise Retriable(error) from error
+            check_error(error.args[0])
             raise
 
     return persist(attempt)

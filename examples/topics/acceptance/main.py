@@ -30,9 +30,7 @@ def main() -> None:
     for name, command in COMMANDS.items():
         subparser = subparsers.add_parser(name, help=command.__doc__, description=command.__doc__)
         subparser.add_argument("program", type=Path, help="the topics executable")
-        subparser.add_argument(
-            "--port", type=int, default=9400, help="the first of nine free ports"
-        )
+        subparser.add_argument("--port", type=int, default=9400, help="the first of 27 free ports")
         for parameter in inspect.signature(command).parameters.values():
             if parameter.default is not parameter.empty:
                 subparser.add_argument(

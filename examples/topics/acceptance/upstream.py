@@ -10,6 +10,11 @@ from tempfile import TemporaryDirectory
 from cluster import running
 
 EXCLUDED = ("transactional", "acls", "log_dirs", "elect_leaders")
+# The archive omits these. The fixtures use the second only to manage brokers of their own.
+MISSING_FILES = {
+    "test/__init__.py": "",
+    "test/service.py": "ExternalService = SpawnedService = lambda *_: None\n",
+}
 
 
 def run(program: Path, port: int, only: str = "test") -> None:
@@ -20,6 +25,8 @@ def run(program: Path, port: int, only: str = "test") -> None:
         subprocess.run([sys.executable, "-m", "pip", *download, release], check=True)
         [archive] = Path(source).glob("*.tar.gz")
         subprocess.run(["tar", "-xf", archive, "--strip-components=1"], cwd=source, check=True)
+        for name, text in MISSING_FILES.items():
+            Path(source, name).write_text(text)
 
         pytest = [sys.executable, "-m", "pytest", "-q", "-rfEs", "--tb=short", "--show-capture=no"]
         pytest += ["-k", " and not ".join((only, *EXCLUDED))]

@@ -4,6 +4,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from hashlib import shake_128
 from itertools import count, islice
@@ -11,13 +12,13 @@ from random import Random
 from threading import Event, Thread
 from typing import Any, Self
 
-from cluster import Cluster, persist_call
+from cluster import Cluster, check_error, persist_call
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 from servers import PATIENCE, wait_until
 
 from history import History, Reading, anomalies
-from wire import Partition
+from wire import Partition, Retriable
 
 # Each producer is named after its compression.
 PRODUCERS = ("none", "lz4")
@@ -104,7 +105,7 @@ class Workload:
         while time.monotonic() < deadline:
             record: Any = consumer.poll(0.1)
             if record is not None:
-                assert not record.error(), record.error()
+                check_error(record.error())
                 value = sys.intern(record.value().decode())
                 readings[record.partition()].records.append((record.offset(), value))
         return {
@@ -142,7 +143,8 @@ class Workload:
         while not self.stop_consuming.is_set():
             rejoin.clear()
             readings.clear()
-            with self.cluster.consumer(self.topic) as consumer:
+            # librdkafka gives up on fetching offsets if the coordinator keeps changing.
+            with suppress(Retriable), self.cluster.consumer(self.topic) as consumer:
                 consumer.subscribe([self.topic], on_assign, lambda *_: readings.clear())
                 while not (self.stop_consuming.is_set() or rejoin.is_set()):
                     if positions := self.poll(consumer, readings):

@@ -7,5 +7,7 @@ pub mod batch;
 pub mod client;
 pub mod cluster;
 mod codec;
+mod consumer_groups;
+mod group_state;
 mod partition;
 mod records;

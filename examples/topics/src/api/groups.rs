@@ -10,7 +10,7 @@ use crate::broker::Broker;
 use crate::coordinator::limits::{
     MEMBER_METADATA_BYTES_MAX, NAME_BYTES_MAX, PROTOCOLS_MAX, SESSION_TIMEOUTS_MS,
 };
-use crate::coordinator::{Active, Caller, Change, Command, GROUP, Join, Membership, Profile};
+use crate::coordinator::{Active, Caller, Change, GROUP, Join, Membership, Profile};
 use crate::protocol::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeletionResult, DescribeGroupsRequest,
     DescribeGroupsResponse, DescribedGroup, ErrorCode, FindCoordinatorRequest,
@@ -217,8 +217,7 @@ pub(crate) async fn delete_groups(
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     let results = stream::iter(request.groups).map(|name| async move {
-        let delete = Command::Delete(name.clone());
-        let outcome = async { coordinator_of(broker, &name)?.execute(delete).await }.await;
+        let outcome = async { coordinator_of(broker, &name)?.delete(&name).await }.await;
         DeletionResult { name, error_code: outcome.err().unwrap_or_default() }
     });
     let results = results.buffered(CONCURRENT_GROUPS_MAX).collect().await;

@@ -115,7 +115,8 @@ impl Active {
 
     /// Changes a group, and wakes the requests that wait for it.
     pub(crate) async fn change(&self, group: &str, change: Change) -> Result<(), ErrorCode> {
-        let new_stage = self.execute(Command::Group(group.to_owned(), change)).await?;
+        let new_stage =
+            self.execute(Command::Group(self.leadership, group.to_owned(), change)).await?;
         if let Some((generation, phase)) = new_stage {
             self.signal(group).notify_waiters();
             if phase == Phase::Stable {
@@ -125,7 +126,11 @@ impl Active {
         Ok(())
     }
 
-    pub(crate) async fn execute(&self, command: Command) -> Result<Option<Stage>, ErrorCode> {
+    pub(crate) async fn delete(&self, group: &str) -> Result<(), ErrorCode> {
+        self.execute(Command::Delete(self.leadership, group.to_owned())).await.map(drop)
+    }
+
+    pub(super) async fn execute(&self, command: Command) -> Result<Option<Stage>, ErrorCode> {
         self.while_leading(self.group.execute(command)).await?
     }
 
@@ -147,9 +152,7 @@ impl Active {
 
     pub(super) async fn advance_timers(&self, elapsed: Duration) -> Vec<(String, Change)> {
         let timers = Arc::clone(&self.timers);
-        let leadership = self.leadership;
-        let changes =
-            self.read_local(move |state| lock(&timers).advance(state, leadership, elapsed));
+        let changes = self.read_local(move |state| lock(&timers).advance(state, elapsed));
         changes.await.unwrap_or_default()
     }
 

@@ -53,7 +53,7 @@ impl Profile {
             && self.topics(protocol) == other.topics(protocol)
     }
 
-    fn topics(&self, protocol: &str) -> Option<BTreeSet<String>> {
+    pub(super) fn topics(&self, protocol: &str) -> Option<BTreeSet<String>> {
         subscribed_topics(self.metadata(protocol)?.clone()).ok().map(BTreeSet::from_iter)
     }
 

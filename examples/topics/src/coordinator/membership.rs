@@ -6,7 +6,7 @@
 //! - The members have at least one assignor in common, and distinct instance ids.
 //! - A generation is assigned at most once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -139,6 +139,12 @@ impl Membership {
 
     pub(super) fn is_empty(&self) -> bool {
         self.members.is_empty()
+    }
+
+    pub(super) fn subscribes_to_any(&self, topics: &BTreeSet<String>) -> bool {
+        let profiles = self.members.values().map(|member| &member.profile);
+        let mut subscriptions = profiles.filter_map(|profile| profile.topics(&self.protocol));
+        subscriptions.any(|subscription| !subscription.is_disjoint(topics))
     }
 
     pub(super) fn awaits_assignment_from(&self, member_id: &str) -> bool {

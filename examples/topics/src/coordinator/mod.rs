@@ -19,7 +19,7 @@ use paxos::{GroupId, HostService, Kinds};
 pub(crate) use self::active::Active;
 pub use self::member::{Caller, Profile};
 pub use self::membership::{Join, Membership, Phase, Stage};
-pub use self::state::{Change, Command, ConsumerGroups, Leadership, Position};
+pub use self::state::{Change, Command, ConsumerGroups, Leadership, Position, Rewind};
 pub use self::tasks::run;
 pub use self::timers::Timers;
 use crate::protocol::ErrorCode;

@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - A commit is checked against the generation at its own position in the log.
-//! - Only the newest leadership can time members out.
+//! - Only the newest leadership can change a group. A deposed coordinator may still forward its
+//!   commands, after their clients have retried elsewhere.
 //! - All offsets of a partition belong to its entry in `timelines`. Only [`Command::Rewind`] changes
 //!   that entry, and until then a later timeline can neither read nor write them.
 
@@ -47,21 +48,34 @@ pub struct Position {
     pub metadata: String,
 }
 
+/// The start of a partition's new timeline.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Rewind {
+    /// The partition's topic.
+    pub topic: String,
+    /// The new timeline.
+    pub timeline: Timeline,
+    /// The offset at which the old one ended.
+    pub offset: i64,
+}
+
 /// A change of the state. Variants are stored by number, so add new ones at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
     /// Begins a leadership.
     Lead(Leadership),
     /// Changes the group with this name.
-    Group(String, Change),
+    Group(Leadership, String, Change),
     /// Deletes the group with this name, unless it has members.
-    Delete(String),
+    Delete(Leadership, String),
     /// Drops the offsets that have been unused for this long, and the groups that are left empty.
     Expire(Duration),
     /// Drops the offsets of deleted partitions.
     Forget(BTreeSet<GroupId>),
     /// Moves partitions to a new timeline, and lowers their offsets to where the old one ended.
-    Rewind(BTreeMap<GroupId, (Timeline, i64)>),
+    Rewind(BTreeMap<GroupId, Rewind>),
+    /// Records the timelines of new partitions, which members may read before anyone commits.
+    Track(BTreeMap<GroupId, Timeline>),
 }
 
 /// A change of one group. Variants are stored by number, so add new ones at the end.
@@ -77,8 +91,6 @@ pub enum Change {
     Commit(Caller, Vec<(GroupId, Timeline, Position)>),
     /// Acts on the coordinator's timers.
     TimeOut {
-        /// The leadership whose timers these are.
-        leadership: Leadership,
         /// The members whose sessions have expired.
         expired: Vec<String>,
         /// The stage that has outlasted the rebalance timeout.
@@ -154,11 +166,21 @@ impl App for ConsumerGroups {
         let now = cx.now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         match command {
             Command::Lead(leadership) => self.lead(leadership, now)?,
-            Command::Group(name, change) => return self.change_group(name, change, now),
-            Command::Delete(name) => self.delete(&name)?,
+            Command::Group(leadership, ..) | Command::Delete(leadership, _)
+                if self.leadership != Some(leadership) =>
+            {
+                return Err(ErrorCode::NOT_COORDINATOR);
+            }
+            Command::Group(_, name, change) => return self.change_group(name, change, now),
+            Command::Delete(_, name) => self.delete(&name)?,
             Command::Expire(retention) => self.expire(retention, now),
             Command::Forget(partitions) => self.forget(&partitions),
-            Command::Rewind(ends) => self.rewind(ends, now),
+            Command::Rewind(rewinds) => self.rewind(rewinds, now),
+            Command::Track(timelines) => {
+                for (partition, timeline) in timelines {
+                    self.timelines.entry(partition).or_insert(timeline);
+                }
+            }
         }
         Ok(None)
     }
@@ -259,13 +281,10 @@ impl ConsumerGroups {
                 group.membership.check_commit(&caller)?;
                 self.commit(group, positions, room, now)
             }
-            Change::TimeOut { leadership, expired, overdue }
-                if self.leadership == Some(leadership) =>
-            {
+            Change::TimeOut { expired, overdue } => {
                 group.membership.time_out(&expired, overdue);
                 Ok(())
             }
-            Change::TimeOut { .. } => Err(ErrorCode::NOT_COORDINATOR),
         }
     }
 
@@ -328,19 +347,19 @@ impl ConsumerGroups {
         });
     }
 
-    fn rewind(&mut self, mut ends: BTreeMap<GroupId, (Timeline, i64)>, now: Duration) {
+    fn rewind(&mut self, mut rewinds: BTreeMap<GroupId, Rewind>, now: Duration) {
         // A repetition must not lower the offsets that were committed since.
-        ends.retain(|partition, (timeline, _)| {
-            self.timelines.get(partition).is_some_and(|stored| stored.precedes(*timeline))
+        rewinds.retain(|partition, rewind| {
+            self.timelines.get(partition).is_some_and(|stored| stored.precedes(rewind.timeline))
         });
-        self.timelines
-            .extend(ends.iter().map(|(partition, (timeline, _))| (*partition, *timeline)));
+        self.timelines.extend(rewinds.iter().map(|(id, rewind)| (*id, rewind.timeline)));
+        let topics = rewinds.values().map(|rewind| rewind.topic.clone()).collect();
 
         self.retain_groups(|group| {
-            let mut is_affected = false;
+            let mut is_affected = group.membership.subscribes_to_any(&topics);
             for (partition, Committed { position, .. }) in &mut group.offsets {
-                if let Some((_, end)) = ends.get(partition) {
-                    position.offset = position.offset.min(*end);
+                if let Some(rewind) = rewinds.get(partition) {
+                    position.offset = position.offset.min(rewind.offset);
                     is_affected = true;
                 }
             }

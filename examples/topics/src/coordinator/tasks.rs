@@ -11,10 +11,11 @@ use paxos::{Group, GroupId, HostService, Problem};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::{Active, Command, ConsumerGroups, GROUP, Leadership, lock};
+use super::{Active, Command, ConsumerGroups, GROUP, Leadership, Rewind, lock};
 use crate::broker::Broker;
 use crate::metadata::Topics;
 use crate::partition::timeline_end;
+use crate::protocol::ErrorCode;
 use crate::timeline::Timeline;
 
 const TIMER_INTERVAL: Duration = Duration::from_millis(200);
@@ -24,7 +25,7 @@ const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// The most requests that one task has in flight.
 const REQUESTS_MAX: usize = 64;
 /// The most partitions that one command names.
-const PARTITIONS_MAX: usize = 16_384;
+const PARTITIONS_MAX: usize = 4096;
 const FULL: &str = "consumer_groups_full";
 
 /// Makes the broker the coordinator whenever it leads [`GROUP`]. Runs until it is dropped.
@@ -125,45 +126,80 @@ async fn expire_offsets(active: &Active, retention: Duration) {
     }
 }
 
-/// Updates the offsets of partitions that were deleted, restored or recovered.
+/// Keeps up with the partitions that are created, deleted, restored or recovered.
 async fn follow_partitions(active: &Active, broker: &Broker) {
     loop {
-        let timelines =
-            active.read_local(|state| state.timelines().clone()).await.unwrap_or_default();
-
-        // The topics are read after the offsets, so a partition that they lack is not a new one.
-        if !deleted_partitions(&timelines, &broker.topics()).is_empty()
-            && let Some(topics) = broker.current_topics().await
-        {
-            let _ = active.execute(Command::Forget(deleted_partitions(&timelines, &topics))).await;
-        }
-
-        let ends = ended_timelines(broker.host(), timelines).await;
-        let partitions = ends.len();
-        if partitions > 0 && active.execute(Command::Rewind(ends)).await.is_ok() {
-            tracing::info!(partitions, "committed offsets were limited to the restored records");
-        }
+        // Whatever fails is found again in the next round.
+        let _ = update_partitions(active, broker).await;
         sleep(CLEANUP_INTERVAL).await;
     }
+}
+
+async fn update_partitions(active: &Active, broker: &Broker) -> Result<(), ErrorCode> {
+    let timelines = active.read_local(|state| state.timelines().clone()).await?;
+    let topics = broker.topics();
+
+    let rewinds = find_rewinds(broker.host(), &timelines, &topics).await;
+    let partitions = rewinds.len();
+    if partitions > 0 {
+        active.execute(Command::Rewind(rewinds)).await?;
+        tracing::info!(partitions, "committed offsets were limited to the restored records");
+    }
+
+    let created: BTreeMap<_, _> = topic_names(&topics)
+        .into_keys()
+        .filter(|partition| !timelines.contains_key(partition))
+        .filter_map(|partition| Some((partition, Timeline::current(broker.host(), partition)?)))
+        .take(PARTITIONS_MAX)
+        .collect();
+    if !created.is_empty() {
+        active.execute(Command::Track(created)).await?;
+    }
+
+    // The current topics are read after the timelines, so a partition that they lack is not new.
+    if !deleted_partitions(&timelines, &topics).is_empty()
+        && let Some(topics) = broker.current_topics().await
+    {
+        active.execute(Command::Forget(deleted_partitions(&timelines, &topics))).await?;
+    }
+    Ok(())
+}
+
+/// Returns the name of each partition's topic.
+fn topic_names(topics: &Topics) -> BTreeMap<GroupId, &str> {
+    topics
+        .iter()
+        .flat_map(|(name, topic)| topic.partitions.iter().map(move |id| (*id, name)))
+        .collect()
 }
 
 fn deleted_partitions(
     timelines: &BTreeMap<GroupId, Timeline>,
     topics: &Topics,
 ) -> BTreeSet<GroupId> {
-    let live: BTreeSet<_> = topics.iter().flat_map(|(_, topic)| &topic.partitions).collect();
-    timelines.keys().filter(|id| !live.contains(id)).take(PARTITIONS_MAX).copied().collect()
+    let live = topic_names(topics);
+    timelines.keys().filter(|id| !live.contains_key(id)).take(PARTITIONS_MAX).copied().collect()
 }
 
 /// Asks each partition whose timeline has ended where it did. Those that do not answer are left out.
-async fn ended_timelines(
+async fn find_rewinds(
     host: &HostService,
-    timelines: BTreeMap<GroupId, Timeline>,
-) -> BTreeMap<GroupId, (Timeline, i64)> {
-    let ends = stream::iter(timelines).map(|(partition, stored)| async move {
-        let current =
-            Timeline::current(host, partition).filter(|current| stored.precedes(*current))?;
-        Some((partition, (current, timeline_end(host, partition, stored, current).await?)))
-    });
-    ends.buffer_unordered(REQUESTS_MAX).filter_map(ready).take(PARTITIONS_MAX).collect().await
+    timelines: &BTreeMap<GroupId, Timeline>,
+    topics: &Topics,
+) -> BTreeMap<GroupId, Rewind> {
+    let mut requests = Vec::new();
+    for (partition, topic) in topic_names(topics) {
+        if let Some(stored) = timelines.get(&partition)
+            && let Some(timeline) = Timeline::current(host, partition)
+            && stored.precedes(timeline)
+        {
+            requests.push(async move {
+                let offset = timeline_end(host, partition, *stored, timeline).await?;
+                Some((partition, Rewind { topic: topic.to_owned(), timeline, offset }))
+            });
+        }
+    }
+
+    let answers = stream::iter(requests).buffer_unordered(REQUESTS_MAX);
+    answers.filter_map(ready).take(PARTITIONS_MAX).collect().await
 }

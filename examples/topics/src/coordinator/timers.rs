@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::membership::{Membership, Phase, Stage};
-use super::state::{Change, ConsumerGroups, Leadership};
+use super::state::{Change, ConsumerGroups};
 
 /// The most time that one step counts. A coordinator that was paused could hear no heartbeats.
 const STEP_MAX: Duration = Duration::from_millis(500);
@@ -34,12 +34,7 @@ impl Timers {
     }
 
     /// Lets time pass, and returns a change for each group in which a timer has run out.
-    pub fn advance(
-        &mut self,
-        state: &ConsumerGroups,
-        leadership: Leadership,
-        elapsed: Duration,
-    ) -> Vec<(String, Change)> {
+    pub fn advance(&mut self, state: &ConsumerGroups, elapsed: Duration) -> Vec<(String, Change)> {
         let step = elapsed.min(STEP_MAX);
         self.groups.retain(|name, _| state.membership(name).is_some_and(|group| !group.is_empty()));
 
@@ -49,7 +44,7 @@ impl Timers {
             let expired = timers.advance_sessions(membership, step);
             let overdue = timers.advance_stage(membership, step);
             if !expired.is_empty() || overdue.is_some() {
-                changes.push((name.clone(), Change::TimeOut { leadership, expired, overdue }));
+                changes.push((name.clone(), Change::TimeOut { expired, overdue }));
             }
         }
         changes

@@ -61,11 +61,20 @@ fn commit(caller: Caller, timeline: Timeline, offset: i64) -> Change {
     Change::Commit(caller, vec![(PARTITION, timeline, Position { offset, ..Position::default() })])
 }
 
+fn rewind(timeline: Timeline, offset: i64) -> Command {
+    Command::Rewind([(PARTITION, Rewind { topic: "t".into(), timeline, offset })].into())
+}
+
 impl Fixture {
-    /// Returns a group that is stable in generation 2, with the leader "a" and the member "b".
-    fn stable(second: Join) -> Self {
+    fn new() -> Self {
         let mut fixture = Self::default();
         fixture.apply(Command::Lead(LEADERSHIP)).unwrap();
+        fixture
+    }
+
+    /// Returns a group that is stable in generation 2, with the leader "a" and the member "b".
+    fn stable(second: Join) -> Self {
+        let mut fixture = Self::new();
         for join in [member("a"), second, member("a")] {
             fixture.join(join).unwrap();
         }
@@ -79,7 +88,7 @@ impl Fixture {
     }
 
     fn change(&mut self, change: Change) -> Result<(), ErrorCode> {
-        self.apply(Command::Group("g".to_owned(), change))
+        self.apply(Command::Group(LEADERSHIP, "g".to_owned(), change))
     }
 
     fn join(&mut self, join: Join) -> Result<(), ErrorCode> {
@@ -108,7 +117,7 @@ impl Fixture {
             for id in alive {
                 self.timers.touch("g", id);
             }
-            for (_, change) in self.timers.advance(&self.state, LEADERSHIP, step) {
+            for (_, change) in self.timers.advance(&self.state, step) {
                 let _ = self.change(change);
             }
         }
@@ -253,18 +262,45 @@ fn a_member_that_only_sends_heartbeats_cannot_stall_a_rebalance() {
 fn a_paused_or_deposed_coordinator_removes_nobody() {
     let mut fixture = Fixture::stable(member("b"));
     fixture.pass(1, &[]);
-    assert!(fixture.timers.advance(&fixture.state, LEADERSHIP, Duration::from_secs(60)).is_empty());
+    assert!(fixture.timers.advance(&fixture.state, Duration::from_secs(60)).is_empty());
     fixture.pass(1, &[]);
 
     let overdue = Some((2, CompletingRebalance));
-    fixture
-        .change(Change::TimeOut { leadership: LEADERSHIP, expired: Vec::new(), overdue })
-        .unwrap();
+    fixture.change(Change::TimeOut { expired: Vec::new(), overdue }).unwrap();
 
     fixture.apply(Command::Lead(Leadership { token: 6, ..LEADERSHIP })).unwrap();
     assert_eq!(fixture.apply(Command::Lead(LEADERSHIP)), Err(ErrorCode::NOT_COORDINATOR));
     fixture.pass(20, &[]);
     assert_eq!(fixture.group().stage(), (2, Stable));
+}
+
+#[test]
+fn a_deposed_coordinators_late_commands_are_refused() {
+    let mut fixture = Fixture::stable(static_member("b", b't'));
+    fixture.commit("a", 2, 200).unwrap();
+    fixture.apply(Command::Lead(Leadership { token: 6, ..LEADERSHIP })).unwrap();
+
+    let refused = Err(ErrorCode::NOT_COORDINATOR);
+    assert_eq!(fixture.commit("a", 2, 100), refused);
+    assert_eq!(fixture.join(static_member("earlier attempt", b't')), refused);
+    assert_eq!(fixture.apply(Command::Delete(LEADERSHIP, "g".into())), refused);
+    assert_eq!(fixture.offset(), Some(200));
+    assert_eq!(fixture.members(), ["a", "b"]);
+}
+
+#[test]
+fn a_new_timeline_removes_subscribers_that_have_not_committed() {
+    for (topic, stage) in [(b't', (3, Empty)), (b'u', (2, Stable))] {
+        let mut fixture = Fixture::stable(static_member("b", topic));
+        for timeline in [ORIGINAL, RECOVERED] {
+            fixture.apply(Command::Track([(PARTITION, timeline)].into())).unwrap();
+        }
+        let early = fixture.change(commit(caller("b", 2), RECOVERED, 150));
+        assert_eq!(early, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+
+        fixture.apply(rewind(RECOVERED, 100)).unwrap();
+        assert_eq!(fixture.group().stage(), stage);
+    }
 }
 
 #[test]
@@ -284,7 +320,7 @@ fn offsets_expire_only_after_their_group_is_abandoned() {
 
 #[test]
 fn the_offsets_of_deleted_partitions_are_dropped() {
-    let mut fixture = Fixture::default();
+    let mut fixture = Fixture::new();
     fixture.commit("", -1, 10).unwrap();
     fixture.apply(Command::Forget([GroupId::new(17)].into())).unwrap();
     assert_eq!(fixture.offset(), Some(10));
@@ -300,7 +336,7 @@ fn a_new_timeline_lowers_offsets_once_and_removes_the_members() {
         let early = fixture.change(commit(caller("a", 2), timeline, 160));
         assert_eq!(early, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
 
-        let rewind = Command::Rewind([(PARTITION, (timeline, end))].into());
+        let rewind = rewind(timeline, end);
         fixture.apply(rewind.clone()).unwrap();
         assert_eq!(fixture.change(commit(caller("a", 2), timeline, 160)), UNKNOWN_MEMBER);
         assert_eq!(fixture.change(commit(caller("", -1), timeline, 160)), UNKNOWN_MEMBER);
@@ -365,44 +401,46 @@ fn members_are_limited_in_number_and_size() {
 
 #[test]
 fn groups_are_limited() {
-    let mut fixture = Fixture::default();
+    let mut fixture = Fixture::new();
     for index in 0..GROUPS_MAX {
         fixture
-            .apply(Command::Group(index.to_string(), commit(caller("", -1), ORIGINAL, 1)))
+            .apply(Command::Group(
+                LEADERSHIP,
+                index.to_string(),
+                commit(caller("", -1), ORIGINAL, 1),
+            ))
             .unwrap();
     }
     assert!(fixture.state.is_full());
     assert_eq!(fixture.commit("", -1, 1), Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE));
     assert_eq!(fixture.join(member("a")), Err(ErrorCode::GROUP_MAX_SIZE_REACHED));
 
-    fixture.apply(Command::Delete("0".into())).unwrap();
+    fixture.apply(Command::Delete(LEADERSHIP, "0".into())).unwrap();
     fixture.join(member("a")).unwrap();
 }
 
 #[test]
 fn the_encoding_of_commands_is_pinned() {
-    let change = |change| Command::Group("g".into(), change);
+    let change = |change| Command::Group(LEADERSHIP, "g".into(), change);
     let assignments = [("b".into(), "x".into())].into();
-    let time_out = Change::TimeOut {
-        leadership: LEADERSHIP,
-        expired: vec!["a".into()],
-        overdue: Some((2, PreparingRebalance)),
-    };
+    let time_out =
+        Change::TimeOut { expired: vec!["a".into()], overdue: Some((2, PreparingRebalance)) };
 
     for (command, hex) in [
         (Command::Lead(LEADERSHIP), "00071005"),
         (
             change(Change::Join(offering("a", &["r"]))),
-            "0101670001610108636f6e73756d6572000000904e882701017200",
+            "0107100501670001610108636f6e73756d6572000000904e882701017200",
         ),
-        (change(Change::Assign(caller("a", 2), assignments)), "01016701016100040101620178"),
-        (change(Change::Leave("a".into())), "010167020161"),
-        (change(commit(caller("a", 2), ORIGINAL, 9)), "0101670301610004011007101200"),
-        (change(time_out), "01016704071005010161010401"),
-        (Command::Delete("g".into()), "020167"),
+        (change(Change::Assign(caller("a", 2), assignments)), "01071005016701016100040101620178"),
+        (change(Change::Leave("a".into())), "010710050167020161"),
+        (change(commit(caller("a", 2), ORIGINAL, 9)), "0107100501670301610004011007101200"),
+        (change(time_out), "01071005016704010161010401"),
+        (Command::Delete(LEADERSHIP, "g".into()), "020710050167"),
         (Command::Expire(Duration::from_secs(9)), "030900"),
         (Command::Forget([PARTITION].into()), "040110"),
-        (Command::Rewind([(PARTITION, (RESTORED, 9))].into()), "050110031012"),
+        (rewind(RESTORED, 9), "0501100174031012"),
+        (Command::Track([(PARTITION, ORIGINAL)].into()), "0601100710"),
     ] {
         assert_eq!(
             postcard::to_stdvec(&command).unwrap(),

@@ -47,7 +47,7 @@ pub(super) async fn create_partitions(
     CreatePartitionsResponse { throttle_time_ms: 0, topics }
 }
 
-/// Deletes topics. Their names are free at once, and their files are deleted in the background.
+/// Deletes topics. Their files are deleted in the background.
 pub(super) async fn delete_topics(
     broker: &Broker,
     request: DeleteTopicsRequest,

@@ -77,14 +77,24 @@ impl Broker {
     }
 
     async fn create_partition(&self, topics: &Topics, group: GroupId) -> Result<(), GroupError> {
-        let outcome = self.host().create(group, partition::KIND).await;
-        let Err(GroupError::Retired(_)) = outcome else { return outcome };
+        let owner = topics.iter().find_map(|(name, topic)| {
+            Some((name, topic.partitions.iter().position(|listed| *listed == group)?))
+        });
+        let (topic, index) = owner.expect("the group was taken from these topics");
 
-        // The topic was deleted during the backup that this cluster was restored from.
-        let owner = topics.iter().find(|(_, topic)| topic.partitions.contains(&group));
-        let (topic, _) = owner.expect("the group was taken from these topics");
-        self.change(topic, Change::Replace(group), false).await.map_err(unavailable)?;
-        tracing::warn!(topic, "{group} is retired, so its partition starts again without records");
+        match self.host().create(group, partition::KIND).await {
+            Ok(()) => tracing::info!(topic, index, "created {group} for a partition"),
+            // The topic was deleted during the backup that this cluster was restored from.
+            Err(GroupError::Retired(_)) => {
+                self.change(topic, Change::Replace(group), false).await.map_err(unavailable)?;
+                tracing::warn!(
+                    topic,
+                    index,
+                    "{group} is retired, so its partition starts again without records"
+                );
+            }
+            Err(error) => return Err(error),
+        }
         Ok(())
     }
 }

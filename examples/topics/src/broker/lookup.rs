@@ -4,8 +4,10 @@
 //!
 //! - The local copy never goes back, and is empty until the broker has caught up.
 //! - A topic or a partition is reported as unknown only after a linearizable read.
+//! - The copy is used for at most [`LEASE`] after such a read began, and a deleted name is not used
+//!   again for longer than that. So once a topic is recreated, no broker serves its predecessor.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use paxos::{Consistency, GroupId, Slot};
@@ -22,6 +24,21 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// partitions waits only once.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// How long a linearizable read lets the broker serve from its copy. It outlasts an election.
+const LEASE: Duration = Duration::from_secs(3);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+/// A lease, with a margin for clocks that run at different rates.
+const SETTLING_TIME: Duration = LEASE.saturating_add(Duration::from_millis(100));
+
+/// What a broker knows about the age of its own copy and of the others'.
+#[derive(Debug, Default)]
+pub(super) struct Freshness {
+    lease_end: Option<Instant>,
+    /// When a linearizable read last failed.
+    failed_at: Option<Instant>,
+    /// The leases of all copies below this version have ended.
+    settled_version: u64,
+}
 
 impl Broker {
     /// Returns this broker's copy of the topics, which may be old.
@@ -31,13 +48,18 @@ impl Broker {
 
     /// Returns the topics with every change made before the call, or `None` without a quorum.
     pub async fn current_topics(&self) -> Option<Arc<Topics>> {
-        let failed_at = || self.0.read_failed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if failed_at().is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
+        if self.freshness().failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return None;
         }
 
+        let start = Instant::now();
         let topics = self.read(Consistency::Linearizable).await;
-        *failed_at() = topics.is_none().then(Instant::now);
+
+        let mut freshness = self.freshness();
+        freshness.failed_at = topics.is_none().then(Instant::now);
+        if topics.is_some() {
+            freshness.lease_end = freshness.lease_end.max(Some(start + LEASE));
+        }
         topics
     }
 
@@ -49,7 +71,8 @@ impl Broker {
             .map_or_else(|| refuse(ErrorCode::REQUEST_TIMED_OUT, message), Ok)
     }
 
-    /// Returns the group and the settings of a partition. It waits only if that seems unknown.
+    /// Returns the group and the settings of a partition. It waits only if that seems unknown, or
+    /// if the lease has ended.
     pub async fn partition(
         &self,
         topic: &str,
@@ -57,7 +80,8 @@ impl Broker {
     ) -> Result<(GroupId, LogConfig), ErrorCode> {
         let find =
             |topics: &Topics| Some((topics.group(topic, index)?, topics.get(topic)?.log_config()));
-        if let Some(found) = find(&self.topics()) {
+        let has_lease = self.freshness().lease_end > Some(Instant::now());
+        if has_lease && let Some(found) = find(&self.topics()) {
             return Ok(found);
         }
 
@@ -72,16 +96,24 @@ impl Broker {
         change: Change,
         only_checks: bool,
     ) -> Result<(), Refusal> {
-        let added = self.confirmed_topics().await?.check(topic, &change)?;
+        let topics = self.confirmed_topics().await?;
+        let added = topics.check(topic, &change)?;
         if added > 0 && self.host().is_disk_low() {
             let message = "the broker's disk is low; free space before adding partitions";
             return refuse(ErrorCode::KAFKA_STORAGE_ERROR, message);
         }
 
-        if !only_checks {
-            self.execute(Action::Change(topic.to_owned(), change)).await?;
-            self.read(Consistency::AtLeast(Slot::ZERO)).await;
+        if only_checks {
+            return Ok(());
         }
+
+        if topics.get(topic).is_none()
+            && topics.deleted_in(topic) > self.freshness().settled_version
+        {
+            self.settle().await;
+        }
+        self.execute(Action::Change(topic.to_owned(), change)).await?;
+        self.read(Consistency::AtLeast(Slot::ZERO)).await;
         Ok(())
     }
 
@@ -129,12 +161,41 @@ impl Broker {
         }
     }
 
+    pub(super) async fn renew_lease(self) {
+        loop {
+            self.current_topics().await;
+            sleep(RENEWAL_INTERVAL).await;
+        }
+    }
+
+    /// Lets a name that was deleted long ago be used without a wait.
+    pub(super) async fn keep_settling(self) {
+        loop {
+            self.settle().await;
+        }
+    }
+
+    /// Waits until no broker serves from a copy that is older than this broker's is now.
+    async fn settle(&self) {
+        let version = self.topics().version();
+        sleep(SETTLING_TIME).await;
+
+        let mut freshness = self.freshness();
+        freshness.settled_version = freshness.settled_version.max(version);
+    }
+
+    fn freshness(&self) -> MutexGuard<'_, Freshness> {
+        self.0.freshness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn execute(&self, action: Action) -> Result<i64, Refusal> {
         let Some(cluster) = self.0.metadata.cluster() else {
             return refuse(ErrorCode::REQUEST_TIMED_OUT, "this broker has not joined its cluster");
         };
 
-        let command = Command { format: Format::V1, cluster: cluster.bits(), action };
+        let settled_version = self.freshness().settled_version;
+        let command =
+            Command { format: Format::V1, cluster: cluster.bits(), settled_version, action };
         let outcome = Box::pin(self.0.metadata.execute(command)).await;
         outcome.unwrap_or_else(|error| refuse(ErrorCode::REQUEST_TIMED_OUT, error.to_string()))
     }

@@ -12,8 +12,8 @@ use futures::FutureExt as _;
 use paxos::settings::Codec;
 use paxos::{AppNode, HostService, Kinds, ServiceError, Settings};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
+use self::lookup::Freshness;
 pub use self::metrics::Traffic;
 pub use self::peers::Address;
 use crate::coordinator::{self, Coordinator};
@@ -54,8 +54,7 @@ struct Inner {
     partitions: Partitions,
     coordinator: Coordinator,
     topics: watch::Sender<Arc<Topics>>,
-    /// When a linearizable read of the metadata last failed.
-    read_failed_at: Mutex<Option<Instant>>,
+    freshness: Mutex<Freshness>,
     traffic: Traffic,
 }
 
@@ -83,7 +82,7 @@ impl Broker {
             host,
             partitions,
             topics: watch::Sender::default(),
-            read_failed_at: Mutex::default(),
+            freshness: Mutex::default(),
             traffic: Traffic::default(),
         }));
         broker.report_starting();
@@ -129,6 +128,8 @@ impl Broker {
 
     fn start_tasks(&self) {
         self.spawn(self.clone().follow_metadata());
+        self.spawn(self.clone().renew_lease());
+        self.spawn(self.clone().keep_settling());
         self.spawn(self.clone().keep_reporting());
         self.spawn(coordinator::run(self.clone()));
 

@@ -9,6 +9,7 @@ use paxos::host::Host;
 use paxos::{GroupId, HostInfo, Problem};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
+use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::Broker;
 use crate::coordinator;
@@ -123,11 +124,13 @@ impl Broker {
 
     /// Keeps this broker unready until it can direct clients to the others.
     pub(super) fn report_starting(&self) {
-        self.host().problems().report(Problem::unready(
+        let problem = Problem::unready(
             "broker_starting",
             "this broker does not know the other brokers and the group coordinator yet",
             "if it lasts, check that a majority of the brokers is up",
-        ));
+        );
+        // Every broker starts like this, so the report's warning is not logged.
+        with_default(NoSubscriber::new(), || self.host().problems().report(problem));
     }
 
     fn report_problems(&self) {

@@ -51,6 +51,8 @@ pub struct Command {
     pub format: Format,
     /// The id of the proposer's cluster, which a restore or a forced recovery changes.
     pub cluster: u128,
+    /// A version of the topics such that no broker still serves clients from an older one.
+    pub settled_version: u64,
     /// What to do.
     pub action: Action,
 }
@@ -103,6 +105,14 @@ impl App for Metadata {
 
         match command.action {
             Action::Change(name, change) => {
+                if self.topics.deleted_in(&name) > command.settled_version
+                    && matches!(change, Change::Create { .. })
+                {
+                    return refuse(
+                        ErrorCode::REQUEST_TIMED_OUT,
+                        "the topic is still being deleted; try again",
+                    );
+                }
                 Arc::make_mut(&mut self.topics).apply(name, change, self.last_producer + 1)?;
             }
             Action::AddProducer => self.add_producer(command.cluster, cx.now()),

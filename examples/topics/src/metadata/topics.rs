@@ -16,6 +16,8 @@ pub const NAME_BYTES_MAX: usize = 249;
 const FIRST_GROUP: u64 = 16;
 /// More ids than can be allocated during a backup, or lost in a forced recovery.
 const RESTORE_GAP: u64 = 1_000_000;
+/// The most deleted names that are remembered one by one.
+const DELETIONS_MAX: usize = 1024;
 
 /// Checks a topic's name by Kafka's rules. No path is ever made from it.
 pub fn check_name(name: &str) -> Result<(), Refusal> {
@@ -79,14 +81,22 @@ impl Topic {
     }
 }
 
+/// When a topic was deleted.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+struct Deletion {
+    version: u64,
+    next_producer: i64,
+}
+
 /// All topics at one point of the log.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Topics {
     version: u64,
     /// The number of group ids that were allocated or skipped.
     groups_used: u64,
-    /// The next producer id when a topic was last deleted.
-    next_producer_at_deletion: i64,
+    deletions: BTreeMap<String, Deletion>,
+    /// The newest deletion that was evicted. It stands for every name that is not listed.
+    evicted: Deletion,
     by_name: BTreeMap<String, Topic>,
 }
 
@@ -120,6 +130,11 @@ impl Topics {
     /// Returns the groups of all partitions.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.by_name.values().flat_map(|topic| &topic.partitions).copied()
+    }
+
+    /// Returns a version at or after the last deletion of this name, or 0 if there was none.
+    pub fn deleted_in(&self, name: &str) -> u64 {
+        self.deletion(name).version
     }
 
     /// Checks whether a change can be made, and returns the number of partitions that it adds.
@@ -171,7 +186,7 @@ impl Topics {
         let mut topic = self.by_name.remove(&name).unwrap_or(Topic {
             partitions: Vec::new(),
             overrides: Overrides::new(),
-            inherited_producers_below: self.next_producer_at_deletion,
+            inherited_producers_below: self.deletion(&name).next_producer,
         });
         topic.partitions.extend((0..added).map(|_| self.allocate_group()));
 
@@ -192,7 +207,7 @@ impl Topics {
                 }
             }
             Change::Delete => {
-                self.next_producer_at_deletion = next_producer;
+                self.record_deletion(name, next_producer);
                 return Ok(());
             }
         }
@@ -204,6 +219,20 @@ impl Topics {
     /// and committed offsets can be in the same backup, and must not appear in a new topic.
     pub(super) fn skip_group_ids(&mut self) {
         self.groups_used += RESTORE_GAP;
+    }
+
+    fn deletion(&self, name: &str) -> Deletion {
+        *self.deletions.get(name).unwrap_or(&self.evicted)
+    }
+
+    fn record_deletion(&mut self, name: String, next_producer: i64) {
+        self.deletions.insert(name, Deletion { version: self.version, next_producer });
+        if self.deletions.len() > DELETIONS_MAX
+            && let Some(&oldest) = self.deletions.values().min_by_key(|deletion| deletion.version)
+        {
+            self.deletions.retain(|_, deletion| deletion.version > oldest.version);
+            self.evicted = oldest;
+        }
     }
 
     fn allocate_group(&mut self) -> GroupId {

@@ -158,7 +158,11 @@ impl<'a> Connection<'a> {
                     .traffic()
                     .sent_bytes
                     .fetch_add(frame.remaining(), Ordering::Relaxed);
-                timeout(TRANSFER_TIMEOUT, writer.write_all_buf(&mut frame)).await??;
+                while frame.has_remaining() {
+                    if timeout(TRANSFER_TIMEOUT, writer.write_buf(&mut frame)).await?? == 0 {
+                        return Err(io::ErrorKind::WriteZero.into());
+                    }
+                }
             }
         }
     }

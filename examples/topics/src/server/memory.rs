@@ -1,18 +1,18 @@
 //! Limits the memory of the requests and responses of all connections.
 //!
 //! A request reserves memory in steps as its bytes arrive, so a length prefix alone takes little.
-//! Each step has its own pool: heartbeats never wait behind records, and a request that holds one
-//! pool's memory waits only for a later pool, which rules out deadlock.
+//! Each step has its own pool, and a request waits only for a later pool than those it holds, which
+//! rules out deadlock. `Produce` has its own first pool, so heartbeats never wait behind records.
 
 use std::io;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::TRANSFER_TIMEOUT;
-use crate::protocol::REQUEST_BYTES_MAX;
+use crate::protocol::{Call as _, ProduceRequest, REQUEST_BYTES_MAX};
 
 /// The size of each pool.
 const POOL_BYTES: usize = 64 << 20;
@@ -29,6 +29,7 @@ pub(super) type Reservation<'a> = Vec<SemaphorePermit<'a>>;
 #[derive(Debug)]
 pub(super) struct Memory {
     requests: [Semaphore; STEPS.len()],
+    first_of_produce: Semaphore,
     responses: Semaphore,
 }
 
@@ -36,6 +37,7 @@ impl Memory {
     pub(super) fn new() -> Self {
         Self {
             requests: STEPS.map(|_| Semaphore::new(POOL_BYTES)),
+            first_of_produce: Semaphore::new(POOL_BYTES),
             responses: Semaphore::new(POOL_BYTES),
         }
     }
@@ -46,9 +48,15 @@ impl Memory {
         reader: &mut (impl AsyncRead + Unpin),
         length: usize,
     ) -> io::Result<(Bytes, Reservation<'_>)> {
-        let mut request = Vec::new();
+        let mut request = vec![0; length.min(size_of_val(&ProduceRequest::API_KEY))];
+        timeout(TRANSFER_TIMEOUT, reader.read_exact(&mut request)).await??;
+        let mut pools = self.requests.each_ref();
+        if request.as_slice().try_get_i16() == Ok(ProduceRequest::API_KEY) {
+            pools[0] = &self.first_of_produce;
+        }
+
         let mut reservation = Reservation::new();
-        for (pool, end) in self.requests.iter().zip(STEPS) {
+        for (pool, end) in pools.into_iter().zip(STEPS) {
             let bytes = length.min(end) - request.len();
             let permit = pool.acquire_many(bytes.max(RESERVATION_BYTES_MIN) as u32).await;
             reservation.push(permit.expect("a pool is never closed"));

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use self::memory::Memory;
 use crate::broker::Broker;
 
-/// The time in which a request that has begun must arrive, and a response must be taken.
+/// The time in which each step of a request must arrive, and a response must make progress.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that outstanding requests get once their connection is ending.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -140,6 +140,10 @@ impl Cluster {
             &self.status_address(broker),
         ]);
         command.arg("--dir").arg(self.dir(broker)).args(&self.flags);
+        if peers.len() == 1 {
+            // A lone broker has no elections, so only a slow disk could fail a request.
+            command.env("PAXOS_REQUEST_TIMEOUT", "60s");
+        }
         self.processes[broker] = Some(Process::spawn(&mut command));
     }
 

@@ -4,6 +4,7 @@
 
 mod acceptance;
 pub mod batch;
+mod broker;
 pub mod client;
 pub mod cluster;
 mod codec;

@@ -17,6 +17,9 @@ mod low_level {}
 #[doc = include_str!("../docs/low-level-operations.md")]
 mod low_level_operations {}
 
+#[doc = include_str!("../docs/on-disk-state.md")]
+mod on_disk_state {}
+
 #[doc = include_str!("../docs/performance.md")]
 mod performance {}
 

@@ -76,9 +76,15 @@ fn spawn_boxed(state: Arc<State>, group: GroupId, task: Task) -> LeaderTask {
     LeaderTask(tokio::spawn(run).abort_handle())
 }
 
-/// Follows each replica that this host runs of the group, until the group is retired.
+/// Follows each replica that this host runs of the group, or of its successor, until the group is retired.
 async fn follow_replicas(groups: &Groups, group: GroupId, mut task: Task) {
-    while !matches!(groups.kind_of(group), Err(GroupError::Retired(_))) {
+    let current = || {
+        let catalog = groups.catalog();
+        let current = catalog.current_id(group);
+        (!matches!(catalog.entry(current), Err(GroupError::Retired(_)))).then_some(current)
+    };
+
+    while let Some(group) = current() {
         if let Some(node) = groups.running(group) {
             let mut stopped = node.shared().stopped.subscribe();
             tokio::select! {

@@ -208,7 +208,9 @@ pub(super) async fn replace_with_survivor(
     group: GroupId,
 ) -> Result<GroupId, String> {
     let node = running_groups(state)?.running(group).ok_or("the replica has stopped")?;
-    let snapshot = open_snapshot(&node.shared()).await?;
+    let snapshot = open_snapshot(&node.shared()).await.map_err(|error| {
+        format!("{error}; if that lasts, stop all hosts and use `paxosctl recover`")
+    })?;
     replace(state, group, Seed::Survivor(snapshot)).await
 }
 

@@ -1,0 +1,119 @@
+//! A child process that runs `durable_app --node` under a memory cap. It needs Linux's /proc.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{env, fs};
+
+use paxos::Slot;
+use paxos::admin::{Answer, Request};
+use testkit::{PATIENCE, Process, retry_within};
+
+use crate::Outcome;
+
+/// The limit on each node's heap, stacks and other private writable memory (`RLIMIT_DATA`).
+pub(super) const MEMORY_CAP: u64 = 512 << 20;
+
+pub(super) struct NodeProcess {
+    pub(super) dir: PathBuf,
+    variables: Vec<(&'static str, String)>,
+    process: Option<Process>,
+    patience: Duration,
+    /// The highest resident memory of the runs that have ended.
+    pub(super) peak_bytes: u64,
+}
+
+impl NodeProcess {
+    pub(super) fn new(
+        dir: PathBuf,
+        variables: Vec<(&'static str, String)>,
+        patience: Duration,
+    ) -> Self {
+        Self { dir, variables, process: None, patience, peak_bytes: 0 }
+    }
+
+    pub(super) fn start(&mut self, extra_variables: &[(&str, String)]) -> Outcome<()> {
+        let mut command = testkit::command("sh");
+        command.args(["-c", &format!(r#"ulimit -d {} && exec "$0" --node"#, MEMORY_CAP >> 10)]);
+        command.arg(env::current_exe()?).env("PAXOS_DIR", &self.dir);
+        command.envs(self.variables.iter().chain(extra_variables).cloned());
+
+        self.process = Some(Process::spawn_logged(&mut command, &self.dir.with_extension("log"))?);
+        Ok(())
+    }
+
+    /// Sends SIGKILL.
+    pub(super) fn kill(&mut self) -> Outcome<()> {
+        self.peak_bytes = self.peak_bytes.max(self.proc_value("status", "VmHWM:")? << 10);
+        self.process = None;
+        Ok(())
+    }
+
+    /// Returns the bytes that the process has read, from the disk or the page cache.
+    pub(super) fn bytes_read(&self) -> Outcome<u64> {
+        self.proc_value("io", "rchar:")
+    }
+
+    fn proc_value(&self, file: &str, name: &str) -> Outcome<u64> {
+        let id = self.process.as_ref().ok_or("the node is not running")?.id();
+        value_of(&fs::read_to_string(format!("/proc/{id}/{file}"))?, name)
+    }
+
+    fn ask(&self, request: &Request) -> Outcome<Answer> {
+        let mut socket = UnixStream::connect(self.dir.join("admin.sock"))?;
+        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.write_all(request.to_line().as_bytes())?;
+
+        let mut line = Vec::new();
+        BufReader::new(socket).read_until(b'\n', &mut line)?;
+        Ok(Answer::from_line(&line)?)
+    }
+
+    pub(super) fn counter(&self, name: &str) -> Outcome<u64> {
+        let Answer::Metrics(text) = self.ask(&Request::Metrics)? else {
+            return Err("the node sent no metrics".into());
+        };
+        value_of(&text, &format!("paxos_{name}_total"))
+    }
+
+    pub(super) fn applied(&self) -> Outcome<Slot> {
+        let Answer::Status(status) = self.ask(&Request::Status)? else {
+            return Err("the node sent no status".into());
+        };
+        Ok(status.applied)
+    }
+
+    pub(super) fn is_ready(&self) -> Outcome<bool> {
+        Ok(matches!(self.ask(&Request::Health)?, Answer::Health(health) if health.ready))
+    }
+
+    /// Makes the node sync its state, and trim all of its log. Returns whether it has.
+    pub(super) fn sync_and_trim(&self) -> Outcome<bool> {
+        Ok(matches!(self.ask(&Request::Snapshot)?, Answer::Snapshot(_))
+            && matches!(self.ask(&Request::Trim { through: None })?, Answer::Trimmed(_)))
+    }
+
+    /// Polls a condition. Fails at once if the process exits, as it does at the memory cap.
+    pub(super) fn wait_until(
+        &mut self,
+        what: &str,
+        holds: impl Fn(&Self) -> Outcome<bool>,
+    ) -> Outcome<()> {
+        let failure = format!("{} never {what}", self.dir.display());
+        let outcome = retry_within(self.patience, || {
+            if let Some(status) = self.process.as_mut().and_then(Process::exit_status) {
+                return Ok(Err(status.to_string().into()));
+            }
+            if holds(self)? { Ok(Ok(())) } else { Outcome::Err("timed out".into()) }
+        });
+        outcome.flatten().map_err(|error| format!("{failure}: {error}").into())
+    }
+}
+
+/// Returns the second word of the first line that starts with `name`.
+fn value_of(text: &str, name: &str) -> Outcome<u64> {
+    let line = text.lines().find(|line| line.starts_with(name));
+    let word = line.and_then(|line| line.split_whitespace().nth(1));
+    Ok(word.ok_or_else(|| format!("the node reports no {name}"))?.parse()?)
+}

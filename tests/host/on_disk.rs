@@ -1,0 +1,400 @@
+//! On-disk state machines, as the main group and as a created one: rebuilds, backups and recoveries.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, future};
+
+use futures::future::{BoxFuture, try_join_all};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use paxos::service::{Machine, open_on_disk_with};
+use paxos::{
+    Batch, GroupId, Kinds, Service, ServiceError, Settings, Slot, SnapshotError, SnapshotStream,
+    StateDigest, StateDir, StateMachine, TestCluster, async_trait,
+};
+use testkit::{PATIENCE, eventually, until_within};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::paxosctl::Operator;
+
+const MAIN: GroupId = GroupId::new(0);
+const CREATED: GroupId = GroupId::new(1);
+const FILE: &str = "sum";
+const YES: &str = "--yes-lose-what-only-others-have";
+
+/// A sum that reaches its file, with the applied slot, only at a sync.
+struct DiskSum {
+    dir: StateDir,
+    applied: Slot,
+    sum: u64,
+}
+
+impl DiskSum {
+    fn open(dir: &StateDir) -> io::Result<Self> {
+        let [applied, sum] = match fs::read(dir.join(FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => [0, 0],
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        Ok(Self { dir: dir.clone(), applied: Slot::new(applied), sum })
+    }
+
+    fn save(&mut self, slot: Slot) -> io::Result<()> {
+        self.applied = slot;
+        fs::write(self.dir.join(FILE), format!("[{}, {}]", slot.number(), self.sum))
+    }
+}
+
+#[async_trait]
+impl StateMachine for DiskSum {
+    type Command = u64;
+    type Reply = ();
+    type Query = ();
+    type Answer = (u64, StateDir);
+
+    async fn apply(&mut self, batch: Batch<u64>) -> Vec<()> {
+        self.applied = batch.slot;
+        self.sum += batch.commands.iter().sum::<u64>();
+        vec![(); batch.commands.len()]
+    }
+
+    async fn query(&self, (): ()) -> Self::Answer {
+        (self.sum, self.dir.clone())
+    }
+
+    fn applied(&self) -> Slot {
+        self.applied
+    }
+
+    fn digest(&self) -> Option<StateDigest> {
+        Some(StateDigest(self.sum.into()))
+    }
+
+    fn sync_state(&mut self, slot: Slot) -> Option<BoxFuture<'static, io::Result<()>>> {
+        Some(future::ready(self.save(slot.max(self.applied))).boxed())
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        Ok(stream::iter([Ok(self.sum.to_string().into())]).boxed())
+    }
+
+    async fn restore(&mut self, slot: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
+        let image = from.map_ok(Vec::from).try_concat().await.map_err(SnapshotError::Io)?;
+        self.sum = serde_json::from_slice(&image).unwrap();
+        self.save(slot).map_err(SnapshotError::Io)
+    }
+}
+
+type Node = Service<DiskSum>;
+
+async fn open(settings: Settings) -> Result<Node, ServiceError> {
+    let kinds = Kinds::new().on_disk_with(
+        "sum",
+        |_, dir| DiskSum::open(dir),
+        |builder| builder.adjust_options(|options| options.digest_slots = 4),
+    );
+    open_on_disk_with(settings, DiskSum::open, kinds).await
+}
+
+/// Returns the sum and the directory of the node's own replica, once that is current.
+async fn read(node: &Node, group: GroupId) -> (u64, StateDir) {
+    let read = async || {
+        let replica = node.host().node::<DiskSum>(group).await.ok()?;
+        replica.client().query(()).await.ok()
+    };
+    eventually("a local read", read).await
+}
+
+async fn add(node: &Node, group: GroupId, amount: u64) {
+    let attempt = async || {
+        let handle = node.host().group::<Machine<DiskSum>>(group).await.ok()?;
+        match handle.with_timeout(PATIENCE).execute(amount).await {
+            Err(error) if error.is_retryable() => None,
+            outcome => Some(outcome),
+        }
+    };
+    eventually("a write", attempt).await.unwrap();
+}
+
+async fn has_problem(node: &Node, name: &str) {
+    let is_listed = || node.probes().report().problems.iter().any(|problem| problem.name == name);
+    until_within(PATIENCE, name, is_listed).await;
+}
+
+async fn is_deleted(dir: &Path) {
+    until_within(PATIENCE, "a deletion", || !dir.exists()).await;
+}
+
+/// Three nodes whose groups hold 42: 40 only in the machines' files, and 2 only in the log.
+struct Site {
+    cluster: TestCluster,
+    nodes: Vec<Node>,
+    root: PathBuf,
+    groups: &'static [GroupId],
+}
+
+impl Site {
+    async fn new(groups: &'static [GroupId]) -> Self {
+        let cluster = TestCluster::new(3).unwrap();
+        let nodes = cluster.start_with(open).await.unwrap();
+        let root = cluster.dir(0).parent().unwrap().to_owned();
+        let site = Self { cluster, nodes, root, groups };
+        if groups.contains(&CREATED) {
+            eventually("a group", async || site.nodes[0].host().create(CREATED, "sum").await.ok())
+                .await;
+        }
+
+        for &group in groups {
+            add(&site.nodes[0], group, 40).await;
+            site.trim(group).await;
+            add(&site.nodes[0], group, 2).await;
+        }
+        site.check().await;
+        site
+    }
+
+    async fn trim(&self, group: GroupId) {
+        for node in &self.nodes {
+            read(node, group).await;
+            let replica = node.host().node::<DiskSum>(group).await.unwrap();
+            replica.snapshot().await.unwrap();
+            replica.trim(None).await.unwrap();
+        }
+    }
+
+    /// Checks every replica's sum, and waits until all of them vote.
+    async fn check(&self) {
+        for node in &self.nodes {
+            for &group in self.groups {
+                assert_eq!(read(node, group).await.0, 42, "{group}");
+            }
+            let is_settled =
+                || node.host().placements().iter().all(|at| !at.is_moving && at.voters.len() == 3);
+            until_within(PATIENCE, "three voters", is_settled).await;
+        }
+    }
+
+    async fn dir(&self, index: usize, group: GroupId) -> StateDir {
+        read(&self.nodes[index], group).await.1
+    }
+
+    async fn restart(&mut self, index: usize) {
+        self.nodes[index] = self.cluster.restart_with(index, open).await.unwrap();
+    }
+
+    async fn stop_all(&self) {
+        for index in 0..3 {
+            self.cluster.stop(index).await;
+        }
+    }
+
+    /// Starts node 0 from its directory and the others empty, and checks the sums.
+    async fn regrow(&mut self) {
+        for index in [1, 2] {
+            fs::remove_dir_all(self.cluster.dir(index)).unwrap();
+        }
+        let starting = (0..3).map(|index| self.cluster.restart_with(index, open));
+        self.nodes = try_join_all(starting).await.unwrap();
+        self.check().await;
+    }
+
+    /// Returns why a node refuses to start.
+    async fn refusal(&self, index: usize) -> String {
+        let impatient = |mut settings: Settings| {
+            settings.node.request_timeout = Duration::from_millis(600);
+            open(settings)
+        };
+        self.cluster.open_with(index, impatient).await.unwrap_err().to_string()
+    }
+
+    fn operator(&self) -> Operator<'_> {
+        Operator(&self.root)
+    }
+}
+
+/// A state that is missing, too old, unreadable, ahead of the log, and of another cluster.
+const FAULTS: [fn(&Path) -> io::Result<()>; 5] = [
+    |dir| fs::remove_dir_all(dir),
+    |dir| fs::write(dir.join(FILE), "[1, 7]"),
+    |dir| fs::write(dir.join(FILE), "garbage"),
+    |dir| fs::write(dir.join(FILE), "[1000000000, 7]"),
+    |dir| fs::write(dir.join("paxos-owner"), "version 1 cluster 7 group 0 replica 3\n"),
+];
+
+async fn rebuilds_after_each_fault(groups: &'static [GroupId]) -> BTreeSet<paxos::ReplicaId> {
+    let mut site = Site::new(groups).await;
+    let mut host_ids = BTreeSet::new();
+    for fault in FAULTS {
+        let dir = site.dir(2, groups[0]).await;
+        // After this write, a received image no longer covers the trimmed log.
+        add(&site.nodes[0], groups[0], 0).await;
+        site.trim(groups[0]).await;
+        site.cluster.stop(2).await;
+        fault(&dir).unwrap();
+
+        site.restart(2).await;
+        site.check().await;
+        is_deleted(&dir).await;
+        is_deleted(&site.cluster.dir(2).join("replaced-replica")).await;
+        host_ids.extend(site.nodes[2].id());
+    }
+    host_ids
+}
+
+#[tokio::test]
+async fn node_with_an_unusable_main_state_joins_again() {
+    assert_eq!(rebuilds_after_each_fault(&[MAIN]).await.len(), FAULTS.len());
+}
+
+#[tokio::test]
+async fn unusable_replica_is_rebuilt_and_its_host_stays() {
+    assert_eq!(rebuilds_after_each_fault(&[CREATED]).await.len(), 1);
+}
+
+#[tokio::test]
+async fn reported_damage_rebuilds_a_replica_and_a_full_disk_does_not() {
+    let mut site = Site::new(&[MAIN, CREATED]).await;
+    let dir = site.dir(0, CREATED).await;
+    dir.report(&ErrorKind::StorageFull.into());
+    has_problem(&site.nodes[0], "stopped").await;
+    site.restart(0).await;
+
+    let reopened = site.dir(0, CREATED).await;
+    assert_eq!(*reopened, *dir);
+    reopened.report(&ErrorKind::InvalidData.into());
+    is_deleted(&dir).await;
+    site.check().await;
+
+    let old_id = site.nodes[0].id();
+    site.dir(0, MAIN).await.report(&io::Error::new(ErrorKind::InvalidData, "bad checksum"));
+    let error = timeout(PATIENCE, site.nodes[0].stopped()).await.unwrap().to_string();
+    assert!(error.contains("bad checksum; they are damaged; restart this node"), "{error}");
+    site.restart(0).await;
+    assert_ne!(site.nodes[0].id(), old_id);
+    site.check().await;
+}
+
+#[tokio::test]
+async fn diverged_replica_is_rebuilt_and_a_retired_one_is_deleted() {
+    let mut site = Site::new(&[CREATED]).await;
+    let dir = site.dir(2, CREATED).await;
+    site.cluster.stop(2).await;
+    let mut machine = DiskSum::open(&dir).unwrap();
+    machine.sum += 1;
+    machine.save(machine.applied).unwrap();
+
+    site.restart(2).await;
+    let write_until_rebuilt = async || {
+        add(&site.nodes[0], CREATED, 0).await;
+        (!dir.exists()).then_some(())
+    };
+    eventually("a rebuild", write_until_rebuilt).await;
+    site.check().await;
+
+    let dir = site.dir(2, CREATED).await;
+    eventually("a retirement", async || site.nodes[0].host().retire(CREATED).await.ok()).await;
+    is_deleted(&dir).await;
+
+    // A crash between the retirement and the deletion leaves the directory behind.
+    let unknown = dir.with_file_name("9-3");
+    fs::create_dir(&dir).and_then(|()| fs::create_dir(&unknown)).unwrap();
+    site.restart(2).await;
+    is_deleted(&dir).await;
+    assert!(unknown.exists());
+}
+
+#[tokio::test]
+async fn node_that_a_group_needs_keeps_its_files() {
+    let mut site = Site::new(&[MAIN, CREATED]).await;
+    let dir = site.dir(2, MAIN).await;
+    let old_id = site.nodes[2].id();
+    site.dir(1, CREATED).await.report(&ErrorKind::StorageFull.into());
+    has_problem(&site.nodes[1], "stopped").await;
+    dir.report(&ErrorKind::InvalidData.into());
+
+    let refusal = site.refusal(2).await;
+    assert!(refusal.contains("The files are kept"), "{refusal}");
+
+    fs::remove_file(dir.join("paxos-damaged")).unwrap();
+    site.restart(2).await;
+    assert_eq!(site.nodes[2].id(), old_id);
+    assert_eq!(read(&site.nodes[2], MAIN).await.0, 42);
+}
+
+#[tokio::test]
+async fn group_with_two_damaged_replicas_waits_for_recover_groups() {
+    let site = Site::new(&[CREATED]).await;
+    let (led_tx, mut led_rx) = watch::channel(CREATED);
+    let mut tasks = Vec::new();
+    for host in site.nodes.iter().map(Node::host) {
+        let led_tx = led_tx.clone();
+        let group = host.group::<Machine<DiskSum>>(CREATED).await.unwrap();
+        tasks.push(group.while_leading(move |_| {
+            led_tx.send_replace(host.current_id(CREATED));
+            async {}
+        }));
+    }
+
+    let dirs = [site.dir(0, CREATED).await, site.dir(1, CREATED).await];
+    for dir in &dirs {
+        dir.report(&ErrorKind::InvalidData.into());
+    }
+    has_problem(&site.nodes[0], "state_damaged").await;
+
+    let is_listed = async || {
+        site.operator().run("recover-groups 0").await.1.contains("host 3 has it").then_some(())
+    };
+    eventually("the lost group", is_listed).await;
+    assert!(dirs.iter().all(|dir| dir.join(FILE).exists()));
+
+    site.operator().prints(&format!("recover-groups 0 {YES}"), "replaced by").await;
+    site.check().await;
+    is_deleted(&dirs[0]).await;
+    timeout(PATIENCE, led_rx.wait_for(|led| *led != CREATED)).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn backup_restores_all_groups_and_a_stopped_node_is_not_exported() {
+    let mut site = Site::new(&[MAIN, CREATED]).await;
+    site.cluster.stop(2).await;
+    site.operator().refuses("export --group 1 2 file", "the application's own files").await;
+    assert!(!site.root.join("file").exists());
+
+    site.operator().prints("backup 0 backups", "backups").await;
+    site.stop_all().await;
+    fs::remove_dir_all(site.cluster.dir(0)).unwrap();
+    let address = site.cluster.settings(0).listen.unwrap();
+    site.operator().prints(&format!("restore backups 0 --address {address}"), "cluster").await;
+    site.regrow().await;
+}
+
+#[tokio::test]
+async fn main_group_without_a_quorum_is_recovered_from_an_intact_survivor() {
+    let mut site = Site::new(&[MAIN]).await;
+    let intact = site.dir(0, MAIN).await;
+    let damaged = site.dir(1, MAIN).await;
+    site.cluster.stop(2).await;
+    site.cluster.stop(1).await;
+    fs::write(damaged.join(FILE), "garbage").unwrap();
+    let refusal = site.refusal(1).await;
+    assert!(refusal.contains("no member confirms a quorum"), "{refusal}");
+
+    site.stop_all().await;
+    site.operator().refuses(&format!("recover 1 {YES}"), "missing or damaged").await;
+    site.operator().prints(&format!("recover 0 {YES}"), "new cluster").await;
+    site.regrow().await;
+    assert!(intact.join(FILE).exists());
+}
+
+#[tokio::test]
+async fn recovery_takes_each_state_from_the_survivor_that_has_it() {
+    let mut site = Site::new(&[MAIN, CREATED]).await;
+    let lost = [site.dir(0, CREATED).await, site.dir(1, MAIN).await];
+    site.stop_all().await;
+    lost.iter().try_for_each(fs::remove_dir_all).unwrap();
+
+    site.operator().refuses(&format!("recover 0 {YES}"), "no survivor").await;
+    site.operator().prints(&format!("recover 0 --with 1 {YES}"), "new cluster").await;
+    site.regrow().await;
+}

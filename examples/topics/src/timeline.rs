@@ -36,9 +36,14 @@ impl Timeline {
 pub struct Timelines(Vec<(Timeline, i64)>);
 
 impl Timelines {
+    /// Returns whether `timeline` has yet to be entered.
+    pub fn is_new(&self, timeline: Timeline) -> bool {
+        self.0.last().is_none_or(|(last, _)| last.precedes(timeline))
+    }
+
     /// Records that the next record, at `end_offset`, is written in `timeline`.
     pub fn enter(&mut self, timeline: Timeline, end_offset: i64) {
-        if self.0.last().is_none_or(|(last, _)| last.precedes(timeline)) {
+        if self.is_new(timeline) {
             self.0.push((timeline, end_offset));
         }
         if self.0.len() > TIMELINES_MAX {

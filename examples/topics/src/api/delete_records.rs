@@ -18,11 +18,27 @@ pub(crate) async fn handle(
 
 async fn answer(entry: DeleteRecordsPartition, leader: Leader) -> DeleteRecordsResult {
     let mut result = DeleteRecordsResult { index: entry.index, ..Default::default() };
-    let reply = async { leader?.0.execute(Command::DeleteBelow(entry.offset)).await };
-    match reply.await {
-        Ok(Reply::StartsAt(offset)) => result.low_watermark = offset,
-        Ok(_) => result.error_code = ErrorCode::OFFSET_OUT_OF_RANGE,
+    match delete(leader, entry.offset).await {
+        Ok(start_offset) => result.low_watermark = start_offset,
         Err(code) => result.error_code = code,
     }
     result
+}
+
+async fn delete(leader: Leader, mut offset: i64) -> Result<i64, ErrorCode> {
+    let (replica, _) = leader?;
+
+    // A command may be applied long after its timeout, and must then spare the newer records.
+    replica.barrier().await?;
+    let end_offset = replica.bounds().end_offset;
+    if offset == -1 {
+        offset = end_offset;
+    }
+
+    if offset <= end_offset
+        && let Reply::StartsAt(start_offset) = replica.execute(Command::DeleteBelow(offset)).await?
+    {
+        return Ok(start_offset);
+    }
+    Err(ErrorCode::OFFSET_OUT_OF_RANGE)
 }

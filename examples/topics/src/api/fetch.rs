@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::leaders::{self, Leader};
 use crate::broker::Broker;
@@ -22,6 +22,13 @@ use crate::protocol::{
 
 /// The most bytes of records in one response.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// A response takes at most one part in this many of the free memory, so that consumers that stop
+/// reading leave some for the others.
+const MEMORY_SHARE: usize = 8;
+/// The records that each connection may hold even if no memory is free.
+const UNCOUNTED_BYTES: usize = 16 << 10;
+/// The delay of a response that is empty for lack of memory.
+const MEMORY_PAUSE: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// One partition of a request, and what was read from it.
@@ -94,16 +101,18 @@ async fn read(
     }
 
     let memory = Arc::clone(&broker.partitions().response_memory);
-    let memory = memory.acquire_many_owned(bytes_max.max(BATCH_BYTES_MAX) as u32).await;
-    let memory = memory.expect("the semaphore is never closed");
-    let job = move || {
-        read_files(&mut topics, bytes_max, memory);
-        topics
-    };
-    broker.partitions().disk.reads.run(job).await
+    let job = move || (read_files(&mut topics, bytes_max, &memory), topics);
+    let (is_starved, topics) = broker.partitions().disk.reads.run(job).await;
+    if is_starved {
+        sleep(MEMORY_PAUSE).await;
+    }
+    topics
 }
 
-fn read_files(topics: &mut [ByTopic<Source>], bytes_max: usize, mut memory: OwnedSemaphorePermit) {
+/// Returns whether it read nothing for lack of memory.
+fn read_files(topics: &mut [ByTopic<Source>], bytes_max: usize, memory: &Arc<Semaphore>) -> bool {
+    let bytes_max = bytes_max.min(UNCOUNTED_BYTES + memory.available_permits() / MEMORY_SHARE);
+
     // Not every client rotates its partitions, so each gets an equal chance to come first.
     let sources = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     let mut sources: Vec<_> = sources.filter(|source| source.has_more()).collect();
@@ -124,7 +133,10 @@ fn read_files(topics: &mut [ByTopic<Source>], bytes_max: usize, mut memory: Owne
         };
 
         bytes.shrink_to_fit();
-        let share = memory.split(bytes.len()).expect("the response was reserved in full");
+        let counted = bytes.len().saturating_sub(UNCOUNTED_BYTES.saturating_sub(total));
+        let Ok(share) = Arc::clone(memory).try_acquire_many_owned(counted as u32) else {
+            return total == 0;
+        };
         source.records = Bytes::from_owner(Counted { bytes, _memory: share });
         source.bounds = log.bounds;
         source.next_offset = next_offset;
@@ -134,6 +146,7 @@ fn read_files(topics: &mut [ByTopic<Source>], bytes_max: usize, mut memory: Owne
             break;
         }
     }
+    false
 }
 
 /// Waits until the partitions have grown by `missing` bytes together, or one has lost its leader.

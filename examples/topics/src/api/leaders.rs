@@ -1,5 +1,6 @@
 //! Finds the local leaders of the partitions that a request names.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -8,6 +9,9 @@ use crate::broker::Broker;
 use crate::partition::{LogConfig, Replica};
 use crate::protocol::{ByTopic, ErrorCode};
 
+/// The most entries of one request that are handled at once.
+const CONCURRENT_MAX: usize = 512;
+
 /// The answer after a failed read. Unlike `KAFKA_STORAGE_ERROR`, it makes every consumer retry.
 pub(super) const READ_FAILED: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
@@ -15,21 +19,42 @@ pub(super) const READ_FAILED: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 pub(super) type Leader = Result<(Arc<Replica>, LogConfig), ErrorCode>;
 
 /// Runs `handle` for all of a request's entries concurrently, and keeps the results in their order.
+/// An entry that repeats a partition is refused.
 pub(super) async fn for_each<P, F: Future>(
     broker: &Broker,
     topics: Vec<ByTopic<P>>,
     index_of: fn(&P) -> i32,
     handle: impl Fn(P, Leader) -> F,
 ) -> Vec<ByTopic<F::Output>> {
+    let mut entries = Vec::new();
+    let outline: Vec<_> =
+        topics.into_iter().map(|topic| topic.map(|_, entry| entries.push(entry))).collect();
+
+    let mut entries = entries.into_iter();
+    let mut seen = BTreeSet::new();
+    let mut running = Vec::new();
+    let mut results = Vec::new();
     let handle = &handle;
-    join_all(topics.into_iter().map(|ByTopic { name, partitions }| async move {
-        let results = partitions.into_iter().map(|entry| async {
-            let leader = find(broker, &name, index_of(&entry)).await;
-            handle(entry, leader).await
-        });
-        ByTopic { partitions: join_all(results).await, name }
-    }))
-    .await
+    for ByTopic { name, partitions } in &outline {
+        for entry in entries.by_ref().take(partitions.len()) {
+            let index = index_of(&entry);
+            let is_first = seen.insert((name, index));
+            running.push(async move {
+                let repeated = Err(ErrorCode::INVALID_REQUEST);
+                let leader = if is_first { find(broker, name, index).await } else { repeated };
+                handle(entry, leader).await
+            });
+
+            if running.len() == CONCURRENT_MAX {
+                results.extend(join_all(running.drain(..)).await);
+            }
+        }
+    }
+    results.extend(join_all(running).await);
+
+    let mut results = results.into_iter();
+    let mut next = || results.next().expect("each entry has a result");
+    outline.into_iter().map(|topic| topic.map(|_, ()| next())).collect()
 }
 
 async fn find(broker: &Broker, topic: &str, index: i32) -> Leader {

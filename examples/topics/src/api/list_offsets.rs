@@ -39,7 +39,7 @@ async fn look_up(
         // Later versions of the call give these a meaning.
         ..EARLIEST => Err(ErrorCode::UNSUPPORTED_VERSION),
         _ => {
-            let found = broker.partitions().disk.reads.run(move || log.find_timestamp(timestamp));
+            let found = broker.partitions().disk.lookups.run(move || log.find_timestamp(timestamp));
             found.await.map_err(|_| leaders::READ_FAILED)
         }
     }

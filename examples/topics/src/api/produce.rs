@@ -2,9 +2,7 @@
 //!
 //! Whatever `acks` asks for, a batch is acknowledged only once a quorum has fsynced it.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -12,48 +10,12 @@ use futures::future::{join_all, ready};
 
 use super::leaders::{self, Leader};
 use crate::broker::Broker;
-use crate::partition::{BATCH_BYTES_MAX, LogConfig, PRODUCERS_MAX, Replica, lock};
+pub(crate) use crate::partition::Pipeline;
+use crate::partition::{BATCH_BYTES_MAX, LogConfig, PRODUCERS_MAX, Replica};
 use crate::protocol::{
     ByTopic, ErrorCode, ProducePartition, ProduceRequest, ProduceResponse, ProduceResult,
 };
 use crate::records::{self, BatchError, Header};
-
-/// A gap is ignored after this long, since the producer may have filled it through another broker.
-const GAP_LIFETIME: Duration = Duration::from_secs(1);
-/// The most gaps that a connection remembers.
-const GAPS_MAX: usize = 4096;
-
-/// A hash of a topic's name, a partition's index, and a producer's id and epoch.
-type Stream = (u32, i32, i64, i16);
-
-/// The gaps in a connection's sequences: batches that failed, and that the producer will retry.
-///
-/// A partition that has forgotten a producer accepts any sequence number. The batches that were
-/// sent behind a failed one must therefore be refused here, or they would overtake it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Pipeline(Arc<Mutex<BTreeMap<Stream, (i32, Instant)>>>);
-
-impl Pipeline {
-    fn is_behind_gap(&self, stream: Stream, sequence: i32) -> bool {
-        let mut gaps = lock(&self.0);
-        let is_behind = gaps.get(&stream).is_some_and(|(missing, since)| {
-            let distance = sequence.wrapping_sub(*missing) & i32::MAX;
-            (1..i32::MAX / 2).contains(&distance) && since.elapsed() < GAP_LIFETIME
-        });
-        if !is_behind {
-            gaps.remove(&stream);
-        }
-        is_behind
-    }
-
-    fn record_gap(&self, stream: Stream, sequence: i32) {
-        let mut gaps = lock(&self.0);
-        if gaps.len() >= GAPS_MAX {
-            gaps.pop_first();
-        }
-        gaps.entry(stream).or_insert((sequence, Instant::now()));
-    }
-}
 
 #[derive(Clone)]
 struct Refusal {
@@ -96,7 +58,7 @@ pub(crate) async fn enqueue(
     pipeline: &Pipeline,
     request: ProduceRequest,
 ) -> impl Future<Output = ProduceResponse> + Send + use<> {
-    let admission = &admit(broker, &request);
+    let admission = &admit(&request);
     let check = |entry: ProducePartition, leader| async move {
         let valid = match admission {
             Ok(()) => validate(broker, leader, entry.records.clone()).await,
@@ -113,22 +75,23 @@ pub(crate) async fn enqueue(
     topics.map(|topics| ProduceResponse { topics, ..Default::default() })
 }
 
-fn admit(broker: &Broker, request: &ProduceRequest) -> Result<(), Refusal> {
+fn admit(request: &ProduceRequest) -> Result<(), Refusal> {
     if !(-1..=1).contains(&request.acks) {
         return Err(Refusal::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1"));
     }
     if request.transactional_id.as_ref().is_some_and(|id| !id.is_empty()) {
         return Err(BatchError::Transactional.into());
     }
-    if broker.host().is_disk_low() {
-        let message = "the broker's disk is nearly full; delete records or add space";
-        return Err(Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, message));
-    }
     Ok(())
 }
 
 async fn validate(broker: &Broker, leader: Leader, batch: Bytes) -> Result<Valid, Refusal> {
     let (replica, config) = leader?;
+    if !broker.partitions().has_space(broker.host(), replica.group) {
+        let message = "the partition's disks are nearly full; delete records or add space";
+        return Err(Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, message));
+    }
+
     let limit = config.batch_bytes_max.min(BATCH_BYTES_MAX);
     if batch.len() > limit {
         let message = format!("the batch has {} bytes; max.message.bytes is {limit}", batch.len());
@@ -151,29 +114,25 @@ fn append(
     valid: Result<Valid, Refusal>,
 ) -> impl Future<Output = ProduceResult> + use<> {
     let index = entry.index;
-    let header = Header::parse(&entry.records).ok().filter(|header| header.producer_id >= 0);
-    let position = header.map(|header| {
-        let topic = crc32c::crc32c(topic.as_bytes());
-        ((topic, index, header.producer_id, header.producer_epoch), header.base_sequence)
-    });
-
-    let is_behind_gap =
-        position.is_some_and(|(stream, sequence)| pipeline.is_behind_gap(stream, sequence));
-    let pipeline = pipeline.clone();
-    let refuse = move |Refusal { code, message }| {
-        if let Some((stream, sequence)) = position {
-            pipeline.record_gap(stream, sequence);
-        }
-        ProduceResult { index, error_code: code, error_message: message, ..Default::default() }
+    let position = pipeline.position(topic, index, &entry.records);
+    let refuse = move |Refusal { code, message }| ProduceResult {
+        index,
+        error_code: code,
+        error_message: message,
+        ..Default::default()
     };
 
     let Valid { replica, config, batch } = match valid {
-        Ok(valid) if !is_behind_gap => valid,
-        Ok(_) => return ready(refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER.into())).left_future(),
-        Err(refusal) => return ready(refuse(refusal)).left_future(),
+        Ok(valid) => valid,
+        Err(refusal) => {
+            if let Some(position) = position {
+                position.record_gap();
+            }
+            return ready(refuse(refusal)).left_future();
+        }
     };
 
-    let outcome = replica.append(batch, config);
+    let outcome = replica.append(batch, config, position);
     let result = async move {
         match outcome.await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT)) {
             Ok(base_offset) => {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use paxos::host::Host;
-use paxos::{GroupId, HostInfo, Problem};
+use paxos::{GroupId, HostInfo, Problem, ReplicaId};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::subscriber::{NoSubscriber, with_default};
@@ -14,6 +14,7 @@ use tracing::subscriber::{NoSubscriber, with_default};
 use super::Broker;
 use crate::coordinator;
 use crate::metadata::Format;
+use crate::partition::lock;
 use crate::protocol::MetadataBroker;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -69,6 +70,7 @@ struct Report {
     address: Address,
     zone: Option<String>,
     is_draining: bool,
+    is_disk_low: bool,
 }
 
 impl Report {
@@ -104,6 +106,11 @@ impl Broker {
         self.host().gossip().iter().filter_map(Report::of).any(|report| report.is_draining)
     }
 
+    fn low_disks(&self) -> Vec<ReplicaId> {
+        let id_if_low = |host: &HostInfo| Report::of(host)?.is_disk_low.then_some(host.id);
+        self.host().gossip().iter().filter_map(id_if_low).collect()
+    }
+
     /// Publishes this broker's address, problems and metrics.
     pub(super) async fn keep_reporting(self) {
         loop {
@@ -112,10 +119,12 @@ impl Broker {
                 address: self.options().address.clone(),
                 zone: self.0.zone.clone(),
                 is_draining: self.host().host().is_some_and(Host::is_draining),
+                is_disk_low: self.host().is_disk_low(),
             };
             let report = postcard::to_stdvec(&report).expect("a report can be encoded");
             self.host().publish_load(report.into());
 
+            *lock(&self.partitions().low_disks) = self.low_disks();
             self.report_problems();
             self.host().publish_metrics(self.metrics());
             sleep(REPORT_INTERVAL).await;

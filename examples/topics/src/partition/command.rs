@@ -18,8 +18,8 @@ pub enum Command {
     /// Appends record batches.
     Append(Append),
     /// Deletes the segments and producers that are beyond their limits.
-    Expire(Expiry),
-    /// Deletes the records below an offset, or all records for -1.
+    Expire(Timeline, Expiry),
+    /// Deletes the records below an offset.
     DeleteBelow(i64),
 }
 

@@ -46,6 +46,8 @@ pub struct Disk {
     pub(super) writes: Pool,
     pub(super) syncs: Pool,
     pub(crate) reads: Pool,
+    /// Lookups by time, which may decompress a batch.
+    pub(crate) lookups: Pool,
     descriptors: Mutex<LruCache<u64, Arc<File>>>,
     next_key: AtomicU64,
 }
@@ -58,6 +60,7 @@ impl Disk {
             writes: Pool::new(8),
             syncs: Pool::new(8),
             reads: Pool::new(4),
+            lookups: Pool::new(2),
             descriptors: Mutex::new(LruCache::new(capacity)),
             next_key: AtomicU64::new(0),
         })

@@ -119,6 +119,13 @@ impl Log {
         Ok(())
     }
 
+    /// Starts the retention period again, or an old backup would be deleted as it is restored.
+    pub(super) fn reset_age(&mut self, clock: u64) {
+        for segment in Arc::make_mut(&mut self.sealed).iter_mut().chain(&mut self.active) {
+            segment.summary.last_write.clock = clock;
+        }
+    }
+
     /// Returns the start offset that retention calls for at this log time.
     pub(super) fn retained_from(&self, expiry: &Expiry, clock: u64) -> i64 {
         let mut later_bytes = self.bytes();

@@ -26,7 +26,7 @@ use super::producers::Producers;
 use super::segment::Segment;
 use super::{WRITE_BACK_BYTES, image, lock};
 use crate::records::Header;
-use crate::timeline::Timelines;
+use crate::timeline::{Timeline, Timelines};
 
 /// What a replica has applied, for tasks other than its apply task.
 #[derive(Clone, Debug)]
@@ -118,11 +118,11 @@ impl Partition {
         for command in batch.commands {
             replies.push(match command {
                 Command::Append(append) => self.append(append).await?,
-                Command::Expire(expiry) => {
+                Command::Expire(timeline, expiry) => {
+                    self.enter(timeline);
                     lock(&self.view.producers).expire(&expiry, self.view.clock);
                     self.delete_below(self.view.log.retained_from(&expiry, self.view.clock))
                 }
-                Command::DeleteBelow(-1) => self.delete_below(self.view.log.bounds.end_offset),
                 Command::DeleteBelow(offset) => self.delete_below(offset),
             });
         }
@@ -139,12 +139,22 @@ impl Partition {
         Ok(replies)
     }
 
+    /// Records the leader's timeline. Any but the first follows a restore or a forced recovery.
+    fn enter(&mut self, timeline: Timeline) {
+        let View { log, timelines, producers, clock, .. } = &mut self.view;
+        if timelines.is_new(timeline) && *timelines != Timelines::default() {
+            log.reset_age(*clock);
+            lock(producers).allow_gaps();
+        }
+        timelines.enter(timeline, log.bounds.end_offset);
+    }
+
     async fn append(&mut self, append: Append) -> io::Result<Reply> {
         let mut end_offset = self.view.log.bounds.end_offset;
         if append.end_offset != end_offset {
             return Ok(Reply::WrongOffset);
         }
-        self.view.timelines.enter(append.timeline, end_offset);
+        self.enter(append.timeline);
         lock(&self.view.producers).inherit(append.inherited_producers_below);
 
         let clock = self.view.clock;

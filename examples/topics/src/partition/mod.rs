@@ -12,6 +12,7 @@ mod image;
 mod log;
 mod machine;
 mod manifest;
+mod pipeline;
 mod producers;
 mod replica;
 mod retention;
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use paxos::{GroupId, HostService, Kinds, StateDir};
+use paxos::{GroupId, HostService, Kinds, ReplicaId, StateDir};
 use tokio::sync::Semaphore;
 
 pub use self::calls::timeline_end;
@@ -34,6 +35,7 @@ use self::disk::Pool;
 pub use self::expiry::Expiry;
 pub use self::log::{Bounds, Log};
 pub use self::machine::{Partition, View};
+pub(crate) use self::pipeline::{Pipeline, Position};
 pub use self::producers::PRODUCERS_MAX;
 pub(crate) use self::replica::Replica;
 
@@ -108,6 +110,8 @@ pub struct Partitions {
     options: PartitionOptions,
     /// The replicas that have led at some time.
     replicas: Arc<Mutex<BTreeMap<GroupId, Arc<Replica>>>>,
+    /// The brokers that report a nearly full disk.
+    pub(crate) low_disks: Arc<Mutex<Vec<ReplicaId>>>,
     pub(crate) disk: Arc<Disk>,
     /// Validates compressed batches, and so limits the memory for their decompressed records.
     pub(crate) decompression: Arc<Pool>,
@@ -120,6 +124,7 @@ impl Partitions {
         Self {
             options,
             replicas: Arc::default(),
+            low_disks: Arc::default(),
             disk: Disk::new(options.open_files_max),
             decompression: Arc::new(Pool::new(4)),
             response_memory: Arc::new(Semaphore::new(RESPONSE_MEMORY_BYTES)),
@@ -167,6 +172,19 @@ impl Partitions {
         if !stopped.is_empty() {
             self.disk.syncs.run(move || drop(stopped)).await;
         }
+    }
+
+    /// Returns whether this broker and a majority of a partition's replicas have space for records.
+    /// The space that is left must keep a quorum able to delete some.
+    pub(crate) fn has_space(&self, host: &HostService, group: GroupId) -> bool {
+        let low_disks = lock(&self.low_disks).clone();
+        let has_majority = |voters: &[ReplicaId]| {
+            voters.iter().filter(|voter| !low_disks.contains(voter)).count() > voters.len() / 2
+        };
+
+        !host.is_disk_low()
+            && (low_disks.is_empty()
+                || host.placement(group).is_none_or(|placement| has_majority(&placement.voters)))
     }
 
     /// Returns this broker's replica of a partition, if that is the leader.

@@ -15,6 +15,11 @@ const EVICTION_IDLE_MS: u64 = 600_000;
 /// The most batches that a Kafka client has in flight to one partition.
 const BATCHES_KEPT: usize = 5;
 
+/// Compares two sequence numbers, which wrap from `i32::MAX` to 0.
+pub(super) fn is_after(sequence: i32, other: i32) -> bool {
+    (1..i32::MAX / 2).contains(&(sequence.wrapping_sub(other) & i32::MAX))
+}
+
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Appended {
     first_sequence: i32,
@@ -27,6 +32,8 @@ struct Producer {
     epoch: i16,
     batches: VecDeque<Appended>,
     last_write: LastWrite,
+    /// Whether a restore may have lost the batches before its next one.
+    may_skip: bool,
 }
 
 impl Producer {
@@ -46,7 +53,8 @@ impl Producer {
             expected = batch.last_sequence.checked_add(1).unwrap_or(0);
         }
 
-        if header.base_sequence != expected {
+        let skips = self.may_skip && is_after(header.base_sequence, expected);
+        if header.base_sequence != expected && !skips {
             return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
         }
         Ok(None)
@@ -59,6 +67,7 @@ impl Producer {
             self.batches.pop_front();
         }
 
+        self.may_skip = false;
         self.epoch = header.producer_epoch;
         self.last_write = LastWrite { clock, timestamp: header.max_timestamp };
         self.batches.push_back(Appended {
@@ -78,6 +87,9 @@ pub(super) struct Producers {
     by_id: BTreeMap<i64, Producer>,
     /// An unknown producer with a lower id may have been forgotten, and may start at any sequence.
     forgotten_below: i64,
+    /// The log time of the last eviction. Another scan at that time would find nothing.
+    #[serde(skip)]
+    evicted_at: u64,
 }
 
 impl Producers {
@@ -88,6 +100,12 @@ impl Producers {
     /// Treats the unknown producers with lower ids as forgotten.
     pub(super) fn inherit(&mut self, below: i64) {
         self.forgotten_below = self.forgotten_below.max(below);
+    }
+
+    /// Lets every producer continue, although a restore may have lost some or all of its batches.
+    pub(super) fn allow_gaps(&mut self) {
+        self.forgotten_below = i64::MAX;
+        self.by_id.values_mut().for_each(|producer| producer.may_skip = true);
     }
 
     /// Returns a batch's offset: that in `header` if it is new, or an earlier one for a duplicate.
@@ -103,7 +121,9 @@ impl Producers {
         } else if header.base_sequence != 0 && header.producer_id >= self.forgotten_below {
             return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
         } else if self.len() >= PRODUCERS_MAX {
-            self.forget(|producer| clock - producer.last_write.clock >= EVICTION_IDLE_MS);
+            if std::mem::replace(&mut self.evicted_at, clock) != clock {
+                self.forget(|producer| clock - producer.last_write.clock >= EVICTION_IDLE_MS);
+            }
             if self.len() >= PRODUCERS_MAX {
                 return Err(ErrorCode::POLICY_VIOLATION);
             }

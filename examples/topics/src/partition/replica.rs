@@ -15,6 +15,7 @@ use crate::timeline::Timeline;
 
 #[derive(Debug)]
 pub(crate) struct Replica {
+    pub(crate) group: GroupId,
     pub(super) timeline: Timeline,
     client: Client<Partition>,
     pub(super) view: watch::Receiver<View>,
@@ -30,6 +31,7 @@ impl Replica {
         let node = host.node::<Partition>(group).await.ok()?;
         let client = node.client();
         Some(Self {
+            group,
             timeline: Timeline::current(host, group)?,
             view: client.read(Consistency::AtLeast(Slot::ZERO), ()).await.ok()?,
             client,

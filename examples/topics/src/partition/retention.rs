@@ -20,6 +20,11 @@ impl Partitions {
     ) {
         let Some(replica) = self.leader(host, group).await else { return };
 
+        let is_due = |expiry: &Expiry, clock_min| {
+            let view = replica.view.borrow();
+            view.timelines.is_new(replica.timeline) || view.is_due(expiry, clock_min)
+        };
+
         let own_clock = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let mut expiry = Expiry {
             retention_ms: config.retention_ms,
@@ -27,7 +32,7 @@ impl Partitions {
             producer_ms: self.options.producer_expiry.as_millis().try_into().ok(),
             wall_clock: own_clock,
         };
-        if !replica.view.borrow().is_due(&expiry, own_clock) {
+        if !is_due(&expiry, own_clock) {
             return;
         }
 
@@ -36,14 +41,14 @@ impl Partitions {
         let skew_millis = node.status().clock.skew_millis;
         drop(node);
         expiry.wall_clock = own_clock.saturating_add_signed(skew_millis.saturating_neg());
-        if !replica.view.borrow().is_due(&expiry, own_clock.min(expiry.wall_clock)) {
+        if !is_due(&expiry, own_clock.min(expiry.wall_clock)) {
             return;
         }
 
         // The next round tries again, here or at the next leader.
         tokio::select! {
             () = replica.deposed() => {}
-            _ = replica.execute(Command::Expire(expiry)) => {}
+            _ = replica.execute(Command::Expire(replica.timeline, expiry)) => {}
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::command::{Append, Command, Reply, Rolling};
 use super::replica::Replica;
-use super::{BATCH_BYTES_MAX, LogConfig, lock};
+use super::{BATCH_BYTES_MAX, LogConfig, Position, lock};
 use crate::protocol::ErrorCode;
 
 /// A command misses the end offset only if one that was given up, or another leader's, got in first.
@@ -24,7 +24,19 @@ type Outcome = Result<i64, ErrorCode>;
 struct Waiting {
     batch: Bytes,
     config: LogConfig,
+    position: Option<Position>,
     outcome_tx: oneshot::Sender<Outcome>,
+}
+
+impl Waiting {
+    /// Call it with the queue locked, so that the next batch sees the gap that a failure leaves.
+    fn finish(self, outcome: Outcome) {
+        if let (Err(_), Some(position)) = (outcome, self.position) {
+            position.record_gap();
+        }
+        // The producer may have disconnected.
+        let _ = self.outcome_tx.send(outcome);
+    }
 }
 
 /// The batches that wait for the next command. The server's budget for requests limits their size.
@@ -55,12 +67,19 @@ impl Replica {
         self: &Arc<Self>,
         batch: Bytes,
         config: LogConfig,
+        position: Option<Position>,
     ) -> oneshot::Receiver<Outcome> {
         assert!(batch.len() <= BATCH_BYTES_MAX, "a batch fits in a command");
         let (outcome_tx, outcome_rx) = oneshot::channel();
 
+        let waiting = Waiting { batch, config, position, outcome_tx };
         let mut queue = lock(&self.queue);
-        queue.waiting.push_back(Waiting { batch, config, outcome_tx });
+        if !waiting.position.as_ref().is_none_or(Position::admit) {
+            waiting.finish(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+            return outcome_rx;
+        }
+
+        queue.waiting.push_back(waiting);
         if !std::mem::replace(&mut queue.has_writer, true) {
             tokio::spawn(Arc::clone(self).write_queued());
         }
@@ -72,17 +91,18 @@ impl Replica {
             let mut taken = lock(&self.queue).take();
             let Some(config) = taken.last().map(|newest| newest.config) else { return };
 
-            let outcomes = self.replicate(&taken, config).await.unwrap_or_else(|code| {
+            let outcomes = self.replicate(&taken, config).await;
+            let mut queue = lock(&self.queue);
+            let outcomes = outcomes.unwrap_or_else(|code| {
                 // Later batches must not overtake those that the producers will send again.
                 let mut outcomes = vec![Err(code); taken.len()];
-                taken.extend(lock(&self.queue).waiting.drain(..));
+                taken.extend(queue.waiting.drain(..));
                 outcomes.resize(taken.len(), Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
                 outcomes
             });
 
             for (waiting, outcome) in taken.into_iter().zip(outcomes) {
-                // The producer may have disconnected.
-                let _ = waiting.outcome_tx.send(outcome);
+                waiting.finish(outcome);
             }
         }
     }

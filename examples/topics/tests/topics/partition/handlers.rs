@@ -86,7 +86,7 @@ async fn produce(cluster: &Cluster, requests: &[ProduceRequest]) -> Vec<ProduceR
 
 /// Produces [`numbered`] batches, five at a time like a client, and checks their offsets.
 async fn produce_numbered(cluster: &Cluster, index: i32, numbers: std::ops::Range<i32>) {
-    for numbers in Vec::from_iter(numbers).chunks(5) {
+    for numbers in numbers.collect::<Vec<_>>().chunks(5) {
         let request = |number: &i32| produce_request(index, numbered(*number));
         let results = produce(cluster, &numbers.iter().map(request).collect::<Vec<_>>()).await;
         for (result, number) in results.iter().zip(numbers) {
@@ -143,18 +143,26 @@ async fn refused_batches_carry_no_offset_and_store_nothing() {
 
     let beyond = fetch(&cluster, 1).await;
     assert_eq!((beyond.error_code, beyond.high_watermark), (ErrorCode::OFFSET_OUT_OF_RANGE, -1));
+
+    let topics = in_topic(vec![ListOffsetsPartition::default(); 600]);
+    let response = cluster.call(0, &ListOffsetsRequest { topics, ..Default::default() }).await;
+    let codes = response.topics[0].partitions.iter().map(|result| result.error_code);
+    assert_eq!(codes.filter(|code| *code == ErrorCode::INVALID_REQUEST).count(), 599);
 }
 
 #[tokio::test]
 async fn batch_behind_a_failed_one_waits_for_its_retry() {
     let cluster = single(1, &[]).await;
-    let attempt = async || {
-        let mut client = leader(&cluster).await;
-        client.call(&produce_request(0, numbered(0).slice(..99))).await.ok()?;
-        let behind = first(client.call(&produce_request(0, numbered(1))).await.ok()?.topics);
-        (behind.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER).then_some(())
-    };
-    eventually("a refusal by the connection", attempt).await;
+    // The first fails when it is validated, and the second when it is applied.
+    for failing in [numbered(0).slice(..99), numbered(1)] {
+        let attempt = async || {
+            let mut client = leader(&cluster).await;
+            client.call(&produce_request(0, failing.clone())).await.ok()?;
+            let behind = first(client.call(&produce_request(0, numbered(2))).await.ok()?.topics);
+            (behind.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER).then_some(())
+        };
+        eventually("a refusal by the connection", attempt).await;
+    }
     produce_numbered(&cluster, 0, 0..2).await;
 }
 
@@ -218,6 +226,19 @@ async fn largest_batches_are_stored_and_responses_are_limited() {
 
     assert_eq!(produce(&cluster, &requests).await[4].base_offset, 4);
     assert_eq!(fetch(&cluster, 0).await.records.len(), 8_000_000);
+
+    // Consumers that read nothing make the others' responses smaller, but do not block them.
+    let mut stalled = Vec::new();
+    let is_smaller = async || {
+        for _ in 0..5 {
+            let mut client = cluster.client(0).await;
+            client.send(&fetch_request(1, 0)).await.unwrap();
+            stalled.push(client);
+        }
+        (fetch(&cluster, 0).await.records.len() < 8_000_000).then_some(())
+    };
+    eventually("a smaller response", is_smaller).await;
+    assert_eq!(fetch(&cluster, 4).await.records.len(), 2_000_000);
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ struct Fixture {
     partition: Partition,
     dir: TempDir,
     rolling: Rolling,
+    timeline: Timeline,
     clock: u64,
 }
 
@@ -36,7 +37,7 @@ impl Fixture {
 
     fn open(dir: TempDir, rolling: Rolling) -> io::Result<Self> {
         let partition = Partition::open(&StateDir::unmanaged(dir.path()), Disk::new(2))?;
-        Ok(Self { partition, dir, rolling, clock: 0 })
+        Ok(Self { partition, dir, rolling, timeline: Timeline { cluster: 1, group: 2 }, clock: 0 })
     }
 
     /// Opens a copy of the files as they are now. `alter` may change each one, or drop it.
@@ -84,7 +85,7 @@ impl Fixture {
     fn command(&self, batches: impl IntoIterator<Item = Bytes>) -> Append {
         Append {
             end_offset: self.log().bounds.end_offset,
-            timeline: Timeline { cluster: 1, group: 2 },
+            timeline: self.timeline,
             rolling: self.rolling,
             inherited_producers_below: 0,
             batches: batches.into_iter().collect(),
@@ -101,7 +102,7 @@ impl Fixture {
     }
 
     async fn expire(&mut self, expiry: Expiry) -> i64 {
-        self.apply(Command::Expire(expiry)).await;
+        self.apply(Command::Expire(self.timeline, expiry)).await;
         self.log().bounds.start_offset
     }
 

@@ -80,3 +80,14 @@ async fn command_that_was_given_up_cannot_follow_its_successor() {
     assert_eq!(fixture.apply(Command::Append(late)).await, Reply::WrongOffset);
     assert_eq!(fixture.read_all().unwrap(), expected(0..1));
 }
+
+#[tokio::test]
+async fn producers_skip_once_what_a_recovery_lost() {
+    let mut fixture = Fixture::new(1000);
+    fixture.append([pair(4, 0, 0)]).await;
+    fixture.timeline.group += 1;
+
+    let outcomes = fixture.append([0, 1, 50, 60].map(|sequence| pair(4, 0, sequence))).await;
+    assert_eq!(outcomes, [Ok(0), OUT_OF_ORDER, Ok(2), OUT_OF_ORDER]);
+    assert_eq!(fixture.append([pair(9, 0, 50)]).await, [Ok(4)]);
+}

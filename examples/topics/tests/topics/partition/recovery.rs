@@ -129,7 +129,7 @@ async fn open_image_ignores_later_changes_and_keeps_its_files() {
     let open = fixture.partition.snapshot().await.unwrap();
 
     fixture.append((5..12).map(numbered)).await;
-    fixture.apply(Command::DeleteBelow(-1)).await;
+    fixture.apply(Command::DeleteBelow(12)).await;
     fixture.sync().await;
     assert_eq!(fixture.segments().len(), 2);
 
@@ -170,7 +170,7 @@ async fn golden_formats_are_unchanged() {
 
     let mut bytes = Vec::new();
     let append = Command::Append(fixture.command((0..3).map(numbered)));
-    for command in [append, Command::Expire(expiry), Command::DeleteBelow(1)] {
+    for command in [append, Command::Expire(fixture.timeline, expiry), Command::DeleteBelow(1)] {
         bytes.extend(Codec.encode(&command).unwrap());
         bytes.extend(postcard::to_stdvec(&fixture.apply(command).await).unwrap());
     }

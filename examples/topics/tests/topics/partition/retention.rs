@@ -75,6 +75,19 @@ async fn start_offset_only_rises_and_never_passes_the_end() {
     assert_eq!(fixture.apply(Command::DeleteBelow(4)).await, Reply::StartsAt(4));
     assert_eq!(fixture.apply(Command::DeleteBelow(2)).await, Reply::StartsAt(4));
     assert_eq!(fixture.apply(Command::DeleteBelow(9)).await, Reply::WrongOffset);
-    assert_eq!(fixture.apply(Command::DeleteBelow(-2)).await, Reply::WrongOffset);
+    assert_eq!(fixture.apply(Command::DeleteBelow(-1)).await, Reply::WrongOffset);
     assert_eq!(fixture.read_all().unwrap(), expected(4..8));
+}
+
+#[tokio::test]
+async fn restored_records_get_a_full_retention_period() {
+    let mut fixture = Fixture::new(300);
+    fixture.append((0..5).map(numbered)).await;
+    fixture.timeline.cluster += 1;
+
+    let expiry = Expiry { retention_ms: Some(7 * DAY), ..Expiry::default() };
+    for (days, start) in [(30, 0), (36, 0), (37, 5)] {
+        fixture.clock = days * DAY;
+        assert_eq!(fixture.expire(expiry).await, start);
+    }
 }

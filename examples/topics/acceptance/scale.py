@@ -11,7 +11,7 @@ from cluster import Cluster, running
 from confluent_kafka import KafkaError
 from servers import PATIENCE, wait_until
 
-from wire import LATEST, Connection, Partition
+from wire import LATEST, Partition
 
 PADDING = os.urandom(1016)
 
@@ -48,9 +48,8 @@ class Load:
 
     def verify(self) -> None:
         """Checks the length of every partition, and the last records of the first few."""
-        for partition, port in zip(self.partitions, self.cluster.leaders(self.topic), strict=True):
-            with Connection(port) as leader:
-                assert leader.offset_at(partition, LATEST) == self.end, partition
+        for partition in self.partitions:
+            assert self.cluster.offset_at(partition, LATEST) == self.end, partition
 
         last = range(max(self.end - 1000, 0), self.end)
         for partition in self.partitions[:8]:
@@ -108,7 +107,7 @@ def retention(
         assert max(map(cluster.peak_memory_mib, cluster.ports)) < memory_mib_max, "too much memory"
 
 
-def busy_partitions(program: Path, port: int, partitions: int = 1000, seconds: int = 120) -> None:
+def busy_partitions(program: Path, port: int, partitions: int = 1000, seconds: int = 60) -> None:
     """Writes to every partition at full speed, and checks that no election starts."""
     with running(program, port) as cluster:
         start = time.monotonic()

@@ -1,7 +1,7 @@
 """Five clients produce, consume in a group, commit and resume.
 
-They keep their defaults, except that a new group starts at the earliest offset. The producer's
-first request creates the topic, and the group has the topic's name.
+They keep their defaults, except that a new group starts at the earliest offset. A group has
+the name of its topic.
 """
 
 import asyncio
@@ -32,8 +32,9 @@ def pipe(command: list[str], lines: Sequence[bytes] = ()) -> list[bytes]:
     return done.stdout.splitlines()
 
 
-def check_resumes(cluster: Cluster, produce: Produce, consume: Consume) -> None:
-    topic = cluster.topic_name()
+def check_resumes(cluster: Cluster, produce: Produce, consume: Consume, topic: str = "") -> None:
+    """Without a topic, the producer's first request creates one."""
+    topic = topic or cluster.topic_name()
     consumed = Counter[bytes]()
     for first in (0, 100):
         values = [b"%d" % number for number in range(first, first + 100)]
@@ -67,6 +68,8 @@ def kafkajs_resumes(cluster: Cluster) -> None:
         cluster,
         lambda topic, values: pipe([*client, topic], values),
         lambda topic, count: pipe([*client, topic, str(count)]),
+        # On a slow machine, its five retries could end before a new topic has leaders.
+        cluster.create(2),
     )
 
 

@@ -39,7 +39,9 @@ async function consume(kafka, topic, count) {
       received += 1;
       if (received === count) resolve(undefined);
     };
-    consumer.on(consumer.events.CRASH, ({ payload }) => reject(payload.error));
+    consumer.on(consumer.events.CRASH, ({ payload }) => {
+      if (!payload.restart) reject(payload.error);
+    });
     consumer.run({ eachMessage }).catch(reject);
   });
   await consumer.disconnect();

@@ -440,6 +440,14 @@ pub enum StopReason {
         /// The panic message or the violation.
         what: String,
     },
+    /// [`crate::StateMachine::sync_state`] failed. Nothing was trimmed because of it.
+    #[error("cannot sync the state machine's files through {slot}: {error}; check their disk")]
+    SyncState {
+        /// The slot that was to be made durable.
+        slot: Slot,
+        /// The cause.
+        error: Arc<std::io::Error>,
+    },
     /// Restoring a snapshot from a peer failed, and the state machine may hold part of it. The next
     /// start retries that snapshot, and falls back to the previous state if it fails again.
     #[error("the state machine was not restored from the snapshot of {slot}: {what}")]

@@ -153,7 +153,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Called between two batches with the last applied slot, and once at startup, when there may be
     /// nothing to sync. The future runs beside later batches, on their task, so it should block
     /// only in `spawn_blocking`. It ends before the next sync or [`StateMachine::restore`] begins.
-    /// An error stops the node.
+    /// An error stops the node. Under the high-level API it also counts as a `StateDir::report`; with
+    /// the builders, do not trust data that was written before a failed fsync.
     ///
     /// The machine's files are then this replica's only copy of the trimmed slots: without them it
     /// fails to start with [`crate::StartError::StateBehind`]. `snapshot` and `restore` are still

@@ -184,8 +184,11 @@ pub(crate) enum SnapshotJob {
     Make { meta: SnapshotMeta, head: Bytes, image: Image, expected_bytes: Option<u64> },
     /// Stores this head as a shallow snapshot.
     SaveShallow(SnapshotMeta, Bytes),
-    /// Starts or resumes receiving a peer's snapshot. A state on disk needs room to restore it too.
-    Hold { meta: SnapshotMeta, is_on_disk: bool },
+    /// Starts or resumes receiving a peer's snapshot. A state on disk needs room to restore it too,
+    /// beside the images of `others_bytes` that other groups download.
+    Hold { meta: SnapshotMeta, others_bytes: Option<u64> },
+    /// Repeats the last `Hold`'s check of the free space.
+    CheckSpace,
     /// Appends to the snapshot being received.
     Write(Bytes),
     /// Makes the received snapshot durable.
@@ -210,6 +213,7 @@ pub(crate) enum SnapshotEvent {
     /// A local snapshot is durable, or failed with this message.
     Made(Result<SnapshotMeta, String>),
     SavedShallow(Result<SnapshotMeta, String>),
+    HasSpace,
     Began(Name, u64),
     Written(Name, u64),
     Finished(SnapshotMeta, Result<(), StorageError>),

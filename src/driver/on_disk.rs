@@ -3,6 +3,7 @@
 //!
 //! Shallow snapshots let the log be trimmed. Full images are made on demand, independently of them.
 
+mod download;
 mod images;
 mod retention;
 mod shallow;
@@ -12,6 +13,7 @@ use core::time::Duration;
 use paxos_core::ids::{Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
+pub(super) use self::download::Download;
 use self::images::Building;
 use crate::driver::snapshot_state::Maker;
 use crate::mailbox::OpenRequest;
@@ -31,6 +33,8 @@ pub(super) struct OnDisk {
     /// The backups that wait for a full image, each with the slot that it must include.
     backups: Vec<(Slot, OpenRequest)>,
     pins: Pins,
+    /// How often the pins were released at their limit. Each time doubles it.
+    releases: u32,
     /// The state machine's estimate of its size, or 0.
     state_bytes: u64,
     /// The size of the latest full image, or 0.
@@ -55,6 +59,7 @@ impl OnDisk {
             building: None,
             backups: Vec::new(),
             pins: Pins::new(timeout),
+            releases: 0,
             state_bytes,
             image_bytes: 0,
             failed_at: None,

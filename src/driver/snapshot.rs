@@ -57,7 +57,7 @@ impl<W: Waiter> Driver<W> {
             self.shared.meters.dropped_undecodable.add(1);
             return;
         };
-        if matches!(frame, SnapshotFrame::Offer(_) | SnapshotFrame::Preparing)
+        if matches!(frame, SnapshotFrame::Offer(_) | SnapshotFrame::Preparing { .. })
             && !self.may_learn_from(from)
         {
             // The receiver asks for the snapshot again.
@@ -86,8 +86,8 @@ impl<W: Waiter> Driver<W> {
                 snapshots.receiver.refused(from);
                 None
             }
-            SnapshotFrame::Preparing => {
-                snapshots.receiver.preparing(from, now);
+            SnapshotFrame::Preparing { bytes } => {
+                snapshots.on_preparing(from, bytes, now);
                 None
             }
             SnapshotFrame::Chunk { name, offset, bytes } => {
@@ -111,6 +111,10 @@ impl<W: Waiter> Driver<W> {
 
     fn on_offer(&mut self, from: ReplicaId, meta: SnapshotMeta, now: Time) {
         let snapshots = &mut self.snapshots;
+        if !snapshots.may_download(meta.bytes) {
+            return snapshots.receiver.refused(from);
+        }
+
         let replica = &self.replica;
         let is_restorable = snapshots.is_restorable(&meta);
         let repair_above = self.repair.wanted_above();
@@ -237,8 +241,10 @@ impl<W: Waiter> Driver<W> {
                 if name.slot > self.replica.committed() {
                     self.report_image(Some(error.to_string()), now);
                 }
+                self.snapshots.download.short_since = self.snapshots.on_disk.as_ref().map(|_| now);
                 self.snapshots.receiver.failed(name, now);
             }
+            SnapshotEvent::HasSpace => self.snapshots.download.short_since = None,
             SnapshotEvent::Finished(meta, result) => {
                 if let Err(error) = &result {
                     let slot = meta.slot;
@@ -344,8 +350,9 @@ impl<W: Waiter> Driver<W> {
                 // A lost request is retried.
                 Act::Send(to, frame) => drop(self.send_snapshot(to, &frame)),
                 Act::Hold(meta) => {
-                    let is_on_disk = self.snapshots.on_disk.is_some();
-                    self.submit_snapshot_job(SnapshotJob::Hold { meta, is_on_disk });
+                    let others = self.snapshots.download.share.others_bytes();
+                    let others_bytes = self.snapshots.on_disk.as_ref().map(|_| others);
+                    self.submit_snapshot_job(SnapshotJob::Hold { meta, others_bytes });
                 }
                 Act::Write(bytes) => self.submit_snapshot_job(SnapshotJob::Write(bytes)),
                 Act::Finish(meta) => {

@@ -14,12 +14,13 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::driver::log_budget::PendingTrim;
-use crate::driver::on_disk::OnDisk;
+use crate::driver::on_disk::{Download, OnDisk};
 use crate::error::MakeSnapshotError;
 use crate::mailbox::permits::Permit;
 use crate::mailbox::{JobQueue, SnapshotJob, SnapshotRequest};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
+use crate::snapshot::downloads::DownloadShare;
 use crate::snapshot::frame::{CHUNK_HEAD_LEN, Name};
 use crate::snapshot::log_bytes::LogBytes;
 use crate::snapshot::rate_limit::SharedRate;
@@ -148,6 +149,7 @@ pub(super) struct Snapshots {
     pub(super) maker: Maker,
     pub(super) senders: Senders,
     pub(super) receiver: Receiver,
+    pub(super) download: Download,
     pub(super) log: LogBytes,
     pub(super) trimmed: Slot,
     /// The last applied slot that the log lost to damage.
@@ -213,6 +215,7 @@ impl Snapshots {
             maker: Maker::new(now),
             senders,
             receiver,
+            download: Download { share: init.download_share, ..Download::default() },
             log: LogBytes::recalled(&init.weights),
             trimmed: init.trimmed,
             lost_slot: init.lost_slot,
@@ -233,6 +236,11 @@ impl Snapshots {
 
     /// Asks `from` for a snapshot, as soon as the host lets this group receive one.
     pub(super) fn fetch(&mut self, from: ReplicaId, above: Slot, now: Time) {
+        if !self.may_ask(now) {
+            // The replica asks again.
+            return;
+        }
+
         if self.receive_permit.as_mut().is_none_or(|permit| permit.acquire(now)) {
             self.deferred = None;
             self.receiver.wanted(from, above, now);
@@ -243,6 +251,7 @@ impl Snapshots {
 
     /// Gives up the permits, and the places in line, that this step had no use for.
     pub(super) fn settle_permits(&mut self, now: Time) {
+        self.settle_download(now);
         if let Some(permit) = &mut self.make_permit {
             permit.settle(self.maker.since.is_some());
         }
@@ -443,6 +452,7 @@ pub(crate) struct SnapshotInit {
     pub(crate) receive_rate: Option<SharedRate>,
     /// The group's handles to the host's limits on snapshots in progress.
     pub(crate) make_permit: Option<Permit>,
+    pub(crate) download_share: DownloadShare,
     pub(crate) sync_permit: Option<Permit>,
     pub(crate) receive_permit: Option<Permit>,
 }

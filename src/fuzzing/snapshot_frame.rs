@@ -86,7 +86,7 @@ pub fn seeds() -> Seeds {
         ("chunk", 0, chunk.clone()),
         ("chunk-signed", 1, chunk),
         ("gone", 0, SnapshotFrame::Gone { name }),
-        ("preparing", 0, SnapshotFrame::Preparing),
+        ("preparing", 0, SnapshotFrame::Preparing { bytes: 9 }),
     ];
 
     let encode =

@@ -29,6 +29,7 @@ use crate::mailbox::{JobQueue, WorkerEvent};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
 use crate::replica_ids::host_in;
+use crate::snapshot::downloads::DownloadShare;
 use crate::snapshot::rate_limit::SharedRate;
 use crate::worker::journal::{Job, Journal, Recovery};
 
@@ -52,6 +53,7 @@ struct Inner {
     /// For shallow snapshots, which must not wait for full images.
     syncing: Permits,
     receiving: Permits,
+    downloads: DownloadShare,
 }
 
 type Identity = (ClusterId, ReplicaId, Incarnation);
@@ -93,6 +95,7 @@ impl Store {
             receive_rate: SharedRate::new(options.snapshot_receive_bytes_per_second),
             making,
             syncing: Permits::new(SNAPSHOTS_MAX),
+            downloads: DownloadShare::default(),
             receiving: Permits::new(SNAPSHOTS_MAX),
         })))
     }
@@ -203,6 +206,7 @@ impl Store {
         init: &mut SnapshotInit,
     ) -> oneshot::Receiver<()> {
         init.make_permit = Some(self.0.making.handle(group, done.clone()));
+        init.download_share = self.0.downloads.sibling();
         init.sync_permit = Some(self.0.syncing.handle(group, done.clone()));
         init.receive_permit = Some(self.0.receiving.handle(group, done.clone()));
         let (jobs, end) = self.0.snapshots.add(store, group, done);

@@ -178,6 +178,10 @@ impl StateDir {
                 // There is usually no such file.
                 let _removed = self.off_runtime(|dir| fs::remove_file(dir.join(UNUSABLE))).await;
             }
+            Err(HostError::Start(StartError::SyncState(error))) if is_damage(error) => {
+                let cause = error.to_string();
+                self.off_runtime(move |dir| dir.fail(&cause, true)).await;
+            }
             Err(HostError::Start(error)) if is_unusable(error) => {
                 let cause = error.to_string();
                 self.off_runtime(move |dir| dir.mark(UNUSABLE, &cause)).await;
@@ -200,7 +204,10 @@ impl StateDir {
         let guard = node.delay_end();
         tokio::spawn(async move {
             let reason = stopped.wait_for(Option::is_some).await.map(|reason| reason.clone());
-            if let Ok(Some(StopReason::Diverged { slot, .. })) = reason {
+            if let Ok(Some(StopReason::SyncState { error, .. })) = reason {
+                // After a restart, the page cache could hide the data that the device lost.
+                dir.off_runtime(move |dir| dir.report(&error)).await;
+            } else if let Ok(Some(StopReason::Diverged { slot, .. })) = reason {
                 let cause = format!("the state differed from the majority's after {slot}");
                 dir.off_runtime(move |dir| dir.fail(&cause, true)).await;
             }

@@ -466,6 +466,7 @@ impl<M: StateMachine> SimHost<M> {
             StopReason::Restore { .. } => Ending::Restore(reason.to_string()),
             StopReason::Apply { .. }
             | StopReason::Diverged { .. }
+            | StopReason::SyncState { .. }
             | StopReason::StateFiles { .. }
             | StopReason::HistoryDiverged { .. }
             | StopReason::Level { .. }

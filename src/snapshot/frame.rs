@@ -50,7 +50,8 @@ pub(crate) enum SnapshotFrame {
     /// Reports that the snapshot is not, or no longer, available from this node.
     Gone { name: Name },
     /// Answers an `Ask`: this node makes an image for as long as the request is repeated.
-    Preparing,
+    /// `bytes` estimates its size, or is 0.
+    Preparing { bytes: u64 },
 }
 
 /// Encodes a frame as a list of buffers.
@@ -62,7 +63,7 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
         SnapshotFrame::Read { .. } => 4,
         SnapshotFrame::Chunk { .. } => 5,
         SnapshotFrame::Gone { .. } => 6,
-        SnapshotFrame::Preparing => 7,
+        SnapshotFrame::Preparing { .. } => 7,
     };
 
     let mut head = BytesMut::with_capacity(CHUNK_HEAD_LEN);
@@ -102,7 +103,7 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
             return vec![head.freeze(), bytes.clone()];
         }
         SnapshotFrame::Gone { name } => put_name(&mut head, name),
-        SnapshotFrame::Preparing => {}
+        SnapshotFrame::Preparing { bytes } => head.put_u64_le(*bytes),
     }
     vec![head.freeze()]
 }
@@ -148,7 +149,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
             SnapshotFrame::Chunk { name, offset, bytes }
         }
         6 => SnapshotFrame::Gone { name: name(rest)? },
-        7 => SnapshotFrame::Preparing,
+        7 => SnapshotFrame::Preparing { bytes: number(rest)? },
         _ => return None,
     };
     rest.is_empty().then_some(frame)

@@ -1,5 +1,6 @@
 //! The snapshot image format, and the state machines that send and receive images.
 
+pub(crate) mod downloads;
 pub(crate) mod frame;
 pub(crate) mod image;
 pub(crate) mod log_bytes;

@@ -492,6 +492,12 @@ impl Receiver {
             || self.status().is_some()
     }
 
+    /// Returns whether the sender has stopped answering, and no other peer is making an image.
+    pub(crate) fn is_stalled(&self, now: Time) -> bool {
+        let State::Pulling(pulling) = &self.state else { return false };
+        now.since(pulling.heard) >= self.patience * SILENCES && self.preparer(now).is_none()
+    }
+
     /// Returns the progress of the download, if there is one.
     pub(crate) fn status(&self) -> Option<Receiving> {
         let (from, meta, held) = match &self.state {

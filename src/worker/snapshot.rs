@@ -75,13 +75,15 @@ pub(crate) struct SnapshotWorker {
     read_mode: ReadMode,
     making: Option<PartialSnapshot>,
     receiving: Option<(Name, Box<dyn SnapshotWriter>)>,
+    /// The free space that the last image to receive needed, and its size.
+    needed: (u64, u64),
     readers: BTreeMap<ReplicaId, (Name, Box<dyn SnapshotReader>)>,
 }
 
 impl SnapshotWorker {
     pub(crate) fn new(store: Box<dyn SnapshotStore>, group: GroupId, read_mode: ReadMode) -> Self {
         let readers = BTreeMap::new();
-        Self { store, group, read_mode, making: None, receiving: None, readers }
+        Self { store, group, read_mode, making: None, receiving: None, needed: (0, 0), readers }
     }
 
     /// Runs one job.
@@ -96,10 +98,17 @@ impl SnapshotWorker {
                 let saved = self.store.save_shallow(&meta, head).map(|()| meta);
                 Some(SnapshotEvent::SavedShallow(saved.map_err(|error| error.to_string())))
             }
-            SnapshotJob::Hold { meta, is_on_disk } => Some(match self.hold(&meta, is_on_disk) {
-                Ok(held) => SnapshotEvent::Began(Name::of(&meta), held),
-                Err(error) => SnapshotEvent::Failed(Name::of(&meta), error),
-            }),
+            SnapshotJob::Hold { meta, others_bytes } => {
+                Some(match self.hold(&meta, others_bytes) {
+                    Ok(held) => SnapshotEvent::Began(Name::of(&meta), held),
+                    Err(error) => SnapshotEvent::Failed(Name::of(&meta), error),
+                })
+            }
+            SnapshotJob::CheckSpace => {
+                let (more_bytes, image_bytes) = self.needed;
+                check_space(self.store.as_ref(), more_bytes, image_bytes).ok()?;
+                Some(SnapshotEvent::HasSpace)
+            }
             SnapshotJob::Write(bytes) => {
                 // After a failure the writer is gone, and chunks still queued are dropped.
                 let (name, writer) = self.receiving.as_mut()?;
@@ -174,13 +183,19 @@ impl SnapshotWorker {
     }
 
     /// Starts or resumes receiving an image, and returns how much of it the store has.
-    fn hold(&mut self, meta: &SnapshotMeta, is_on_disk: bool) -> Result<u64, StorageError> {
+    fn hold(
+        &mut self,
+        meta: &SnapshotMeta,
+        others_bytes: Option<u64>,
+    ) -> Result<u64, StorageError> {
         // Drop the previous writer first: a store receives one snapshot at a time.
         self.receiving = None;
         let writer = self.store.receive(meta)?;
         let held = writer.held();
-        if is_on_disk {
+        if let Some(others_bytes) = others_bytes {
             let more_bytes = meta.bytes.saturating_mul(2).saturating_sub(held);
+            self.needed = (more_bytes, meta.bytes);
+            let more_bytes = more_bytes.saturating_add(2 * others_bytes);
             check_space(self.store.as_ref(), more_bytes, meta.bytes)?;
         }
 

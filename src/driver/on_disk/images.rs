@@ -106,8 +106,9 @@ impl<W: Waiter> Driver<W> {
             return nothing;
         }
         on_disk.pins.on_request(from, above, now);
+        let preparing = SnapshotFrame::Preparing { bytes: on_disk.state_bytes };
         // Rule U5.
-        if self.releases.knows(from, PREPARING) { SnapshotFrame::Preparing } else { nothing }
+        if self.releases.knows(from, PREPARING) { preparing } else { nothing }
     }
 
     /// Hands the newest image to those who wait for it, and begins or cancels the next one.

@@ -12,6 +12,7 @@ use crate::pipeline::waiters::Waiter;
 /// The log after an image may grow to this many times the state, or to [`PINNED_BYTES_MIN`].
 const PINNED_PER_STATE: u64 = 4;
 const PINNED_BYTES_MIN: u64 = 4 << 30;
+const DOUBLINGS_MAX: u32 = 4;
 /// A state of unknown size counts as this many trim reserves.
 const RESERVES_IF_UNKNOWN: u64 = 16;
 
@@ -26,7 +27,8 @@ impl OnDisk {
     }
 
     fn pinned_bytes_max(&self, options: &NodeOptions) -> u64 {
-        self.lag_bytes_max(options).saturating_mul(PINNED_PER_STATE).max(PINNED_BYTES_MIN)
+        let bytes = self.lag_bytes_max(options).saturating_mul(PINNED_PER_STATE);
+        bytes.max(PINNED_BYTES_MIN).saturating_mul(1 << self.releases.min(DOUBLINGS_MAX))
     }
 }
 
@@ -51,6 +53,7 @@ impl<W: Waiter> Driver<W> {
                  image; raise the snapshot rates, lower the load or enlarge the volume"
             );
             on_disk.pins.release();
+            on_disk.releases = on_disk.releases.saturating_add(1);
         }
         snapshots.senders.retain(|peer| on_disk.pins.images().any(|(reader, _)| reader == peer));
     }

@@ -42,7 +42,7 @@ impl<M: StateMachine> Applier<M> {
     /// Reports a finished sync. A failed one is never retried, because the operating system may
     /// have dropped the unwritten data. Rule N9.
     pub(super) fn end_sync(&self, slot: Slot, result: io::Result<()>) -> Result<(), StopReason> {
-        result.map_err(|error| sync_failed(slot, &error.to_string()))?;
+        result.map_err(|error| StopReason::SyncState { slot, error: error.into() })?;
 
         let applied = self.machine.applied();
         if applied < slot {

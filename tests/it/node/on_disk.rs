@@ -120,10 +120,11 @@ impl StateMachine for Counter {
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         let disk = self.disk.clone();
         let image = Bytes::copy_from_slice(&self.count.to_le_bytes());
-        Ok(Box::pin(
-            stream::once(async move { disk.pass(Call::Image).await })
-                .map(move |()| Ok(image.clone())),
-        ))
+        let delay = stream::unfold(disk, |disk| async move {
+            let passed = tokio::time::timeout(Duration::from_millis(50), disk.pass(Call::Image));
+            passed.await.is_err().then(|| (Bytes::new(), disk))
+        });
+        Ok(delay.chain(stream::iter([image])).map(Ok).boxed())
     }
 
     async fn restore(&mut self, _: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
@@ -177,6 +178,14 @@ impl Disks {
 
     async fn start(&self, index: usize) -> Node<Counter> {
         self.try_start(index).await.unwrap()
+    }
+
+    async fn host(&self, index: usize) -> Host {
+        let mut options = HostOptions::default();
+        options.log_bytes = 4 * SEGMENT_BYTES_MIN;
+        let builder = Host::builder().config(config()).options(options);
+        let builder = builder.storage(self.wal(index).await);
+        builder.transport(self.network.transport(id(index))).open().await.unwrap()
     }
 
     fn files(&self, index: usize, extension: &str) -> Vec<Vec<u8>> {
@@ -352,6 +361,10 @@ async fn without_third(disks: &Disks) -> [Node<Counter>; 2] {
     nodes
 }
 
+fn has_failed_image(node: &Node<Counter>) -> bool {
+    node.problems().list().iter().any(|problem| problem.name == "image_failed")
+}
+
 fn images_made(nodes: &[Node<Counter>]) -> u64 {
     nodes.iter().map(|node| node.metrics().full_images_made).sum()
 }
@@ -372,6 +385,7 @@ async fn n11_one_image_serves_a_slow_peer_under_load_and_is_then_deleted() {
             write(node, 10).await;
             snapshot(node).await;
         }
+        assert!(disks.files(2, "receiving").is_empty(), "only a full image is offered");
         for state in states {
             state.files().held = None;
         }
@@ -430,29 +444,24 @@ async fn backup_of_an_idle_node_gets_a_full_image_if_it_fits() {
     write(&node, 2).await;
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup");
-    let has_problem = || node.problems().list().iter().any(|found| found.name == "image_failed");
 
     disks.states[0].files().state_bytes = 2 << 30;
     let error = soon("a refusal", node.export(&file)).await.unwrap_err().to_string();
     assert!(error.contains("free bytes"), "{error}");
-    until("the problem", has_problem).await;
+    until("the problem", || has_failed_image(&node)).await;
 
     disks.states[0].files().state_bytes = 8;
     let shallow = node.snapshot().await.unwrap();
     let full = soon("a backup", node.export(&file)).await.unwrap().snapshot.unwrap();
     assert_eq!((full.slot, full.bytes), (shallow.slot, shallow.bytes + 8));
     disks.await_manifest(0, SHALLOW).await;
-    assert!(!has_problem());
+    assert!(!has_failed_image(&node));
 }
 
 #[tokio::test]
 async fn host_keeps_its_log_within_the_budget_while_images_take_every_permit() {
     let disks = Disks::new(1);
-    let mut options = HostOptions::default();
-    options.log_bytes = 4 * SEGMENT_BYTES_MIN;
-    let builder = Host::builder().config(config()).options(options).storage(disks.wal(0).await);
-    let host = builder.transport(disks.network.transport(id(0))).open().await.unwrap();
-
+    let host = disks.host(0).await;
     let directory = tempfile::tempdir().unwrap();
     let mut groups = Vec::new();
     for group in (0..32).map(GroupId::new) {
@@ -475,4 +484,55 @@ async fn host_keeps_its_log_within_the_budget_while_images_take_every_permit() {
     until("the budget", || disks.files(0, "wal").len() <= 6).await;
     assert!(groups.iter().all(|(node, _)| node.metrics().full_images_made == 0));
     host.shutdown().await;
+}
+
+#[tokio::test]
+async fn host_asks_for_large_images_in_turn() {
+    let disks = Disks::new(3);
+    let start = async |index| {
+        let host = disks.host(index).await;
+        let mut groups = Vec::new();
+        for group in [0, 1].map(GroupId::new) {
+            let disk = Disk::default();
+            disk.files().state_bytes = 1 << 30;
+            disk.files().held = Some(Call::Image);
+            host.create(group, disks.membership()).await.unwrap();
+            groups.push((host.group(group).start(disk.open()).await.unwrap(), disk));
+        }
+        (host, groups)
+    };
+
+    let senders = [start(0).await, start(1).await];
+    let replicas = || senders.iter().flat_map(|(_, groups)| groups);
+    for (node, _) in replicas() {
+        write(node, 1).await;
+        trim(node).await;
+    }
+
+    let (_host, receivers) = start(2).await;
+    until("an image", || replicas().any(|(_, disk)| disk.files().is_waiting)).await;
+    // A stall may begin a second image, which is then abandoned.
+    let is_making =
+        |group: usize| senders.iter().any(|(_, groups)| groups[group].0.status().snapshots.making);
+    tokio::time::sleep(10 * config().fetch_timeout).await;
+    until("a single image", || is_making(0) != is_making(1)).await;
+
+    replicas().for_each(|(_, disk)| disk.files().held = None);
+    for ((receiver, _), (sender, _)) in receivers.iter().zip(replicas()) {
+        assert_eq!(count(receiver).await, count(sender).await);
+    }
+}
+
+#[tokio::test]
+async fn receiver_without_space_reports_it_and_catches_up_once_it_has_some() {
+    let disks = Disks::new(3);
+    let nodes = without_third(&disks).await;
+    disks.logs[2].set_total_bytes(3 << 20);
+    let third = disks.start(2).await;
+    until("the problem", || has_failed_image(&third)).await;
+    assert_eq!(third.metrics().snapshot_bytes_received, 0);
+
+    disks.logs[2].set_total_bytes(1 << 30);
+    assert_eq!(count(&third).await, count(&nodes[0]).await);
+    assert!(!has_failed_image(&third));
 }

@@ -85,6 +85,9 @@ pub(crate) enum Control {
     /// Starts a campaign without waiting for the election timeout.
     #[cfg(all(feature = "service", feature = "sim"))]
     Campaign,
+    /// Commits the slots that an earlier incarnation applied, for a forced recovery.
+    #[cfg(feature = "service")]
+    CommitApplied,
     Transfer(TransferRequest),
     Reconfigure(Box<ReconfigureRequest>),
     Page(PageRequest),

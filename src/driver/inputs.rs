@@ -215,6 +215,10 @@ impl<W: Waiter> Driver<W> {
             match control {
                 #[cfg(all(feature = "service", feature = "sim"))]
                 Control::Campaign => self.replica.campaign_now(now),
+                #[cfg(feature = "service")]
+                Control::CommitApplied => {
+                    self.replica.commit_applied(self.snapshots.self_applied, now)
+                }
                 Control::Transfer(request) => self.start_transfer(request, now),
                 Control::Reconfigure(request) => self.queue_change(*request, now),
                 Control::Page(request) => self.serve_page(request, now),

@@ -139,6 +139,8 @@ pub(super) struct Snapshots {
     pub(super) on_disk: Option<Box<OnDisk>>,
     /// The state machine's own applied slot at startup. It has no image of an earlier slot.
     pub(super) included: Slot,
+    #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only recovery uses it"))]
+    pub(super) self_applied: Slot,
     /// Snapshots that could not be restored at startup.
     pub(super) unrestorable: Vec<Name>,
     /// Snapshots that could not be read since, and that the store still lists.
@@ -209,6 +211,7 @@ impl Snapshots {
             shallow: init.shallow,
             on_disk: init.state_bytes.map(on_disk),
             included: init.included,
+            self_applied: init.self_applied,
             unrestorable: init.unrestorable,
             damaged: Vec::new(),
             damaged_at: None,
@@ -435,6 +438,8 @@ pub(crate) struct SnapshotInit {
     pub(crate) state_bytes: Option<u64>,
     /// The state machine's own applied slot.
     pub(crate) included: Slot,
+    /// The same, or zero if the state may have come from another replica instead of this log.
+    pub(crate) self_applied: Slot,
     /// Stored snapshots that could not be restored.
     pub(crate) unrestorable: Vec<Name>,
     pub(crate) unfinished: Option<SnapshotMeta>,

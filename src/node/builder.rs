@@ -229,6 +229,9 @@ pub(crate) async fn prepare<M: StateMachine>(
             .await?;
     if !may_inherit_state(&recovered) {
         check_applied(machine, last_slot)?;
+        if snapshot_init.unrestorable.is_empty() {
+            snapshot_init.self_applied = snapshot_init.included;
+        }
     }
 
     let snapshot_slot = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);

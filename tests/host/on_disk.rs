@@ -398,3 +398,43 @@ async fn recovery_takes_each_state_from_the_survivor_that_has_it() {
     site.operator().prints(&format!("recover 0 --with 1 {YES}"), "new cluster").await;
     site.regrow().await;
 }
+
+#[tokio::test]
+async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successor() {
+    let mut site = Site::new(&[CREATED]).await;
+    let mut dirs = Vec::new();
+    for index in 0..3 {
+        dirs.push(site.dir(index, CREATED).await);
+    }
+
+    // The log records a commit only with the next write, which never comes.
+    let survivor = site.nodes[2].host().node::<DiskSum>(CREATED).await.unwrap();
+    dirs[2].report(&ErrorKind::StorageFull.into());
+    timeout(PATIENCE, survivor.stopped()).await.unwrap();
+    let applied = survivor.status().replica.applied;
+    DiskSum { dir: dirs[2].clone(), applied, sum: 42 }.save(applied).unwrap();
+    for dir in &dirs[..2] {
+        dir.report(&ErrorKind::InvalidData.into());
+    }
+    site.restart(2).await;
+
+    let is_listed = async || {
+        site.operator().run("recover-groups 0").await.1.contains("host 3 has it").then_some(())
+    };
+    eventually("the lost group", is_listed).await;
+    site.operator().prints(&format!("recover-groups 0 {YES}"), "replaced by").await;
+    site.check().await;
+}
+
+#[tokio::test]
+async fn sync_that_fails_from_damage_rebuilds_the_replica() {
+    let site = Site::new(&[CREATED]).await;
+    let dir = site.dir(0, CREATED).await;
+    fs::remove_file(dir.join(FILE)).unwrap();
+    std::os::unix::fs::symlink("missing/file", dir.join(FILE)).unwrap();
+
+    let replica = site.nodes[0].host().node::<DiskSum>(CREATED).await.unwrap();
+    replica.snapshot().await.unwrap_err();
+    is_deleted(&dir).await;
+    site.check().await;
+}

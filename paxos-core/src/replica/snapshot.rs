@@ -104,6 +104,22 @@ impl Replica {
         }
     }
 
+    /// Commits the stored values up to `through`, stopping at the first that is missing. It lets a
+    /// replica without a quorum replay its log as far as its durable state, for a forced recovery.
+    ///
+    /// An earlier incarnation of this same replica must have delivered these slots from its log,
+    /// which therefore holds their chosen values (D6). Any other `through` can break agreement.
+    pub fn commit_applied(&mut self, through: Slot, now: Time) {
+        self.advance_time(now);
+        while !self.halted && self.learner.committed() < through {
+            let slot = self.learner.committed().next();
+            let Some(vote) = self.acceptor.vote(slot) else { break };
+            self.choose_voted(slot, vote.value.clone());
+            self.extend_committed();
+        }
+        self.settle();
+    }
+
     /// Trims every slot up to `through`. Slots that are already trimmed are ignored. Rule N1.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ use crate::admin::{Diagnosis, LeaderContact, LostGroupReport, RecoveryRequest};
 use crate::backup::online::{copy_survivor, create_group};
 use crate::backup::{Backup, Progress};
 use crate::catalog;
+use crate::mailbox::Control;
 use crate::mailbox::OpenSnapshot;
 use crate::service::groups::{Groups, RestoreStep};
 use crate::service::state::State;
@@ -208,6 +209,8 @@ pub(super) async fn replace_with_survivor(
     group: GroupId,
 ) -> Result<GroupId, String> {
     let node = running_groups(state)?.running(group).ok_or("the replica has stopped")?;
+    // A durable state may be ahead of the recorded prefix, and no leader can confirm the rest.
+    node.shared().request(Control::CommitApplied);
     let snapshot = open_snapshot(&node.shared()).await.map_err(|error| {
         format!("{error}; if that lasts, stop all hosts and use `paxosctl recover`")
     })?;

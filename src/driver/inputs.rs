@@ -217,7 +217,7 @@ impl<W: Waiter> Driver<W> {
                 Control::Campaign => self.replica.campaign_now(now),
                 #[cfg(feature = "service")]
                 Control::CommitApplied => {
-                    self.replica.commit_applied(self.snapshots.self_applied, now)
+                    self.replica.commit_applied(self.snapshots.self_applied, now);
                 }
                 Control::Transfer(request) => self.start_transfer(request, now),
                 Control::Reconfigure(request) => self.queue_change(*request, now),

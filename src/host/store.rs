@@ -36,6 +36,9 @@ use crate::worker::journal::{Job, Journal, Recovery};
 /// The number of groups that make a snapshot at once, that receive one, and that keep one open for
 /// peers. Each uses a file descriptor, and may hold a copy of its state.
 const SNAPSHOTS_MAX: usize = 32;
+/// The number of groups that make a shallow snapshot at once. Each takes several rounds of the
+/// drivers, and all groups may need one within seconds.
+const SYNCS_MAX: usize = 128;
 
 /// A recovered storage that many groups share. Clones are cheap.
 ///
@@ -94,7 +97,7 @@ impl Store {
             send_rate: SharedRate::new(options.snapshot_send_bytes_per_second),
             receive_rate: SharedRate::new(options.snapshot_receive_bytes_per_second),
             making,
-            syncing: Permits::new(SNAPSHOTS_MAX),
+            syncing: Permits::new(SYNCS_MAX),
             downloads: DownloadShare::default(),
             receiving: Permits::new(SNAPSHOTS_MAX),
         })))
@@ -209,7 +212,7 @@ impl Store {
         init.download_share = self.0.downloads.sibling();
         init.sync_permit = Some(self.0.syncing.handle(group, done.clone()));
         init.receive_permit = Some(self.0.receiving.handle(group, done.clone()));
-        let (jobs, end) = self.0.snapshots.add(store, group, done);
+        let (jobs, end) = self.0.snapshots.add(store, group, done, init.state_bytes.is_some());
         init.jobs_tx = Some(jobs);
         init.send_rate = Some(self.0.send_rate.clone());
         init.receive_rate = Some(self.0.receive_rate.clone());

@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - Groups get their permits in the order in which they asked.
-//! - The first group in line is woken when it becomes first and when a permit is returned. The
+//! - Groups become entitled to permits in the order in which they asked. They take them in any order,
+//!   so that the line can advance by more than one group per round of the drivers.
+//! - A group is woken when it becomes first in line and when a permit is returned for it. The
 //!   others need no timer, so they may be quiescent.
 //! - If the line has not moved for [`STALL`], the oldest holder stops counting toward the limit.
 
@@ -38,8 +39,14 @@ impl Line {
         self.waiting.front().is_some_and(|(first, _)| *first == group)
     }
 
-    fn wake_first(&self) {
-        if let Some((_, wake)) = self.waiting.front() {
+    fn free(&self) -> usize {
+        self.limit.saturating_sub(self.holders.len())
+    }
+
+    /// Wakes the first group, and the last for which a permit is free.
+    fn wake_next(&self) {
+        let last = self.waiting.iter().take(self.free()).skip(1).next_back();
+        for (_, wake) in self.waiting.front().into_iter().chain(last) {
             // A driver that has stopped leaves the line when it is dropped.
             let _ = wake.send(WorkerEvent::PermitDue);
         }
@@ -57,7 +64,7 @@ impl Permits {
     pub(crate) fn set_limit(&self, limit: usize) {
         let mut line = self.line();
         if limit > core::mem::replace(&mut line.limit, limit) {
-            line.wake_first();
+            line.wake_next();
         }
     }
 
@@ -103,20 +110,22 @@ impl Permit {
             line.waiting.push_back((self.group, self.wake.clone()));
         }
 
-        let is_full = line.holders.len() >= line.limit;
-        if !line.is_first(self.group) || is_full && now < line.granted_at.after(STALL) {
+        let is_full = line.free() == 0;
+        let entitled = line.free().max(usize::from(now >= line.granted_at.after(STALL)));
+        let mut front = line.waiting.iter().take(entitled);
+        let Some(position) = front.position(|(group, _)| *group == self.group) else {
             self.state = State::Waiting { has_asked: true };
             return false;
-        }
+        };
 
         if is_full {
             line.holders.pop_front();
         }
 
-        line.waiting.pop_front();
+        line.waiting.remove(position);
         line.holders.push_back(self.group);
         line.granted_at = now;
-        line.wake_first();
+        line.wake_next();
         self.state = State::Held;
         true
     }
@@ -141,10 +150,10 @@ impl Permit {
         let mut line = self.permits.line();
         if state == State::Held {
             line.holders.retain(|holder| *holder != self.group);
-            line.wake_first();
+            line.wake_next();
         } else if line.is_first(self.group) {
             line.waiting.pop_front();
-            line.wake_first();
+            line.wake_next();
         } else {
             line.waiting.retain(|(waiting, _)| *waiting != self.group);
         }
@@ -174,6 +183,24 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_returned_permit_wakes_a_group_that_need_not_wait_for_the_first() {
+        let permits = Permits::new(2);
+        let mut groups = [1, 2, 3, 4, 5].map(|group| {
+            let (wake, woken) = mpsc::unbounded_channel();
+            let mut permit = permits.handle(GroupId::new(group), wake);
+            assert_eq!(permit.acquire(Time::ZERO), group <= 2);
+            (permit, woken)
+        });
+
+        groups[0].0.release();
+        groups[1].0.release();
+        assert!(!groups[4].0.acquire(Time::ZERO));
+        for index in [3, 2] {
+            assert!(groups[index].1.try_recv().is_ok() && groups[index].0.acquire(Time::ZERO));
+        }
+    }
 
     #[test]
     fn line_moves_past_a_stalled_holder_and_groups_that_left() {

@@ -296,9 +296,8 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     };
     let Some(mut store) = store else { return Ok(restored) };
 
-    let group = recovered.format.group;
+    let Format { group, replica, .. } = recovered.format;
     let stored = store.list(group).map_err(StartError::Storage)?;
-    let replica = recovered.format.replica;
     let trimmed = recovered.trimmed;
     let mut included = machine.applied();
     let mut first_failure = None;
@@ -360,9 +359,6 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
         }
     }
 
-    // Applied slots that the log lost can reach peers only through a new snapshot.
-    let lost = recovered.lost.iter().rfind(|slot| **slot <= included);
-    restored.snapshot_init.lost_slot = lost.copied().unwrap_or_default();
     restored.snapshot_init.included = included;
     restored.adopt_store(store, recovered, machine).await?;
     Ok(restored)
@@ -383,6 +379,10 @@ impl Restored {
         init.known.retain(|meta| meta.slot <= restored);
         init.unfinished = store.unfinished(group).map_err(StartError::Storage)?;
         init.checkpoints = Checkpoints::load(store.as_mut(), group);
+
+        // Applied slots that the log lost can reach peers only through a new snapshot.
+        let lost = recovered.lost.iter().rfind(|slot| **slot <= init.included);
+        init.lost_slot = lost.copied().unwrap_or_default();
 
         let can_restore = implements_restore(machine);
         if !supports_snapshots(machine, can_restore, replica).await {
@@ -492,9 +492,7 @@ pub(crate) fn assemble<M: StateMachine>(
     let (requests_tx, requests) = mpsc::unbounded_channel();
     let (apply_tx, apply_rx) = apply_queue();
     let log_codec = log_codec::checked(&codec, &shared);
-    let is_in_memory = machine.is_in_memory()
-        && machine.applied() == Slot::ZERO
-        && snapshot_init.state_bytes.is_none();
+    let is_in_memory = is_only_in_memory(&machine, &snapshot_init);
     let mut applier = Applier::new(
         machine,
         session_state,
@@ -538,6 +536,11 @@ impl<M: StateMachine> Builder<M> {
         config.map_err(|error| StartError::Recover(RecoverError::Config(error)))?;
         self.options.check(&self.config)
     }
+}
+
+/// Returns whether a crash erases the whole state, so that rule D8 applies.
+fn is_only_in_memory(machine: &impl StateMachine, init: &SnapshotInit) -> bool {
+    machine.is_in_memory() && machine.applied() == Slot::ZERO && init.state_bytes.is_none()
 }
 
 /// Rebuilds the replica and its history check from what the storage holds.

@@ -184,6 +184,18 @@ const ENDINGS: [&str; 17] = [
     "reply not kept",
 ];
 
+fn empty_tally() -> RequestCounts {
+    RequestCounts {
+        endings: ENDINGS.map(|name| (name, 0)).into(),
+        met: MET
+            .map(|(name, _)| (name, 0))
+            .into_iter()
+            .chain([(SENT_ELSEWHERE, 0), (GROUP_ANSWERED, 0)])
+            .collect(),
+        ..RequestCounts::default()
+    }
+}
+
 fn count_met(tally: &mut RequestCounts, meters: &Meters) {
     for (name, cell) in MET {
         *tally.met.entry(name).or_default() += cell(meters).get();
@@ -307,15 +319,7 @@ where
             newest_served: None,
             history: History::new(),
             numbers: Vec::new(),
-            tally: RequestCounts {
-                endings: ENDINGS.map(|name| (name, 0)).into(),
-                met: MET
-                    .map(|(name, _)| (name, 0))
-                    .into_iter()
-                    .chain([(SENT_ELSEWHERE, 0), (GROUP_ANSWERED, 0)])
-                    .collect(),
-                ..RequestCounts::default()
-            },
+            tally: empty_tally(),
         }
     }
 

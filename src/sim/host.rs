@@ -95,7 +95,6 @@ pub(super) struct SimHost<M: StateMachine> {
     installed: u64,
     is_in_memory: bool,
     snapshots: SnapshotThread,
-    disks: Option<StateDisks>,
     clock: SimClock,
     wire: Wire,
     ledger: Arc<Ledger<M>>,
@@ -112,6 +111,7 @@ impl<M: StateMachine> fmt::Debug for SimHost<M> {
 
 /// The simulated snapshot thread.
 struct SnapshotThread {
+    disks: Option<StateDisks>,
     worker: Option<SnapshotWorker>,
     jobs_tx: std_mpsc::Receiver<SnapshotJob>,
     /// The job for the next turn. With `None`, the turn writes the next piece of an image.
@@ -121,6 +121,14 @@ struct SnapshotThread {
 }
 
 impl SnapshotThread {
+    fn new(
+        worker: Option<SnapshotWorker>,
+        jobs_tx: std_mpsc::Receiver<SnapshotJob>,
+        disks: Option<StateDisks>,
+    ) -> Self {
+        Self { disks, worker, jobs_tx, job: None, waits: false }
+    }
+
     /// Returns whether there is work for which no turn is scheduled yet.
     fn wants_turn(&mut self) -> bool {
         let Some(place) = self.worker.as_ref().filter(|_| !self.waits) else { return false };
@@ -246,8 +254,7 @@ impl<M: StateMachine> SimHost<M> {
             restored: None,
             installed: 0,
             is_in_memory,
-            snapshots: SnapshotThread { worker, jobs_tx, job: None, waits: false },
-            disks: common.disks.clone(),
+            snapshots: SnapshotThread::new(worker, jobs_tx, common.disks.clone()),
             clock,
             wire,
             ledger: Arc::clone(&common.ledger),
@@ -356,7 +363,7 @@ impl<M: StateMachine> SimHost<M> {
             | SnapshotEvent::Finished(meta, Ok(())),
         ) = &event
         {
-            if let Some(disks) = &self.disks {
+            if let Some(disks) = &self.snapshots.disks {
                 let is_shallow = matches!(event, Some(SnapshotEvent::SavedShallow(_)));
                 disks.check(self.status().replica, meta, is_shallow);
             }

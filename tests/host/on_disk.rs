@@ -407,8 +407,9 @@ async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successo
         dirs.push(site.dir(index, CREATED).await);
     }
 
-    // The log records a commit only with the next write, which never comes.
+    // The log records a commit only with the next write or heartbeat.
     let survivor = site.nodes[2].host().node::<DiskSum>(CREATED).await.unwrap();
+    add(&site.nodes[2], CREATED, 0).await;
     dirs[2].report(&ErrorKind::StorageFull.into());
     timeout(PATIENCE, survivor.stopped()).await.unwrap();
     let applied = survivor.status().replica.applied;

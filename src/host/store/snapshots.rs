@@ -5,6 +5,8 @@
 //! - A group's jobs run in order, on one thread at a time.
 //! - Groups take short turns on whichever thread is free. An image stream that is not ready takes
 //!   no turn, and one that blocks holds only its own thread.
+//! - Shallow snapshots are written on up to [`HELPERS_MAX`] temporary threads, so that their fsyncs
+//!   overlap.
 //! - A panic stops only the group in whose turn it occurred.
 //! - All local images together are written at the host's rate.
 //! - At most [`SNAPSHOTS_MAX`] groups keep images open for peers. Others open one for each read.
@@ -16,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::task::Wake;
+use std::thread::Scope;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -36,6 +39,8 @@ use crate::worker::snapshot::{SnapshotWorker, Started};
 /// A turn at writing an image ends after this many bytes or this much time.
 const TURN_BYTES: usize = 256 << 10;
 const TURN_TIME: Duration = Duration::from_millis(10);
+/// The number of temporary threads for shallow snapshots.
+const HELPERS_MAX: usize = 16;
 
 /// The two lines in which groups wait. Each has a thread that prefers it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -57,6 +62,7 @@ pub(super) struct SnapshotPool {
 struct Pool {
     state: Mutex<State>,
     work: Condvar,
+    helpers: Semaphore,
     clock: Arc<dyn Clock>,
 }
 
@@ -81,6 +87,7 @@ struct Group {
 /// The part of a group that a thread takes for a turn.
 struct Task {
     worker: SnapshotWorker,
+    is_on_disk: bool,
     /// A `Make` job that has had no turn yet. It opens no file until then.
     make: Option<SnapshotJob>,
     readers: Arc<Semaphore>,
@@ -117,7 +124,12 @@ impl SnapshotPool {
             is_closed: false,
         });
 
-        let pool = Arc::new(Pool { state, work: Condvar::new(), clock });
+        let pool = Arc::new(Pool {
+            state,
+            work: Condvar::new(),
+            helpers: Semaphore::new(HELPERS_MAX),
+            clock,
+        });
         let readers = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
         let started = Self { pool, threads: watch::Sender::new(()), readers };
         for order in [[Line::Jobs, Line::Images], [Line::Images, Line::Jobs]] {
@@ -139,11 +151,13 @@ impl SnapshotPool {
         store: Box<dyn SnapshotStore>,
         group: GroupId,
         done: mpsc::UnboundedSender<WorkerEvent>,
+        is_on_disk: bool,
     ) -> Started {
         let (ended, end) = oneshot::channel();
         let link = Link { pool: Arc::downgrade(&self.pool), group };
         let task = Box::new(Task {
             worker: SnapshotWorker::new(store, group, ReadMode::BlockingPool),
+            is_on_disk,
             make: None,
             readers: Arc::clone(&self.readers),
             reading: None,
@@ -229,25 +243,59 @@ impl State {
 
 impl Pool {
     fn serve(&self, order: [Line; 2]) {
-        while let Some((id, mut task, turn)) = self.next_turn(order) {
-            let is_end = matches!(turn, Turn::End);
-            match catch_unwind(AssertUnwindSafe(|| task.run(turn))) {
-                Ok(_) if is_end => self.remove(id, task),
-                Ok(progress) => self.give_back(id, task, &progress),
-                Err(panic) => {
-                    let what = format!("the snapshots: {}", panic_message(panic.as_ref()));
-                    // The driver may have stopped already.
-                    let _ = task.done.send(WorkerEvent::Failed(StopReason::Panicked(what)));
-                    self.remove(id, task);
+        std::thread::scope(|scope| {
+            while let Some((id, task, turn)) = self.next_turn(order) {
+                let is_shallow = task.is_on_disk
+                    && matches!(
+                        turn,
+                        Turn::Job(SnapshotJob::SaveShallow(..) | SnapshotJob::SaveNote(_))
+                    );
+                if is_shallow && let Some(helper) = self.start_helper(scope) {
+                    // Cannot fail: the helper waits for its turn.
+                    let _ = helper.send((id, task, turn));
+                    continue;
                 }
-            }
 
-            // Heartbeats must not wait for snapshots on a machine with few cores.
-            std::thread::yield_now();
-        }
+                self.run_turn(id, task, turn);
+                // Heartbeats must not wait for snapshots on a machine with few cores.
+                std::thread::yield_now();
+            }
+        });
 
         let groups = core::mem::take(&mut lock(&self.state).groups);
         groups.into_values().for_each(discard);
+    }
+
+    /// Starts a thread for the one turn that is sent to it, if the limit and the system allow it.
+    fn start_helper<'scope>(
+        &'scope self,
+        scope: &'scope Scope<'scope, '_>,
+    ) -> Option<oneshot::Sender<(GroupId, Box<Task>, Turn)>> {
+        let permit = self.helpers.try_acquire().ok()?;
+        let (turn_tx, turn_rx) = oneshot::channel();
+        let body = move || {
+            if let Ok((id, task, turn)) = turn_rx.blocking_recv() {
+                self.run_turn(id, task, turn);
+            }
+            drop(permit);
+        };
+
+        let thread = std::thread::Builder::new().name("paxos-shallow".to_owned());
+        thread.spawn_scoped(scope, body).ok().map(|_| turn_tx)
+    }
+
+    fn run_turn(&self, id: GroupId, mut task: Box<Task>, turn: Turn) {
+        let is_end = matches!(turn, Turn::End);
+        match catch_unwind(AssertUnwindSafe(|| task.run(turn))) {
+            Ok(_) if is_end => self.remove(id, task),
+            Ok(progress) => self.give_back(id, task, &progress),
+            Err(panic) => {
+                let what = format!("the snapshots: {}", panic_message(panic.as_ref()));
+                // The driver may have stopped already.
+                let _ = task.done.send(WorkerEvent::Failed(StopReason::Panicked(what)));
+                self.remove(id, task);
+            }
+        }
     }
 
     /// Waits for a turn. Returns `None` once the pool is closed.

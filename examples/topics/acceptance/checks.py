@@ -40,7 +40,7 @@ FLAGS = ["--retention-interval=500ms", "--default-partitions=2"]
 EXPIRY_FLAGS = [*FLAGS, "--producer-expiry=2s", "--offsets-retention=2s"]
 # For a debug build on a busy machine.
 SLOW_TIMERS = {"PAXOS_HEARTBEAT_INTERVAL": "250ms", "PAXOS_ELECTION_TIMEOUT": "1s"}
-# With their defaults, some clients give up during an election, so a slow machine must cause none.
+# With their defaults, some clients fail or wait for minutes if a leader changes at the wrong time.
 STABLE_LEADERS = {
     "PAXOS_HEARTBEAT_INTERVAL": "500ms",
     "PAXOS_ELECTION_TIMEOUT": "3s",
@@ -51,7 +51,17 @@ STABLE_LEADERS = {
 
 def run_check(cluster: Cluster, check: Check) -> None:
     start = time.monotonic()
-    check(cluster)
+    step_downs = cluster.total("step_downs_total")
+    try:
+        check(cluster)
+    except Exception as error:
+        # Balancing or a stall can still move a leader. That never excuses a wrong result.
+        gave_up = check.__module__ == clients.__name__ and not isinstance(error, AssertionError)
+        if not gave_up or cluster.total("step_downs_total") == step_downs:
+            raise
+        print(f"repeating {check.__name__} after a leader change and {error!r}")
+        check(cluster)
+
     cluster.wait_healthy()
     print(f"ok {check.__name__} ({time.monotonic() - start:.1f} s)\n", end="")
 

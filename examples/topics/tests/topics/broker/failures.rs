@@ -69,13 +69,15 @@ async fn five_brokers_know_all_leaders_and_never_deny_a_topic() {
     assert_eq!(produced.topics[0].partitions[0].error_code, ErrorCode::NOT_LEADER_OR_FOLLOWER);
 }
 
-/// Takes a broker out of the first partition, and waits until it has deleted its replica.
-async fn leave(cluster: &Cluster, broker: usize) {
+/// Takes a broker out of the first partition, and waits until `remaining` replicas are left.
+async fn leave(cluster: &Cluster, broker: usize, remaining: usize) {
     let remove = async || {
         let Answer::Groups(report) = cluster.admin(broker, &Request::Groups) else { return None };
         let request = Box::new(Request::Change(ChangeRequest::Remove { id: report.replica }));
         cluster.admin(broker, &Request::InGroup { group: FIRST_PARTITION, request });
-        report.groups.iter().all(|replica| replica.group != FIRST_PARTITION).then_some(())
+
+        let response = cluster.call(broker, &metadata_request("a")).await;
+        (response.topics[0].partitions[0].replica_nodes.len() == remaining).then_some(())
     };
     eventually("the move", remove).await;
 }
@@ -84,8 +86,8 @@ async fn leave(cluster: &Cluster, broker: usize) {
 async fn isolated_broker_stops_serving_its_partition_and_a_successor_takes_over() {
     let mut cluster = Cluster::start(3).await;
     cluster.create_topic("a", 1, &[]).await;
-    leave(&cluster, 0).await;
-    leave(&cluster, 1).await;
+    leave(&cluster, 0, 2).await;
+    leave(&cluster, 1, 1).await;
     assert_eq!(append(&cluster, "a").await, 0);
 
     // The partition still has its quorum, but the others could have deleted the topic.
@@ -117,6 +119,14 @@ async fn isolated_broker_stops_serving_its_partition_and_a_successor_takes_over(
     assert_eq!(append(&cluster, "a").await, 0);
     cluster.create_topic("b", 1, &[]).await;
     assert_eq!(append(&cluster, "a").await, 1);
+
+    shared_address_makes_a_broker_unready(cluster);
+}
+
+fn shared_address_makes_a_broker_unready(mut cluster: Cluster) {
+    cluster.flags = vec![format!("--advertise-clients={}", cluster.address(0))];
+    cluster.restart(1);
+    cluster.process(0).wait_for_output("problem=client_address_shared severity=unready");
 }
 
 async fn wait_for_groups(cluster: &Cluster, partitions: usize) {

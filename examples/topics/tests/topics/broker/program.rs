@@ -6,7 +6,7 @@ use topics::broker::Address;
 use topics::protocol::MetadataRequest;
 
 use crate::client::Client;
-use crate::cluster::{Cluster, program};
+use crate::cluster::program;
 
 #[test]
 fn only_usable_addresses_are_advertised() {
@@ -25,15 +25,6 @@ fn only_usable_addresses_are_advertised() {
         process.wait_for_output("cannot connect to a wildcard");
     }
     assert_eq!(root.path().read_dir().unwrap().count(), 0);
-}
-
-#[tokio::test]
-async fn brokers_that_advertise_one_address_are_unready() {
-    let mut cluster = Cluster::start(2).await;
-    cluster.flags = vec![format!("--advertise-clients={}", cluster.address(0))];
-    cluster.restart(1);
-    cluster.process(0).wait_for_output("another broker also tells clients");
-    super::wait_for_metric(&cluster, "paxos_ready 0").await;
 }
 
 #[tokio::test]

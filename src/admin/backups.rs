@@ -38,9 +38,13 @@ pub struct LostGroupReport {
     pub group: GroupId,
     /// The kind that it was created with.
     pub kind: String,
-    /// The hosts of its voters that cannot be reached.
+    /// The hosts of its voters that cannot be reached, or are damaged.
     #[serde(with = "plain")]
     pub lost: Vec<ReplicaId>,
+    /// Those of them that are up, with unusable on-disk state.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(with = "plain")]
+    pub damaged: Vec<ReplicaId>,
     /// The host of its most advanced running replica.
     #[serde(with = "plain")]
     pub survivor: Option<ReplicaId>,

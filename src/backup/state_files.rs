@@ -15,6 +15,8 @@ use crate::backup::in_place::sync_dir;
 use crate::node::NodeIdentity;
 
 pub(crate) const ROOT: &str = "state";
+/// An empty file beside [`ROOT`], which tells a lost state directory from one that never existed.
+const MANAGED: &str = "has-state";
 /// Names the replica that a state directory belongs to.
 pub(crate) const OWNER: &str = "paxos-owner";
 /// Holds the damage that a running replica found. The files are not opened while it exists.
@@ -30,6 +32,16 @@ pub(crate) fn cluster_dir(home: &Path, cluster: ClusterId) -> PathBuf {
 pub(crate) fn replica_dir(home: &Path, owner: NodeIdentity) -> PathBuf {
     let name = format!("{}-{}", owner.group.number(), owner.replica.number());
     cluster_dir(home, owner.cluster).join(name)
+}
+
+/// Records that the node of this [`replica_dir`] has state directories.
+#[cfg(feature = "service")]
+pub(crate) fn mark_as_managed(replica_dir: &Path) -> io::Result<()> {
+    let home = replica_dir.ancestors().nth(3).expect("it is three levels below the home");
+    match private::create_file(&home.join(MANAGED)) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        created => created.and_then(|_| File::open(home)?.sync_all()),
+    }
 }
 
 /// Returns the contents of [`OWNER`].
@@ -67,7 +79,7 @@ impl StoredState {
         }
 
         let owner = NodeIdentity::of(&recovered.format);
-        if !cluster_dir(home, owner.cluster).exists() {
+        if !home.join(MANAGED).exists() && !cluster_dir(home, owner.cluster).exists() {
             return Self::Unmanaged;
         }
 

@@ -37,6 +37,8 @@ use crate::service::profile::{Millis, Names, Origin, Source, wall_millis};
 pub(super) const PENDING: &str = "pending";
 pub(super) const REPLICA: &str = "replica";
 const REPLACED: &str = "replaced-replica";
+/// The latest replacement that failed before it was ready. It must not displace the original.
+const REPLACED_AGAIN: &str = "replaced-again";
 const KEY: &str = "key.pem";
 const RECORD: &str = "node.json";
 /// An empty file, last modified when the replica last knew a leader.
@@ -321,24 +323,22 @@ impl Directory {
 
     /// Makes this the directory of an empty node, and keeps the replica's files under another name.
     pub(super) fn set_replica_aside(&self) -> Result<(), ServiceError> {
-        self.delete_replaced();
-        fs::rename(self.path.join(REPLICA), self.path.join(REPLACED))
+        let name = if self.path.join(REPLACED).exists() { REPLACED_AGAIN } else { REPLACED };
+        delete(&self.path.join(REPLACED_AGAIN));
+        fs::rename(self.path.join(REPLICA), self.path.join(name))
             .and_then(|()| sync_dir(&self.path))
-            .map_err(|error| {
-                self.failed(&format!("cannot rename {REPLICA} to {REPLACED}: {error}"))
-            })
+            .map_err(|error| self.failed(&format!("cannot rename {REPLICA} to {name}: {error}")))
     }
 
-    pub(super) fn delete_replaced(&self) {
-        // The log goes last, because it identifies the rest after a crash.
-        delete(&self.path.join(REPLACED).join(state_files::ROOT));
-        delete(&self.path.join(REPLACED));
-    }
-
-    /// Returns whether the replica that was set aside belonged to `cluster`.
-    pub(super) fn has_replaced(&self, cluster: ClusterId) -> bool {
-        let log = self.path.join(REPLACED).join(LOG);
-        Wal::format_of(log).is_ok_and(|format| format.cluster == cluster)
+    /// Deletes the replicas of `cluster` that were set aside.
+    pub(super) fn delete_replaced(&self, cluster: ClusterId) {
+        for dir in [REPLACED_AGAIN, REPLACED].map(|name| self.path.join(name)) {
+            if Wal::format_of(dir.join(LOG)).is_ok_and(|format| format.cluster == cluster) {
+                // The log goes last, because it identifies the rest after a crash.
+                delete(&dir.join(state_files::ROOT));
+                delete(&dir);
+            }
+        }
     }
 
     /// Returns the time of the last [`Directory::mark_served`], or else of the last write to the log.

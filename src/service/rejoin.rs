@@ -4,7 +4,7 @@
 //! # Invariants
 //!
 //! - The replica is set aside only after a member has found a quorum without it in every group.
-//! - Its files are deleted only when the new member has caught up, or is replaced in turn.
+//! - Its files are deleted only when the new member has caught up.
 
 use core::time::Duration;
 use std::collections::BTreeSet;

@@ -343,9 +343,8 @@ impl Runner {
 
         let directory = Arc::clone(&self.opened.directory);
         let cluster = format.cluster;
-        let delete = move || directory.has_replaced(cluster).then(|| directory.delete_replaced());
         // It fails only if the runtime is shutting down.
-        let _deleted = spawn_blocking(delete).await;
+        let _deleted = spawn_blocking(move || directory.delete_replaced(cluster)).await;
     }
 
     /// Stores `record` if it has changed. A full disk does not keep the node from running.

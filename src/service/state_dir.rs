@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::backup::state_files::{
-    DAMAGED, OWNER, UNUSABLE, cluster_dir, delete, owner_line, replica_dir,
+    DAMAGED, OWNER, UNUSABLE, cluster_dir, delete, mark_as_managed, owner_line, replica_dir,
 };
 use crate::error::{StartError, StopReason};
 use crate::host::{GroupBuilder, Host, HostError};
@@ -29,6 +29,8 @@ use crate::shared::Shared;
 
 /// The error number of a failed device. It has no [`ErrorKind`].
 const EIO: i32 = 5;
+/// The subdirectory in which a failed opening function is tried again.
+const TRIAL: &str = "paxos-trial";
 
 /// The directory in which one replica's state machine keeps its files. It dereferences to its path.
 ///
@@ -159,9 +161,9 @@ impl StateDir {
     pub(super) async fn start<M: StateMachine>(
         &self,
         builder: GroupBuilder<M>,
-        open: impl FnOnce(&Self) -> io::Result<M> + Send + 'static,
+        open: impl Fn(&Self) -> io::Result<M> + Send + 'static,
     ) -> Result<Node<M>, HostError> {
-        let opened = self.off_runtime(|dir| dir.claim().and_then(|()| open(dir))).await;
+        let opened = self.off_runtime(|dir| dir.claim().and_then(|()| dir.open(open))).await;
         let started = match opened.ok_or(HostError::Stopped)? {
             Ok(machine) => builder.start(machine).await,
             Err(source) => Err(StartError::OpenState { dir: self.to_path_buf(), source }.into()),
@@ -169,6 +171,24 @@ impl StateDir {
 
         self.record_start(started.as_ref().map(Node::shared)).await;
         started
+    }
+
+    /// Calls `open`. Its error means damage only if it succeeds on an empty directory, because a
+    /// rebuild cannot help a program that fails on any. Blocks on the disk.
+    fn open<M>(&self, open: impl Fn(&Self) -> io::Result<M>) -> io::Result<M> {
+        let error = match open(self) {
+            Err(error) if is_damage(&error) => error,
+            opened => return opened,
+        };
+
+        let empty = Self::unmanaged(self.join(TRIAL));
+        delete(&empty);
+        let trial = create_durably(&empty).and_then(|()| open(&empty)).map(drop);
+        delete(&empty);
+        trial.map_err(|other| {
+            io::Error::other(format!("{error}; an empty directory fails too: {other}"))
+        })?;
+        Err(error)
     }
 
     async fn record_start(&self, outcome: Result<Arc<Shared>, &HostError>) {
@@ -236,8 +256,13 @@ impl StateDir {
         };
 
         create_durably(self)?;
+        mark_as_managed(self)?;
         if let Some(cause) = read(DAMAGED)? {
-            return invalid(format!("{DAMAGED} marks them as damaged ({:?})", cause.trim()));
+            return invalid(format!(
+                "they were reported as damaged ({:?}); if that was wrong, delete the file {DAMAGED} \
+                 there, and the next start tries them again",
+                cause.trim()
+            ));
         }
 
         let own = owner_line(self.0.owner.expect("only a managed directory is started"));

@@ -315,6 +315,7 @@ async fn node_that_a_group_needs_keeps_its_files() {
 
     let refusal = site.refusal(2).await;
     assert!(refusal.contains("The files are kept"), "{refusal}");
+    assert!(refusal.contains("delete the file paxos-damaged"), "{refusal}");
 
     fs::remove_file(dir.join("paxos-damaged")).unwrap();
     site.restart(2).await;
@@ -346,9 +347,10 @@ async fn group_with_two_damaged_replicas_waits_for_recover_groups() {
         site.operator().run("recover-groups 0").await.1.contains("host 3 has it").then_some(())
     };
     eventually("the lost group", is_listed).await;
+    site.operator().refuses(&format!("recover-groups 0 {YES}"), "replicas on hosts 1, 2").await;
     assert!(dirs.iter().all(|dir| dir.join(FILE).exists()));
 
-    site.operator().prints(&format!("recover-groups 0 {YES}"), "replaced by").await;
+    site.operator().prints(&format!("recover-groups 0 --group 1 {YES}"), "replaced by").await;
     site.check().await;
     is_deleted(&dirs[0]).await;
     timeout(PATIENCE, led_rx.wait_for(|led| *led != CREATED)).await.unwrap().unwrap();
@@ -382,6 +384,8 @@ async fn main_group_without_a_quorum_is_recovered_from_an_intact_survivor() {
 
     site.stop_all().await;
     site.operator().refuses(&format!("recover 1 {YES}"), "missing or damaged").await;
+    fs::remove_dir_all(site.cluster.dir(2).join("replica/state")).unwrap();
+    site.operator().refuses(&format!("recover 2 {YES}"), "missing or damaged").await;
     site.operator().prints(&format!("recover 0 {YES}"), "new cluster").await;
     site.regrow().await;
     assert!(intact.join(FILE).exists());
@@ -423,7 +427,7 @@ async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successo
         site.operator().run("recover-groups 0").await.1.contains("host 3 has it").then_some(())
     };
     eventually("the lost group", is_listed).await;
-    site.operator().prints(&format!("recover-groups 0 {YES}"), "replaced by").await;
+    site.operator().prints(&format!("recover-groups 0 --group 1 {YES}"), "replaced by").await;
     site.check().await;
 }
 
@@ -438,4 +442,30 @@ async fn sync_that_fails_from_damage_rebuilds_the_replica() {
     replica.snapshot().await.unwrap_err();
     is_deleted(&dir).await;
     site.check().await;
+}
+
+#[tokio::test]
+async fn faulty_release_does_not_cost_the_original_files() {
+    let mut site = Site::new(&[MAIN]).await;
+    let dir = site.dir(2, MAIN).await;
+    let never_opens =
+        |settings| paxos::open_on_disk::<DiskSum>(settings, |_| Err(ErrorKind::NotFound.into()));
+    let error = site.cluster.open_with(2, never_opens).await.unwrap_err().to_string();
+    assert!(error.contains("an empty directory fails too"), "{error}");
+    assert!(dir.join(FILE).exists());
+
+    let is_ahead =
+        |dir: &StateDir| Ok(DiskSum { applied: Slot::new(1 << 40), ..DiskSum::open(dir)? });
+    let relative = dir.strip_prefix(site.cluster.dir(2).join("replica")).unwrap();
+    let original = site.cluster.dir(2).join("replaced-replica").join(relative);
+    for _ in 0..2 {
+        let starting =
+            site.cluster.restart_with(2, |settings| paxos::open_on_disk(settings, is_ahead));
+        starting.await.unwrap_err();
+        assert!(original.join(FILE).exists());
+    }
+
+    site.restart(2).await;
+    site.check().await;
+    is_deleted(&original).await;
 }

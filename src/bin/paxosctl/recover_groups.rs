@@ -73,5 +73,14 @@ fn describe(report: &LostGroupReport) -> String {
         }
         (None, None, None) => "no survivor".to_owned(),
     };
-    format!("{} ({:?}) lost hosts {}: {outcome}", report.group, report.kind, numbers(&report.lost))
+    let lost = numbers(&report.lost);
+    let line = format!("{} ({:?}) lost hosts {lost}: {outcome}", report.group, report.kind);
+    if report.damaged.is_empty() || report.successor.is_some() {
+        return line;
+    }
+
+    format!(
+        "{line}. Recovering it deletes the damaged replicas on hosts {}, whose logs may have later writes",
+        numbers(&report.damaged)
+    )
 }

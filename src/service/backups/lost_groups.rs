@@ -91,6 +91,7 @@ async fn examine(
     Ok((!has_leader).then(|| LostGroupReport {
         group,
         kind: placement.kind,
+        damaged: lost.iter().copied().filter(|host| damaged.contains(&(group, *host))).collect(),
         lost,
         survivor: best.map(|(_, host)| host),
         committed: best.map_or(Slot::ZERO, |(replica, _)| replica.committed),
@@ -144,6 +145,10 @@ async fn recover_one(
 ) -> Result<GroupId, String> {
     let groups = running_groups(state)?;
     let group = report.group;
+    if request.only.is_none() && !report.damaged.is_empty() {
+        return Err("name it with --group to give up its damaged replicas".to_owned());
+    }
+
     let seed = match (&request.file, report.survivor) {
         (Some(file), _) => Seed::File(open_file(groups, group, file.clone()).await?),
         (None, Some(host)) => {
@@ -156,9 +161,6 @@ async fn recover_one(
             // A replica that is starting, or has stopped, may still have the data.
             if let Some(host) = live_voters(state, group, damaged)?.pop() {
                 return Err(not_running(host));
-            }
-            if request.only.is_none() && damaged.iter().any(|(other, _)| *other == group) {
-                return Err("this deletes its damaged files; name it with --group".to_owned());
             }
             Seed::Empty
         }

@@ -45,8 +45,8 @@ impl RebuildDelays {
 }
 
 pub(super) fn damage_problem(cause: &str) -> Problem {
-    let remedy = "it is rebuilt while the other replicas have a quorum; if they have lost it, see \
-                  `paxosctl recover-groups`";
+    let remedy = "it is rebuilt while the other replicas have a quorum; otherwise repair its files, \
+                  delete paxos-damaged among them and restart, or see `paxosctl recover-groups`";
     Problem::unready("state_damaged", cause, remedy)
 }
 

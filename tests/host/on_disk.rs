@@ -14,7 +14,7 @@ use paxos::{
     StateDigest, StateDir, StateMachine, TestCluster, async_trait,
 };
 use testkit::{PATIENCE, eventually, until_within};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 
 use super::paxosctl::Operator;
@@ -132,14 +132,25 @@ struct Site {
     nodes: Vec<Node>,
     root: PathBuf,
     groups: &'static [GroupId],
+    _turn: SemaphorePermit<'static>,
 }
 
 impl Site {
     async fn new(groups: &'static [GroupId]) -> Self {
-        let cluster = TestCluster::new(3).unwrap();
+        // Unoptimised handshakes are slow, and all nodes of a test share one thread.
+        static RUNNING: Semaphore = Semaphore::const_new(4);
+
+        let turn = RUNNING.acquire().await.unwrap();
+        let mut settings = Settings::default();
+        settings.network.handshake_timeout = Duration::from_secs(10);
+        settings.network.backoff.1 = Duration::from_millis(200);
+        settings.wal.segment_bytes = 256 << 10;
+        settings.wal.prewrite = false;
+
+        let cluster = TestCluster::with_settings(3, settings).unwrap();
         let nodes = cluster.start_with(open).await.unwrap();
         let root = cluster.dir(0).parent().unwrap().to_owned();
-        let site = Self { cluster, nodes, root, groups };
+        let site = Self { cluster, nodes, root, groups, _turn: turn };
         if groups.contains(&CREATED) {
             eventually("a group", async || site.nodes[0].host().create(CREATED, "sum").await.ok())
                 .await;
@@ -180,7 +191,8 @@ impl Site {
     }
 
     async fn restart(&mut self, index: usize) {
-        self.nodes[index] = self.cluster.restart_with(index, open).await.unwrap();
+        let restarted = self.cluster.restart_with(index, open).await;
+        self.nodes[index] = restarted.unwrap_or_else(|error| panic!("{error}: {:?}", self.nodes));
     }
 
     async fn stop_all(&self) {
@@ -203,6 +215,7 @@ impl Site {
     async fn refusal(&self, index: usize) -> String {
         let impatient = |mut settings: Settings| {
             settings.node.request_timeout = Duration::from_millis(600);
+            settings.network.handshake_timeout = Duration::from_secs(1);
             open(settings)
         };
         self.cluster.open_with(index, impatient).await.unwrap_err().to_string()

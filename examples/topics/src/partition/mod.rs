@@ -37,7 +37,7 @@ pub use self::log::{Bounds, Log};
 pub use self::machine::{Partition, View};
 pub(crate) use self::pipeline::{Pipeline, Position};
 pub use self::producers::PRODUCERS_MAX;
-pub(crate) use self::replica::Replica;
+pub(crate) use self::replica::{Replica, follower_log};
 
 /// The kind of a partition's group.
 pub const KIND: &str = "partition";

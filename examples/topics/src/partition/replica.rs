@@ -1,6 +1,7 @@
 //! This broker's replica of a partition, as the request handlers use it.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use paxos::{Client, ClientError, Consistency, GroupId, HostService, Leadership, Rejection, Slot};
 use tokio::sync::watch;
@@ -12,6 +13,9 @@ use super::machine::{Partition, View};
 use super::writer::Queue;
 use crate::protocol::ErrorCode;
 use crate::timeline::Timeline;
+
+/// A follower that needs longer for a read sends the client to the leader.
+const FOLLOWER_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Replica {
@@ -111,4 +115,15 @@ impl Replica {
             Err(_) => Err(ErrorCode::REQUEST_TIMED_OUT),
         }
     }
+}
+
+/// Returns the log of this host's replica after a read barrier, whether or not it leads.
+pub(crate) async fn follower_log(host: &HostService, group: GroupId) -> Option<Log> {
+    let read = async {
+        let node = host.node::<Partition>(host.current_id(group)).await.ok()?;
+        node.client().query(()).await.ok()
+    };
+
+    let view = tokio::time::timeout(FOLLOWER_READ_TIMEOUT, read).await.ok()??;
+    Some(view.borrow().log.clone())
 }

@@ -271,6 +271,13 @@ async fn retries_survive_a_leader_kill_and_a_lone_leader_sends_clients_away() {
     let mut cluster = Cluster::start(3).await;
     cluster.create_topic(TOPIC, 1, &[]).await;
     produce_numbered(&cluster, 0, 0..10).await;
+    for broker in 0..3 {
+        let attempt = async || {
+            let result = first(cluster.call(broker, &offsets_request(-1)).await.topics);
+            (result.error_code == ErrorCode::NONE).then_some(result.offset)
+        };
+        assert_eq!(eventually("the end offset from each replica", attempt).await, 10);
+    }
 
     cluster.kill(cluster.leader(TOPIC, 0).await);
     produce_numbered(&cluster, 0, 5..15).await;

@@ -119,6 +119,21 @@ impl Replica {
         }
     }
 
+    /// Commits this leader's proposals up to `through` without waiting for votes. Rule N12.
+    ///
+    /// Those slots must have been chosen before this incarnation started, as those in its durable
+    /// state were. Any other `through` can break agreement.
+    pub fn commit_reproposed(&mut self, through: Slot, now: Time) {
+        self.advance_time(now);
+        while !self.halted && self.learner.committed() < through {
+            let slot = self.learner.committed().next();
+            let Some(tally) = self.learner.tally(slot) else { break };
+            self.choose_fetched(slot, tally.value.clone());
+            self.extend_committed();
+        }
+        self.settle();
+    }
+
     /// Extends the committed prefix over all consecutive chosen values.
     pub(super) fn extend_committed(&mut self) {
         if self.halted {

@@ -107,8 +107,8 @@ impl Replica {
     /// Commits the stored values up to `through`, stopping at the first that is missing. It lets a
     /// replica without a quorum replay its log as far as its durable state, for a forced recovery.
     ///
-    /// An earlier incarnation of this same replica must have delivered these slots from its log,
-    /// which therefore holds their chosen values (D6). Any other `through` can break agreement.
+    /// An earlier incarnation of this same replica must have delivered these slots from its log
+    /// (D6). Even then it can break agreement, so the group must be replaced afterwards.
     pub fn commit_applied(&mut self, through: Slot, now: Time) {
         self.advance_time(now);
         while !self.halted && self.learner.committed() < through {

@@ -102,6 +102,13 @@ impl<W: Waiter> Driver<W> {
             return answer;
         }
 
+        // The peer may be too far behind to vote for the slots that an image must include. It asks
+        // again, and meanwhile tries the others.
+        if self.intake.reported < snapshots.included {
+            self.replica.commit_reproposed(snapshots.included, now);
+            return nothing;
+        }
+
         if self.intake.reported <= above || !snapshots.maker.retry.is_due(now) {
             return nothing;
         }

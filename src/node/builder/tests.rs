@@ -44,7 +44,7 @@ impl StateMachine for Picky {
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
-        Ok(futures::stream::empty().boxed())
+        Ok(stream::empty().boxed())
     }
 
     async fn restore(&mut self, slot: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {

@@ -42,6 +42,7 @@ struct Files {
     /// The applied slot and the count that survive a restart.
     synced: (Slot, u64),
     syncing: Syncing,
+    syncs_each_batch: bool,
     state_bytes: u64,
     held: Option<Call>,
     /// Whether a call has been held back.
@@ -85,6 +86,9 @@ impl StateMachine for Counter {
 
     async fn apply(&mut self, batch: Batch<String>) -> Vec<()> {
         self.count += batch.commands.len() as u64;
+        if self.disk.files().syncs_each_batch {
+            self.disk.files().synced = (batch.slot, self.count);
+        }
         vec![(); batch.commands.len()]
     }
 
@@ -321,6 +325,30 @@ async fn n10_missing_or_old_state_is_refused_once_the_log_is_trimmed() {
         let error = disks.try_start(0).await.unwrap_err();
         assert!(matches!(error, StartError::StateBehind { applied, .. } if applied == state.0));
     }
+}
+
+/// **N12** A leader whose state was ahead of its committed prefix at startup commits its own proposals in
+/// those slots without a quorum of votes, but only when a peer asks for an image.
+#[tokio::test]
+async fn n12_restarted_replica_and_one_that_needs_its_image_form_a_quorum() {
+    let disks = Disks::new(3);
+    let ahead = disks.start(0).await;
+    let lost = disks.start(1).await;
+    for _ in 0..2 * disks.membership().window() + 8 {
+        eventually("a write", async || ahead.client().execute(String::new()).await.ok()).await;
+    }
+    trim(&ahead).await;
+    disks.states[0].files().syncs_each_batch = true;
+    let written = write(&ahead, 1).await;
+
+    // A crash does not record the last commit, but the machine has synced it by itself.
+    drop(ahead);
+    drop(lost);
+
+    let _ahead = disks.start(0).await;
+    let behind = disks.start(2).await;
+    assert!(count(&behind).await >= written);
+    assert!(write(&behind, 1).await > written);
 }
 
 #[tokio::test]

@@ -22,6 +22,11 @@ const CLUSTER_BITS: u32 = 20;
 /// The latest time that a producer id follows. It leaves half of the ids for counting.
 const MILLIS_MAX: i64 = 1 << 42;
 
+/// Returns the lowest producer id that can be allocated at this log time.
+pub(crate) fn first_producer_at(millis: u64) -> i64 {
+    i64::try_from(millis).unwrap_or(MILLIS_MAX).min(MILLIS_MAX) << CLUSTER_BITS
+}
+
 /// The version of a command, of the state, or of a broker's gossip.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub enum Format {

@@ -144,7 +144,7 @@ impl Partition {
         let View { log, timelines, producers, clock, .. } = &mut self.view;
         if timelines.is_new(timeline) && *timelines != Timelines::default() {
             log.reset_age(*clock);
-            lock(producers).allow_gaps();
+            lock(producers).allow_gaps(*clock);
         }
         timelines.enter(timeline, log.bounds.end_offset);
     }

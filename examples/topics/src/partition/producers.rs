@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::expiry::{Expiry, LastWrite};
+use crate::metadata::first_producer_at;
 use crate::protocol::ErrorCode;
 use crate::records::Header;
 
@@ -12,6 +13,8 @@ use crate::records::Header;
 pub const PRODUCERS_MAX: usize = 10_000;
 /// At the limit, producers that were idle for this long make room. Clients stop retrying earlier.
 const EVICTION_IDLE_MS: u64 = 600_000;
+/// The time in producer ids may be this far ahead of a partition's.
+const ID_LEAD_MS: u64 = 60_000;
 /// The most batches that a Kafka client has in flight to one partition.
 const BATCHES_KEPT: usize = 5;
 
@@ -102,9 +105,9 @@ impl Producers {
         self.forgotten_below = self.forgotten_below.max(below);
     }
 
-    /// Lets every producer continue, although a restore may have lost some or all of its batches.
-    pub(super) fn allow_gaps(&mut self) {
-        self.forgotten_below = i64::MAX;
+    /// Lets the existing producers continue, although a restore may have lost their batches.
+    pub(super) fn allow_gaps(&mut self, clock: u64) {
+        self.inherit(first_producer_at(clock.saturating_add(ID_LEAD_MS)));
         self.by_id.values_mut().for_each(|producer| producer.may_skip = true);
     }
 

@@ -91,3 +91,16 @@ async fn producers_skip_once_what_a_recovery_lost() {
     assert_eq!(outcomes, [Ok(0), OUT_OF_ORDER, Ok(2), OUT_OF_ORDER]);
     assert_eq!(fixture.append([pair(9, 0, 50)]).await, [Ok(4)]);
 }
+
+#[tokio::test]
+async fn producer_that_starts_after_a_restore_must_begin_at_zero() {
+    let mut fixture = Fixture::new(1 << 20);
+    fixture.append([numbered(0)]).await;
+    fixture.timeline.cluster += 1;
+    fixture.clock = 1_000_000;
+
+    let second_batch =
+        |started: i64| Batch::new().producer(started << 20, 0, 1).record(-1, "x").build();
+    let outcomes = fixture.append([900_000, 1_100_000].map(second_batch)).await;
+    assert_eq!(outcomes, [Ok(1), OUT_OF_ORDER]);
+}

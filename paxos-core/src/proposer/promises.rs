@@ -83,7 +83,7 @@ impl Promises {
     }
 
     /// Returns the highest slot with an entry in any promise.
-    pub(super) fn named(&self) -> Slot {
+    pub(crate) fn named(&self) -> Slot {
         self.named
     }
 

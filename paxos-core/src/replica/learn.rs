@@ -125,6 +125,10 @@ impl Replica {
     /// state were. Any other `through` can break agreement.
     pub fn commit_reproposed(&mut self, through: Slot, now: Time) {
         self.advance_time(now);
+        let Proposer::Leading(leadership) = &self.proposer else { return };
+
+        // No promise has reported a later slot, so none was chosen, whatever the state claims.
+        let through = through.min(leadership.promises().named());
         while !self.halted && self.learner.committed() < through {
             let slot = self.learner.committed().next();
             let Some(tally) = self.learner.tally(slot) else { break };

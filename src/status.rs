@@ -343,7 +343,7 @@ pub(crate) fn log_repair(
 ) {
     match (before, now) {
         (None, Some((first, last))) => {
-            tracing::warn!(%replica, "the log is damaged: repairing slots {first} to {last}");
+            tracing::warn!(%replica, "the log is damaged: repairing {first} to {last}");
         }
         (Some(_), None) => tracing::info!(%replica, "repaired: the log is complete again"),
         (None, None) | (Some(_), Some(_)) => {}

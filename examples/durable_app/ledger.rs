@@ -59,6 +59,7 @@ impl Ledger {
         let store = Store::open(&dir.join(FILE)).map_err(io_error)?;
         // A new file's name must be durable too.
         std::fs::File::open(dir)?.sync_all()?;
+        dir.require(&dir.join(FILE));
 
         let (applied, digest) = store.progress().map_err(io_error)?;
         Ok(Self { dir: dir.clone(), store: Arc::new(store), applied, digest, sync_slots: 4096 })

@@ -15,7 +15,7 @@ pub(crate) fn corrupt(location: impl Display, why: impl Display) -> StorageError
         what: format!(
             "{location}: {why}; keep the directory as it is, do not repair or restore anything \
              in it, and do not start this replica from it again; the others continue while a \
-             majority is up"
+             majority is up, and a node with an empty directory can replace it"
         ),
     }
 }

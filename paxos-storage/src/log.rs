@@ -17,6 +17,7 @@ mod space;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use paxos_core::codec::decode_value;
@@ -26,7 +27,7 @@ use paxos_core::message::Origin;
 use paxos_core::port::{LoadRange, Loaded, StorageError};
 use paxos_core::value::Value;
 
-use crate::error::{damaged_since_start, failed};
+use crate::error::{corrupt, damaged_since_start, failed};
 use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
 use crate::index::{Group, Segments};
 use crate::layout::{
@@ -54,6 +55,8 @@ const CAPACITY_MAX: u64 = 32 << 30;
 const BUFFER_KEPT: usize = 8 << 20;
 /// The read-ahead size when loading values.
 const CHUNK_LEN: usize = 64 << 10;
+/// The least time between two looks for deleted segments.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The open segment.
 #[derive(Debug)]
@@ -121,6 +124,7 @@ pub(crate) struct Log<F: FileSystem> {
     rewrite_below_percent: u8,
     /// `None` if the disk's size is unknown.
     space: Option<Space>,
+    checked_at: Option<Instant>,
     healthy: bool,
 }
 
@@ -158,6 +162,7 @@ impl<F: FileSystem> Log<F> {
             writer,
             older: None,
             rewrite_below_percent: from.rewrite_below_percent,
+            checked_at: None,
             healthy: true,
         };
         Ok((log, opened.1))
@@ -171,9 +176,28 @@ impl<F: FileSystem> Log<F> {
     }
 
     fn try_persist(&mut self, batches: &[WriteBatch]) -> Result<(), StorageError> {
+        self.check_segments_exist()?;
         self.write(batches)?;
         self.free_segments()?;
         self.refill()
+    }
+
+    /// Fails if someone has deleted a segment, because writes and fsyncs would still succeed.
+    fn check_segments_exist(&mut self) -> Result<(), StorageError> {
+        // A simulated disk has no size, and its runs must not depend on the clock.
+        let is_recent = |at: Instant| at.elapsed() < CHECK_INTERVAL;
+        if self.space.is_none() || self.checked_at.is_some_and(is_recent) {
+            return Ok(());
+        }
+
+        self.checked_at = Some(Instant::now());
+        for segment in self.segments.iter() {
+            let path = self.dir.join(segment_name(segment.sequence));
+            if self.fs.exists(&path).is_ok_and(|exists| !exists) {
+                return Err(corrupt(path.display(), "it was deleted or moved while in use"));
+            }
+        }
+        Ok(())
     }
 
     /// Writes the batches with one write and one fsync. A call too large for a spare segment is

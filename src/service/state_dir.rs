@@ -7,6 +7,8 @@
 
 use core::fmt;
 use core::ops::Deref;
+use core::time::Duration;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use paxos_core::ids::{GroupId, ReplicaId};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use crate::backup::state_files::{
     DAMAGED, OWNER, UNUSABLE, cluster_dir, delete, mark_as_managed, owner_line, replica_dir,
@@ -31,6 +34,8 @@ use crate::shared::Shared;
 const EIO: i32 = 5;
 /// The subdirectory in which a failed opening function is tried again.
 const TRIAL: &str = "paxos-trial";
+/// The time between two looks for deleted files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The directory in which one replica's state machine keeps its files. It dereferences to its path.
 ///
@@ -53,6 +58,7 @@ struct Status {
     node: Weak<Shared>,
     /// The first failure that was reported.
     failure: Option<StopReason>,
+    required: BTreeSet<Arc<Path>>,
 }
 
 impl Deref for StateDir {
@@ -100,6 +106,33 @@ impl StateDir {
         match result.inspect_err(|error| self.report(error)) {
             Ok(value) => value,
             Err(error) => panic!("cannot use the files in {}: {error}", self.display()),
+        }
+    }
+
+    /// Declares that the state needs this existing file, whose path starts with the directory's.
+    ///
+    /// Writes to an open file succeed after someone has deleted it. The library therefore looks for
+    /// each required file every three seconds, and reports a missing one as damage.
+    pub fn require(&self, file: &Path) {
+        self.status().required.insert(file.into());
+    }
+
+    /// Undoes [`StateDir::require`]. Call it before you delete or rename the file.
+    pub fn release(&self, file: &Path) {
+        self.status().required.remove(file);
+    }
+
+    /// Reports a required file that is missing. Blocks on the disk.
+    fn check_required(&self) {
+        let is_missing = |file: &Path| file.try_exists().is_ok_and(|exists| !exists);
+        let is_still_missing = |file: &Path| {
+            let status = self.status();
+            status.required.contains(file) && is_missing(file)
+        };
+
+        let files = self.status().required.clone();
+        if let Some(file) = files.iter().find(|file| is_missing(file) && is_still_missing(file)) {
+            self.fail(&format_args!("{} was deleted", file.display()), true);
         }
     }
 
@@ -211,8 +244,10 @@ impl StateDir {
         }
     }
 
-    /// Lets reports stop the node, and marks the files as damaged if its state diverges.
+    /// Lets reports stop the node, and marks the files as damaged if one is deleted or the state
+    /// diverges.
     fn attach(&self, node: &Arc<Shared>) {
+        self.require(&self.join(OWNER));
         let mut status = self.status();
         status.node = Arc::downgrade(node);
         if let Some(failure) = status.failure.clone() {
@@ -223,6 +258,10 @@ impl StateDir {
         let mut stopped = node.stopped.subscribe();
         let guard = node.delay_end();
         tokio::spawn(async move {
+            while timeout(CHECK_INTERVAL, stopped.wait_for(Option::is_some)).await.is_err() {
+                dir.off_runtime(Self::check_required).await;
+            }
+
             let reason = stopped.wait_for(Option::is_some).await.map(|reason| reason.clone());
             if let Ok(Some(StopReason::SyncState { error, .. })) = reason {
                 // After a restart, the page cache could hide the data that the device lost.

@@ -11,7 +11,7 @@ use paxos_core::quorum::QuorumRule;
 use paxos_storage::Wal;
 use paxos_storage::sim::{SimFs, SimOp};
 
-use crate::support::{DIR, accepted, format, newest_segment, open, small, value};
+use crate::support::{DIR, Open, accepted, format, newest_segment, open, small, value};
 
 /// Asserts that the message is one line and contains all `parts`.
 fn assert_says(error: &StorageError, parts: &[&str]) {
@@ -59,6 +59,23 @@ fn a_failing_device_says_which_file_and_what_to_do() {
         let error = log.write(vec![accepted(1, 1, value(1, 10))]).unwrap_err();
         assert_says(&error, &[what, newest_segment(&fs).to_str().unwrap(), advice]);
     }
+}
+
+#[test]
+fn write_to_a_deleted_segment_is_not_acknowledged() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path().join("data");
+    let mut log = Open::recover(Wal::format(&dir, &format(), small()).unwrap()).unwrap();
+    log.write(vec![accepted(1, 1, value(1, 100))]).unwrap();
+
+    let paths = std::fs::read_dir(dir.join("wal")).unwrap().map(|entry| entry.unwrap().path());
+    for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == "wal")) {
+        std::fs::remove_file(path).unwrap();
+    }
+    std::thread::sleep(std::time::Duration::from_secs(1));
+
+    let error = log.write(vec![accepted(2, 1, value(2, 100))]).unwrap_err();
+    assert_says(&error, &[".wal", "deleted", "replace it"]);
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn describe(report: &LostGroupReport) -> String {
         (None, None, Some(host)) => {
             format!("host {} has it up to {}", host.number(), report.committed)
         }
-        (None, None, None) => "no survivor".to_owned(),
+        (None, None, None) => "no survivor, so it needs --from or --allow-empty".to_owned(),
     };
     let lost = numbers(&report.lost);
     let line = format!("{} ({:?}) lost hosts {lost}: {outcome}", report.group, report.kind);

@@ -71,12 +71,13 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
     let unavailable = Problem::warning(
         "groups_unavailable",
         "the live voters are no quorum",
-        "start their hosts from the old directories, or see `paxosctl recover-groups`",
+        "start their hosts from the old directories, or see `paxosctl recover-groups`, or \
+         `paxosctl recover` if most hosts are lost",
     );
     let under_replicated = Problem::warning(
         "groups_under_replicated",
         "a voter is down, stopped or behind",
-        "start or replace its host before you stop another",
+        "start or replace its host before you stop another voter",
     );
     let counted = [(unavailable, survey.unavailable), (under_replicated, survey.under_replicated)];
     let all = merged.into_values().chain(counted);

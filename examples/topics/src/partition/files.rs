@@ -137,6 +137,7 @@ impl SegmentFile {
             self.descriptor(false)?.set_len(length)?;
         }
 
+        self.directory.path.require(&self.path);
         self.synced_bytes.store(length, Ordering::Relaxed);
         Ok(())
     }
@@ -146,6 +147,9 @@ impl SegmentFile {
         // There is one writer, and readers do not use the cursor.
         let mut file = self.descriptor(position == 0)?;
         file.seek(SeekFrom::Start(position))?;
+        if position == 0 {
+            self.directory.path.require(&self.path);
+        }
 
         while !parts.is_empty() {
             match file.write_vectored(parts) {
@@ -179,6 +183,7 @@ impl SegmentFile {
 
     /// Has the file deleted when its last handle is dropped.
     pub(super) fn mark_obsolete(&self) {
+        self.directory.path.release(&self.path);
         self.is_obsolete.store(true, Ordering::Relaxed);
     }
 }

@@ -42,6 +42,7 @@ impl Manifest {
     /// Reads the manifest, or creates that of an empty partition.
     pub(super) fn load(directory: &Arc<Directory>) -> io::Result<Self> {
         let path = directory.path.join(NAME);
+        directory.path.require(&path);
         match fs::read(&path) {
             Ok(bytes) => {
                 // The last process may have died between renaming it and syncing the directory.

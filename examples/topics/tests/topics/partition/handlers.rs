@@ -330,5 +330,9 @@ async fn damaged_leader_serves_nothing_wrong_and_is_rebuilt() {
     };
 
     let victim = eventually("a report of damage", damage_leader).await;
-    eventually("a rebuilt replica", async || intact_segment(victim)).await;
+    let path = eventually("a rebuilt replica", async || intact_segment(victim)).await;
+
+    // Nobody reads or writes this time.
+    fs::remove_file(path).unwrap();
+    eventually("a replacement of the deleted file", async || intact_segment(victim)).await;
 }

@@ -102,7 +102,13 @@ fn no_acknowledged_key_is_lost_by_kill_9_of_each_and_of_all() {
     for id in cluster.ids() {
         let mut client = cluster.client(id);
         for (key, value) in &acknowledged {
-            assert_eq!(client.call(&["GET", key]).unwrap(), Answer::bulk(value), "{key}");
+            let answer = wait_for("a read", || {
+                let answer = client.call(&["GET", key]).unwrap();
+                let has_no_leader =
+                    matches!(answer, Answer::Error(_)) && answer.error_word() == "NOLEADER";
+                (!has_no_leader).then_some(answer)
+            });
+            assert_eq!(answer, Answer::bulk(value), "{key}");
         }
     }
 }

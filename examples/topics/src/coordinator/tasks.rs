@@ -30,18 +30,16 @@ const FULL: &str = "consumer_groups_full";
 
 /// Makes the broker the coordinator whenever it leads [`GROUP`]. Runs until it is dropped.
 pub async fn run(broker: Broker) {
-    let host = broker.host();
-    loop {
-        let Some((timeline, _registration)) = register(&broker).await else {
-            sleep(TIMER_INTERVAL).await;
-            continue;
-        };
-
-        // A forced recovery replaces the group, and the registration does not carry over.
-        while Timeline::current(host, GROUP) == Some(timeline) {
-            sleep(CLEANUP_INTERVAL).await;
-            report_fullness(&broker).await;
+    let _registration = loop {
+        if let Some(registration) = register(&broker).await {
+            break registration;
         }
+        sleep(TIMER_INTERVAL).await;
+    };
+
+    loop {
+        sleep(CLEANUP_INTERVAL).await;
+        report_fullness(&broker).await;
     }
 }
 
@@ -54,15 +52,21 @@ impl Drop for Registration {
     }
 }
 
-async fn register(broker: &Broker) -> Option<(Timeline, Registration)> {
-    let timeline = Timeline::current(broker.host(), GROUP)?;
+async fn register(broker: &Broker) -> Option<Registration> {
     let group = broker.host().group::<ConsumerGroups>(GROUP).await.ok()?;
 
     let broker = broker.clone();
     let task = group.clone().while_leading(move |leading| {
-        coordinate(broker.clone(), group.clone(), Leadership { timeline, token: leading.token() })
+        let broker = broker.clone();
+        let group = group.clone();
+        async move {
+            // A forced recovery replaces the group, and with it the timeline.
+            if let Some(timeline) = Timeline::current(broker.host(), GROUP) {
+                coordinate(broker, group, Leadership { timeline, token: leading.token() }).await;
+            }
+        }
     });
-    Some((timeline, Registration(task.ok()?)))
+    task.ok().map(Registration)
 }
 
 async fn report_fullness(broker: &Broker) {

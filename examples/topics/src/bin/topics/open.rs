@@ -18,6 +18,8 @@ const BASE_PORT_DEFAULT: u16 = 9091;
 const CLIENTS_DEFAULT: &str = "127.0.0.1:9092";
 /// The descriptors for the files of a broker's partitions. Half of them are cached.
 const FILES_MAX: usize = 2048;
+/// A new segment of the shared log is first filled with zeros. Reusing old ones saves those writes.
+const RECYCLED_BYTES_MAX: u64 = 256 << 20;
 
 /// The brokers of this process.
 #[derive(Debug)]
@@ -50,6 +52,7 @@ impl Share {
 
     fn adjust(&self, mut settings: Settings) -> Settings {
         settings.auto_raise = true;
+        settings.wal.recycled_bytes_max = RECYCLED_BYTES_MAX;
         settings.network = self.allowance.transport_limits();
         settings
     }

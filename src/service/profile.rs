@@ -94,7 +94,7 @@ pub(super) struct Outage {
     pub(super) until: Millis,
 }
 
-/// The part of a node's description that nodes of release 3a366149 do not send.
+/// The part of a node's description that nodes of release 0.2 do not send.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub(super) struct Profile {

@@ -1,10 +1,14 @@
-//! Tests that a directory written by the released shard-store opens with all of its data.
+//! Tests that a directory and a backup of the released shard-store open with all of their data.
 //!
-//! `tests/compat/fixtures/3a366149/make`, under the repository root, has the commands that wrote it.
+//! `tests/compat/fixtures`, under the repository root, has the commands that wrote them.
 
 use std::path::Path;
 
+use paxos::archive::{BackupOptions, StoredBackup};
+use paxos::backup::Progress;
+use paxos::service::restore_stored;
 use testkit::Process;
+use tokio::runtime::Runtime;
 
 use crate::cluster::retry;
 use crate::process::{
@@ -12,6 +16,7 @@ use crate::process::{
 };
 
 const ARCHIVE: &str = "../../tests/compat/fixtures/3a366149/shard-store.tar.gz";
+const BACKUP_ARCHIVE: &str = "../../tests/compat/fixtures/fd3efc71/shard-store.tar.gz";
 
 #[test]
 fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
@@ -51,4 +56,32 @@ fn released_directory_keeps_its_keys_and_split_shards_and_accepts_writes() {
     check(&mut client, "SELECT 1 => OK");
     assert_eq!(retry(&mut client, "MGET log:0 snapshot:5"), "['first' 'last']");
     assert_eq!(retry(&mut client, "DBSIZE"), ":12");
+}
+
+#[test]
+fn released_backup_restores_its_keys_and_deadlines() {
+    let _turn = turn();
+    let dir = testkit::unpack(Path::new(env!("CARGO_MANIFEST_DIR")).join(BACKUP_ARCHIVE));
+    let base = free_base_port();
+
+    let restore = async {
+        let url = format!("file://{}/backups", dir.path().display());
+        let backup = StoredBackup::find(&url, &BackupOptions::default()).await.unwrap();
+        let address = format!("127.0.0.1:{}", base + 21);
+        restore_stored(&backup, &dir.path().join("1"), &address, &Progress::default()).await
+    };
+    Runtime::new().unwrap().block_on(restore).unwrap();
+
+    let mut host = start_host(dir.path(), base, 1, 1);
+    wait_until_ready(&mut host);
+    let mut client = connect(base + 1);
+
+    assert_eq!(retry(&mut client, "DBSIZE"), ":4");
+    assert_eq!(retry(&mut client, "MGET left right deleted expiring"), "['l' 'r' nil 'e']");
+    assert_eq!(retry(&mut client, "LRANGE list 0 -1"), "['a' 'b' 'c']");
+    assert_eq!(retry(&mut client, "EXPIRETIME expiring"), ":4000000000");
+
+    check(&mut client, "SELECT 1 => OK");
+    assert_eq!(retry(&mut client, "SET c 3"), "OK");
+    assert_eq!(retry(&mut client, "RANGE a z"), "['a' '1' 'b' '2' 'c' '3']");
 }

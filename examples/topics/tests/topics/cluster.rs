@@ -68,16 +68,21 @@ impl Cluster {
 
     /// Like [`Cluster::start`], with further flags.
     pub async fn start_with(brokers: usize, flags: &[&str]) -> Self {
-        let mut cluster = Self {
+        let mut cluster = Self::stopped(TempDir::new().unwrap(), brokers, flags).await;
+        (0..brokers).for_each(|broker| cluster.restart(broker));
+        cluster.ready().await;
+        cluster
+    }
+
+    /// Reserves ports for brokers whose directories are in `root`, and starts none.
+    pub async fn stopped(root: TempDir, brokers: usize, flags: &[&str]) -> Self {
+        Self {
             _turn: TURNS.acquire().await.unwrap(),
             processes: (0..brokers).map(|_| None).collect(),
             flags: flags.iter().map(ToString::to_string).collect(),
             first_port: testkit::free_ports((brokers * PORTS) as u16).into(),
-            root: TempDir::new().unwrap(),
-        };
-        (0..brokers).for_each(|broker| cluster.restart(broker));
-        cluster.ready().await;
-        cluster
+            root,
+        }
     }
 
     /// Waits until each broker that was started has been ready.

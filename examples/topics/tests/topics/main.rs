@@ -12,3 +12,4 @@ mod consumer_groups;
 mod group_state;
 mod partition;
 mod records;
+mod released_data;

@@ -66,6 +66,8 @@ pub(crate) enum ApplyMsg<W> {
     Image { above: Slot },
     /// Has the state machine sync its state.
     Sync,
+    /// Records the state of an app. It is idle if nothing was applied since that was scheduled.
+    Record { is_idle: bool },
     /// Restores the state machine from this snapshot.
     Restore(SnapshotMeta, Image),
     /// The node has stopped.
@@ -94,6 +96,11 @@ pub(crate) enum Control {
     Snapshot(SnapshotRequest),
     /// Opens a full image that includes the newest snapshot.
     Lend(OpenRequest),
+    /// Opens the newest snapshot that a majority has confirmed.
+    LendAgreed(OpenRequest),
+    /// Asks the leader to compare the states.
+    #[cfg(all(unix, feature = "ctl"))]
+    Recheck,
     /// Trims through this slot, or through the newest snapshot.
     Trim(Option<Slot>, oneshot::Sender<Result<Slot, TrimLogError>>),
 }
@@ -127,11 +134,15 @@ pub(crate) enum WorkerEvent {
     Failed(StopReason),
 }
 
-/// What the apply task did at a marker of an audit.
+/// What the apply task did for an audit.
 #[derive(Debug)]
 pub(crate) enum AuditEvent {
     /// It hashed the state, which took `cost` of CPU time. It paused unless it had a fork.
     Report { slot: Slot, report: Report, depth: Depth, cost: Duration, is_forked: bool },
+    /// It applies commands again after [`ApplyMsg::Record`].
+    Captured { pauses_long: bool },
+    /// That record is written, skipped or has failed. The next one should wait for `pause`.
+    Recorded { pause: Duration },
     /// It made an image for the repair of other replicas.
     Image(ImageResult),
     /// It waits for a snapshot of `source` that includes `slot`.

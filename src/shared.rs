@@ -214,6 +214,11 @@ impl Shared {
         self.standing.get().is_some_and(|standing| standing.is_diverged())
     }
 
+    /// Returns why no snapshot or digest may come from the replayed state.
+    pub(crate) fn replay_objection(&self) -> Option<&'static str> {
+        self.standing.get()?.replay_objection()
+    }
+
     /// Returns whether the state has diverged, and no repair is under way that is worth waiting for.
     pub(crate) fn refuses_requests(&self) -> bool {
         // The state may have been repaired between the first two loads.

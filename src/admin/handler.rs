@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use crate::admin::alarm;
 use crate::admin::change::ChangeRequest;
 use crate::admin::diagnosis::Diagnosis;
+use crate::admin::dispute;
 use crate::admin::groups::{
     DecommissionReport, DecommissionStep, DrainReport, GroupsReport, MoveReport, RetireReport,
 };
@@ -234,6 +235,7 @@ impl Handler {
             Request::ClearAlarm => {
                 alarm::clear(self.identity.replica, vec![Arc::clone(&self.shared)]).await
             }
+            Request::KeepState => dispute::keep_state(self.identity.replica, &self.shared).await,
             Request::Export { file } => self.export(&file).await,
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,

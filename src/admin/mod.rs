@@ -18,6 +18,7 @@ mod backups;
 mod change;
 mod connection;
 mod diagnosis;
+mod dispute;
 mod groups;
 mod handler;
 mod health;
@@ -37,6 +38,7 @@ pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
 #[cfg(feature = "service")]
 pub(crate) use diagnosis::{Diagnosis, LeaderContact, has_quorum};
+pub use dispute::KeptStateReport;
 pub use groups::{
     DecommissionReport, DecommissionStep, DrainReport, GroupReport, GroupsReport, HostReport,
     MoveReport, RetireReport,

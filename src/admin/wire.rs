@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 use crate::admin::alarm::AlarmReport;
 use crate::admin::backups::{BackupReport, LostGroupReport, RecoveryRequest};
 use crate::admin::change::ChangeRequest;
+use crate::admin::dispute::KeptStateReport;
 use crate::admin::groups::{
     DecommissionReport, DecommissionStep, DrainReport, GroupsReport, MoveReport, RetireReport,
 };
@@ -55,6 +56,8 @@ pub enum Request {
     },
     /// Clears the divergence alarm of a node, or those of all groups of a host.
     ClearAlarm,
+    /// Settles a dispute between states in favour of this replica's.
+    KeepState,
     /// Writes a backup.
     Export {
         /// The absolute path of a new file, as seen by the node's process.
@@ -102,7 +105,7 @@ pub enum Request {
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 19] = [
+const VERBS: [(&str, ParseArguments); 20] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -118,6 +121,7 @@ const VERBS: [(&str, ParseArguments); 19] = [
         Ok(Request::Trim { through })
     }),
     ("clear-alarm", |rest| no_arguments(rest, Request::ClearAlarm)),
+    ("keep-state", |rest| no_arguments(rest, Request::KeepState)),
     ("export", |rest| {
         let ExportArguments { file } = arguments(rest)?;
         Ok(Request::Export { file })
@@ -248,6 +252,7 @@ impl Request {
             | Self::Watch
             | Self::Snapshot
             | Self::ClearAlarm
+            | Self::KeepState
             | Self::Groups
             | Self::Drain
             | Self::Undrain
@@ -267,6 +272,7 @@ impl Request {
             Self::Snapshot => "snapshot",
             Self::Trim { .. } => "trim",
             Self::ClearAlarm => "clear-alarm",
+            Self::KeepState => "keep-state",
             Self::Export { .. } => "export",
             Self::Backup { .. } => "backup",
             Self::RecoverGroups(_) => "recover-groups",
@@ -378,6 +384,8 @@ pub enum Answer {
     LostGroups(Vec<LostGroupReport>),
     /// The answer to [`Request::Decommission`].
     Decommissioning(DecommissionReport),
+    /// The answer to [`Request::KeepState`], sent once the replica serves again.
+    StateKept(KeptStateReport),
 }
 
 /// An error answer.
@@ -507,6 +515,7 @@ mod tests {
             Request::Transfer { to: Some(ReplicaId::new(7)) },
             Request::Snapshot,
             Request::ClearAlarm,
+            Request::KeepState,
             Request::Trim { through: None },
             Request::Trim { through: Some(Slot::new(1 << 40)) },
             Request::Export { file: "/a \"b\"\n/c".to_owned() },

@@ -87,9 +87,15 @@ pub(crate) fn decode<A: App>(image: &[u8], drop_fields: &[String]) -> io::Result
     Ok((state, clock))
 }
 
-fn check_dropped<A: App>(encoded: &[u8], state: &A, drop_fields: &[String]) -> io::Result<()> {
+/// Returns the names of the fields whose data may be dropped.
+pub(super) fn droppable<A: App>(drop_fields: &[String]) -> Vec<String> {
     let mut allowed = drop_fields.to_vec();
     allowed.extend(A::REMOVED_FIELDS.iter().map(|name| (*name).to_owned()));
+    allowed
+}
+
+fn check_dropped<A: App>(encoded: &[u8], state: &A, drop_fields: &[String]) -> io::Result<()> {
+    let allowed = droppable::<A>(drop_fields);
     let losses = loss::dropped(encoded, state, &allowed, cbor::STORED_NESTING_MAX);
     let losses = losses.map_err(invalid)?;
     if losses.is_empty() {

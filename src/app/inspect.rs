@@ -15,10 +15,10 @@ use serde::de::DeserializeOwned;
 
 use super::App;
 use super::image::NESTING_MAX;
-use super::replicated::on_thread;
 use crate::audit::{Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection};
 use crate::codec::CodecError;
 use crate::codec::cbor::{self, fields};
+use crate::worker::thread::on_thread;
 
 /// A thorough check restores the state twice, and a small state until it has read this many bytes
 /// or made [`COPIES_MAX`] copies. A few elements often come out in the same random order.
@@ -55,7 +55,7 @@ impl<A: App> Inspect for Arc<RwLock<A>> {
     }
 }
 
-fn encode<T: Serialize>(state: &T) -> Result<Vec<u8>, CodecError> {
+pub(super) fn encode<T: Serialize>(state: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = Vec::new();
     cbor::append(state, NESTING_MAX, &mut bytes).map(|()| bytes)
 }
@@ -68,9 +68,9 @@ fn fingerprint<T: Serialize + DeserializeOwned + 'static>(
 ) -> Result<(Fingerprint, Vec<String>), CodecError> {
     let (fingerprint, paths) = match (explicit, depth) {
         (None, Depth::Quick) => summarize(fields::of(state, NESTING_MAX)?),
-        (None, Depth::Thorough) => summarize_restored::<T>(&encode(state)?)?,
+        (None, Depth::Thorough | Depth::Replay) => summarize_restored::<T>(&encode(state)?)?,
         (Some(_), Depth::Quick) => Default::default(),
-        (Some(_), Depth::Thorough) => {
+        (Some(_), Depth::Thorough | Depth::Replay) => {
             let schema = summarize(fields::of(state, NESTING_MAX)?).0.schema;
             (Fingerprint { schema, ..Fingerprint::default() }, Vec::new())
         }
@@ -78,7 +78,7 @@ fn fingerprint<T: Serialize + DeserializeOwned + 'static>(
     Ok((Fingerprint { program: program::<T>(), explicit, ..fingerprint }, paths))
 }
 
-fn summarize(fields: Vec<fields::Field>) -> (Fingerprint, Vec<String>) {
+pub(super) fn summarize(fields: Vec<fields::Field>) -> (Fingerprint, Vec<String>) {
     let schema = fields.iter().map(|field| field.schema).reduce(u64::wrapping_add);
     let digest = |field: fields::Field| {
         let portable = Some(field.hashes.portable);
@@ -90,7 +90,7 @@ fn summarize(fields: Vec<fields::Field>) -> (Fingerprint, Vec<String>) {
 }
 
 /// Hashes the state that `bytes` restore, without the digests that vary from one copy to the next.
-fn summarize_restored<T: Serialize + DeserializeOwned>(
+pub(super) fn summarize_restored<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<(Fingerprint, Vec<String>), CodecError> {
     let mut copy: Box<T> = cbor::decode::<T>(bytes, cbor::STORED_NESTING_MAX)?.into();

@@ -7,6 +7,7 @@ mod context;
 pub(crate) mod image;
 pub(crate) mod inspect;
 mod read;
+pub(crate) mod record;
 mod replicated;
 mod reply;
 
@@ -83,6 +84,7 @@ use crate::machine::StateDigest;
 ///
 /// To change what a command does, or to add state that is derived from commands, increase
 /// [`App::level`] and branch on [`Context::level`]. docs/releases.md covers each kind of change.
+/// Without a level, a node whose replay changes the state that it had recorded refuses to serve.
 ///
 /// # Snapshots
 ///

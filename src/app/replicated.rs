@@ -8,22 +8,19 @@
 
 use core::fmt;
 use core::ops::Deref;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use core::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::{io, thread};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use paxos_core::ids::{LogClock, Slot};
-use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 
+use super::record::LiveState;
 use super::{Answer, App, Context, QueryHandler, Read, Reply, image};
 use crate::audit::StateAccess;
-use crate::error::panic_message;
 use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
-use crate::wire::replay::LARGE_STACK_BYTES;
+use crate::worker::thread::on_thread;
 
 /// The size of a snapshot stream's chunks, which the node writes at a limited rate.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -33,6 +30,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub struct Replicated<A> {
     /// Shared with the thread that encodes a snapshot, while the apply task waits for it.
     state: Arc<RwLock<A>>,
+    /// The slot of the last batch since a restore, or zero. Changed only under the write lock.
+    slot: Arc<AtomicU64>,
     /// The highest clock of any applied batch.
     clock: LogClock,
     level: u32,
@@ -47,12 +46,18 @@ impl<A: App> Replicated<A> {
     pub fn new(state: A) -> Self {
         Self {
             state: Arc::new(RwLock::new(state)),
+            slot: Arc::default(),
             clock: LogClock::default(),
             level: 0,
             host_level: None,
             queries: QueryHandler::new(),
             drop_fields: Vec::new(),
         }
+    }
+
+    /// Continues from the clock of a snapshot.
+    pub(super) fn with_clock(self, clock: LogClock) -> Self {
+        Self { clock, ..self }
     }
 
     /// Makes this the catalog of a host whose program supports `level`.
@@ -122,6 +127,7 @@ impl<A: App> StateMachine for Replicated<A> {
         self.clock = self.clock.max(batch.clock);
         let cx = Context::at_millis(batch.slot, self.clock.millis()).with_level(self.level);
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        self.slot.store(batch.slot.number(), Ordering::Relaxed);
         batch.commands.into_iter().map(|command| Reply::new(state.apply(&cx, command))).collect()
     }
 
@@ -151,7 +157,12 @@ impl<A: App> StateMachine for Replicated<A> {
     }
 
     fn state_access(&self) -> Option<StateAccess> {
-        Some(StateAccess(Box::new(self.shared_state())))
+        let replayable = Arc::new(LiveState {
+            state: self.shared_state(),
+            slot: Arc::clone(&self.slot),
+            drop_fields: self.drop_fields.clone(),
+        });
+        Some(StateAccess { inspector: Box::new(self.shared_state()), replayable })
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
@@ -181,11 +192,14 @@ impl<A: App> StateMachine for Replicated<A> {
         }
 
         let state = Arc::clone(&self.state);
+        let slot = Arc::clone(&self.slot);
         let drop_fields = self.drop_fields.clone();
         // Dropping the old state takes time and stack too.
         let replace = move || {
             let (restored, clock) = image::decode(&image, &drop_fields)?;
-            *state.write().unwrap_or_else(PoisonError::into_inner) = restored;
+            let mut state = state.write().unwrap_or_else(PoisonError::into_inner);
+            *state = restored;
+            slot.store(0, Ordering::Relaxed);
             Ok(clock)
         };
         self.clock = on_thread(replace).await.map_err(SnapshotError::Io)?;
@@ -197,33 +211,4 @@ fn chunks(image: Bytes) -> SnapshotStream {
     let len = image.len();
     let chunk = move |start| Ok(image.slice(start..len.min(start + CHUNK_BYTES)));
     stream::iter((0..len).step_by(CHUNK_BYTES).map(chunk)).boxed()
-}
-
-/// Runs `work` on a new thread with a large stack, so that a large state does not hold up the
-/// runtime and a deep one does not overflow its stack. Without a runtime it blocks, because the
-/// simulator cannot wait for another thread.
-pub(super) async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let (sender, mut result) = oneshot::channel();
-    let builder = thread::Builder::new().name("paxos-app-image".to_owned());
-    let thread = builder.stack_size(LARGE_STACK_BYTES).spawn(move || {
-        let done = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-            let what = panic_message(panic.as_ref());
-            Err(io::Error::other(format!("the state's serde implementation panicked: {what}")))
-        });
-        // The node may have stopped.
-        let _ = sender.send(done);
-    });
-
-    let thread = thread.map_err(|error| {
-        io::Error::new(error.kind(), format!("cannot start a thread for a snapshot: {error}"))
-    })?;
-    if Handle::try_current().is_ok() {
-        return result.await.map_err(io::Error::other)?;
-    }
-
-    // The thread catches its panics.
-    let _ = thread.join();
-    result.try_recv().map_err(io::Error::other)?
 }

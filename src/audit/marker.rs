@@ -29,8 +29,34 @@ pub(crate) enum Action {
     Snapshot,
     /// Stop serving.
     Withdraw { field: Option<u16> },
+    /// Stop serving until there is evidence for one of the states that differ.
+    Suspend { field: Option<u16> },
+    /// Stop serving: a replay has changed the state, and no voter has the earlier one.
+    Refuse,
     /// Stop serving, and replace the state with a snapshot of `source`.
     Repair { field: Option<u16>, source: ReplicaId },
+}
+
+impl Action {
+    /// Returns the nearest action that a release without [`super::Evidence`] knows.
+    pub(crate) fn without_evidence(self) -> Self {
+        match self {
+            Self::Check(Depth::Replay) => Self::Check(Depth::Thorough),
+            Self::Suspend { field } => Self::Withdraw { field },
+            Self::Refuse => Self::Withdraw { field: None },
+            Self::Check(_)
+            | Self::Keep
+            | Self::KeepAsComplete
+            | Self::KeepAsUnanimous
+            | Self::Snapshot
+            | Self::Withdraw { .. }
+            | Self::Repair { .. } => self,
+        }
+    }
+
+    pub(crate) fn stops_serving(self) -> bool {
+        matches!(self.without_evidence(), Self::Withdraw { .. } | Self::Repair { .. })
+    }
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -53,6 +79,9 @@ impl Marker {
             Action::Withdraw { field } => (6, field, 0),
             Action::Repair { field, source } => (7, field, source.number()),
             Action::KeepAsUnanimous => (8, None, 0),
+            Action::Check(Depth::Replay) => (9, None, 0),
+            Action::Suspend { field } => (10, field, 0),
+            Action::Refuse => (11, None, 0),
         };
         let words = [PREFIX, code, field.unwrap_or(NO_FIELD), source];
         let high = words.into_iter().fold(0, |high, word| high << 16 | u128::from(word));
@@ -88,6 +117,9 @@ impl Marker {
             6 => Action::Withdraw { field },
             7 => Action::Repair { field, source: ReplicaId::new(source) },
             8 => Action::KeepAsUnanimous,
+            9 => Action::Check(Depth::Replay),
+            10 => Action::Suspend { field },
+            11 => Action::Refuse,
             _ => return None,
         };
         let to = ClientId::new(session.bits() as u64);
@@ -110,6 +142,9 @@ mod tests {
             (Action::Withdraw { field: None }, 0xffff_0006_ffff_0000),
             (Action::Repair { field: Some(2), source: ReplicaId::new(3) }, 0xffff_0007_0002_0003),
             (Action::KeepAsUnanimous, 0xffff_0008_ffff_0000),
+            (Action::Check(Depth::Replay), 0xffff_0009_ffff_0000),
+            (Action::Suspend { field: Some(2) }, 0xffff_000a_0002_0000),
+            (Action::Refuse, 0xffff_000b_ffff_0000),
         ];
 
         for (action, high) in layouts {

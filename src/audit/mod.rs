@@ -5,24 +5,41 @@
 //! of its state at that slot. The leader then proposes the [`Verdict`], if it changes anything.
 
 mod budget;
+mod files;
 mod marker;
 mod report;
 mod standing;
 mod verdict;
 
+use core::any::Any;
 use core::fmt;
 use core::time::Duration;
 use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use paxos_core::ids::Slot;
 
 pub(crate) use self::budget::Budget;
+pub(crate) use self::files::{AuditDir, Durability};
 pub(crate) use self::marker::{Action, Marker};
 pub(crate) use self::report::{
-    AuditFrame, FIELDS_MAX, FieldDigest, Fingerprint, Provenance, Report, TurnFrame,
+    AuditFrame, Evidence, FIELDS_MAX, FieldDigest, Fingerprint, Provenance, Report, TurnFrame,
 };
-pub(crate) use self::standing::Standing;
-pub(crate) use self::verdict::{Loser, Verdict};
+pub(crate) use self::standing::{Impasse, Record, Replay, Standing};
+pub(crate) use self::verdict::{Electorate, Loser, Verdict};
+
+/// Routine work that pauses a replica for longer than this is avoided where possible.
+pub(crate) const LONG_PAUSE: Duration = Duration::from_millis(20);
+
+/// The settings of a node that audits depend on.
+#[derive(Clone, Debug)]
+pub(crate) struct AuditOptions {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) accept_changed_replay: bool,
+    pub(crate) repair_without_evidence: bool,
+}
 
 /// What a check hashes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -31,6 +48,8 @@ pub(crate) enum Depth {
     Quick,
     /// The state as a snapshot would restore it.
     Thorough,
+    /// That, and the state that a replay from the last agreed snapshot gives.
+    Replay,
 }
 
 /// The result of hashing a state.
@@ -52,8 +71,36 @@ pub(crate) trait Inspect: Send + Sync {
     fn dump(&self) -> BoxFuture<'static, io::Result<Vec<u8>>>;
 }
 
+/// A state in the form in which it is recorded.
+#[derive(Debug)]
+pub(crate) struct Capture {
+    pub(crate) slot: Slot,
+    pub(crate) record: Vec<u8>,
+    /// The CPU time that it took.
+    pub(crate) cost: Duration,
+}
+
+/// Copies a state machine's state, to check a replay or to start one. The fallible methods block,
+/// and need a large stack.
+pub(crate) trait Replayable: Send + Sync {
+    /// Returns the slot of the last command since a restore, or zero.
+    fn slot(&self) -> Slot;
+    /// Returns a copy that later batches do not affect, if that is cheap.
+    fn fork(&self) -> Option<Box<dyn Replayable>>;
+    fn capture(&self) -> io::Result<Capture>;
+    /// Returns the path of a field in which the state differs from a record.
+    fn changed_field(&self, record: &[u8]) -> io::Result<Option<String>>;
+    /// Returns the image of a state that has applied nothing.
+    fn image(&self) -> io::Result<Vec<u8>>;
+    /// Returns a second state machine, with the state of an image.
+    fn machine(&self, image: &[u8]) -> io::Result<Box<dyn Any + Send>>;
+}
+
 /// An audit's access to the state of an app.
-pub struct StateAccess(pub(crate) Box<dyn Inspect>);
+pub struct StateAccess {
+    pub(crate) inspector: Box<dyn Inspect>,
+    pub(crate) replayable: Arc<dyn Replayable>,
+}
 
 impl fmt::Debug for StateAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

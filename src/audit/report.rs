@@ -1,5 +1,8 @@
 //! What a replica tells the leader about its state. See docs/formats/app.md for the layout.
 
+use core::hash::Hasher as _;
+
+use paxos_core::trace::Digest;
 use serde::{Deserialize, Serialize};
 
 /// The most fields in a fingerprint.
@@ -54,11 +57,27 @@ impl Fingerprint {
 
     /// Returns the index of the innermost field that differs.
     pub(crate) fn differing_field(&self, other: &Self) -> Option<usize> {
+        self.find_difference(other, self.has_program_of(other))
+    }
+
+    /// Like [`Fingerprint::differing_field`], for states that are known to be of one program.
+    pub(crate) fn differing_field_of_one_type(&self, other: &Self) -> Option<usize> {
+        self.find_difference(other, true)
+    }
+
+    /// Returns a hash that is equal for equal states with the same fields.
+    pub(crate) fn digest(&self) -> u64 {
+        let bytes = postcard::to_stdvec(&(self.explicit, &self.fields));
+        let mut digest = Digest::new();
+        digest.write(&bytes.expect("a fingerprint is plain data"));
+        digest.finish()
+    }
+
+    fn find_difference(&self, other: &Self, is_one_program: bool) -> Option<usize> {
         if self.fields == other.fields {
             return None;
         }
 
-        let is_one_program = self.has_program_of(other);
         self.fields.iter().rposition(|own| {
             other.fields.iter().find(|theirs| theirs.path == own.path).is_some_and(|theirs| {
                 let is_comparable = is_one_program || own.form == theirs.form;
@@ -94,6 +113,24 @@ pub(crate) struct Report {
     pub(crate) restored: u64,
     /// The slot from which the replica has run beside a release without audits.
     pub(crate) mixed_since: Option<u64>,
+    /// Sent beside the report. `None` from a release that has none.
+    #[serde(skip)]
+    pub(crate) evidence: Option<Evidence>,
+}
+
+/// What speaks for or against a replica's state, apart from the states of the others.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Evidence {
+    /// The slot of the record that the replay at startup reproduced, or zero.
+    pub(crate) unchanged_at: u64,
+    /// The slot of the record that it did not reproduce.
+    pub(crate) changed_at: Option<u64>,
+    /// Whether the replica stopped serving for a dispute, and has lost no verdict.
+    pub(crate) is_suspended: bool,
+    /// Whether an operator has chosen this state.
+    pub(crate) is_chosen: bool,
+    /// The [`Fingerprint::digest`] of a replay from the last agreed snapshot.
+    pub(crate) replayed: Option<u64>,
 }
 
 /// A host frame about the check in one slot.
@@ -104,6 +141,9 @@ pub(crate) enum AuditFrame {
     Confirmed,
     /// About no check: the replicas of an app take turns at snapshots.
     Turn(TurnFrame),
+    ReportWithEvidence(Box<Report>, Box<Evidence>),
+    /// About no check: asks the leader for one.
+    Recheck,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -126,8 +166,10 @@ impl AuditFrame {
 
         let frame: Self = postcard::from_bytes(bytes).ok()?;
         let fields = match &frame {
-            Self::Report(report) => report.fingerprint.as_ref().map(|print| print.fields.len()),
-            Self::Confirmed | Self::Turn(_) => None,
+            Self::Report(report) | Self::ReportWithEvidence(report, _) => {
+                report.fingerprint.as_ref().map(|print| print.fields.len())
+            }
+            Self::Confirmed | Self::Turn(_) | Self::Recheck => None,
         };
         (fields <= Some(FIELDS_MAX) && frame.encode() == bytes).then_some(frame)
     }
@@ -149,6 +191,7 @@ mod tests {
             was_confirmed: false,
             restored: 9,
             mixed_since: Some(4),
+            evidence: None,
         }))
     }
 
@@ -157,6 +200,17 @@ mod tests {
         let bytes = frame(7, 1).encode();
         assert_eq!(bytes, [0, 1, 1, 5, 1, 6, 0, 1, 7, 7, 1, 7, 1, 7, 2, 1, 0, 9, 1, 4]);
         assert!((0..bytes.len()).all(|len| AuditFrame::decode(&bytes[..len]).is_none()));
+
+        let evidence = Evidence {
+            unchanged_at: 2,
+            changed_at: Some(3),
+            is_suspended: true,
+            is_chosen: false,
+            replayed: Some(4),
+        };
+        let bytes = AuditFrame::ReportWithEvidence(Box::default(), Box::new(evidence)).encode();
+        assert_eq!(bytes, [3, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4]);
+        assert_eq!(AuditFrame::Recheck.encode(), [4]);
 
         let largest = frame(u64::MAX, FIELDS_MAX);
         assert_eq!(AuditFrame::decode(&largest.encode()), Some(largest));

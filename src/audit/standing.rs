@@ -3,21 +3,48 @@
 
 use core::sync::atomic::{AtomicBool, Ordering};
 use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use paxos_core::ids::GroupId;
+use paxos_core::ids::{GroupId, Slot};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-use super::Provenance;
+use super::{AuditDir, Durability, Evidence, Provenance};
 use crate::problem::{Problem, Problems};
 
 const VERSION: u8 = 1;
 const RECORD_FILE: &str = "standing";
 const DIVERGED: &str = "state_diverged";
 const ALARM: &str = "divergence_alarm";
+
+const REPLAY_REMEDY: &str = "a member that still has the earlier state and the same fields repairs \
+    this one; otherwise start the previous release, which still has that state, and put the change \
+    behind a level (`App::level`) or run `paxosctl snapshot` on every node before you upgrade; to \
+    change the past instead, start once with `accept_changed_replay` \
+    (PAXOS_ACCEPT_CHANGED_REPLAY=true)";
+
+/// How the replay at startup compares with the state that was recorded at a slot.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Replay {
+    /// There is no record above the snapshot.
+    #[default]
+    Unchecked,
+    Pending(Slot),
+    Unchanged(Slot),
+    Changed {
+        slot: Slot,
+        field: String,
+    },
+}
+
+/// Why the last verdict kept no state.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Impasse {
+    Dispute,
+    ChangedReplay,
+}
 
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Record {
@@ -29,25 +56,96 @@ pub(crate) struct Record {
     /// The slot from which the replica has run beside a release without audits, until all members
     /// have agreed with it.
     pub(crate) mixed_since: Option<u64>,
+    /// Whether `diverged` stems from a dispute, and not from a lost verdict. It is stored in a
+    /// further byte, which an earlier release ignores. The fields below are not stored.
+    #[serde(skip)]
+    pub(crate) is_suspended: bool,
+    #[serde(skip)]
+    pub(crate) replay: Replay,
+    #[serde(skip)]
+    pub(crate) impasse: Option<Impasse>,
+    /// Whether an operator has chosen this state.
+    #[serde(skip)]
+    pub(crate) is_chosen: bool,
 }
 
 impl Record {
+    pub(crate) fn has_changed_replay(&self) -> bool {
+        matches!(self.replay, Replay::Changed { .. })
+    }
+
+    fn is_disputed(&self) -> bool {
+        self.impasse.map_or(self.is_suspended, |impasse| impasse == Impasse::Dispute)
+    }
+
+    /// Notes that a verdict has decided for or against the state.
+    pub(crate) fn settle(&mut self) {
+        self.is_suspended = false;
+        self.is_chosen = false;
+        self.impasse = None;
+    }
+
+    pub(crate) fn evidence(&self) -> Evidence {
+        let Self { is_suspended, is_chosen, .. } = *self;
+        let evidence = Evidence { is_suspended, is_chosen, ..Evidence::default() };
+        match self.replay {
+            Replay::Unchecked | Replay::Pending(_) => evidence,
+            Replay::Unchanged(slot) => Evidence { unchanged_at: slot.number(), ..evidence },
+            Replay::Changed { slot, .. } => {
+                Evidence { changed_at: Some(slot.number()), ..evidence }
+            }
+        }
+    }
+
+    /// Returns why the replica does not serve.
+    fn problem(&self, dir: &AuditDir) -> Option<Problem> {
+        if let Replay::Changed { slot, field } = &self.replay {
+            let cause = format!(
+                "replaying the log changed `{field}`, which had another value after {slot} before \
+                 this start: `apply` or the initial state has changed, or is not deterministic"
+            );
+            return Some(Problem::unready(DIVERGED, cause, REPLAY_REMEDY));
+        }
+
+        let cause = self.diverged.as_ref()?;
+        Some(if self.impasse == Some(Impasse::ChangedReplay) {
+            let cause = "replaying the log changed the state of another member, whose health names \
+                         the field, and this one has no record to check its own replay against";
+            Problem::unready(DIVERGED, cause, REPLAY_REMEDY)
+        } else if self.is_disputed() {
+            let remedy = format!(
+                "start the absent voters, which decide between the states, or compare the state \
+                 saved in {} with the other nodes' and run `paxosctl keep-state` on the node whose \
+                 state is right",
+                dir.path().display()
+            );
+            Problem::unready(DIVERGED, cause, remedy)
+        } else {
+            let remedy = "the replica rebuilds its state from a member of its own release; if \
+                          this lasts, start all members with the newest release, or replace \
+                          this one";
+            Problem::unready(DIVERGED, cause, remedy)
+        })
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_stdvec(&(VERSION, self)).expect("a record is plain data");
+        bytes.extend(self.is_suspended.then_some(1));
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, check) = bytes.split_last_chunk()?;
-        let record = postcard::from_bytes(body.strip_prefix(&[VERSION])?).ok()?;
+        let (record, rest) = postcard::take_from_bytes(body.strip_prefix(&[VERSION])?).ok()?;
+        let record = Self { is_suspended: rest.first() == Some(&1), ..record };
         (crc32c::crc32c(body) == u32::from_le_bytes(*check)).then_some(record)
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Standing {
-    dir: PathBuf,
+    dir: AuditDir,
     problems: Problems,
     record: Mutex<Record>,
     /// The record on disk. Locked while it is written, and before `record`.
@@ -59,15 +157,11 @@ fn lock(record: &Mutex<Record>) -> MutexGuard<'_, Record> {
     record.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn dir_of(data_dir: &Path, group: GroupId) -> PathBuf {
-    data_dir.join("audit").join(group.number().to_string())
-}
-
 impl Standing {
     /// Removes the record of a retired replica, so that the next one does not inherit it.
     #[cfg(feature = "service")]
     pub(crate) async fn remove(data_dir: &Path, group: GroupId) -> io::Result<()> {
-        let dir = dir_of(data_dir, group);
+        let dir = AuditDir::of(data_dir, group).path().to_owned();
         let remove = move || match fs::remove_file(dir.join(RECORD_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.and_then(|()| File::open(dir)?.sync_all()),
@@ -77,8 +171,8 @@ impl Standing {
 
     /// Reads a group's record. If it is damaged, the replica serves only after the next audit.
     pub(crate) fn load(data_dir: &Path, group: GroupId, problems: Problems) -> Arc<Self> {
-        let dir = dir_of(data_dir, group);
-        let path = dir.join(RECORD_FILE);
+        let dir = AuditDir::of(data_dir, group);
+        let path = dir.path().join(RECORD_FILE);
         let record = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Record::default()),
             read => read.ok().and_then(|bytes| Record::decode(&bytes)),
@@ -89,7 +183,7 @@ impl Standing {
                 provenance: Provenance::Lossy,
                 diverged: Some(cause.clone()),
                 alarm: Some(cause),
-                mixed_since: None,
+                ..Record::default()
             }
         });
 
@@ -112,17 +206,48 @@ impl Standing {
         lock(&self.record).clone()
     }
 
+    pub(crate) fn set_replay(&self, replay: Replay) {
+        self.change(|record| {
+            record.replay = replay;
+            if record.has_changed_replay()
+                && let Some(problem) = record.problem(&self.dir)
+            {
+                tracing::error!("{problem}");
+            }
+        });
+    }
+
+    /// Returns why no snapshot or digest may come from the replayed state. Rule H15.
+    pub(crate) fn replay_objection(&self) -> Option<&'static str> {
+        match lock(&self.record).replay {
+            Replay::Unchecked | Replay::Unchanged(_) => None,
+            Replay::Pending(_) => Some("the replay has not reached the recorded state yet"),
+            Replay::Changed { .. } => Some("replaying the log has changed the state"),
+        }
+    }
+
+    /// Returns the problem of a changed replay that no voter can repair.
+    pub(crate) fn refusal(&self) -> Option<Problem> {
+        let record = lock(&self.record);
+        record.problem(&self.dir).filter(|_| record.impasse == Some(Impasse::ChangedReplay))
+    }
+
+    /// Marks a disputed state as an operator's choice, and returns whether there is one.
+    pub(crate) fn choose(&self) -> bool {
+        let mut record = lock(&self.record);
+        record.is_chosen = record.is_disputed() && !record.has_changed_replay();
+        record.is_chosen
+    }
+
     /// Changes the record in memory, and the node's health with it.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Record)) {
         let mut record = lock(&self.record);
         change(&mut record);
 
-        self.is_diverged.store(record.diverged.is_some(), Ordering::Release);
-        if let Some(cause) = &record.diverged {
-            let remedy = "the replica rebuilds its state from a member of its own release; if \
-                          this lasts, start all members with the newest release, or replace \
-                          this one";
-            self.problems.report(Problem::unready(DIVERGED, cause, remedy));
+        let problem = record.problem(&self.dir);
+        self.is_diverged.store(problem.is_some(), Ordering::Release);
+        if let Some(problem) = problem {
+            self.problems.report(problem);
         } else {
             self.problems.clear(DIVERGED);
         }
@@ -130,7 +255,7 @@ impl Standing {
             let remedy = format!(
                 "check that `apply` is deterministic and the same in all releases, using the \
                  state saved in {}, then run `paxosctl clear-alarm`",
-                self.dir.display()
+                self.dir.path().display()
             );
             self.problems.report(Problem::warning(ALARM, cause, remedy));
         } else {
@@ -143,8 +268,8 @@ impl Standing {
         let store = move || {
             let mut stored = lock(&self.stored);
             let record = self.record();
-            if *stored != record {
-                self.write(RECORD_FILE, &record.encode())?;
+            if stored.encode() != record.encode() {
+                self.dir.write(RECORD_FILE, &[&record.encode()], Durability::New)?;
                 *stored = record;
             }
             Ok(())
@@ -158,31 +283,7 @@ impl Standing {
         name: &'static str,
         state: Vec<u8>,
     ) -> io::Result<()> {
-        spawn_blocking(move || self.write(name, &state)).await?
-    }
-
-    /// Replaces a file atomically and durably.
-    fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let path = self.dir.join(name);
-        let temporary = path.with_extension("tmp");
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-
-        let write = || {
-            fs::create_dir_all(&self.dir)?;
-            let mut file = options.open(&temporary)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            self.dir.ancestors().take(3).try_for_each(|dir| File::open(dir)?.sync_all())
-        };
-        write().map_err(|error| {
-            // A partial file would keep a full disk full.
-            let _ = fs::remove_file(&temporary);
-            io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
-        })
+        spawn_blocking(move || self.dir.write(name, &[&state], Durability::New)).await?
     }
 }
 
@@ -199,6 +300,8 @@ mod tests {
             diverged: None,
             alarm: Some("x".to_owned()),
             mixed_since: Some(4),
+            is_suspended: true,
+            ..Record::default()
         };
         let standing = load();
         standing.change(|stored| stored.clone_from(&record));
@@ -207,7 +310,7 @@ mod tests {
 
         let path = dir.path().join("audit/7/standing");
         let mut bytes = fs::read(&path)?;
-        assert_eq!(bytes[..8], [1, 2, 0, 1, 1, b'x', 1, 4]);
+        assert_eq!(bytes[..9], [1, 2, 0, 1, 1, b'x', 1, 4, 1]);
         bytes[1] = 0;
         fs::write(&path, bytes)?;
         assert!(load().is_diverged());

@@ -3,14 +3,26 @@
 //! # Invariants
 //!
 //! - No two kept states differ.
-//! - If a replica that serves has reported, a replica that serves is kept.
+//! - If a replica that serves has reported, a replica that serves is kept, unless the states are
+//!   disputed or a replay has changed the state.
 
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use paxos_core::ids::ReplicaId;
 
-use super::{Action, Fingerprint, Provenance, Report};
+use super::{Action, Evidence, Fingerprint, Impasse, Provenance, Report};
+
+/// The members that could report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Electorate {
+    pub(crate) members: usize,
+    /// The voters without a report.
+    pub(crate) absent: usize,
+    pub(crate) leader: ReplicaId,
+    /// Whether a state is chosen even though an absent voter could decide.
+    pub(crate) may_guess: bool,
+}
 
 /// A replica that must not serve from its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -29,6 +41,8 @@ pub(crate) struct Verdict {
     pub(crate) losers: Vec<Loser>,
     /// Whether more than half of all members are kept.
     pub(crate) has_majority: bool,
+    /// Why no state is kept, if that takes an operator or an absent voter to change.
+    pub(crate) impasse: Option<Impasse>,
 }
 
 #[derive(Clone, Copy)]
@@ -39,6 +53,11 @@ struct Candidate<'a> {
     /// The number of reports that do not differ from this one.
     support: usize,
     is_lossy: bool,
+    evidence: Evidence,
+    /// Whether it has lost an earlier verdict.
+    has_lost: bool,
+    /// Whether its replay has changed the state, or may have.
+    is_changed: bool,
 }
 
 /// Returns whether a state may come from a snapshot that a release without audits made after `other`
@@ -56,6 +75,8 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candida
     let states = || {
         reports.iter().filter_map(|(id, report)| Some((*id, report, report.fingerprint.as_ref()?)))
     };
+    let has_dispute =
+        reports.values().any(|report| report.evidence.is_some_and(|own| own.is_suspended));
     let mut candidates = Vec::new();
     for (id, report, state) in states() {
         let agreeing = || states().filter(|(_, _, other)| !state.differs_from(other));
@@ -68,28 +89,109 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candida
                     && may_have_unmarked_loss(report, other)
                     && state.differs_from(theirs)
             });
-        candidates.push(Candidate { id, report, state, support: agreeing().count(), is_lossy });
-    }
 
-    candidates.sort_by_key(|&Candidate { id, report, support, is_lossy, .. }| {
-        let may_be_lossy = report.provenance != Provenance::Complete;
-        let tie_break = (may_be_lossy, !report.was_confirmed, report.restored, id != leader);
-        (report.is_diverged, is_lossy, Reverse(support), tie_break)
-    });
+        // An earlier release cannot tell a suspension from a lost verdict.
+        let is_suspended = report.evidence.map_or(has_dispute, |own| own.is_suspended);
+        let evidence = report.evidence.unwrap_or_default();
+        candidates.push(Candidate {
+            id,
+            report,
+            state,
+            support: agreeing().count(),
+            is_lossy,
+            evidence,
+            has_lost: report.is_diverged && !is_suspended,
+            is_changed: evidence.changed_at.is_some(),
+        });
+    }
+    mark_unchecked_replays(&mut candidates);
+
+    candidates.sort_by_key(
+        |&Candidate { id, report, support, is_lossy, has_lost, is_changed, .. }| {
+            let may_be_lossy = report.provenance != Provenance::Complete;
+            let tie_break = (may_be_lossy, !report.was_confirmed, report.restored, id != leader);
+            (is_changed, has_lost, is_lossy, Reverse(support), report.is_diverged, tie_break)
+        },
+    );
     candidates
 }
 
+/// Marks the states that may have come from the same change as a changed replay. Rule H16.
+fn mark_unchecked_replays(candidates: &mut [Candidate<'_>]) {
+    let vouches = |one: &Candidate<'_>| candidates.iter().all(|other| one.vouches_against(other));
+    let vouching: Vec<_> = candidates.iter().copied().filter(vouches).collect();
+    for candidate in candidates {
+        candidate.is_changed |= vouching.iter().all(|one| one.state.differs_from(candidate.state));
+    }
+}
+
+/// Returns the candidates between which the absent voters could decide, if there are any.
+fn contenders<'a>(ranked: &[Candidate<'a>], absent: usize) -> Vec<Candidate<'a>> {
+    let Some(best) = ranked.first().filter(|best| !best.is_changed) else { return Vec::new() };
+    // Removing the absent voters of a dispute is no evidence, so a tie remains one.
+    let absent = absent.max(usize::from(ranked.iter().all(|one| one.evidence.is_suspended)));
+    let could_win = |other: &Candidate<'_>| {
+        (other.has_lost, other.is_lossy) == (best.has_lost, best.is_lossy)
+            && (!other.is_changed || other.evidence.is_suspended)
+            && other.support + absent > best.support
+    };
+
+    let contenders: Vec<_> = ranked.iter().copied().filter(could_win).collect();
+    if are_alike(&contenders) { Vec::new() } else { contenders }
+}
+
+fn are_alike(candidates: &[Candidate<'_>]) -> bool {
+    candidates.iter().all(|one| !candidates.iter().any(|other| one.state.differs_from(other.state)))
+}
+
+/// Returns the contender that an operator has chosen, or whose state alone a replay gave. Rule H17.
+fn proven(contenders: &[Candidate<'_>]) -> Option<ReplicaId> {
+    if let Some(chosen) = contenders.iter().find(|one| one.evidence.is_chosen) {
+        return Some(chosen.id);
+    }
+
+    let replays = || contenders.iter().filter(|one| one.evidence.replayed.is_some());
+    // Each of two programs may reproduce its own state.
+    let covers_programs = contenders
+        .iter()
+        .all(|one| replays().any(|other| other.state.program == one.state.program));
+    let is_reproduced = |one: &Candidate<'_>| {
+        replays().any(|other| other.evidence.replayed == Some(one.state.digest()))
+    };
+
+    let reproduced: Vec<_> = contenders.iter().copied().filter(is_reproduced).collect();
+    let winner = reproduced.iter().find(|one| !one.is_changed)?;
+    (covers_programs && are_alike(&reproduced)).then_some(winner.id)
+}
+
 impl Verdict {
-    pub(crate) fn of(
-        reports: &BTreeMap<ReplicaId, Report>,
-        members: usize,
-        leader: ReplicaId,
-    ) -> Self {
-        let candidates = rank(reports, leader);
+    pub(crate) fn of(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Self {
+        let mut candidates = rank(reports, electorate.leader);
+        let contenders = contenders(&candidates, electorate.absent);
+        if let Some(winner) = proven(&contenders) {
+            candidates.sort_by_key(|candidate| candidate.id != winner);
+        } else if !contenders.is_empty() && !electorate.may_guess {
+            return Self::undecided(&candidates);
+        }
+        Self::in_order(&candidates, electorate)
+    }
+
+    /// Keeps no state, and replaces none.
+    fn undecided(candidates: &[Candidate<'_>]) -> Self {
+        let wait = |one: &Candidate<'_>| Loser { source: None, ..one.lose(candidates, false) };
+        let losers = candidates.iter().map(wait).collect();
+        Self { kept: Vec::new(), losers, has_majority: false, impasse: Some(Impasse::Dispute) }
+    }
+
+    /// Keeps each state that may serve, and does not differ from one that was kept before it.
+    fn in_order(candidates: &[Candidate<'_>], electorate: Electorate) -> Self {
+        let members = electorate.members;
         let mut kept: Vec<Candidate<'_>> = Vec::new();
         let mut losers = Vec::new();
-        for candidate in &candidates {
-            let may_serve = if !candidate.report.is_diverged {
+        for candidate in candidates {
+            let may_serve = if candidate.is_changed {
+                false
+            } else if !candidate.report.is_diverged {
                 true
             } else if !kept.is_empty() {
                 // Another release may agree only because it cannot compare the field that differs.
@@ -108,16 +210,34 @@ impl Verdict {
             }
         }
 
+        let is_refused = electorate.absent == 0
+            && !candidates.is_empty()
+            && candidates.iter().all(|candidate| candidate.is_changed);
+        if kept.is_empty() && !is_refused {
+            // Nothing has spoken against a suspended state.
+            losers.retain(|loser| !loser.evidence.is_suspended);
+        }
+
         let has_majority = kept.len() * 2 > members;
         Self {
             kept: kept.iter().map(|one| (one.id, one.change(&kept, members))).collect(),
             losers: losers.iter().map(|loser| loser.lose(&kept, has_majority)).collect(),
             has_majority,
+            impasse: is_refused.then_some(Impasse::ChangedReplay),
         }
     }
 }
 
 impl Candidate<'_> {
+    /// Returns whether this state's past is independent of the replay that changed `other`.
+    fn vouches_against(&self, other: &Self) -> bool {
+        let Some(slot) = other.evidence.changed_at else { return true };
+        let is_independent = self.report.was_confirmed
+            || self.report.restored.max(self.evidence.unchanged_at) >= slot
+            || self.state.program != other.state.program;
+        is_independent && !self.has_lost && !self.is_changed
+    }
+
     /// Returns the change to the standing of a kept replica.
     fn change(&self, kept: &[Self], members: usize) -> Option<Action> {
         // Only one program compares all of a state.
@@ -139,7 +259,7 @@ impl Candidate<'_> {
     fn lose(&self, kept: &[Self], has_majority: bool) -> Loser {
         let field = kept.iter().find_map(|other| self.state.differing_field(other.state));
         // Rule H2 stops such a minority.
-        let will_stop = has_majority && self.state.explicit.is_some();
+        let will_stop = has_majority && self.state.explicit.is_some() && !self.is_changed;
         let source = kept.iter().find(|other| {
             other.state.has_fields_of(self.state) && (self.is_lossy || !other.is_lossy)
         });
@@ -152,101 +272,4 @@ impl Candidate<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::audit::FieldDigest;
-
-    /// The report of a release with one field per value.
-    fn state(values: &[u64]) -> Report {
-        let release = Some(values.len() as u64);
-        let fields = (0..).zip(values).map(|(path, value)| FieldDigest {
-            path,
-            form: 0,
-            portable: Some(*value),
-            exact: Some(*value),
-        });
-
-        let fields = fields.collect();
-        let fingerprint = Fingerprint { program: release, schema: release, explicit: None, fields };
-        Report { fingerprint: Some(fingerprint), ..Report::default() }
-    }
-
-    fn lossy(values: &[u64]) -> Report {
-        Report { provenance: Provenance::Lossy, ..state(values) }
-    }
-
-    fn diverged(report: Report) -> Report {
-        Report { is_diverged: true, ..report }
-    }
-
-    /// Judges the reports of replicas 1, 2, ... of three, led by the first.
-    fn judge(reports: &[Report]) -> Verdict {
-        let reports = (1..).map(ReplicaId::new).zip(reports.iter().cloned()).collect();
-        Verdict::of(&reports, 3, ReplicaId::new(1))
-    }
-
-    /// Returns each loser with its source.
-    fn losers(reports: &[Report]) -> Vec<(u16, Option<u16>)> {
-        let numbers = |loser: &Loser| (loser.id.number(), loser.source.map(ReplicaId::number));
-        judge(reports).losers.iter().map(numbers).collect()
-    }
-
-    /// **H11** A verdict keeps no two states that differ. It prefers a replica that serves, then a
-    /// state that is not lossy, then the state that most reports agree with.
-    #[test]
-    fn h11_verdict_prefers_complete_states_and_then_the_majority() {
-        assert_eq!(losers(&[state(&[1]), state(&[2]), state(&[2])]), [(1, Some(2))]);
-        assert_eq!(losers(&[state(&[1]), state(&[2]), state(&[3])]), [(2, Some(1)), (3, Some(1))]);
-        assert_eq!(losers(&[Report { restored: 9, ..state(&[1]) }, state(&[2])]), [(1, Some(2))]);
-        assert_eq!(losers(&[diverged(state(&[1])), state(&[2])]), [(1, Some(2))]);
-
-        let copy = Report { provenance: Provenance::Received, ..state(&[100]) };
-        assert_eq!(losers(&[lossy(&[100]), copy, state(&[97])]), [(1, Some(3)), (2, Some(3))]);
-
-        // The old release agrees with two replicas that differ from each other.
-        assert_eq!(losers(&[state(&[1]), state(&[1, 5]), state(&[1, 7])]), [(3, Some(2))]);
-    }
-
-    /// **H13** A state is replaced only by a kept state of the same program or with the same names,
-    /// and by a lossy state only if it is lossy itself.
-    #[test]
-    fn h13_repair_drops_no_field() {
-        assert_eq!(losers(&[state(&[1]), state(&[1]), state(&[2, 5])]), [(3, None)]);
-        assert_eq!(losers(&[state(&[1]), state(&[2, 5]), state(&[2, 5])]), [(1, None)]);
-        assert_eq!(losers(&[lossy(&[100]), diverged(state(&[97]))]), [(2, None)]);
-    }
-
-    #[test]
-    fn diverged_replicas_serve_again_only_if_no_absent_member_can_know_better() {
-        let kept = |report: Report, count| judge(&vec![diverged(report); count]).kept.len();
-        assert_eq!([1, 2, 3].map(|count| kept(state(&[1]), count)), [0, 2, 3]);
-        assert_eq!([1, 2, 3].map(|count| kept(lossy(&[1]), count)), [0, 0, 3]);
-    }
-
-    #[test]
-    fn first_upgraded_replica_beats_snapshots_that_the_old_library_made_afterwards() {
-        let first = |value| Report { mixed_since: Some(5), restored: 9, ..state(&[value]) };
-        let later = |restored| Report { restored, ..state(&[100]) };
-        assert_eq!(losers(&[later(9), later(9), first(97)]), [(1, Some(3)), (2, Some(3))]);
-        assert_eq!(losers(&[later(5), later(5), first(97)]), [(3, Some(1))]);
-
-        assert_eq!(judge(&[first(100), later(9)]).kept[0].1, None);
-        let all = judge(&[first(100), later(9), later(9)]);
-        assert_eq!(all.kept[0].1, Some(Action::KeepAsUnanimous));
-    }
-
-    #[test]
-    fn complete_state_wins_a_tie_with_a_copy_whose_source_is_absent() {
-        let copy =
-            Report { provenance: Provenance::Received, was_confirmed: true, ..state(&[100]) };
-        assert_eq!(losers(&[copy, state(&[97])]), [(1, Some(2))]);
-    }
-
-    #[test]
-    fn only_the_same_program_proves_a_lossy_state_complete() {
-        let change = |other| judge(&[other, lossy(&[1])]).kept[1].1;
-        assert_eq!(change(state(&[1])), Some(Action::KeepAsComplete));
-        assert_eq!(change(state(&[1, 3])), None);
-        assert_eq!(change(lossy(&[1])), None);
-    }
-}
+mod tests;

@@ -13,10 +13,13 @@ use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 use paxos_core::port::DiskSpace;
 use paxos_core::trace::Event;
 
-use crate::audit::{Action, AuditFrame, Budget, Depth, Loser, Marker, Report, Verdict};
-use crate::driver::upgrade::AUDITS;
+use crate::audit::{
+    Action, AuditFrame, Budget, Depth, Electorate, Impasse, LONG_PAUSE, Loser, Marker, Report,
+    Verdict,
+};
+use crate::driver::upgrade::{AUDITS, EVIDENCE};
 use crate::driver::{Driver, client_id};
-use crate::mailbox::AuditEvent;
+use crate::mailbox::{AuditEvent, OpenRequest, SnapshotJob};
 use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 use crate::wire::frame::HostFrame;
@@ -32,10 +35,10 @@ const CHECK_OVERHEAD: Duration = Duration::from_micros(250);
 /// A leader orders this many repairs without delay, and then one per [`REPAIR_INTERVAL`].
 const REPAIR_BURST: u32 = 100;
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// How long absent members get to return before a state without a majority is chosen.
+/// How long absent members get to return before a verdict without a majority.
 const ABSENCE_GRACE: Duration = Duration::from_secs(1);
-/// Routine checks that pause a replica for longer than this leave one replica out.
-const LONG_PAUSE: Duration = Duration::from_millis(20);
+/// A check with a replay may take this many times as long as another.
+const REPLAY_PATIENCE: u32 = 100;
 
 /// The driver's part of an audit.
 #[derive(Debug, Default)]
@@ -50,6 +53,8 @@ pub(super) struct Auditor {
     /// The CPU time that was taken from the budget for the next check when it was scheduled.
     reserved: Duration,
     was_confirmed: bool,
+    /// Whether a state is chosen even though an absent voter could decide.
+    may_guess: bool,
     /// This replica's report, until it knows the leader.
     unsent: Option<(Slot, Box<Report>)>,
     step: Step,
@@ -69,8 +74,9 @@ enum Step {
     Idle,
     Scheduled(Depth, Time),
     Collecting(Check),
-    /// The verdict on the check in this slot is waiting to be proposed.
-    Deciding(Slot, Vec<(ReplicaId, Action)>),
+    /// The verdict on the check in this slot is waiting to be proposed. A check of this depth
+    /// follows it at once.
+    Deciding(Slot, Vec<(ReplicaId, Action)>, Option<Depth>),
 }
 
 #[derive(Debug)]
@@ -124,7 +130,12 @@ impl Auditor {
             verdict.kept.iter().filter_map(|(id, change)| Some((*id, (*change)?))).collect();
         for &Loser { id, field, source } in &verdict.losers {
             let Some(source) = source.filter(|_| may_repair) else {
-                actions.push((id, Action::Withdraw { field }));
+                let action = match verdict.impasse {
+                    Some(Impasse::Dispute) => Action::Suspend { field },
+                    Some(Impasse::ChangedReplay) => Action::Refuse,
+                    None => Action::Withdraw { field },
+                };
+                actions.push((id, action));
                 continue;
             };
             actions.push((id, Action::Repair { field, source }));
@@ -138,8 +149,8 @@ impl Auditor {
 
 impl<W: Waiter> Driver<W> {
     /// Makes the node take part in audits. Call it before the first poll.
-    pub(crate) fn enable_audits(&mut self, cpu: Budget) {
-        self.auditor = Some(Box::new(Auditor { cpu, ..Auditor::default() }));
+    pub(crate) fn enable_audits(&mut self, cpu: Budget, may_guess: bool) {
+        self.auditor = Some(Box::new(Auditor { cpu, may_guess, ..Auditor::default() }));
     }
 
     pub(super) fn on_audit_event(&mut self, event: AuditEvent, now: Time) {
@@ -161,6 +172,8 @@ impl<W: Waiter> Driver<W> {
                 report.was_confirmed = auditor.was_confirmed;
                 auditor.unsent = Some((slot, Box::new(report)));
             }
+            AuditEvent::Captured { pauses_long } => self.on_captured(pauses_long),
+            AuditEvent::Recorded { pause } => self.on_recorded(pause, now),
             AuditEvent::Image(image) => self.repair.offer(image),
             AuditEvent::Repair { slot, source, snapshot_tx } => {
                 let peer_timeout = auditor.peer_timeout(self.config.election_timeout);
@@ -206,6 +219,15 @@ impl<W: Waiter> Driver<W> {
                     check.reports.insert(from, *report);
                 }
             }
+            AuditFrame::ReportWithEvidence(mut report, evidence) => {
+                report.evidence = Some(*evidence);
+                self.on_audit_frame(from, origin, slot, AuditFrame::Report(report));
+            }
+            AuditFrame::Recheck => {
+                if matches!(auditor.step, Step::Idle | Step::Scheduled(Depth::Quick, _)) {
+                    auditor.step = Step::Scheduled(Depth::Thorough, Time::ZERO);
+                }
+            }
             AuditFrame::Turn(frame) => self.on_turn_frame(from, frame),
             AuditFrame::Confirmed => {
                 auditor.was_confirmed = true;
@@ -213,6 +235,40 @@ impl<W: Waiter> Driver<W> {
                 self.timer.published = None;
             }
         }
+    }
+
+    fn knows_evidence(&self, id: ReplicaId) -> bool {
+        id == self.id || self.releases.knows(id, EVIDENCE)
+    }
+
+    /// Asks the leader for a check, so that it learns of an operator's choice.
+    #[cfg(all(unix, feature = "ctl"))]
+    pub(super) fn request_check(&mut self) {
+        if let Some(ballot) = self.leader
+            && self.knows_evidence(ballot.leader())
+        {
+            self.send_audit(ballot.leader(), Slot::ZERO, AuditFrame::Recheck);
+        }
+    }
+
+    /// Opens the newest snapshot at or below a slot at which a majority had this replica's state.
+    pub(super) fn open_agreed_snapshot(&mut self, request: OpenRequest) {
+        let confirmed = self.comparison.status(None).confirmed;
+        match self.snapshots.known.iter().rfind(|meta| Some(meta.slot) <= confirmed).cloned() {
+            Some(meta) => self.submit_snapshot_job(SnapshotJob::Lend(meta, request)),
+            // The caller may have stopped waiting.
+            None => drop(request.send(Err("no majority has confirmed a snapshot".to_owned()))),
+        }
+    }
+
+    /// Counts the voters of the memberships in effect that have not reported.
+    fn absent_voters(&self, reports: &BTreeMap<ReplicaId, Report>) -> usize {
+        let memberships = self.shared.memberships();
+        let votes = |id: ReplicaId| {
+            memberships.iter().flat_map(|(_, known)| known.voters()).any(|voter| voter.id == id)
+        };
+        let members = self.replica.peers().iter().copied().chain([self.id]);
+        members.filter(|id| !reports.contains_key(id) && votes(*id)).count()
     }
 
     /// Returns the peers that can answer a check.
@@ -229,7 +285,13 @@ impl<W: Waiter> Driver<W> {
             && let Some(ballot) = self.leader
             && let Some((slot, report)) = auditor.unsent.take()
         {
-            self.send_audit(ballot.leader(), slot, AuditFrame::Report(report));
+            let frame = match report.evidence {
+                Some(evidence) if !self.releases.lacks(ballot.leader(), EVIDENCE) => {
+                    AuditFrame::ReportWithEvidence(report, Box::new(evidence))
+                }
+                Some(_) | None => AuditFrame::Report(report),
+            };
+            self.send_audit(ballot.leader(), slot, frame);
         }
 
         let Some(mut auditor) = self.auditor.take() else { return };
@@ -249,6 +311,7 @@ impl<W: Waiter> Driver<W> {
             self.send_audit(id, slot, AuditFrame::Confirmed);
         }
         self.tend_repair(now);
+        self.tend_records(now);
     }
 
     fn schedule_check(&self, auditor: &mut Auditor, now: Time) {
@@ -289,14 +352,18 @@ impl<W: Waiter> Driver<W> {
             auditor.asked.get(&peer) == Some(&incarnation) && !reports.contains_key(&peer)
         };
         if !reports.contains_key(&self.id) || self.audited_peers().any(is_awaited) {
-            if now.since(began) < auditor.peer_timeout(self.config.election_timeout) {
+            let patience = if depth == Depth::Replay { REPLAY_PATIENCE } else { 1 };
+            if now.since(began) < auditor.peer_timeout(self.config.election_timeout) * patience {
                 return;
             }
             auditor.covered = Slot::ZERO;
         }
 
         let members = self.replica.peers().len() + 1;
-        let verdict = Verdict::of(reports, members, self.id);
+        let absent = self.absent_voters(reports);
+        let may_guess = auditor.may_guess;
+        let verdict =
+            Verdict::of(reports, Electorate { members, absent, leader: self.id, may_guess });
         auditor.asked.retain(|id, _| reports.contains_key(id));
         auditor.incomplete_since = (reports.len() + usize::from(is_partial) < members)
             .then(|| auditor.incomplete_since.unwrap_or(now));
@@ -317,13 +384,14 @@ impl<W: Waiter> Driver<W> {
         }
         let actions = auditor.actions(&verdict, now);
         // A check that leads to a repair falls under the limit on repairs instead.
-        if depth == Depth::Thorough && actions.iter().all(|(_, action)| *action != Action::Snapshot)
-        {
+        if depth != Depth::Quick && actions.iter().all(|(_, action)| *action != Action::Snapshot) {
             // A host also takes part in the checks that the other members lead.
             let leaders = if self.hosted.is_some() { members as u32 } else { 1 };
             auditor.cpu.spend(auditor.thorough_cost * CPU_SHARE * leaders, now);
         }
-        auditor.step = Step::Deciding(slot, actions);
+
+        let needs_replay = verdict.impasse == Some(Impasse::Dispute) && depth != Depth::Replay;
+        auditor.step = Step::Deciding(slot, actions, needs_replay.then_some(Depth::Replay));
     }
 
     /// Returns a peer that keeps serving during a long check of a busy group. The last check covered
@@ -367,7 +435,7 @@ impl<W: Waiter> Driver<W> {
                     reports: BTreeMap::new(),
                 });
             }
-            Step::Deciding(check, ref actions) => {
+            Step::Deciding(check, ref actions, next) => {
                 if !actions.is_empty() {
                     let proposed = self.propose_markers(&auditor.asked, check, actions, now);
                     let Some(slot) = proposed else { return };
@@ -376,7 +444,7 @@ impl<W: Waiter> Driver<W> {
                     }
                     self.repair.note_verdict(&auditor.asked, actions);
                 }
-                auditor.step = Step::Idle;
+                auditor.step = next.map_or(Step::Idle, |depth| Step::Scheduled(depth, now));
                 self.schedule_check(auditor, now);
             }
             Step::Idle | Step::Scheduled(..) | Step::Collecting(_) => {}
@@ -398,12 +466,17 @@ impl<W: Waiter> Driver<W> {
         {
             return None;
         }
-        let markers = actions.iter().map(|&(id, action)| {
-            Marker { to: client_id(id, incarnations[&id]), check, action }.encode()
-        });
+        let markers: Vec<_> = actions
+            .iter()
+            .map(|&(id, action)| {
+                let action =
+                    if self.knows_evidence(id) { action } else { action.without_evidence() };
+                Marker { to: client_id(id, incarnations[&id]), check, action }.encode()
+            })
+            .collect();
 
         let stamp = self.stamp();
-        let proposed = self.replica.propose(markers.collect(), stamp.clock, now).ok()?;
+        let proposed = self.replica.propose(markers, stamp.clock, now).ok()?;
         self.on_stamp_proposed(stamp);
         self.trace(now, || Event::Proposed { slot: proposed.slot, ballot: proposed.ballot });
         Some(proposed.slot)
@@ -418,7 +491,8 @@ mod tests {
     fn repairs_beyond_the_burst_wait_while_their_replicas_stay_withdrawn() {
         let [source, id] = [1, 2].map(ReplicaId::new);
         let losers = vec![Loser { id, field: None, source: Some(source) }];
-        let verdict = Verdict { kept: vec![(source, None)], losers, has_majority: false };
+        let verdict =
+            Verdict { kept: vec![(source, None)], losers, has_majority: false, impasse: None };
         let repair = [(id, Action::Repair { field: None, source }), (source, Action::Snapshot)];
 
         let mut auditor = Auditor::default();

@@ -224,6 +224,9 @@ impl<W: Waiter> Driver<W> {
                 Control::Page(request) => self.serve_page(request, now),
                 Control::Snapshot(request) => self.queue_snapshot(request),
                 Control::Lend(request) => self.open_newest_snapshot(request),
+                Control::LendAgreed(request) => self.open_agreed_snapshot(request),
+                #[cfg(all(unix, feature = "ctl"))]
+                Control::Recheck => self.request_check(),
                 // The caller may have stopped waiting.
                 Control::Trim(through, reply_tx) => {
                     drop(reply_tx.send(self.trim_on_request(through)));

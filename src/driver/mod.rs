@@ -31,6 +31,7 @@ mod publish;
 mod quiescence;
 mod reads;
 mod reconfigure;
+mod records;
 mod repair;
 mod send;
 #[cfg(feature = "sim")]
@@ -76,6 +77,7 @@ use crate::driver::peer_config::PeerConfigs;
 use crate::driver::progress::ProgressTracker;
 use crate::driver::quiescence::Hosted;
 use crate::driver::reconfigure::Changes;
+use crate::driver::records::RecordSchedule;
 use crate::driver::repair::Repair;
 use crate::driver::snapshot_state::Snapshots;
 use crate::driver::snapshot_turns::Turns;
@@ -138,6 +140,7 @@ pub(crate) struct Driver<W> {
     comparison: Comparison,
     /// Present if the node takes part in audits.
     auditor: Option<Box<Auditor>>,
+    records: Option<Box<RecordSchedule>>,
     repair: Repair,
     history: HistoryCheck,
     releases: Releases,

@@ -14,14 +14,19 @@ use paxos_core::output::{QuorumReadLoss, ReadTicket};
 use paxos_core::port::{Lane, Sent};
 use paxos_core::trace::Event;
 
+use crate::catalog;
 use crate::driver::Driver;
 use crate::error::{ClientError, Rejection};
 use crate::mailbox::ApplyMsg;
-use crate::pipeline::queue::RequestKind;
+use crate::pipeline::queue::{RequestKind, SessionTag};
 use crate::pipeline::reads::{PeerRead, Settled};
 use crate::pipeline::waiters::{Waiter, Waiting};
 use crate::request::Consistency;
 use crate::wire::frame::HostFrame;
+
+fn is_catalog_entry(tag: &SessionTag) -> bool {
+    matches!(tag, SessionTag::Explicit(tag) if tag.0 == catalog::ENTRY)
+}
 
 impl<W: Waiter> Driver<W> {
     /// Queues the collected client requests.
@@ -39,7 +44,8 @@ impl<W: Waiter> Driver<W> {
         for request in requests.drain(..) {
             let (kind, waiting) = request.into_waiting();
             match kind {
-                RequestKind::Command(..) if is_refusing => {
+                // Membership changes need the catalog, which does not depend on the app's state.
+                RequestKind::Command(tag, _) if is_refusing && !is_catalog_entry(&tag) => {
                     self.shared.reject(waiting, ClientError::Rejected(Rejection::Diverged));
                 }
                 RequestKind::Command(tag, payload) => {

@@ -58,7 +58,7 @@ impl Repair {
     ) {
         self.successors = judged.keys().copied().collect();
         for (id, action) in actions {
-            if matches!(action, Action::Withdraw { .. } | Action::Repair { .. }) {
+            if action.stops_serving() {
                 self.successors.retain(|successor| successor != id);
             }
         }

@@ -470,7 +470,9 @@ impl<W: Waiter> Driver<W> {
 
         let is_requested =
             !snapshots.maker.next.is_empty() && applied >= snapshots.maker.next_includes;
-        let is_due = !is_requested && snapshots.is_due(applied, &self.options, now);
+        let is_due = !is_requested
+            && snapshots.is_due(applied, &self.options, now)
+            && self.shared.replay_objection().is_none();
         if !(is_requested || is_due && self.has_snapshot_turn(now)) {
             return;
         }

@@ -1,4 +1,5 @@
-//! Lets the replicas of an app take turns at automatic snapshots, because encoding pauses a replica.
+//! Lets the replicas of an app take turns at automatic snapshots and long records, because encoding
+//! pauses a replica.
 //!
 //! The leader keeps the queue. Only latency depends on it: a replica goes ahead without a turn if it
 //! has no leader that gives turns, or has waited too long.
@@ -24,6 +25,8 @@ pub(super) struct Turns {
     queue: Vec<(ReplicaId, Time)>,
     /// Whether the apply task has yet to return an image.
     pub(super) is_encoding: bool,
+    /// Whether it has yet to serialize a record in this turn.
+    pub(super) is_recording: bool,
 }
 
 /// This replica's request for a turn.
@@ -65,7 +68,8 @@ impl<W: Waiter> Driver<W> {
     /// Repeats or withdraws this replica's request. Heartbeats drive the repetition.
     pub(super) fn tend_snapshot_turn(&mut self, now: Time) {
         let Some(request) = &mut self.turns.own else { return };
-        let frame = if !core::mem::take(&mut request.is_due) && !self.turns.is_encoding {
+        let is_paused = self.turns.is_encoding || self.turns.is_recording;
+        let frame = if !core::mem::take(&mut request.is_due) && !is_paused {
             self.turns.own = None;
             TurnFrame::Release
         } else if request.repeat_at <= now {

@@ -111,6 +111,7 @@ impl<W: Waiter> Driver<W> {
             pages: Pages::default(),
             comparison: Comparison::default(),
             auditor: None,
+            records: None,
             repair: Repair::default(),
             history,
             releases: Releases::default(),

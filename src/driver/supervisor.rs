@@ -29,11 +29,14 @@ use crate::error::{StopReason, panic_message};
 use crate::pipeline::waiters::Waiter;
 use crate::shared::{Closing, Shared};
 use crate::status::Leadership;
+use crate::worker::recorder::Recorder;
 
 /// How long each part of a stopped node is waited for.
 pub(crate) const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a cancelled apply task gets to drop the state machine.
 const ABORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the last record of the state is waited for.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often threads are checked when no runtime is left to wait on.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -72,11 +75,13 @@ pub(crate) struct Supervisor {
     reason: Option<StopReason>,
     /// Whether the node is one of a host's groups, which it may leave while the host keeps running.
     is_hosted: bool,
+    /// Present until the state of an app has been recorded for the next start.
+    pub(crate) recorder: Option<Arc<Recorder>>,
 }
 
 impl Supervisor {
     pub(crate) fn new(replica: ReplicaId, shared: Arc<Shared>, threads: Vec<Thread>) -> Self {
-        Self { replica, shared, threads, reason: None, is_hosted: false }
+        Self { replica, shared, threads, reason: None, is_hosted: false, recorder: None }
     }
 
     /// Makes removal from the group a routine event, which says nothing about the host's directory.
@@ -128,6 +133,12 @@ impl Supervisor {
         );
 
         self.threads.clear();
+        if let Some(recorder) = self.recorder.clone()
+            && timeout(RECORD_TIMEOUT, recorder.finish()).await.is_err()
+        {
+            tracing::warn!(%replica, "the state was not recorded in time");
+        }
+        self.recorder = None;
         tracing::info!(%replica, "stopped");
     }
 
@@ -188,6 +199,9 @@ impl Drop for Supervisor {
             reason
         });
 
+        if let Some(recorder) = self.recorder.take() {
+            recorder.finish_without_runtime();
+        }
         if !self.threads.is_empty() {
             self.wait_without_runtime();
         }

@@ -110,6 +110,10 @@ impl<W: Waiter> Driver<W> {
             at_latest(at);
         }
 
+        if let Some(at) = self.records.as_ref().and_then(|schedule| schedule.wake_at()) {
+            at_latest(at);
+        }
+
         if let Some(at) = self.changes.due() {
             at_latest(at);
         }

@@ -35,6 +35,8 @@ const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING;
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.
 pub(crate) const AUDITS: u64 = 1 << 6;
+/// The node sends and weighs the evidence beside the reports of audits.
+pub(crate) const EVIDENCE: u64 = 1 << 17;
 /// The backoff between announcements grows to this many election timeouts.
 const BACKOFF_MAX: u32 = 64;
 
@@ -157,7 +159,7 @@ impl<W: Waiter> Driver<W> {
         let known = self.shared.known;
         let features = FEATURES | if self.shares_transport() { MULTI_GROUP | STRETCHES } else { 0 };
         let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
-        let features = features | if self.auditor.is_some() { AUDITS } else { 0 };
+        let features = features | if self.auditor.is_some() { AUDITS | EVIDENCE } else { 0 };
         let frame = HostFrame::Announce { origin: self.incarnation, features, known, asks };
         // A lost request is retried.
         let _ = self.send_frame(to, Lane::Control, &frame);

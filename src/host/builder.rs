@@ -126,6 +126,7 @@ impl HostBuilder {
             node_options,
             options,
             audit_budget: Budget::default(),
+            record_budget: Budget::default(),
         }))
     }
 }

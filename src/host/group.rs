@@ -2,13 +2,13 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use paxos_core::ids::{GroupId, Priority};
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
+use crate::audit::{AuditOptions, Budget};
 use crate::catalog::CatalogMachine;
 use crate::codec::{CommandCodec, Postcard};
 use crate::driver::Supervisor;
@@ -28,7 +28,7 @@ pub struct GroupBuilder<M: StateMachine> {
     priority: Priority,
     options: NodeOptions,
     commit_delay: Duration,
-    audit_dir: Option<PathBuf>,
+    audit: Option<AuditOptions>,
     is_main: bool,
     is_catalog: bool,
     catalog: Option<Arc<dyn CatalogMachine>>,
@@ -52,7 +52,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             priority,
             options,
             commit_delay: Duration::ZERO,
-            audit_dir: None,
+            audit: None,
             is_main: false,
             is_catalog: false,
             catalog: None,
@@ -85,10 +85,10 @@ impl<M: StateMachine> GroupBuilder<M> {
         self
     }
 
-    /// Audits the state of an app, and keeps the results in this data directory.
+    /// Audits the state of an app.
     #[cfg(feature = "service")]
-    pub(crate) fn audit_in(mut self, dir: Option<PathBuf>) -> Self {
-        self.audit_dir = dir;
+    pub(crate) fn audit(mut self, options: Option<AuditOptions>) -> Self {
+        self.audit = options;
         self
     }
 
@@ -139,18 +139,7 @@ impl<M: StateMachine> GroupBuilder<M> {
     }
 
     async fn start_in_span(self, mut machine: M) -> Result<Node<M>, HostError> {
-        let Self {
-            host,
-            group,
-            priority,
-            options,
-            commit_delay,
-            audit_dir,
-            is_main,
-            is_catalog,
-            catalog,
-            codec,
-        } = self;
+        let Self { host, group, options, is_main, is_catalog, catalog, codec, .. } = self;
         let Resources { store, switch, clock, precise_clock, meters, config, .. } =
             host.resources();
         options.check(config)?;
@@ -163,7 +152,8 @@ impl<M: StateMachine> GroupBuilder<M> {
         let Prepared { journal, recovered, snapshot_init, session_state, workers } =
             prepared.await?;
 
-        let (mut port, link) = switch.connect(&recovered.format);
+        let format = recovered.format.clone();
+        let (mut port, link) = switch.connect(&format);
         port.counts_all_groups = is_main;
         let environment = Environment {
             catalog,
@@ -179,25 +169,32 @@ impl<M: StateMachine> GroupBuilder<M> {
             recovered,
         };
         let mut config = config.clone();
-        config.priority = priority;
+        config.priority = self.priority;
         let Parts { node, mut driver, mut applier, shared } =
-            assemble(environment, machine, codec, config, options)?;
-        driver.set_commit_delay(commit_delay);
+            assemble(environment, machine, Arc::clone(&codec), config, options)?;
+        driver.set_commit_delay(self.commit_delay);
         if is_main {
             driver.attach_as_main(link);
         } else {
             driver.attach(link, host.resources().options.balance_leaders);
             applier.sweep_only_while_needed();
         }
-        if audit_dir.is_some_and(|dir| applier.enable_audits(&dir, group)) {
-            driver.enable_audits(host.resources().audit_budget.clone());
+
+        let mut supervisor = Supervisor::new(format.replica, Arc::clone(&shared), workers);
+        if let Some(audit) = self.audit
+            && let Some(recorder) = applier.enable_audits(&audit, &format, codec).await
+        {
+            let Resources { audit_budget, record_budget, .. } = host.resources();
+            let record_budget = if is_main { Budget::default() } else { record_budget.clone() };
+            driver.enable_audits(audit_budget.clone(), audit.repair_without_evidence);
+            driver.enable_records(Arc::clone(&recorder), record_budget);
+            supervisor.recorder = Some(recorder);
         }
-        host.register(node.identity, Arc::clone(&shared));
+        host.register(node.identity, shared);
         let applying = isolated(applier.run().in_current_span(), host.slow_threads());
         let scheduler = &host.resources().scheduler;
         let applying = scheduler.spawn_applier(Box::pin(applying));
 
-        let mut supervisor = Supervisor::new(node.identity.replica, shared, workers);
         // Removal from group 0 is removal from the cluster.
         supervisor.set_hosted(group != GroupId::default());
         let driving = scheduler.run_driver(driver.run().in_current_span(), is_main);

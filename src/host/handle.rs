@@ -50,6 +50,8 @@ pub(crate) struct Resources {
     pub(crate) options: HostOptions,
     /// The CPU time for the audits of all groups.
     pub(super) audit_budget: Budget,
+    /// The time for the records of all created groups.
+    pub(super) record_budget: Budget,
 }
 
 struct Inner {

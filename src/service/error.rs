@@ -68,6 +68,10 @@ pub enum ServiceError {
     /// A remote client reached no member. Holds the reason for each peer.
     #[error("cannot reach the cluster: {0}")]
     Unreachable(String),
+    /// Replaying the log has changed the state, and no voter has the earlier one. The node keeps
+    /// running and voting. Holds the field and the remedy.
+    #[error("{0}")]
+    ChangedReplay(String),
 }
 
 /// Returns what to do about a node that a restart does not bring back.

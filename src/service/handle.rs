@@ -63,7 +63,7 @@ impl<M: StateMachine> Service<M> {
     ///
     /// # Errors
     ///
-    /// Fails if the node stops first.
+    /// Fails if the node stops first, or with [`ServiceError::ChangedReplay`].
     pub async fn ready(&self) -> Result<(), ServiceError> {
         self.state.ready().await
     }

@@ -1,9 +1,10 @@
 //! The health of a node, for probes.
 
 use core::fmt::{self, Write as _};
+use core::time::Duration;
 use std::collections::BTreeSet;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::admin::{Diagnosis, HealthReport};
 use crate::problem::Problem;
@@ -11,6 +12,9 @@ use crate::service::catch_up::POLL_PAUSE;
 use crate::service::certificates;
 use crate::service::error::ServiceError;
 use crate::service::state::{Phase, State};
+
+/// How long a refusal must last before `ready` fails, since a member may just have been rolled back.
+const REFUSAL_GRACE: Duration = Duration::from_secs(3);
 
 /// Whether a node can serve requests. [`fmt::Display`] gives a line for the body of a probe.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -60,10 +64,20 @@ impl fmt::Display for Health {
 }
 
 impl State {
-    /// Waits until the service is ready. Fails if it stops first. Cancel safe.
+    /// Waits until the service is ready. Fails if it stops first, or if no voter can repair its
+    /// changed replay. Cancel safe.
     pub(super) async fn ready(&self) -> Result<(), ServiceError> {
         let mut phase = self.phase.subscribe();
+        let mut refused_since = None;
         while !self.health().is_ready() {
+            let refusal = self.node().and_then(|node| node.shared().standing.get()?.refusal());
+            refused_since = refusal.as_ref().map(|_| refused_since.unwrap_or_else(Instant::now));
+            if let Some((problem, since)) = refusal.zip(refused_since)
+                && since.elapsed() >= REFUSAL_GRACE
+            {
+                return Err(ServiceError::ChangedReplay(problem.to_string()));
+            }
+
             tokio::select! {
                 error = self.stopped() => return Err(error),
                 () = sleep(POLL_PAUSE) => {}

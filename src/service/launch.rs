@@ -168,7 +168,7 @@ impl<M: StateMachine> MainMachine for Main<M> {
         let builder = host
             .group(GroupId::default())
             .main(has_catalog.then(|| Arc::clone(&catalog) as Arc<dyn CatalogMachine>))
-            .audit_in(settings.dir.clone())
+            .audit(settings.audit_options())
             .commit_delay(settings.commit_delay);
         let builder = match settings.codec {
             Codec::Cbor => builder.codec(Cbor),

@@ -162,6 +162,14 @@ const BASICS: &[Key] = &[
     },
     Key { name: "codec", kind: Kind::Codec },
     Key { name: "drop_fields", kind: Kind::DropFields },
+    Key {
+        name: "accept_changed_replay",
+        kind: Kind::Tunable(|all| Field::Flag(&mut all.accept_changed_replay)),
+    },
+    Key {
+        name: "repair_without_evidence",
+        kind: Kind::Tunable(|all| Field::Flag(&mut all.repair_without_evidence)),
+    },
     Key { name: "admin", kind: Kind::Admin },
     Key { name: "commit_delay", kind: Kind::Tunable(|all| Field::Time(&mut all.commit_delay)) },
     Key { name: "host.zone", kind: Kind::Zone },

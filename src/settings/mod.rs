@@ -55,6 +55,7 @@ use self::apply::Origins;
 pub use self::error::SettingsError;
 pub use self::secret::Secret;
 use crate::archive::BackupOptions;
+use crate::audit::AuditOptions;
 use crate::host::HostOptions;
 use crate::options::NodeOptions;
 use crate::remote::server::options::ServeOptions;
@@ -111,6 +112,12 @@ pub struct Settings {
     /// Fields of an app's state whose data a snapshot may lose when it is restored, for a rollback
     /// to a release that lacks them. See [`crate::App::REMOVED_FIELDS`].
     pub drop_fields: Vec<String>,
+    /// Whether an `App` serves even if replaying its log has changed the state that it had before
+    /// this start. Set it for one start. Default false.
+    pub accept_changed_replay: bool,
+    /// Whether a leader chooses between differing states of an `App` although an absent voter could
+    /// decide. The group stays available, but may keep the wrong state. Default false.
+    pub repair_without_evidence: bool,
     /// The location of the admin socket, which `paxosctl` uses.
     pub admin: AdminSocket,
     /// See [`crate::Builder::commit_delay`]. Default zero.
@@ -227,6 +234,8 @@ impl Default for Settings {
             remove_after: None,
             codec: Codec::default(),
             drop_fields: Vec::new(),
+            accept_changed_replay: false,
+            repair_without_evidence: false,
             admin: AdminSocket::default(),
             commit_delay: Duration::ZERO,
             config: Config::default(),
@@ -246,6 +255,14 @@ impl Default for Settings {
 }
 
 impl Settings {
+    pub(crate) fn audit_options(&self) -> Option<AuditOptions> {
+        Some(AuditOptions {
+            data_dir: self.dir.clone()?,
+            accept_changed_replay: self.accept_changed_replay,
+            repair_without_evidence: self.repair_without_evidence,
+        })
+    }
+
     /// Creates settings from the three that a new node needs, with defaults for the rest.
     pub fn new(
         dir: impl Into<PathBuf>,

@@ -96,7 +96,8 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     /// release reads whole, and after the upgrade, at the new level, all of them.
     ///
     /// A seed fails if a release cannot read a command, a reply or a snapshot, if it would drop a
-    /// snapshot's data, or if replies or states differ. The failure names the step and the field.
+    /// snapshot's data, if its replay of the log changes the state, or if replies or states differ.
+    /// The failure names the step and the field.
     #[must_use]
     pub fn upgrade_to<B: App>(
         self,

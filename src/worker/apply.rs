@@ -14,7 +14,9 @@
 mod audit;
 mod images;
 mod inbox;
+mod records;
 mod replies;
+mod rerun;
 mod sync;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -62,7 +64,9 @@ pub(crate) struct Applier<M: StateMachine> {
     /// The session requests answered in the current batch.
     finished: Vec<RequestPosition>,
     /// Present if the node takes part in audits.
-    auditee: Option<Box<Auditee>>,
+    auditee: Option<Box<Auditee<M>>>,
+    /// The slot of the record that the replay is checked against, or zero.
+    recorded_slot: Slot,
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -97,6 +101,7 @@ impl<M: StateMachine> Applier<M> {
             events_tx,
             finished: Vec::new(),
             auditee: None,
+            recorded_slot: Slot::ZERO,
         }
     }
 
@@ -149,6 +154,7 @@ impl<M: StateMachine> Applier<M> {
                 Work::Value(slot, _) if slot <= self.applied => continue,
                 Work::Value(slot, value) => self.apply_value(slot, &value).await?,
                 Work::Image { above } => self.send_image(above).await?,
+                Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
                 Work::Sync => self.begin_sync()?,
                 Work::Synced(slot, result) => self.end_sync(slot, result)?,
                 Work::Restore(meta, image) => self.restore(meta, image).await?,
@@ -189,6 +195,9 @@ impl<M: StateMachine> Applier<M> {
         }
 
         self.inbox.waiters.settle(slot);
+        if slot == self.recorded_slot {
+            Box::pin(self.check_replay()).await;
+        }
         if slot.number().is_multiple_of(self.inbox.shared.digest_slots) {
             self.send_digest()?;
         }
@@ -202,10 +211,10 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Sends the state's digest to the driver, unless the state machine is ahead of the applied
-    /// slot. Rule H1.
+    /// slot or its replay is in doubt. Rule H1.
     fn send_digest(&mut self) -> Result<(), StopReason> {
         let slot = self.applied;
-        if slot < self.included {
+        if slot < self.included || self.inbox.shared.replay_objection().is_some() {
             return Ok(());
         }
 

@@ -5,4 +5,6 @@ pub(crate) mod budget;
 pub(crate) mod dedup;
 pub(crate) mod journal;
 pub(crate) mod log_codec;
+pub(crate) mod recorder;
 pub(crate) mod snapshot;
+pub(crate) mod thread;

@@ -85,6 +85,7 @@ async fn operator_lists_drains_and_moves_groups_and_removes_a_host() {
     operator.lists("--leader 2", &[]).await;
     operator.prints("undrain 2", "takes its share").await;
     operator.prints("clear-alarm 2", "has no divergence alarm").await;
+    operator.refuses("keep-state 2", "not waiting for a choice").await;
     operator.lists("--leader 2", &[1, 4]).await;
 
     // A verb acts on the group that it names, and on no other.

@@ -12,6 +12,7 @@ mod backups;
 mod change;
 mod cli;
 mod decommission;
+mod dispute;
 mod drain;
 mod export;
 mod groups;
@@ -99,6 +100,7 @@ fn run() -> Result<(), Failure> {
         Verb::Verify { url, all } => backups::verify(url, all),
         Verb::Snapshot(target) => snapshot::run(&target),
         Verb::ClearAlarm(target) => alarm::run(&target),
+        Verb::KeepState(target) => dispute::run(&target),
         Verb::Trim { slot, target } => trim::run(&target, slot),
         Verb::Backup { target, url } => backup::run(&target, url),
         Verb::Export { target, file } => export::run(&target, &file),

@@ -309,6 +309,13 @@ pub(crate) enum Verb {
     #[command(verbatim_doc_comment, mut_arg("timeout", default("15")))]
     ClearAlarm(OneNode),
 
+    /// Keep this node's state, and rebuild the replicas that differ from it
+    ///
+    /// Use it when replicas differ, and the voters that could decide between them cannot be
+    /// started. Each node has saved its state under audit/GROUP in its directory.
+    #[command(verbatim_doc_comment, mut_arg("timeout", default("60")))]
+    KeepState(OneNode),
+
     /// Delete the part of a node's log that its snapshot covers
     ///
     /// Nodes also trim automatically, but keep a tail of the log for peers that lag slightly.

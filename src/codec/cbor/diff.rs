@@ -1,6 +1,6 @@
 //! Compares two encoded values, ignoring the order of arrays and maps: a hash set is an array.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use ciborium_ll::Header;
 
@@ -191,4 +191,41 @@ fn renamed<'a>(before: Item<'a>, added: &[Entry<'a>]) -> Option<Item<'a>> {
 pub(crate) fn first_path(before: &[u8], after: &[u8]) -> Option<String> {
     let (_, pair) = Diff::new(before, after, &[]).next()?;
     Some(Item(before).path_to(Item(before).range_of(pair.before).start))
+}
+
+/// Returns the path of a number in `before` that occurs nowhere in `after`.
+pub(crate) fn missing_number(before: &[u8], after: &[u8]) -> Option<String> {
+    let present: HashSet<_> = Item(after).numbers().into_iter().collect();
+    let missing = Item(before).numbers().into_iter().find(|number| !present.contains(number))?;
+    Some(Item(before).path_to(Item(before).range_of(missing).start))
+}
+
+/// The fields that a value gained when another type read it: where each starts and ends.
+pub(crate) struct Added(BTreeMap<usize, usize>);
+
+impl Added {
+    pub(crate) fn between(stored: &[u8], converted: &[u8]) -> Self {
+        let is_missing = |(difference, pair)| (difference == Difference::Missing).then_some(pair);
+        let has_lost_field = Diff::new(stored, converted, &[]).find_map(is_missing).is_some();
+
+        // Data that has appeared while a field has gone may be that field under a new name.
+        let added = Diff::new(converted, stored, &[])
+            .filter_map(is_missing)
+            .filter(|pair: &Pair<'_>| !has_lost_field || pair.before.is_empty())
+            .map(|pair| Item(converted).range_of(pair.before));
+        Self(added.map(|range| (range.start, range.end)).collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the path of a value outside these fields in which `other` differs from `converted`.
+    pub(crate) fn first_other_path(&self, converted: &[u8], other: &[u8]) -> Option<String> {
+        let is_added = |at| self.0.range(..=at).next_back().is_some_and(|(_, end)| at < *end);
+        Diff::new(converted, other, &[])
+            .map(|(_, pair)| Item(converted).range_of(pair.before).start)
+            .find(|start| !is_added(*start))
+            .map(|start| Item(converted).path_to(start))
+    }
 }

@@ -150,6 +150,19 @@ impl<'a> Item<'a> {
         });
     }
 
+    /// Returns the numbers in the value, except zeros.
+    pub(super) fn numbers(mut self) -> Vec<Self> {
+        let mut numbers = Vec::new();
+        take(&mut self.0, |_, scalar| {
+            let is_number = matches!(
+                scalar.header(),
+                Header::Positive(_) | Header::Negative(_) | Header::Float(_)
+            );
+            numbers.extend((is_number && !scalar.is_empty()).then_some(scalar));
+        });
+        numbers
+    }
+
     /// Returns the position of `inner`, which must be a part of this value.
     pub(super) fn range_of(self, inner: Self) -> Range<usize> {
         let start = inner.0.as_ptr().addr() - self.0.as_ptr().addr();

@@ -256,7 +256,7 @@ impl Kinds {
         let codec_flag = Arc::clone(&has_own_codec);
         let erased = move |host: &Host, group, settings: &Settings, dir: &StateDir| {
             let builder = host.group(group).commit_delay(settings.commit_delay);
-            let builder = builder.audit_in(settings.dir.clone());
+            let builder = builder.audit(settings.audit_options());
             let builder = match settings.codec {
                 Codec::Cbor => builder.codec(Cbor),
                 Codec::Postcard => builder.codec(Postcard),

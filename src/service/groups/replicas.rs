@@ -24,7 +24,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::audit::Standing;
+use crate::audit::{AuditDir, Standing};
 use crate::error::{ClientError, Rejection, panic_message};
 use crate::host::{Host, HostError};
 use crate::service::groups::catalog::{Entry, check_id};
@@ -37,6 +37,7 @@ use crate::service::groups::{Catalog, Command, GroupError, Kinds};
 use crate::service::state_dir::{StateDir, delete_retired};
 use crate::settings::Settings;
 use crate::shared::{Closing, Shared};
+use crate::worker::recorder::Recorder;
 
 /// The number of replicas that restore their state at once. Each may use a thread for that.
 const STARTS_MAX: usize = 32;
@@ -489,6 +490,9 @@ impl Groups {
             Ok(()) => {
                 if let Some(id) = stored {
                     StateDir::of(&self.settings, &self.host, group, id).delete().await;
+                }
+                if let Some(dir) = &self.settings.dir {
+                    Recorder::remove(AuditDir::of(dir, group)).await;
                 }
                 tracing::info!("retired this host's replica of {group}");
             }

@@ -17,14 +17,14 @@ use crate::service::{HostService, Kinds, TestCluster, connect, open_host};
 use crate::shared::Shared;
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
-enum Command {
+pub(super) enum Command {
     Deposit(u64),
     AddJobs(u64),
     TakeAnyJob,
 }
 
 #[derive(Default, Deserialize, Serialize)]
-struct Ledger {
+pub(super) struct Ledger {
     /// Atomic, so that a read can corrupt it.
     balance: AtomicU64,
     jobs: HashMap<u64, bool>,
@@ -33,7 +33,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    fn balance(&self) -> u64 {
+    pub(super) fn balance(&self) -> u64 {
         self.balance.load(Ordering::Relaxed)
     }
 }
@@ -81,20 +81,23 @@ impl App for Counting {
     }
 }
 
-fn shared<A: App>(node: &AppNode<A>) -> Arc<Shared> {
+pub(super) fn shared<A: App>(node: &AppNode<A>) -> Arc<Shared> {
     node.node().unwrap().shared()
 }
 
-fn alarm(shared: &Shared) -> Option<String> {
+pub(super) fn alarm(shared: &Shared) -> Option<String> {
     let mut problems = shared.problems.list().into_iter();
     problems.find(|problem| problem.name == "divergence_alarm").map(|problem| problem.cause)
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
+pub(super) async fn until(what: &str, holds: impl Fn() -> bool) {
     eventually(what, async || holds().then_some(())).await;
 }
 
-async fn send<A: App<Command = Command>>(node: &AppNode<A>, command: Command) -> A::Reply {
+pub(super) async fn send<A: App<Command = Command>>(
+    node: &AppNode<A>,
+    command: Command,
+) -> A::Reply {
     let attempt = async || match node.execute(command).await {
         Err(error) if error.is_retryable() => None,
         outcome => Some(outcome.unwrap()),
@@ -102,12 +105,12 @@ async fn send<A: App<Command = Command>>(node: &AppNode<A>, command: Command) ->
     eventually("a reply", attempt).await
 }
 
-async fn read<A: App, T: Send + 'static>(node: &AppNode<A>, look: fn(&A) -> T) -> T {
+pub(super) async fn read<A: App, T: Send + 'static>(node: &AppNode<A>, look: fn(&A) -> T) -> T {
     eventually("a read", async || node.read(look).await.ok()).await
 }
 
 /// Waits until all nodes are ready and give one answer.
-async fn one_answer<A: App, T: PartialEq + Send + 'static>(
+pub(super) async fn one_answer<A: App, T: PartialEq + Send + 'static>(
     nodes: &[AppNode<A>],
     look: fn(&A) -> T,
 ) -> T {
@@ -121,17 +124,17 @@ async fn one_answer<A: App, T: PartialEq + Send + 'static>(
 }
 
 /// Waits until an audit has confirmed all that the replica has applied.
-async fn confirmed(shared: &Shared) {
+pub(super) async fn confirmed(shared: &Shared) {
     let applied = shared.applied();
     until("an audit", || shared.status().comparison.confirmed >= Some(applied)).await;
 }
 
-fn corrupt(ledger: &Ledger) {
+pub(super) fn corrupt(ledger: &Ledger) {
     ledger.balance.fetch_add(1000, Ordering::Relaxed);
 }
 
 /// Starts three nodes that agree on a balance of 100.
-async fn funded(cluster: &TestCluster, has_digest: bool) -> Vec<AppNode<Ledger>> {
+pub(super) async fn funded(cluster: &TestCluster, has_digest: bool) -> Vec<AppNode<Ledger>> {
     let nodes = cluster.start(|| Ledger { has_digest, ..Ledger::default() }).await.unwrap();
     send(&nodes[0], Command::Deposit(100)).await;
     for node in &nodes {
@@ -265,6 +268,7 @@ async fn majority_that_dropped_a_field_loses_even_after_a_restart() {
 #[tokio::test]
 async fn remaining_replicas_choose_again_when_the_source_of_a_repair_goes_down() {
     let mut cluster = TestCluster::new(3).unwrap();
+    cluster.settings_mut().repair_without_evidence = true;
     cluster.settings_mut().node.snapshot_send_bytes_per_second = 1;
     let mut nodes = funded(&cluster, false).await;
     cluster.settings_mut().node.snapshot_send_bytes_per_second = 1 << 20;

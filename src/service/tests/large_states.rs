@@ -52,7 +52,7 @@ impl App for Slow {
         self.control.forks.then(|| self.clone())
     }
 
-    /// Without forks, only snapshots serialize the state.
+    /// Without forks, only snapshots and records serialize the state.
     fn digest(&self) -> Option<crate::StateDigest> {
         let began = cpu_time();
         while self.control.hashes_slowly.load(SeqCst)
@@ -88,9 +88,9 @@ async fn forked_state_answers_during_snapshots_and_comparisons() {
     let (_cluster, nodes, control) = start_blocked(true).await;
     let all_encode = async || {
         nodes[0].execute(()).await.unwrap();
-        (control.encoding.load(SeqCst) == 6).then_some(())
+        (control.encoding.load(SeqCst) == 9).then_some(())
     };
-    eventually("a snapshot and a comparison on each node", all_encode).await;
+    eventually("a snapshot, a record and a comparison on each node", all_encode).await;
 
     for node in &nodes {
         node.execute(()).await.unwrap();

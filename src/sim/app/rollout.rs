@@ -10,7 +10,7 @@ use paxos_core::ids::{LogClock, Slot};
 use paxos_core::sim::Rng;
 
 use super::state_digest;
-use crate::app::{App, Context, image};
+use crate::app::{App, Context, image, record};
 use crate::codec::{DEFAULT_NESTING_MAX, cbor};
 use crate::error::panic_message;
 use crate::machine::StateDigest;
@@ -37,6 +37,9 @@ pub(super) trait AnyApp {
     fn snapshot(&self) -> Result<Bytes, String>;
     fn restore(&mut self, image: &[u8]) -> Result<(), String>;
     fn encode(&self) -> Vec<u8>;
+    fn record(&self) -> Result<Vec<u8>, String>;
+    /// Fails if the state differs from a record, as a node finds after its replay.
+    fn check_replay(&self, record: &[u8]) -> Result<(), String>;
     fn state_digest(&self) -> u128;
     fn own_digest(&self) -> Option<StateDigest>;
     fn highest_level(&self) -> u32;
@@ -75,6 +78,20 @@ impl<A: App> AnyApp for A {
 
     fn encode(&self) -> Vec<u8> {
         cbor::encode_one_way(self).unwrap_or_default()
+    }
+
+    fn record(&self) -> Result<Vec<u8>, String> {
+        record::of(self).map_err(|error| error.0)
+    }
+
+    fn check_replay(&self, record: &[u8]) -> Result<(), String> {
+        let field = record::changed_field(record, self, &[]).map_err(|error| error.0)?;
+        field.map_or(Ok(()), |field| {
+            Err(format!(
+                "replaying the log changes `{field}`; keep the initial state and the effect of old \
+                 commands, and put the change behind a level"
+            ))
+        })
     }
 
     fn state_digest(&self) -> u128 {
@@ -206,6 +223,7 @@ impl<'a> Rollout<'a> {
     /// Starts a release from the replica's snapshot, and replays the log after it.
     fn restart(&mut self, index: usize, release: Release) -> Result<(), String> {
         let replica = &mut self.replicas[index];
+        let record = replica.state.record()?;
         replica.release = release;
         replica.state = (self.make)(release);
         let mut included = 0;
@@ -217,7 +235,13 @@ impl<'a> Rollout<'a> {
         for logged in &self.log[included..] {
             replica.state.execute(logged)?;
         }
-        self.compare_states()
+        replica.state.check_replay(&record)?;
+        self.compare_states()?;
+
+        // A real node may have no snapshot yet.
+        let mut state = (self.make)(release);
+        self.log.iter().try_for_each(|logged| state.execute(logged).map(drop))?;
+        state.check_replay(&record)
     }
 
     /// Compares replicas of one release. A difference between releases shows at the next restart.

@@ -6,28 +6,38 @@
 //! - Nothing is applied between a verdict and the repair that it orders, unless that is abandoned.
 
 use core::sync::atomic::Ordering;
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::port::Format;
 use paxos_core::value::Batch;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::records::Records;
+use super::rerun::Rerun;
 use super::{Applier, restore_image};
-use crate::audit::{Action, Depth, Marker, Provenance, Report, Standing, StateAccess};
+use crate::audit::{
+    Action, AuditDir, AuditOptions, Depth, Impasse, Inspect, Marker, Provenance, Record, Replay,
+    Report, Standing, StateAccess,
+};
+use crate::codec::CommandCodec;
 use crate::error::StopReason;
 use crate::machine::StateMachine;
 use crate::mailbox::{AuditEvent, WorkerEvent};
 use crate::problem::Problem;
 use crate::shared::Shared;
+use crate::worker::recorder::Recorder;
 
 const NOT_COMPARED: &str = "state_not_compared";
 
 /// The apply task's part of an audit.
-pub(super) struct Auditee {
-    access: StateAccess,
-    standing: Arc<Standing>,
+pub(super) struct Auditee<M: StateMachine> {
+    inspector: Box<dyn Inspect>,
+    pub(super) standing: Arc<Standing>,
+    pub(super) records: Records,
+    /// Decodes commands without counting the fields that it ignores.
+    codec: Arc<dyn CommandCodec<M::Command>>,
     /// The slot of the snapshot that the state was last restored from.
     restored: Slot,
     /// The last check, unless a snapshot was restored since.
@@ -45,7 +55,16 @@ struct Check {
     fields_ignored: u64,
 }
 
-impl Auditee {
+impl Check {
+    /// Names a field of the report and the slot, for a message.
+    fn locate(&self, field: Option<u16>) -> String {
+        let path = field.and_then(|index| self.paths.get()?.get(usize::from(index)));
+        let location = path.filter(|path| !path.is_empty()).map(|path| format!(" in `{path}`"));
+        format!("{} after {}", location.unwrap_or_default(), self.slot)
+    }
+}
+
+impl<M: StateMachine> Auditee<M> {
     /// Marks the state as lossy if a field of a command was ignored since the last call.
     fn note_ignored_fields(&mut self, shared: &Shared) {
         let count = shared.fields_ignored.load(Ordering::Relaxed);
@@ -56,19 +75,32 @@ impl Auditee {
 }
 
 impl<M: StateMachine> Applier<M> {
-    /// Takes part in audits if the state machine supports them, and returns whether it does.
-    pub(crate) fn enable_audits(&mut self, dir: &Path, group: GroupId) -> bool {
-        let Some(access) = self.machine.state_access() else { return false };
-        let load = || Standing::load(dir, group, self.inbox.shared.problems.clone());
+    /// Takes part in audits if the state machine supports them, and then returns its recorder.
+    pub(crate) async fn enable_audits(
+        &mut self,
+        options: &AuditOptions,
+        format: &Format,
+        codec: Arc<dyn CommandCodec<M::Command>>,
+    ) -> Option<Arc<Recorder>> {
+        let StateAccess { inspector, replayable } = self.machine.state_access()?;
+        let Format { cluster, group, replica, .. } = *format;
+        let shared = &self.inbox.shared;
+        let dir = AuditDir::of(&options.data_dir, group);
+        let recorder = Recorder::new(replayable, Arc::clone(shared), dir, cluster, replica);
+
+        let load = || Standing::load(&options.data_dir, group, shared.problems.clone());
         self.auditee = Some(Box::new(Auditee {
-            access,
-            standing: Arc::clone(self.inbox.shared.standing.get_or_init(load)),
+            inspector,
+            standing: Arc::clone(shared.standing.get_or_init(load)),
+            records: Records::new(Arc::clone(&recorder), options.accept_changed_replay),
+            codec,
             restored: self.applied,
             check: None,
             background: None,
             fields_ignored: 0,
         }));
-        true
+        self.load_record().await;
+        Some(recorder)
     }
 
     /// Carries out the markers for this incarnation in the batch that was just applied.
@@ -83,6 +115,8 @@ impl<M: StateMachine> Applier<M> {
                 .check
                 .as_ref()
                 .filter(|check| check.slot == marker.check && check.paths.get().is_some());
+            // Such a replica stores no verdict, so that its previous release serves at once.
+            let has_changed_replay = auditee.standing.record().has_changed_replay();
             match (marker.action, check) {
                 (Action::Check(depth), _) => self.report_state(depth).await,
                 (_, None) => {}
@@ -102,6 +136,14 @@ impl<M: StateMachine> Applier<M> {
                     let image = self.image(Slot::ZERO).await?;
                     self.notify_driver(AuditEvent::Image(image));
                 }
+                (Action::Suspend { field }, Some(_)) => self.suspend(field).await,
+                (Action::Refuse, Some(_)) => {
+                    if !has_changed_replay {
+                        self.withdraw(None).await;
+                    }
+                    self.note_impasse(Some(Impasse::ChangedReplay));
+                }
+                (Action::Withdraw { .. }, Some(_)) if has_changed_replay => self.note_impasse(None),
                 (Action::Withdraw { field }, Some(_)) => self.withdraw(field).await,
                 (Action::Repair { field, source }, Some(_)) => {
                     self.inbox.shared.is_repairing.store(true, Ordering::Release);
@@ -114,7 +156,7 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    fn notify_driver(&self, event: AuditEvent) {
+    pub(super) fn notify_driver(&self, event: AuditEvent) {
         // The driver may have stopped already.
         let _ = self.events_tx.send(WorkerEvent::Audit(Box::new(event)));
     }
@@ -140,10 +182,18 @@ impl<M: StateMachine> Applier<M> {
         let fields_ignored = auditee.fields_ignored;
         auditee.check = Some(Check { slot, paths: Arc::clone(&paths), fields_ignored });
 
-        let fork = auditee.access.0.fork();
+        let fork = auditee.inspector.fork();
         let is_forked = fork.is_some();
-        let inspecting = fork.as_ref().unwrap_or(&auditee.access.0).inspect(depth);
+        let inspecting = fork.as_ref().unwrap_or(&auditee.inspector).inspect(depth);
         drop(fork);
+
+        let rerun = (depth == Depth::Replay).then(|| Rerun::<M> {
+            state: Arc::clone(&auditee.records.recorder.state),
+            initial: auditee.records.initial.clone(),
+            codec: Arc::clone(&auditee.codec),
+            bounds: self.dedup.table().bounds(),
+            shared: Arc::clone(&self.inbox.shared),
+        });
 
         let shared = Arc::clone(&self.inbox.shared);
         let events_tx = self.events_tx.clone();
@@ -164,6 +214,11 @@ impl<M: StateMachine> Applier<M> {
                 }
             };
 
+            let evidence = report.evidence.insert(record.evidence());
+            if let Some(rerun) = rerun {
+                evidence.replayed = rerun.digest(slot).await;
+            }
+
             let event = AuditEvent::Report { slot, report, depth, cost, is_forked };
             // The driver may have stopped already.
             let _ = events_tx.send(WorkerEvent::Audit(Box::new(event)));
@@ -178,33 +233,64 @@ impl<M: StateMachine> Applier<M> {
 
     /// Stops serving, raises the alarm and saves the state. Rule H12.
     async fn withdraw(&mut self, field: Option<u16>) {
-        let Some(Auditee { access, standing, check: Some(check), .. }) = self.auditee.as_deref()
-        else {
+        let Some(Auditee { standing, check: Some(check), .. }) = self.auditee.as_deref() else {
             return;
         };
-        if standing.is_diverged() {
-            return;
+        let record = standing.record();
+        if record.diverged.is_some() && !record.is_suspended && !record.is_chosen {
+            return standing.change(Record::settle);
         }
 
-        let path = field.and_then(|index| check.paths.get()?.get(usize::from(index)));
-        let location = path.filter(|path| !path.is_empty()).map(|path| format!(" in `{path}`"));
-        let cause = format!(
-            "this replica's state differed from the cluster's{} after {}",
-            location.unwrap_or_default(),
-            check.slot
-        );
+        let cause = if let Replay::Changed { slot, field } = &record.replay {
+            format!("replaying the log up to {slot} changed this replica's state in `{field}`")
+        } else {
+            self.inbox.shared.meters.states_diverged.add(1);
+            format!("this replica's state differed from the cluster's{}", check.locate(field))
+        };
         tracing::error!("{cause}");
-        let name = if standing.record().alarm.is_none() { "first.cbor" } else { "latest.cbor" };
         standing.change(|record| {
+            record.settle();
             record.alarm.get_or_insert_with(|| cause.clone());
             record.diverged = Some(cause);
         });
-        self.inbox.shared.meters.states_diverged.add(1);
+        self.save_state(if record.alarm.is_none() { "first.cbor" } else { "latest.cbor" }).await;
+    }
+
+    /// Stops serving and saves the state, which may yet be kept. Rule H17.
+    async fn suspend(&mut self, field: Option<u16>) {
+        let Some(Auditee { standing, check: Some(check), .. }) = self.auditee.as_deref() else {
+            return;
+        };
+        if standing.is_diverged() {
+            return self.note_impasse(Some(Impasse::Dispute));
+        }
+
+        let cause = format!(
+            "the replicas' states differed{}, and none has a majority",
+            check.locate(field)
+        );
+        tracing::error!("{cause}");
+        standing.change(|record| {
+            record.is_suspended = true;
+            record.diverged = Some(cause);
+        });
+        self.save_state("disputed.cbor").await;
+    }
+
+    fn note_impasse(&self, impasse: Option<Impasse>) {
+        if let Some(auditee) = &self.auditee {
+            auditee.standing.change(|record| record.impasse = impasse);
+        }
+    }
+
+    /// Stores the standing and the state of a replica that has stopped serving.
+    async fn save_state(&mut self, name: &'static str) {
+        let Some(Auditee { inspector, standing, .. }) = self.auditee.as_deref() else { return };
         self.dedup.forget_replies();
 
         let save = async {
             Arc::clone(standing).store().await?;
-            Arc::clone(standing).save(name, access.0.dump().await?).await
+            Arc::clone(standing).save(name, inspector.dump().await?).await
         };
         if let Err(error) = flatten(self.inbox.drive(save).await) {
             tracing::error!(%error, "cannot save the diverged state");
@@ -250,12 +336,16 @@ impl<M: StateMachine> Applier<M> {
 
     async fn resume_serving(&mut self) {
         let Some(auditee) = &self.auditee else { return };
-        auditee.standing.change(|record| record.diverged = None);
+        auditee.standing.change(|record| {
+            record.settle();
+            record.diverged = None;
+        });
         self.store_standing_or_warn().await;
     }
 
     /// Records that the state now comes from a peer's snapshot.
     pub(super) async fn note_restored(&mut self) {
+        self.forget_replay();
         let Some(auditee) = &mut self.auditee else { return };
         auditee.note_ignored_fields(&self.inbox.shared);
         auditee.restored = self.applied;

@@ -58,6 +58,8 @@ impl<M: StateMachine> Applier<M> {
             ImageResult::Unchanged
         } else if slot < self.included {
             ImageResult::Nothing(format!("the state machine is ahead, at {}", self.included))
+        } else if let Some(objection) = self.inbox.shared.replay_objection() {
+            ImageResult::Nothing(objection.to_owned())
         } else if let Err(error) = self.store_standing().await {
             ImageResult::Nothing(error)
         } else {

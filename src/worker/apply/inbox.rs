@@ -39,6 +39,9 @@ pub(super) enum Work {
         above: Slot,
     },
     Sync,
+    Record {
+        is_idle: bool,
+    },
     /// The sync through this slot has ended. It goes before all other work.
     Synced(Slot, std::io::Result<()>),
     Restore(SnapshotMeta, Image),
@@ -179,6 +182,7 @@ impl<W: Waiter> ApplyInbox<W> {
                 ApplyMsg::Image { above } => self.work.push_back(Work::Image { above }),
                 ApplyMsg::Sync => self.work.push_back(Work::Sync),
                 ApplyMsg::Restore(meta, image) => self.work.push_back(Work::Restore(meta, image)),
+                ApplyMsg::Record { is_idle } => self.work.push_back(Work::Record { is_idle }),
                 ApplyMsg::Stop => stopped = true,
             }
         }

@@ -185,6 +185,11 @@ impl<M: StateMachine> Applier<M> {
     /// Handles only as many as are due now, so that a stream of reads cannot starve commands.
     pub(super) async fn answer_reads(&mut self) -> Result<(), StopReason> {
         let slot = self.applied;
+        // Rule H15.
+        if slot < self.recorded_slot {
+            return Ok(());
+        }
+
         for _ in 0..self.inbox.reads_due(slot) {
             // Take one at a time, so that timeouts and shutdown still reach the others.
             let Some(read) = self.inbox.next_read(slot) else { break };

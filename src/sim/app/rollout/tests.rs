@@ -102,6 +102,20 @@ fn counter_of_old_commands_fails_the_upgrade() {
 }
 
 #[test]
+fn changed_effect_or_initial_state_fails_the_first_restart() {
+    let change: Change = |state, _, _| {
+        state.old.debt = Decimal::ONE;
+        0
+    };
+    assert_fails(change, "upgrading replica 1", "replaying the log changes `debt`");
+
+    let seeded = || New { old: Old { balances: [(9, 1)].into(), ..Old::default() }, added: 0 };
+    let failure = simulation(|_, _, _| 0).upgrade_to(seeded, deposit).run();
+    let detail = failure.unwrap_err().violation.detail;
+    assert!(detail.contains("replaying the log changes `balances`"), "{detail}");
+}
+
+#[test]
 fn changed_reply_fails_the_upgrade() {
     assert_fails(|_, _, _| 1, "upgrading replica 1", "the replies to {\"account\":");
 }

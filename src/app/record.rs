@@ -1,0 +1,153 @@
+//! The record of an app's state, and its comparison with the state that a replay gives.
+//!
+//! The record holds the whole state, so that the next release can read it as it would a snapshot.
+//! Renames and conversions then apply to both sides. These functions need a large stack.
+
+use core::any::Any;
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use std::sync::{Arc, RwLock, RwLockReadGuard, TryLockError};
+use std::{io, thread};
+
+use paxos_core::ids::{LogClock, Slot};
+
+use super::image::{self, NESTING_MAX};
+use super::inspect::{cpu_time, encode, summarize, summarize_restored};
+use super::{App, Replicated};
+use crate::audit::{Capture, Fingerprint, Replayable};
+use crate::codec::CodecError;
+use crate::codec::cbor::{self, STORED_NESTING_MAX, diff, fields, loss};
+
+/// A stopping node tries to lock its state this often, since `apply` may never return.
+const LOCK_ATTEMPTS: u32 = 100;
+const LOCK_PAUSE: Duration = Duration::from_millis(1);
+
+pub(crate) fn of<A: App>(state: &A) -> Result<Vec<u8>, CodecError> {
+    let (fingerprint, _) = summarize(fields::of(state, NESTING_MAX)?);
+    let mut record = postcard::to_stdvec(&fingerprint).expect("a fingerprint is plain data");
+    cbor::append(state, NESTING_MAX, &mut record).map(|()| record)
+}
+
+/// Returns the path of a field in which `state` differs from a record of any release.
+pub(crate) fn changed_field<A: App>(
+    record: &[u8],
+    state: &A,
+    drop_fields: &[String],
+) -> Result<Option<String>, CodecError> {
+    let (recorded, stored) = postcard::take_from_bytes::<Fingerprint>(record)
+        .map_err(|error| CodecError(format!("the record is unreadable: {error}")))?;
+    let (in_memory, paths) = summarize(fields::of(state, NESTING_MAX)?);
+    if in_memory.fields == recorded.fields {
+        return Ok(None);
+    }
+
+    let replayed = encode(state)?;
+    let Ok(expected) = cbor::decode::<A>(stored, STORED_NESTING_MAX) else {
+        // Without a snapshot in the way, a release may run although it cannot read that state.
+        let (restored, _) = summarize_restored::<A>(&replayed)?;
+        let field = in_memory.differing_field(&recorded);
+        let field = field.filter(|_| restored.differs_from(&recorded));
+        let path = field.map(|index| name(&paths[index]));
+        return Ok(path.or_else(|| diff::missing_number(stored, &replayed)));
+    };
+
+    let allowed = image::droppable::<A>(drop_fields);
+    let is_cut = !loss::dropped(stored, &expected, &allowed, STORED_NESTING_MAX)?.is_empty();
+    let converted = encode(&expected)?;
+    drop(expected);
+
+    let added = diff::Added::between(stored, &converted);
+    if let Some(path) = compare::<A>(&recorded, &converted, &replayed, &added)? {
+        return Ok(Some(path));
+    }
+    let is_renamed_without_alias = is_cut && !added.is_empty();
+    Ok(is_renamed_without_alias.then(|| diff::missing_number(stored, &replayed)).flatten())
+}
+
+/// Compares two encodings of one release, except in the fields that the release has added.
+fn compare<A: App>(
+    recorded: &Fingerprint,
+    converted: &[u8],
+    replayed: &[u8],
+    added: &diff::Added,
+) -> Result<Option<String>, CodecError> {
+    let (mut expected, paths) = summarize_restored::<A>(converted)?;
+    let (found, _) = summarize_restored::<A>(replayed)?;
+    for field in &mut expected.fields {
+        // The order counts only where it did before: a set may have become a `Vec`.
+        let before = recorded.fields.iter().find(|before| before.path == field.path);
+        field.exact.take_if(|exact| before.and_then(|before| before.exact) != Some(*exact));
+    }
+
+    let Some(index) = expected.differing_field_of_one_type(&found) else { return Ok(None) };
+    if added.is_empty() {
+        return Ok(Some(name(&paths[index])));
+    }
+
+    // The exact digests that remain cover no added field.
+    expected.fields.iter_mut().for_each(|field| field.portable = None);
+    if let Some(index) = expected.differing_field_of_one_type(&found) {
+        return Ok(Some(name(&paths[index])));
+    }
+    let restored = encode(&cbor::decode::<A>(replayed, STORED_NESTING_MAX)?)?;
+    Ok(added.first_other_path(converted, &restored))
+}
+
+fn name(path: &str) -> String {
+    if path.is_empty() { "self" } else { path }.to_owned()
+}
+
+/// The state of a running [`Replicated`].
+pub(super) struct LiveState<A> {
+    pub(super) state: Arc<RwLock<A>>,
+    pub(super) slot: Arc<AtomicU64>,
+    pub(super) drop_fields: Vec<String>,
+}
+
+impl<A> LiveState<A> {
+    fn lock(&self) -> io::Result<RwLockReadGuard<'_, A>> {
+        for _ in 0..LOCK_ATTEMPTS {
+            match self.state.try_read() {
+                Ok(state) => return Ok(state),
+                Err(TryLockError::WouldBlock) => thread::sleep(LOCK_PAUSE),
+                Err(TryLockError::Poisoned(_)) => break,
+            }
+        }
+        Err(io::Error::other("`apply` has not finished its last command"))
+    }
+}
+
+impl<A: App> Replayable for LiveState<A> {
+    fn slot(&self) -> Slot {
+        Slot::new(self.slot.load(Ordering::Relaxed))
+    }
+
+    fn fork(&self) -> Option<Box<dyn Replayable>> {
+        let state = Arc::new(RwLock::new(self.lock().ok()?.fork()?));
+        let slot = Arc::new(AtomicU64::new(self.slot().number()));
+        Some(Box::new(Self { state, slot, drop_fields: Vec::new() }))
+    }
+
+    fn capture(&self) -> io::Result<Capture> {
+        let state = self.lock()?;
+        let began = cpu_time();
+        let record = of(&*state).map_err(io::Error::other)?;
+        Ok(Capture { slot: self.slot(), record, cost: cpu_time().saturating_sub(began) })
+    }
+
+    fn changed_field(&self, record: &[u8]) -> io::Result<Option<String>> {
+        changed_field(record, &*self.lock()?, &self.drop_fields).map_err(io::Error::other)
+    }
+
+    fn image(&self) -> io::Result<Vec<u8>> {
+        image::encode(&*self.lock()?, LogClock::default())
+    }
+
+    fn machine(&self, image: &[u8]) -> io::Result<Box<dyn Any + Send>> {
+        let (state, clock) = image::decode::<A>(image, &self.drop_fields)?;
+        Ok(Box::new(Replicated::new(state).with_clock(clock)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use rust_decimal::Decimal;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::*;
+use crate::app::Context;
+
+#[derive(Deserialize, Serialize)]
+struct State<T>(T);
+
+impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> App for State<T> {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, _: &Context, (): ()) {}
+}
+
+#[derive(Deserialize, Serialize)]
+struct Old<T> {
+    total: T,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Added<T> {
+    total: T,
+    #[serde(default)]
+    count: u32,
+}
+
+#[derive(Deserialize, Serialize)]
+enum Status {
+    Open,
+    Closed,
+}
+
+/// Returns the field that has changed, or an empty text.
+fn change<B, A>(before: B, after: A) -> String
+where
+    State<B>: App,
+    State<A>: App,
+{
+    changed_field(&of(&State(before)).unwrap(), &State(after), &[]).unwrap().unwrap_or_default()
+}
+
+#[test]
+fn changed_value_variant_length_or_order_is_named() {
+    let entries = |count| BTreeMap::from_iter((0..count).map(|key| (key, Old { total: 1 })));
+    assert_eq!(change(Old { total: 1 }, Old { total: 2 }), "total");
+    assert_eq!(change(Old { total: Status::Open }, Old { total: Status::Closed }), "total");
+    assert_eq!(change(Old { total: Some(1) }, Old { total: None::<i32> }), "total");
+    assert_eq!(change(Old { total: vec![1, 2] }, Old { total: vec![2, 1] }), "total");
+    assert_eq!(change(entries(0), entries(1)), "self");
+}
+
+#[test]
+fn added_field_may_be_filled_and_hides_no_other_change() {
+    #[derive(Deserialize, Serialize)]
+    struct Flat {
+        #[serde(flatten)]
+        added: Added<i32>,
+    }
+
+    let added = |total| Added { total, count: 5 };
+    assert_eq!(change(Old { total: 1 }, added(1)), "");
+    assert_eq!(change(Old { total: 1 }, added(2)), "total");
+    assert_eq!(change(Old { total: 1 }, Flat { added: added(1) }), "");
+    assert_eq!(change(Old { total: 1 }, Flat { added: added(2) }), "total");
+    assert_eq!(change(vec![Old { total: 1 }, Old { total: 2 }], vec![added(1), added(2)]), "");
+    assert_eq!(change(added(1), Old { total: 1 }), "");
+    assert_eq!(change(added(1), Old { total: 2 }), "total");
+}
+
+#[test]
+fn other_form_of_the_same_data_is_no_change() {
+    assert_eq!(change(Old { total: 7_u8 }, Old { total: Some(7_u64) }), "");
+    assert_eq!(change(0.5_f32, 0.5_f64), "");
+    assert_eq!(change(-Decimal::ZERO, Decimal::ZERO), "");
+    assert_eq!(change(BTreeSet::from([1, 2]), vec![2, 1]), "");
+    assert_eq!(change(vec![2, 1], HashSet::from([1, 2])), "");
+}
+
+#[test]
+fn renamed_field_is_compared_in_a_rollout_and_a_rollback() {
+    #[derive(Deserialize, Serialize)]
+    struct Aliased {
+        #[serde(alias = "total")]
+        sum: u32,
+    }
+    #[derive(Deserialize, Serialize)]
+    struct Forgotten {
+        #[serde(default)]
+        sum: u32,
+    }
+
+    assert_eq!([1, 2].map(|sum| change(Old { total: 1 }, Aliased { sum })), ["", "sum"]);
+    assert_eq!([1, 2].map(|sum| change(Aliased { sum }, Old { total: 1 })), ["", "sum"]);
+    assert_eq!([1, 2].map(|sum| change(Old { total: 1 }, Forgotten { sum })), ["", "total"]);
+}
+
+#[test]
+fn conversion_applies_to_the_record() {
+    #[derive(Deserialize, Serialize)]
+    #[serde(from = "Stored")]
+    struct New {
+        cents: u32,
+    }
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        New { cents: u32 },
+        Old(Old<u32>),
+    }
+
+    impl From<Stored> for New {
+        fn from(stored: Stored) -> Self {
+            match stored {
+                Stored::New { cents } => Self { cents },
+                Stored::Old(old) => Self { cents: old.total * 100 },
+            }
+        }
+    }
+    assert_eq!([700, 7].map(|cents| change(Old { total: 7 }, New { cents })), ["", "cents"]);
+}

@@ -1,0 +1,170 @@
+//! Keeps a recent state of an app in a file, so that the next start can check its replay. See
+//! docs/formats/app.md for the layout.
+//!
+//! # Invariants
+//!
+//! - Only a state that the replica serves from is recorded.
+//! - A record is replaced only by one of a later slot, or after an operator has accepted a change.
+
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fs, io};
+
+use bytes::Bytes;
+use paxos_core::ids::{ClusterId, ReplicaId, Slot};
+use tokio::sync::Semaphore;
+
+use crate::audit::{AuditDir, Capture, Durability, Replayable};
+use crate::problem::Problem;
+use crate::shared::Shared;
+use crate::worker::thread::{on_thread, on_thread_blocking};
+
+const VERSION: u8 = 1;
+const FILE: &str = "recorded";
+const NOT_RECORDED: &str = "state_not_recorded";
+/// Records take one part in this many of one core's time.
+const CPU_SHARE: u32 = 200;
+/// The pause after a state could not be serialized.
+const FAILURE_PAUSE: Duration = Duration::from_secs(10);
+/// The largest record that is written to a disk that is low on space.
+const LOW_DISK_BYTES_MAX: usize = 1 << 20;
+/// Limits the threads and the memory that the stopping groups of a process use.
+static FINISHING: Semaphore = Semaphore::const_new(16);
+
+pub(crate) struct Recorder {
+    pub(super) state: Arc<dyn Replayable>,
+    shared: Arc<Shared>,
+    dir: AuditDir,
+    /// The start of this replica's records.
+    owner: Vec<u8>,
+    recorded: AtomicU64,
+    /// Locked while the file is written.
+    is_finished: Mutex<bool>,
+}
+
+impl Recorder {
+    pub(crate) fn new(
+        state: Arc<dyn Replayable>,
+        shared: Arc<Shared>,
+        dir: AuditDir,
+        cluster: ClusterId,
+        replica: ReplicaId,
+    ) -> Arc<Self> {
+        let mut owner = vec![VERSION];
+        owner.extend(cluster.bits().to_le_bytes());
+        owner.extend(replica.number().to_le_bytes());
+
+        let recorded = AtomicU64::new(0);
+        Arc::new(Self { state, shared, dir, owner, recorded, is_finished: Mutex::new(false) })
+    }
+
+    /// Deletes the record of a retired replica.
+    #[cfg(feature = "service")]
+    pub(crate) async fn remove(dir: AuditDir) {
+        let remove = move || {
+            fs::remove_file(dir.path().join(FILE))?;
+            fs::remove_dir(dir.path())
+        };
+        // There may be no record, or other files. No later replica reads a record that is left.
+        let _ = tokio::task::spawn_blocking(remove).await;
+    }
+
+    /// Reads the record, unless there is none or it belongs to an earlier replica or cluster.
+    pub(super) fn load(&self) -> io::Result<Option<(Slot, Bytes)>> {
+        let path = self.dir.path().join(FILE);
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => Bytes::from(read?),
+        };
+
+        let damaged = || io::Error::other(format!("{} is damaged", path.display()));
+        let (body, check) = bytes.split_last_chunk().ok_or_else(damaged)?;
+        if body.is_empty() || crc32c::crc32c(body) != u32::from_le_bytes(*check) {
+            return Err(damaged());
+        }
+        let Some(rest) = body.strip_prefix(&self.owner[..]) else { return Ok(None) };
+
+        let (slot, record) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let slot = u64::from_le_bytes(*slot);
+        self.recorded.store(slot, Ordering::Relaxed);
+        Ok(Some((Slot::new(slot), bytes.slice_ref(record))))
+    }
+
+    /// Lets a record of the same slot replace the stored one.
+    pub(super) fn discard(&self) {
+        self.recorded.store(0, Ordering::Relaxed);
+    }
+
+    fn is_new(&self, slot: Slot) -> bool {
+        slot.number() > self.recorded.load(Ordering::Relaxed) && !self.shared.is_diverged()
+    }
+
+    /// Returns whether there is a state to record.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_new(self.state.slot())
+    }
+
+    /// Writes a record of a running node. Returns the time over which that stays within
+    /// [`CPU_SHARE`] and 1 MB/s.
+    pub(super) async fn store_routinely(self: Arc<Self>, capture: io::Result<Capture>) -> Duration {
+        let pause = capture.as_ref().map_or(FAILURE_PAUSE, |capture| {
+            Duration::from_micros(capture.record.len() as u64).max(capture.cost * CPU_SHARE)
+        });
+
+        let problems = self.shared.problems.clone();
+        if let Err(error) = on_thread(move || self.store(&capture?, Durability::OldOrNew)).await {
+            let cause = format!("a restart cannot check its replay of recent commands: {error}");
+            let remedy = "correct the cause, or run `paxosctl snapshot` before the next upgrade";
+            problems.report(Problem::warning(NOT_RECORDED, cause, remedy));
+        } else {
+            problems.clear(NOT_RECORDED);
+        }
+        pause
+    }
+
+    fn store(&self, capture: &Capture, durability: Durability) -> io::Result<()> {
+        let Capture { slot, record, .. } = capture;
+        let is_finished = self.is_finished.lock().unwrap_or_else(PoisonError::into_inner);
+        if *is_finished || !self.is_new(*slot) {
+            return Ok(());
+        }
+        if self.shared.is_disk_low() && record.len() > LOW_DISK_BYTES_MAX {
+            return Err(io::Error::other("the disk is low on space"));
+        }
+
+        let head = [&self.owner[..], &slot.number().to_le_bytes()].concat();
+        let check = crc32c::crc32c_append(crc32c::crc32c(&head), record).to_le_bytes();
+        self.dir.write(FILE, &[&head, record, &check], durability)?;
+        self.recorded.store(slot.number(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Records the state of a node that has stopped.
+    pub(crate) async fn finish(self: Arc<Self>) {
+        if self.is_outdated() {
+            let _permit = FINISHING.acquire().await;
+            warn_on_failure(on_thread(move || self.store_last(Durability::OldOrNew)).await);
+        }
+    }
+
+    /// Like [`Recorder::finish`], for a program that exits without a shutdown. Its groups end one
+    /// after the other, so they do not wait for the disk.
+    pub(crate) fn finish_without_runtime(self: Arc<Self>) {
+        if self.is_outdated() {
+            warn_on_failure(on_thread_blocking(move || self.store_last(Durability::Unknown)));
+        }
+    }
+
+    fn store_last(&self, durability: Durability) -> io::Result<()> {
+        let stored = self.state.capture().and_then(|capture| self.store(&capture, durability));
+        *self.is_finished.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        stored
+    }
+}
+
+fn warn_on_failure(result: io::Result<()>) {
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot record the state for the next start");
+    }
+}

@@ -150,7 +150,11 @@ impl<M: StateMachine> Service<M> {
     ///
     /// Each leadership gets a new future, which starts once this node's state includes every
     /// earlier command. It is cancelled by being dropped at an `await`, also at shutdown. If it
-    /// returns or panics, it is not run again until the next leadership.
+    /// returns, it is not run again until the next leadership.
+    ///
+    /// If it panics, it starts again with the same [`Leading`], after a pause that doubles from
+    /// 100 ms to 30 s. The node reports the problem `leader_task_panicked`, and is unready after
+    /// five panics in a row.
     ///
     /// A deposed leader may not know it yet, so two nodes can briefly run the task at once. Commands
     /// are safe from that, because the state machine orders them. For effects elsewhere, pass

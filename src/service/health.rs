@@ -160,6 +160,7 @@ impl State {
             add_missing_metrics(&mut metrics, &main.prometheus());
         }
 
+        metrics += &self.supervisor.prometheus();
         metrics += &self.backup_meters.prometheus();
         metrics += &self.application_metrics.borrow();
         gauges(&self.report()) + &certificates::metrics(self.endpoint.credentials()) + &metrics

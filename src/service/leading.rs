@@ -1,7 +1,8 @@
 //! Runs a task only while this node is the leader.
 
+mod supervisor;
+
 use core::time::Duration;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -11,7 +12,7 @@ use paxos_core::ids::GroupId;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use crate::error::panic_message;
+pub(super) use self::supervisor::Supervisor;
 use crate::service::groups::{AnyNode, GroupError, Groups};
 use crate::service::state::State;
 use crate::status::Leadership;
@@ -70,14 +71,14 @@ fn spawn_boxed(state: Arc<State>, group: GroupId, task: Task) -> LeaderTask {
             biased;
             () = state.closing() => {}
             _ = state.stopped() => {}
-            () = follow_replicas(groups, group, task) => {}
+            () = follow_replicas(&state, groups, group, task) => {}
         }
     };
     LeaderTask(tokio::spawn(run).abort_handle())
 }
 
 /// Follows each replica that this host runs of the group, or of its successor, until the group is retired.
-async fn follow_replicas(groups: &Groups, group: GroupId, mut task: Task) {
+async fn follow_replicas(state: &State, groups: &Groups, group: GroupId, mut task: Task) {
     let current = || {
         let catalog = groups.catalog();
         let current = catalog.current_id(group);
@@ -90,14 +91,14 @@ async fn follow_replicas(groups: &Groups, group: GroupId, mut task: Task) {
             tokio::select! {
                 biased;
                 _ = stopped.wait_for(Option::is_some) => {}
-                () = follow(&*node, &mut task) => {}
+                () = follow(state, group, &*node, &mut task) => {}
             }
         }
         sleep(ARRIVAL_PAUSE).await;
     }
 }
 
-async fn follow(node: &dyn AnyNode, task: &mut Task) {
+async fn follow(state: &State, group: GroupId, node: &dyn AnyNode, task: &mut Task) {
     let mut leadership = node.shared().leadership.subscribe();
     loop {
         let current = *leadership.borrow_and_update();
@@ -106,10 +107,7 @@ async fn follow(node: &dyn AnyNode, task: &mut Task) {
                 while node.barrier().await.is_err() {
                     sleep(RETRY_PAUSE).await;
                 }
-                let work = AssertUnwindSafe(async { task(Leading(ballot)).await });
-                if let Err(panic) = work.catch_unwind().await {
-                    tracing::error!(message = panic_message(&*panic), "a leader's task panicked");
-                }
+                state.supervisor.run(&state.problems, group, || task(Leading(ballot))).await;
             }
             core::future::pending::<()>().await;
         };

@@ -29,6 +29,7 @@ use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
 use crate::service::gossip::{self, Gossip, LeaderHints};
 use crate::service::launch::Launch;
+use crate::service::leading::Supervisor;
 use crate::service::opened::{Opened, open_directory};
 use crate::service::plan::Planner;
 use crate::service::reporter::Reporter;
@@ -183,6 +184,7 @@ fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) ->
         application_metrics: watch::Sender::default(),
         rotation: Rotation::default(),
         problems: Problems::default(),
+        supervisor: Supervisor::default(),
         backup_meters: BackupMeters::default(),
         clients: OnceLock::new(),
         contacts: Mutex::default(),

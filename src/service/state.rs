@@ -24,6 +24,7 @@ use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
 use crate::service::gossip::{Gossip, LeaderHints};
 use crate::service::groups::Groups;
+use crate::service::leading::Supervisor;
 use crate::service::message::{self, Description, Probe, Standing, View};
 use crate::service::rotation::Rotation;
 use crate::service::routing::Routing;
@@ -83,6 +84,7 @@ pub(super) struct State {
     pub(super) application_metrics: watch::Sender<String>,
     pub(super) rotation: Rotation,
     pub(super) problems: Problems,
+    pub(super) supervisor: Supervisor,
     pub(super) backup_meters: BackupMeters,
     /// Takes the links of remote clients, once they are served.
     pub(super) clients: OnceLock<mpsc::Sender<Box<dyn ClientLink>>>,

@@ -6,6 +6,7 @@ mod backups;
 mod destinations;
 #[cfg(target_os = "linux")]
 mod footprint;
+mod leader_tasks;
 mod on_disk;
 mod panics;
 mod paxosctl;

@@ -1,0 +1,197 @@
+//! Restarts leaders' tasks that panic, and reports them in health and metrics.
+
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use paxos_core::ids::GroupId;
+use tokio::time::{sleep, timeout};
+
+use crate::error::panic_message;
+use crate::problem::{Problem, Problems, Severity};
+
+const PROBLEM: &str = "leader_task_panicked";
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The number of consecutive panics at which a task of the main group makes its node unready. Other
+/// groups have leaders on every host, so their bug would leave no host ready.
+const UNREADY_PANICS: u32 = 5;
+/// The time without a panic after which the node is ready again.
+const READY_AFTER: Duration = Duration::from_secs(5);
+/// The time without a panic after which the earlier ones are forgotten.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+
+/// Supervises the leaders' tasks of one host.
+#[derive(Default)]
+pub(in crate::service) struct Supervisor {
+    panics: AtomicU64,
+    /// The last panic of each task that has had one recently, under a unique number.
+    failures: Mutex<BTreeMap<u64, Problem>>,
+}
+
+impl Supervisor {
+    /// Runs a future of `start`, and another after each panic. It never returns, and cancelling it
+    /// withdraws the task's problem.
+    pub(super) async fn run(
+        &self,
+        problems: &Problems,
+        group: GroupId,
+        mut start: impl FnMut() -> BoxFuture<'static, ()>,
+    ) {
+        let mut record = Record { supervisor: self, problems, number: None, panics: 0 };
+        loop {
+            let panicked = async {
+                match AssertUnwindSafe(async { start().await }).catch_unwind().await {
+                    Ok(()) => core::future::pending().await,
+                    Err(panic) => panic_message(&*panic),
+                }
+            };
+            let message = record.expire_during(panicked).await;
+
+            record.add_panic(group, &message);
+            let pause = pause_after(record.panics);
+            tracing::error!(%group, panic = message, ?pause, "a leader's task panicked");
+            sleep(pause).await;
+        }
+    }
+
+    pub(in crate::service) fn prometheus(&self) -> String {
+        let name = "paxos_leader_task_panics_total";
+        let panics = self.panics.load(Ordering::Relaxed);
+        format!("# HELP {name} Panics of leaders' tasks.\n# TYPE {name} counter\n{name} {panics}\n")
+    }
+
+    fn failures(&self) -> MutexGuard<'_, BTreeMap<u64, Problem>> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn pause_after(panics: u32) -> Duration {
+    PAUSE_MIN.saturating_mul(2_u32.saturating_pow(panics - 1)).min(PAUSE_MAX)
+}
+
+/// The recent panics of one task.
+struct Record<'a> {
+    supervisor: &'a Supervisor,
+    problems: &'a Problems,
+    /// The task's key among the supervisor's failures.
+    number: Option<u64>,
+    panics: u32,
+}
+
+impl Record<'_> {
+    fn add_panic(&mut self, group: GroupId, message: &str) {
+        self.panics = self.panics.saturating_add(1);
+        let cause =
+            format!("a leader's task of {group} panicked ({} in a row): {message}", self.panics);
+        let mut problem =
+            Problem::warning(PROBLEM, cause, "it restarts by itself, but fix the bug");
+        if group == GroupId::default() && self.panics >= UNREADY_PANICS {
+            problem.severity = Severity::Unready;
+        }
+
+        let number = self.supervisor.panics.fetch_add(1, Ordering::Relaxed);
+        let number = *self.number.get_or_insert(number);
+        self.publish(|failures| drop(failures.insert(number, problem)));
+    }
+
+    /// Awaits the task's next panic. As time passes, makes its problem a warning and then withdraws it.
+    async fn expire_during(&mut self, panicked: impl Future<Output = String>) -> String {
+        let mut panicked = pin!(panicked);
+        let Some(number) = self.number else { return panicked.await };
+
+        if let Ok(message) = timeout(READY_AFTER, &mut panicked).await {
+            return message;
+        }
+        self.publish(|failures| {
+            failures.entry(number).and_modify(|problem| problem.severity = Severity::Warning);
+        });
+
+        if let Ok(message) = timeout(FORGET_AFTER.saturating_sub(READY_AFTER), &mut panicked).await
+        {
+            return message;
+        }
+        self.forget();
+        panicked.await
+    }
+
+    fn forget(&mut self) {
+        self.panics = 0;
+        if let Some(number) = self.number.take() {
+            self.publish(|failures| drop(failures.remove(&number)));
+        }
+    }
+
+    /// Changes the host's failures, and reports the most severe.
+    fn publish(&self, change: impl FnOnce(&mut BTreeMap<u64, Problem>)) {
+        let mut failures = self.supervisor.failures();
+        change(&mut failures);
+
+        match failures.values().max_by_key(|problem| problem.is_unready()) {
+            Some(problem) => self.problems.report(problem.clone()),
+            None => self.problems.clear(PROBLEM),
+        }
+    }
+}
+
+impl Drop for Record<'_> {
+    fn drop(&mut self) {
+        self.forget();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// Runs a task that panics `panics` times. Returns the milliseconds at which it started, and the
+    /// severity of its problem at each of `seconds`.
+    async fn supervise(
+        group: u64,
+        panics: usize,
+        seconds: &[u64],
+    ) -> (Vec<u128>, Vec<Option<Severity>>) {
+        let supervisor = Supervisor::default();
+        let problems = Problems::default();
+        let began = Instant::now();
+        let mut starts = Vec::new();
+        let mut running = Box::pin(supervisor.run(&problems, GroupId::new(group), || {
+            starts.push(began.elapsed().as_millis());
+            assert!(starts.len() > panics, "a bug");
+            async {}.boxed()
+        }));
+
+        let mut severities = Vec::new();
+        for second in seconds {
+            let deadline = began + Duration::from_secs(*second);
+            assert!(tokio::time::timeout_at(deadline, &mut running).await.is_err());
+            severities.push(problems.list().first().map(|problem| problem.severity));
+        }
+
+        drop(running);
+        assert_eq!(problems.list(), []);
+        (starts, severities)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_double_and_the_problem_ends_once_the_panics_do() {
+        let (starts, severities) = supervise(0, 5, &[1, 8, 9, 64]).await;
+
+        assert_eq!(starts, [0, 100, 300, 700, 1500, 3100]);
+        assert_eq!(pause_after(u32::MAX), PAUSE_MAX);
+        let warning = Some(Severity::Warning);
+        assert_eq!(severities, [warning, Some(Severity::Unready), warning, None]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn task_of_a_created_group_leaves_its_host_ready() {
+        assert_eq!(supervise(7, 99, &[20]).await.1, [Some(Severity::Warning)]);
+    }
+}

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use paxos_core::ballot::Ballot;
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_core::value::Level;
 use thiserror::Error;
 
@@ -152,9 +152,36 @@ pub enum Rejection {
     /// The read needs a replica of the group in this process, and there is none.
     #[error("this process has no replica of the group; use `query`, which works anywhere")]
     NotLocal,
-    /// The group's reachable hosts do not take requests from other hosts yet.
-    #[error("the group's hosts are starting, or run a release without routing; upgrade them")]
+    /// The group's reachable hosts do not take requests from other hosts, or session tokens, yet.
+    #[error("the group's hosts are starting, or run a release without this request; upgrade them")]
     NotRouted,
+    /// The request's session token cannot be used.
+    #[error("{0}")]
+    Token(TokenError),
+}
+
+/// The reason why a session token cannot be used. The session can go on only with a new token.
+#[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
+#[non_exhaustive]
+pub enum TokenError {
+    /// The text is not a token, or was changed or cut.
+    #[error("the session token is malformed; start again with a new token")]
+    Malformed,
+    /// The token belongs to another cluster. A restored or recovered cluster counts as another.
+    #[error(
+        "the session token is from another cluster, or from before a restore or a recovery; start \
+         again with a new token"
+    )]
+    OtherCluster,
+    /// This group was recovered, so it may lack what the token has seen.
+    #[error(
+        "the session token is from before a recovery of {0}, which may have lost its writes; start \
+         again with a new token"
+    )]
+    Recovered(GroupId),
+    /// The token has no room for another group.
+    #[error("the session token has too many groups; start again with a new token")]
+    TooManyGroups,
 }
 
 /// What some members lack to apply a command. See [`Rejection::Unsupported`].

@@ -213,8 +213,8 @@ pub use crate::service::TestCluster;
 #[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::service::{
-    AppClient, AppNode, Group, HostService, Kinds, Service, ServiceError, StateDir, connect,
-    connect_host, open, open_host, open_on_disk, open_with,
+    AppClient, AppNode, Group, HostService, Kinds, Service, ServiceError, SessionToken, StateDir,
+    connect, connect_host, open, open_host, open_on_disk, open_with,
 };
 #[cfg(feature = "service")]
 #[doc(inline)]
@@ -230,7 +230,7 @@ pub use crate::{
     codec::{CodecError, CommandCodec, Encoded, LimitedPostcard, Postcard},
     error::{
         Halt, MakeSnapshotError, RaiseError, ReconfigureError, RecoverError, Rejection, StartError,
-        StopReason, StorageError, StreamEnd, TransferError, TrimLogError, Uncertainty,
+        StopReason, StorageError, StreamEnd, TokenError, TransferError, TrimLogError, Uncertainty,
     },
     machine::{Batch, SnapshotError, SnapshotStream, StateDigest},
     memory::{MemoryFaults, MemoryNetwork, MemoryTransport},
@@ -252,7 +252,7 @@ pub use crate::{
 pub use crate::{
     codec::Cbor,
     service::{
-        AppGroup, CALL_BYTES_MAX, CallError, GroupError, Health, HostClient, HostInfo,
+        AppGroup, CALL_BYTES_MAX, CallError, Changes, GroupError, Health, HostClient, HostInfo,
         LOAD_BYTES_MAX, Placement,
     },
     settings::{Credentials, Secret, SettingsError},

@@ -64,6 +64,8 @@ pub(crate) struct Shared {
     #[cfg(feature = "service")]
     transition: AtomicU8,
     applied: AtomicU64,
+    /// The state machine's own applied slot at startup.
+    pub(crate) included: OnceLock<Slot>,
     /// The start of the state machine's running call in nanoseconds, or `u64::MAX`.
     call_started: AtomicU64,
     /// The nanoseconds that a loaded host adds between two sweeps for timed-out requests.
@@ -140,6 +142,7 @@ impl Shared {
             #[cfg(feature = "service")]
             transition: AtomicU8::new(0),
             applied: AtomicU64::new(applied.number()),
+            included: OnceLock::new(),
             call_started: AtomicU64::new(u64::MAX),
             sweep_delay: AtomicU64::new(0),
             level: AtomicU64::new(0),
@@ -231,6 +234,12 @@ impl Shared {
 
     pub(crate) fn applied(&self) -> Slot {
         Slot::new(self.applied.load(Ordering::Acquire))
+    }
+
+    /// Returns the last slot that a read can have seen. A state on disk is ahead during a replay.
+    #[cfg(feature = "service")]
+    pub(crate) fn state_slot(&self) -> Slot {
+        self.applied().max(self.included.get().copied().unwrap_or_default())
     }
 
     pub(crate) fn set_applied(&self, slot: Slot) {

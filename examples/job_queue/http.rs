@@ -4,20 +4,25 @@
 //! |---|---|---|
 //! | `POST /jobs` | `{"payload": "..."}` | 201 with the id, or 429 if the queue is full |
 //! | `POST /claims` | `{"seconds": 30}` | 200 with the oldest job, or 204 if none waits |
+//! | `POST /claims` | `{"seconds": 30, "wait_seconds": 20}` | the same, but waits up to 255 s for a job |
 //! | `POST /jobs/ID/complete` | `{"attempt": 1}` | 204, or 409 if that attempt has no claim |
 //! | `GET /jobs` | | 200 with the numbers of waiting and claimed jobs |
 
 use std::num::NonZeroU16;
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use paxos::{AppNode, ClientError, Health, Rejection};
 use serde::Deserialize;
 use serde_json::json;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep_until};
 
 use crate::queue::{Command, Counts, Queue, Reply};
 
@@ -26,7 +31,16 @@ const BODY_BYTES_MAX: usize = 8 * 1024;
 
 type Node = State<AppNode<Queue>>;
 
-pub(crate) fn router(node: AppNode<Queue>) -> Router {
+/// What this node's waiting claims share.
+#[derive(Clone)]
+struct Waiting {
+    /// Claims take turns, so that a new job causes one command per node and not one per worker.
+    turn: Arc<Mutex<()>>,
+    /// Closed when the node begins to shut down.
+    draining: watch::Receiver<()>,
+}
+
+pub(crate) fn router(node: AppNode<Queue>, draining: watch::Receiver<()>) -> Router {
     Router::new()
         .route("/jobs", post(submit).get(counts))
         .route("/claims", post(claim))
@@ -35,6 +49,7 @@ pub(crate) fn router(node: AppNode<Queue>) -> Router {
         .route("/readyz", get(async |node: Node| probe(&node.health(), Health::is_ready)))
         .route("/metrics", get(metrics))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(Extension(Waiting { turn: Arc::default(), draining }))
         .with_state(node)
 }
 
@@ -50,10 +65,34 @@ async fn submit(node: Node, Json(Submit { payload }): Json<Submit>) -> Result<Re
 #[derive(Deserialize)]
 struct Claim {
     seconds: NonZeroU16,
+    #[serde(default)]
+    wait_seconds: u8,
 }
 
-async fn claim(node: Node, Json(Claim { seconds }): Json<Claim>) -> Result<Reply, Failure> {
-    Ok(node.execute(Command::Claim { seconds: seconds.get() }).await?)
+async fn claim(
+    node: Node,
+    Extension(mut waiting): Extension<Waiting>,
+    Json(Claim { seconds, wait_seconds }): Json<Claim>,
+) -> Result<Reply, Failure> {
+    let deadline = Instant::now() + Duration::from_secs(wait_seconds.into());
+    let command = Command::Claim { seconds: seconds.get() };
+    let mut reply = node.execute(command.clone()).await?;
+
+    // A worker on another node may get the job first.
+    while reply == Reply::Empty && Instant::now() < deadline {
+        let job_arrived = async {
+            let turn = waiting.turn.lock().await;
+            node.wait_until(|queue| (queue.counts().waiting > 0).then_some(())).await.map(|()| turn)
+        };
+        // Only the wait is cancelled. A cancelled command could claim a job for nobody.
+        let _turn = tokio::select! {
+            turn = job_arrived => turn?,
+            () = sleep_until(deadline) => break,
+            _ = waiting.draining.changed() => break,
+        };
+        reply = node.execute(command.clone()).await?;
+    }
+    Ok(reply)
 }
 
 #[derive(Deserialize)]

@@ -13,7 +13,7 @@
 //!
 //! # Any node accepts any request, once its /readyz answers 200.
 //! curl 127.0.0.1:8081/jobs --json '{"payload": "resize cat.png"}'
-//! curl 127.0.0.1:8082/claims --json '{"seconds": 30}'
+//! curl 127.0.0.1:8082/claims --json '{"seconds": 30, "wait_seconds": 20}'
 //! curl 127.0.0.1:8083/jobs/1/complete --json '{"attempt": 1}'
 //! ```
 //!
@@ -31,7 +31,7 @@ use std::time::Duration;
 use paxos::{AppNode, ClientError, Settings};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::queue::{Command, Queue};
@@ -67,9 +67,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
     // Serve without waiting for `node.ready()`, so that the probes answer in the meantime.
     tracing::info!("serving HTTP on {}", listener.local_addr()?);
-    let (drain, draining) = oneshot::channel::<()>();
-    let server = axum::serve(listener, http::router(node.clone()))
-        .with_graceful_shutdown(async { draining.await.unwrap_or_default() });
+    let (drain, mut draining) = watch::channel(());
+    let server = axum::serve(listener, http::router(node.clone(), draining.clone()))
+        .with_graceful_shutdown(async move { draining.changed().await.unwrap_or_default() });
     let server = tokio::spawn(server.into_future());
 
     tokio::select! {
@@ -108,11 +108,9 @@ async fn requeue_periodically(node: AppNode<Queue>) {
 }
 
 async fn requeue(node: &AppNode<Queue>) -> Result<(), ClientError> {
-    // Reading first keeps an idle queue from writing to the log.
-    if node.read(Queue::counts).await?.claimed > 0 {
-        node.execute(Command::RequeueExpired).await?;
-    }
-    Ok(())
+    // Waiting first keeps an idle queue from writing to the log.
+    node.wait_until(|queue| (queue.counts().claimed > 0).then_some(())).await?;
+    node.execute(Command::RequeueExpired).await.map(drop)
 }
 
 #[cfg(test)]

@@ -108,13 +108,17 @@ impl Node {
         metrics.lines().any(|line| line.starts_with("paxos_leads{") && line.ends_with(" 1"))
     }
 
+    fn commands_applied(&self) -> String {
+        let (_, metrics) = self.get("/metrics");
+        metrics.lines().find(|line| line.starts_with("paxos_commands_applied")).unwrap().to_owned()
+    }
+
     /// Waits for a job, and claims it.
     fn claim(&self, seconds: u16) -> Value {
-        wait_for("a job", || match self.post("/claims", &json!({ "seconds": seconds })) {
-            (200, job) => Some(serde_json::from_str(&job).unwrap()),
-            (204, _) => None,
-            other => panic!("cannot claim: {other:?}"),
-        })
+        let (status, job) =
+            self.post("/claims", &json!({ "seconds": seconds, "wait_seconds": 255 }));
+        assert_eq!(status, 200, "{job}");
+        serde_json::from_str(&job).unwrap()
     }
 }
 
@@ -140,6 +144,23 @@ fn jobs_and_claim_timeouts_survive_the_leader() {
         node.process.signal(signal);
         assert_eq!(node.process.wait(), 0, "after SIG{signal}");
     }
+}
+
+#[test]
+fn waiting_claim_ends_at_its_deadline_and_at_shutdown() {
+    let cluster = Cluster::new();
+    let nodes = cluster.start_all();
+    let node = &nodes[0];
+    let claim = |wait: u16| node.post("/claims", &json!({ "seconds": 9, "wait_seconds": wait })).0;
+    assert_eq!([0, 1, 256].map(claim), [204, 204, 422]);
+
+    let applied = node.commands_applied();
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| claim(255));
+        wait_for("the claim", || (node.commands_applied() != applied).then_some(()));
+        node.process.signal("TERM");
+        assert_eq!(waiting.join().unwrap(), 204);
+    });
 }
 
 #[test]

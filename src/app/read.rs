@@ -43,6 +43,15 @@ impl<A> Read<A> {
         })))
     }
 
+    /// Encodes `query` for a node whose [`QueryHandler`] is set to its type.
+    pub(crate) fn of_query(query: impl Query<A>) -> Result<Self, ClientError> {
+        let encoded = cbor::encode(&query);
+        drop(query);
+
+        let encoded = encoded.map_err(|error| ClientError::Rejected(Rejection::Codec(error.0)))?;
+        Ok(Self(Source::Remote(ByteString(encoded))))
+    }
+
     pub(crate) fn answer(&self, state: &A, queries: &QueryHandler<A>) -> Answer {
         match &self.0 {
             Source::Local(read) => read(state),
@@ -99,6 +108,10 @@ pub struct Answer {
 impl Answer {
     fn new(encoded: Result<Vec<u8>, CodecError>) -> Self {
         Self { encoded: encoded.map(ByteString).map_err(|error| error.0), digest: None }
+    }
+
+    pub(crate) fn into_value<T: DeserializeOwned>(self) -> Result<T, ClientError> {
+        self.decode().map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
     }
 
     /// Decodes the value. Fails if the read failed, or if its result is not a `T`.
@@ -189,7 +202,5 @@ pub(crate) async fn query_through<
     send: impl FnOnce(Read<A>) -> F,
     query: Q,
 ) -> Result<Q::Answer, ClientError> {
-    let query = cbor::encode(&query).map_err(|e| ClientError::Rejected(Rejection::Codec(e.0)))?;
-    let answer = send(Read(Source::Remote(ByteString(query)))).await?;
-    answer.decode().map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
+    send(Read::of_query(query)?).await?.into_value()
 }

@@ -51,6 +51,7 @@ impl Rejection {
             | Self::RetiredGroup
             | Self::GroupRefused(_)
             | Self::NotLocal
+            | Self::Token(_)
             | Self::CloseUnsupported => false,
         }
     }

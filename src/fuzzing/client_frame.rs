@@ -115,6 +115,7 @@ pub fn seeds() -> Seeds {
         leader: Some(ReplicaId::new(3)),
         can_close: false,
         can_route: false,
+        has_versions: false,
     };
 
     let words = Rejection::Answer("no such key".into());

@@ -5,6 +5,8 @@
 mod explicit_sessions;
 #[cfg(feature = "service")]
 mod routed;
+#[cfg(feature = "service")]
+mod versions;
 
 use core::fmt::Write as _;
 use std::sync::Arc;
@@ -38,6 +40,7 @@ const WELCOME: Welcome = Welcome {
     leader: Some(ReplicaId::new(1)),
     can_close: false,
     can_route: false,
+    has_versions: false,
 };
 
 fn request(number: u64, payload: &'static [u8]) -> Request {

@@ -32,6 +32,10 @@ const FEATURE_CLOSE: u32 = 1;
 const FEATURE_REMOVES_DEFAULTS: u32 = 2;
 /// The bit of a [`Welcome`]'s features that announces [`Request::group`].
 const FEATURE_ROUTE: u32 = 4;
+/// The bit of a [`Welcome`]'s features that announces the operations with a [`Version`].
+const FEATURE_VERSIONS: u32 = 8;
+/// The number of a link's unanswered [`Operation::Wait`]s that do not count as requests.
+pub(crate) const WAITS_MAX: usize = 1024;
 /// The bits that a remote client's session id may use. The others are zero (rule C1).
 pub(crate) const SESSION_ID_MASK: u128 = u128::MAX >> 16;
 /// The length at which error messages are truncated.
@@ -69,6 +73,15 @@ pub(crate) struct Welcome {
     pub(crate) can_close: bool,
     /// Whether the node accepts requests that name a group.
     pub(crate) can_route: bool,
+    /// Whether the node accepts the operations that [are versioned](Operation::is_versioned).
+    pub(crate) has_versions: bool,
+}
+
+/// Orders the states of a group, also across its forced recoveries, which may reuse slots.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Version {
+    pub(crate) recoveries: u32,
+    pub(crate) slot: Slot,
 }
 
 /// The operation that a request asks for.
@@ -84,19 +97,28 @@ pub(crate) enum Operation {
     Read(Consistency, Bytes),
     /// Asks for the kind and the type of the group that the request names.
     Describe,
+    /// Runs a query on this version or a later one, or else linearizably, and reports the version.
+    VersionedRead(Option<Version>, Bytes),
+    /// Reports the replica's version once it has reached this one, or shortly before the timeout.
+    Wait(Version),
 }
 
 impl Operation {
     /// Returns whether the operation changes nothing.
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self, Self::Read(..) | Self::Describe)
+        matches!(self, Self::Read(..) | Self::Describe) || self.is_versioned()
+    }
+
+    /// Returns whether the answer has a [`Version`]. Such an operation is always routed.
+    pub(crate) fn is_versioned(&self) -> bool {
+        matches!(self, Self::VersionedRead(..) | Self::Wait(_))
     }
 
     pub(crate) fn payload_len(&self) -> usize {
         match self {
             Self::Command(_, payload) => payload.bytes.len(),
-            Self::Read(_, query) => query.len(),
-            Self::Open(..) | Self::Close(_) | Self::Describe => 0,
+            Self::Read(_, query) | Self::VersionedRead(_, query) => query.len(),
+            Self::Open(..) | Self::Close(_) | Self::Describe | Self::Wait(_) => 0,
         }
     }
 }
@@ -116,7 +138,7 @@ pub(crate) struct Request {
 /// The result of a successful request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Done {
-    /// A slot by which the request has taken effect. Zero for a read.
+    /// A slot by which the request has taken effect. Zero for a read without a version.
     pub(crate) slot: Slot,
     /// The encoded reply or answer.
     pub(crate) payload: Bytes,
@@ -174,7 +196,8 @@ pub(crate) fn encode(out: &mut BytesMut, frame: &Frame) {
             let Welcome { cluster, group, frame_max, requests_max, replica, leader, .. } = *welcome;
             let close = if welcome.can_close { FEATURE_CLOSE } else { 0 };
             let route = if welcome.can_route { FEATURE_ROUTE } else { 0 };
-            let features = close | route;
+            let versions = if welcome.has_versions { FEATURE_VERSIONS } else { 0 };
+            let features = close | route | versions;
             put_greeting(out, 2, replica.number(), frame_max, features, cluster, group);
             out.put_u32_le(requests_max);
             out.put_u16_le(u16::from(leader.is_some()));
@@ -266,7 +289,25 @@ fn put_request(out: &mut BytesMut, request: &Request) {
             out.put_slice(payload);
         }
         Operation::Describe => put_request_head(out, 4, 4, request),
+        Operation::VersionedRead(None, query) => {
+            put_request_head(out, 4, 5, request);
+            out.put_slice(query);
+        }
+        Operation::VersionedRead(Some(floor), query) => {
+            put_request_head(out, 4, 6, request);
+            put_version(out, *floor);
+            out.put_slice(query);
+        }
+        Operation::Wait(version) => {
+            put_request_head(out, 4, 7, request);
+            put_version(out, *version);
+        }
     }
+}
+
+fn put_version(out: &mut BytesMut, version: Version) {
+    out.put_u32_le(version.recoveries);
+    out.put_u64_le(version.slot.number());
 }
 
 fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
@@ -287,6 +328,7 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
             | Rejection::ReservedSessionId
             | Rejection::CloseUnsupported
             | Rejection::NotLocal
+            | Rejection::Token(_)
             | Rejection::ClusterReplaced,
         ) => 10,
         ClientError::Rejected(Rejection::SessionUnknown) => 11,
@@ -367,6 +409,14 @@ pub(crate) fn decode(mut body: Bytes) -> Result<Frame, ProtocolError> {
     match (kind, detail) {
         (3, detail) => command(detail, is_group, rest).map(request),
         (4, 4) if is_routed => whole(rest, request(Operation::Describe)),
+        (4, 5 | 6) if is_routed => {
+            let floor = (detail == 6).then(|| version(rest)).transpose()?;
+            Ok(request(Operation::VersionedRead(floor, core::mem::take(rest))))
+        }
+        (4, 7) if is_routed => {
+            let operation = Operation::Wait(version(rest)?);
+            whole(rest, request(operation))
+        }
         (4, detail) => {
             let argument = u64::from_le_bytes(take(rest)?);
             let consistency = match (detail, argument) {
@@ -391,6 +441,11 @@ pub(crate) fn decode(mut body: Bytes) -> Result<Frame, ProtocolError> {
     }
 }
 
+fn version(rest: &mut Bytes) -> Result<Version, ProtocolError> {
+    let recoveries = u32::from_le_bytes(take(rest)?);
+    Ok(Version { recoveries, slot: Slot::new(u64::from_le_bytes(take(rest)?)) })
+}
+
 fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, ProtocolError> {
     let version = u16::from_le_bytes(take(rest)?);
     if magic != *b"PXC" {
@@ -405,6 +460,7 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     let features = u32::from_le_bytes(take(rest)?);
     let can_close = features & FEATURE_CLOSE != 0;
     let can_route = features & FEATURE_ROUTE != 0;
+    let has_versions = features & FEATURE_VERSIONS != 0;
     let cluster = ClusterId::new(u128::from_le_bytes(take(rest)?));
     let group = GroupId::new(u64::from_le_bytes(take(rest)?));
     if kind == 1 {
@@ -416,8 +472,17 @@ fn greeting(kind: u8, magic: [u8; 3], rest: &mut Bytes) -> Result<Frame, Protoco
     let known = u16::from_le_bytes(take(rest)?);
     let leader = ReplicaId::new(u16::from_le_bytes(take(rest)?));
     let leader = (known == 1).then_some(leader);
-    let welcome =
-        Welcome { cluster, group, frame_max, requests_max, replica, leader, can_close, can_route };
+    let welcome = Welcome {
+        cluster,
+        group,
+        frame_max,
+        requests_max,
+        replica,
+        leader,
+        can_close,
+        can_route,
+        has_versions,
+    };
     Ok(Frame::Welcome(welcome))
 }
 

@@ -3,13 +3,12 @@
 use core::fmt;
 use core::time::Duration;
 
-use paxos_core::ids::{GroupId, SessionId};
+use paxos_core::ids::SessionId;
 
-use crate::app::{App, Query, Replicated};
+use crate::app::{App, Query};
 use crate::error::ClientError;
-use crate::remote::client::RemoteClient;
 use crate::request::{Applied, Consistency, SessionRequest};
-use crate::service::routing::Group;
+use crate::service::routing::{Changes, Group, SessionToken};
 
 /// A client of an [`App`] in a program that runs no replica, created by [`super::connect`].
 ///
@@ -30,8 +29,8 @@ impl<A: App> fmt::Debug for AppClient<A> {
 }
 
 impl<A: App> AppClient<A> {
-    pub(super) fn new(client: RemoteClient<Replicated<A>>) -> Self {
-        Self(Group::remote(GroupId::default(), client))
+    pub(super) fn new(group: Group<A>) -> Self {
+        Self(group)
     }
 
     /// Returns a handle of the main group.
@@ -98,12 +97,48 @@ impl<A: App> AppClient<A> {
         self.0.query_with(consistency, query).await
     }
 
+    /// Executes a command and adds it to `token`. See [`Group::execute_with_token`].
+    pub async fn execute_with_token(
+        &self,
+        token: &mut SessionToken,
+        command: A::Command,
+    ) -> Result<A::Reply, ClientError> {
+        self.0.execute_with_token(token, command).await
+    }
+
+    /// Queries a state that includes what `token` has seen. See [`Group::read_with_token`].
+    pub async fn query_with_token<Q: Query<A>>(
+        &self,
+        token: &mut SessionToken,
+        query: Q,
+    ) -> Result<Q::Answer, ClientError> {
+        self.0.query_with_token(token, query).await
+    }
+
+    /// Repeats a query after commands until `check` accepts its answer. Cancel safe. See
+    /// [`Group::wait_until`].
+    pub async fn query_until<Q: Query<A, Answer: Send>, T>(
+        &self,
+        query: Q,
+        check: impl FnMut(Q::Answer) -> Option<T>,
+    ) -> Result<T, ClientError> {
+        self.0.query_until(query, check).await
+    }
+
+    /// Streams the current answer to a query, and then its changes.
+    pub fn query_changes<Q: Query<A, Answer: Clone + PartialEq + Send>>(
+        &self,
+        query: Q,
+    ) -> Changes<Q::Answer> {
+        self.0.query_changes(query)
+    }
+
     /// Opens a session, in which a command can be retried through another client or after this
     /// process restarts. It lasts until it is closed or idle for `ttl`.
     ///
     /// # Errors
     ///
-    /// As [`RemoteClient::open_session`]. It is always safe to call again.
+    /// As [`crate::RemoteClient::open_session`]. It is always safe to call again.
     pub async fn open_session(&self, ttl: Duration) -> Result<SessionId, ClientError> {
         self.0.open_session(ttl).await
     }
@@ -113,7 +148,7 @@ impl<A: App> AppClient<A> {
     ///
     /// # Errors
     ///
-    /// As [`RemoteClient::execute_in_session`].
+    /// As [`crate::RemoteClient::execute_in_session`].
     pub async fn execute_in_session(
         &self,
         request: SessionRequest,
@@ -126,7 +161,7 @@ impl<A: App> AppClient<A> {
     ///
     /// # Errors
     ///
-    /// As [`RemoteClient::close_session`].
+    /// As [`crate::RemoteClient::close_session`].
     pub async fn close_session(&self, session: SessionId) -> Result<(), ClientError> {
         self.0.close_session(session).await
     }

@@ -7,7 +7,7 @@ use crate::app::{App, Replicated};
 use crate::error::ClientError;
 use crate::node::Node;
 use crate::request::Consistency;
-use crate::service::routing::Group;
+use crate::service::routing::{Changes, Group, SessionToken};
 use crate::service::state::State;
 
 /// This host's replica of a group that runs an [`App`], returned by [`super::HostService::app`].
@@ -81,6 +81,40 @@ impl<A: App> AppGroup<A> {
         read: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
         self.group.read_with(consistency, read).await
+    }
+
+    /// Executes a command and adds it to `token`. See [`Group::execute_with_token`].
+    pub async fn execute_with_token(
+        &self,
+        token: &mut SessionToken,
+        command: A::Command,
+    ) -> Result<A::Reply, ClientError> {
+        self.group.execute_with_token(token, command).await
+    }
+
+    /// Reads a state that includes what `token` has seen. See [`Group::read_with_token`].
+    pub async fn read_with_token<T: Send + 'static>(
+        &self,
+        token: &mut SessionToken,
+        read: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> Result<T, ClientError> {
+        self.group.read_with_token(token, read).await
+    }
+
+    /// Waits until `check` returns a value for the state. Cancel safe. See [`Group::wait_until`].
+    pub async fn wait_until<T: Send + 'static>(
+        &self,
+        check: impl FnMut(&A) -> Option<T> + Send + 'static,
+    ) -> Result<T, ClientError> {
+        self.group.wait_until(check).await
+    }
+
+    /// Streams the current value of `project`, and then its changes.
+    pub fn changes<T: Clone + PartialEq + Send + 'static>(
+        &self,
+        project: impl FnMut(&A) -> T + Send + 'static,
+    ) -> Changes<T> {
+        self.group.changes(project)
     }
 
     /// Returns the low-level node, for sessions, streams, leadership, snapshots and levels.

@@ -12,7 +12,7 @@ use crate::node::command_stream::CommandStream;
 use crate::request::{Applied, Consistency, SessionRequest};
 use crate::service::error::ServiceError;
 use crate::service::handle::Service;
-use crate::service::routing::Group;
+use crate::service::routing::{Changes, Group, SessionToken};
 
 /// A node that replicates an [`App`], started by [`super::open`]. Cheap to clone.
 ///
@@ -122,6 +122,40 @@ impl<A: App> AppNode<A> {
         read: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
         self.group.read_with(consistency, read).await
+    }
+
+    /// Executes a command and adds it to `token`. See [`Group::execute_with_token`].
+    pub async fn execute_with_token(
+        &self,
+        token: &mut SessionToken,
+        command: A::Command,
+    ) -> Result<A::Reply, ClientError> {
+        self.group.execute_with_token(token, command).await
+    }
+
+    /// Reads a state that includes what `token` has seen. See [`Group::read_with_token`].
+    pub async fn read_with_token<T: Send + 'static>(
+        &self,
+        token: &mut SessionToken,
+        read: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> Result<T, ClientError> {
+        self.group.read_with_token(token, read).await
+    }
+
+    /// Waits until `check` returns a value for the state. Cancel safe. See [`Group::wait_until`].
+    pub async fn wait_until<T: Send + 'static>(
+        &self,
+        check: impl FnMut(&A) -> Option<T> + Send + 'static,
+    ) -> Result<T, ClientError> {
+        self.group.wait_until(check).await
+    }
+
+    /// Streams the current value of `project`, and then its changes.
+    pub fn changes<T: Clone + PartialEq + Send + 'static>(
+        &self,
+        project: impl FnMut(&A) -> T + Send + 'static,
+    ) -> Changes<T> {
+        self.group.changes(project)
     }
 
     /// Streams the commands that this node applies from now on, each exactly once. Waits until the

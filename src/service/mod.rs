@@ -86,7 +86,9 @@ pub use self::health::Health;
 pub use self::host_service::{HostService, open_host};
 use self::launch::{Launch, Main};
 pub use self::leading::{LeaderTask, Leading};
-pub use self::routing::{Group, GroupType, HostClient, Machine, connect_host};
+pub use self::routing::{
+    Changes, Group, GroupType, HostClient, Machine, SessionToken, connect_host,
+};
 pub use self::state_dir::StateDir;
 #[cfg(feature = "sim")]
 pub use self::test_cluster::TestCluster;
@@ -234,7 +236,7 @@ pub async fn open_on_disk_with<M: StateMachine>(
 /// Fails if a setting is missing, the cluster uses another codec, or no member answers within the
 /// request timeout.
 pub async fn connect<A: App>(settings: Settings) -> Result<AppClient<A>, ServiceError> {
-    connect_machine(settings).await.map(AppClient::new)
+    HostClient::connect_main(settings).await.map(AppClient::new)
 }
 
 /// Like [`connect`], for a [`StateMachine`] whose nodes call [`Service::serve_clients`].

@@ -234,6 +234,7 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::Unsupported(_) => "unsupported",
             Rejection::ClusterReplaced => "cluster replaced",
             Rejection::CloseUnsupported => "close unsupported",
+            Rejection::Token(_) => "token",
         },
         Err(ClientError::ReplyNotKept { .. }) => "reply not kept",
         Err(ClientError::Unknown(uncertainty)) => match uncertainty {

@@ -81,7 +81,7 @@ impl<M: StateMachine> Applier<M> {
     ) -> Self {
         let applied = shared.applied();
         let inbox = ApplyInbox::new(apply_rx, shared);
-        let included = machine.applied();
+        let included = *inbox.shared.included.get_or_init(|| machine.applied());
 
         inbox.shared.set_level(session_state.level);
         let known = Level { machine: machine.level(), ..inbox.shared.known };

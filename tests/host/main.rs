@@ -11,6 +11,8 @@ mod on_disk;
 mod panics;
 mod paxosctl;
 mod placement;
+mod tokens;
+mod waiting;
 
 use std::ops::RangeInclusive;
 use std::path::Path;

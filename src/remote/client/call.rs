@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::error::{Rejection, Uncertainty};
 use crate::remote::client::session::Number;
-use crate::remote::wire::{GROUP_BYTES, Operation, Outcome};
+use crate::remote::wire::{GROUP_BYTES, Operation, Outcome, Version};
 use crate::request::{Consistency, SessionRequest};
 use crate::wire::payload::Payload;
 
@@ -83,6 +83,13 @@ pub(crate) enum CallKind {
     /// One attempt for any group, which the node routes. The caller retries it.
     #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only hosts route"))]
     Attempt(GroupId, Operation),
+}
+
+impl CallKind {
+    /// Returns whether the call is a long poll. Those have their own limit, so that they delay no request.
+    pub(crate) fn is_wait(&self) -> bool {
+        matches!(self, Self::Attempt(_, Operation::Wait(version)) if *version != Version::default())
+    }
 }
 
 /// A call in progress.

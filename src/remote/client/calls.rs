@@ -57,6 +57,8 @@ struct Link {
     hello: Hello,
     assembler: Assembler,
     sent: BTreeMap<u64, InFlight>,
+    /// The number of long polls in `sent`.
+    waits: usize,
     out: BytesMut,
     /// Set when the client decides to try another node. It sends no more requests here, and waits
     /// for answers until this time.
@@ -165,6 +167,7 @@ impl Calls {
             hello,
             assembler: Assembler::new(GREETING_BYTES_MAX),
             sent: BTreeMap::new(),
+            waits: 0,
             out,
             leaves_at: None,
             last_io_at: None,
@@ -220,7 +223,8 @@ impl Calls {
         let still = link.last_io_at.map(|at| after(at, self.timeouts.attempt));
         let overdue = link.sent.values().map(|in_flight| in_flight.due).min().max(still);
         let overdue = overdue.filter(|_| !link.sent.is_empty());
-        let leaves = link.leaves_at.map(|limit| if link.sent.is_empty() { now } else { limit });
+        let leaves =
+            link.leaves_at.map(|limit| if link.sent.len() == link.waits { now } else { limit });
         overdue.into_iter().chain(leaves).min()
     }
 
@@ -250,7 +254,7 @@ impl Calls {
     fn sendable_frame_max(&self) -> Option<usize> {
         let link = self.link.as_ref()?;
         let welcome = link.welcome.filter(|_| link.leaves_at.is_none())?;
-        let has_capacity = link.sent.len() < (welcome.requests_max as usize).max(1)
+        let has_capacity = link.sent.len() - link.waits < (welcome.requests_max as usize).max(1)
             && link.out.len() < OUT_BYTES_MAX;
         has_capacity.then_some(welcome.frame_max as usize)
     }
@@ -287,9 +291,7 @@ impl Calls {
                 let error = call.uncertainty.map_or(unsupported, ClientError::Unknown);
                 return self.finish(call, Err(error));
             }
-            CallKind::Attempt(_, operation)
-                if self.welcome().is_some_and(|node| node.can_route) =>
-            {
+            CallKind::Attempt(_, operation) if self.can_route(operation) => {
                 (operation.clone(), left)
             }
             CallKind::Attempt(..) => {
@@ -317,6 +319,11 @@ impl Calls {
         self.send(operation, timeout, Sent::Call(call), now);
     }
 
+    fn can_route(&self, operation: &Operation) -> bool {
+        self.welcome()
+            .is_some_and(|node| node.can_route && (node.has_versions || !operation.is_versioned()))
+    }
+
     fn send(&mut self, operation: Operation, timeout: Duration, sent: Sent, now: Instant) {
         let link = self.link.as_mut().expect("the caller checked that the link has capacity");
         let number = self.next_number;
@@ -325,6 +332,7 @@ impl Calls {
         let group = if let Sent::Call(call) = &sent { call.group() } else { None };
         wire::encode(&mut link.out, &Frame::Request(Request { number, timeout, group, operation }));
         let due = after(now, timeout.saturating_add(LATE_MAX));
+        link.waits += usize::from(matches!(&sent, Sent::Call(call) if call.kind.is_wait()));
         link.sent.insert(number, InFlight { sent, due });
     }
 
@@ -358,6 +366,7 @@ impl Calls {
                 Frame::Goodbye if link.welcome.is_some() => {
                     link.leaves_at = Some(now);
                     let sent = core::mem::take(&mut link.sent);
+                    link.waits = 0;
                     self.requeue_unaccepted(sent);
                 }
                 Frame::Welcome(_) | Frame::Hello(_) | Frame::Request(_) | Frame::Goodbye => {
@@ -435,15 +444,24 @@ impl Calls {
     /// only if none of them is being served.
     fn on_routed_answer(&mut self, call: Call, outcome: Outcome, now: Instant) {
         let link = self.link.as_mut().expect("an answer arrives on a link");
+        link.waits -= usize::from(call.kind.is_wait());
+
         let needs_quorum = !matches!(
             call.kind,
-            CallKind::Attempt(_, Operation::Describe | Operation::Read(Consistency::AtLeast(_), _))
+            CallKind::Attempt(
+                _,
+                Operation::Describe
+                    | Operation::Read(Consistency::AtLeast(_), _)
+                    | Operation::VersionedRead(Some(_), _)
+            )
         );
         if outcome.is_ok() && needs_quorum {
             link.served_at = Some(now);
         }
 
-        let is_stalled = link.served_at.is_none_or(|at| after(at, self.timeouts.attempt) <= now);
+        // The node passes no request for its own group to another.
+        let is_stalled = call.group() == Some(link.hello.group)
+            || link.served_at.is_none_or(|at| after(at, self.timeouts.attempt) <= now);
         let should_leave = match &outcome {
             Err(ClientError::Rejected(Rejection::Stopped)) => true,
             Err(ClientError::Rejected(rejection)) => is_stalled && rejection.is_unavailable(),

@@ -14,7 +14,7 @@ use crate::remote::client::call::{Call, CallKind, Phase, Progress};
 use crate::remote::client::calls::{Calls, Timeouts};
 use crate::remote::client::options::{ConnectError, RemoteOptions};
 use crate::remote::client::reconnect::Reconnector;
-use crate::remote::wire::Outcome;
+use crate::remote::wire::{Outcome, WAITS_MAX};
 use crate::remote::{GRACE, after};
 
 /// Delivers calls to one group.
@@ -28,6 +28,7 @@ pub(crate) trait Channel: Send + Sync {
 pub(crate) struct Connection {
     calls: mpsc::UnboundedSender<Call>,
     permits: Arc<Semaphore>,
+    wait_permits: Arc<Semaphore>,
 }
 
 impl Connection {
@@ -57,15 +58,19 @@ impl Connection {
         tokio::spawn(reconnector.run());
 
         linked.await.expect("the task reports its first connection while a client exists")?;
-        Ok(Self { calls, permits })
+        Ok(Self { calls, permits, wait_permits: Arc::new(Semaphore::new(WAITS_MAX)) })
     }
 }
 
 #[async_trait]
 impl Channel for Connection {
     async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit = permit.map_err(|_| ClientError::Rejected(Rejection::Busy))?;
+        let permit = if kind.is_wait() {
+            Arc::clone(&self.wait_permits).acquire_owned().await.ok()
+        } else {
+            Arc::clone(&self.permits).try_acquire_owned().ok()
+        };
+        let permit = permit.ok_or(ClientError::Rejected(Rejection::Busy))?;
 
         let is_read = matches!(kind, CallKind::Read(..));
         let deadline = after(Instant::now(), timeout);

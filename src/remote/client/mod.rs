@@ -16,6 +16,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use paxos_core::ids::Slot;
 use paxos_core::port::ClientConnector;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -148,6 +149,11 @@ impl<M: StateMachine> RemoteClient<M> {
         self
     }
 
+    #[cfg(feature = "service")]
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     /// Replicates `command`, applies it exactly once and returns the reply.
     ///
     /// # Errors
@@ -196,12 +202,19 @@ impl<M: StateMachine> RemoteClient<M> {
         &self,
         commands: Vec<M::Command>,
     ) -> Result<Vec<M::Reply>, ClientError> {
+        self.execute_all_at(commands).await.map(|applied| applied.reply)
+    }
+
+    pub(crate) async fn execute_all_at(
+        &self,
+        commands: Vec<M::Command>,
+    ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
         if commands.is_empty() {
-            return Ok(Vec::new());
+            return Ok(Applied { slot: Slot::ZERO, reply: Vec::new() });
         }
         let payload = Payload::group(&*self.codec, &commands);
         drop(commands);
-        self.send(Delivery::ExactlyOnce, payload).await.map(|applied| applied.reply)
+        self.send(Delivery::ExactlyOnce, payload).await
     }
 
     async fn send<T: DeserializeOwned>(
@@ -302,7 +315,11 @@ where
         query: Bytes,
     ) -> Result<M::Answer, ClientError> {
         let answer = self.call(CallKind::Read(consistency, query)).await?;
-        self.decode_response(&answer.payload)
+        self.decode_answer(&answer.payload)
+    }
+
+    pub(crate) fn decode_answer(&self, answer: &[u8]) -> Result<M::Answer, ClientError> {
+        self.decode_response(answer)
             .map_err(|error| ClientError::Rejected(Rejection::Answer(error.0)))
     }
 }

@@ -7,6 +7,8 @@
 //! - A command that may have been proposed is retried only in its session and with its number.
 //! - A command is reported as rejected only if no attempt can have been proposed.
 
+mod tracking;
+
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,6 +19,8 @@ use paxos_core::ids::{GroupId, SessionTtl};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout_at};
 
+use self::tracking::Tracking;
+pub(crate) use self::tracking::Versioned;
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::remote::after;
 use crate::remote::client::call::CallKind;
@@ -79,6 +83,7 @@ impl Sessions {
                 state: Mutex::new(Session::new()),
                 opening: tokio::sync::Mutex::new(()),
                 in_flight: Semaphore::new(self.in_flight_max),
+                tracking: Tracking::new(),
             })
         });
         let session = Arc::clone(session);
@@ -91,6 +96,7 @@ struct GroupSession {
     /// Held by the call that opens the session.
     opening: tokio::sync::Mutex<()>,
     in_flight: Semaphore,
+    tracking: Tracking,
 }
 
 impl GroupSession {

@@ -15,8 +15,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::error::{ClientError, Rejection};
 use crate::remote::wire::{
-    self, Answer, Assembler, Done, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, ProtocolError,
-    Request, Welcome,
+    self, Answer, Assembler, Done, Frame, GREETING_BYTES_MAX, HEAD_BYTES, Hello, Operation,
+    ProtocolError, Request, WAITS_MAX, Welcome,
 };
 
 /// The backpressure limits of one link.
@@ -35,6 +35,7 @@ pub(crate) struct LinkLimits {
 struct Open {
     bytes: usize,
     is_read: bool,
+    is_wait: bool,
 }
 
 /// The protocol state of one link.
@@ -51,6 +52,7 @@ pub(crate) struct ServerConn {
     unread: Bytes,
     open: BTreeMap<u64, Open>,
     open_bytes: usize,
+    open_waits: usize,
     out: BytesMut,
     /// Whether `Goodbye` has been queued.
     goodbye_queued: bool,
@@ -67,6 +69,7 @@ impl ServerConn {
             unread: Bytes::new(),
             open: BTreeMap::new(),
             open_bytes: 0,
+            open_waits: 0,
             out: BytesMut::new(),
             goodbye_queued: false,
         }
@@ -79,7 +82,7 @@ impl ServerConn {
     /// Returns whether another request can be accepted.
     fn has_capacity(&self) -> bool {
         !self.goodbye_queued
-            && self.open.len() < self.limits.requests
+            && self.open.len() - self.open_waits.min(WAITS_MAX) < self.limits.requests
             && self.open_bytes < self.limits.request_bytes
             && self.out.len() < self.limits.answer_bytes
     }
@@ -141,10 +144,12 @@ impl ServerConn {
 
         let bytes = request.operation.payload_len();
         let is_read = request.operation.is_read();
-        if self.open.insert(request.number, Open { bytes, is_read }).is_some() {
+        let is_wait = matches!(request.operation, Operation::Wait(_));
+        if self.open.insert(request.number, Open { bytes, is_read, is_wait }).is_some() {
             return Err(ProtocolError::Number(request.number));
         }
         self.open_bytes += bytes;
+        self.open_waits += usize::from(is_wait);
         Ok(())
     }
 
@@ -152,6 +157,7 @@ impl ServerConn {
     pub(crate) fn answer(&mut self, number: u64, outcome: Result<Done, ClientError>) {
         let open = self.open.remove(&number).expect("only accepted requests are answered");
         self.open_bytes -= open.bytes;
+        self.open_waits -= usize::from(open.is_wait);
 
         let frame_max = self.frame_max.expect("the greeting precedes all requests");
         let outcome = outcome.and_then(|done| {

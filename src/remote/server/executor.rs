@@ -45,7 +45,7 @@ pub(crate) trait Executor: Send + Sync {
     /// Makes one attempt of a request.
     async fn execute(&self, request: Request, requester: Requester) -> Outcome;
 
-    /// Returns whether requests may name a group.
+    /// Returns whether requests may name a group, and ask for its version.
     fn can_route(&self) -> bool {
         false
     }
@@ -102,7 +102,9 @@ impl<M: StateMachine> Executor for NodeExecutor<M> {
                 client.close_session(remote_session_id(session)).await.map(done)
             }
             Operation::Read(consistency, query) => self.read(&client, consistency, &query).await,
-            Operation::Describe => Err(ClientError::Rejected(Rejection::NotRouted)),
+            Operation::Describe | Operation::VersionedRead(..) | Operation::Wait(_) => {
+                Err(ClientError::Rejected(Rejection::NotRouted))
+            }
         }
     }
 }

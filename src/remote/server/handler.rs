@@ -145,6 +145,7 @@ impl Server {
             leader,
             can_close: true,
             can_route: self.executor.can_route(),
+            has_versions: self.executor.can_route(),
         }
     }
 

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use super::frame::{Description, Origin};
 use super::router::Router;
+use super::versions::LogId;
 use super::{MAIN_GROUP, MAIN_KIND, NO_MAIN_GROUP};
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
@@ -100,7 +101,14 @@ impl Executor for Gateway {
         if request.operation == Operation::Describe {
             return Ok(Description::answer(MAIN_KIND, main.machine_name));
         }
-        self.main.get_or_init(|| (main.executor)(running)).execute(request, requester).await
+
+        let executor = &**self.main.get_or_init(|| (main.executor)(running));
+        if request.operation.is_versioned() {
+            // Boxed, so that the future of a command stays small.
+            return Box::pin(LogId::MAIN.answer(&running.shared(), executor, request, requester))
+                .await;
+        }
+        executor.execute(request, requester).await
     }
 
     fn can_route(&self) -> bool {

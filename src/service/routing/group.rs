@@ -13,7 +13,6 @@ use super::{GroupType, MAIN_GROUP};
 use crate::error::ClientError;
 use crate::machine::StateMachine;
 use crate::node::Node;
-use crate::remote::client::RemoteClient;
 use crate::remote::client::session::random_id;
 use crate::request::{Applied, Delivery, SessionRequest};
 use crate::service::groups::GroupError;
@@ -80,10 +79,6 @@ impl<T: GroupType> Group<T> {
         Self::new(node.identity.group, Target::Pinned(Pinned::new(state, Some(node), None)))
     }
 
-    pub(in crate::service) fn remote(id: GroupId, client: RemoteClient<T::Machine>) -> Self {
-        Self::new(id, Target::Remote(client))
-    }
-
     /// Returns the group's id, which is 0 for the main group.
     pub fn id(&self) -> GroupId {
         self.id
@@ -141,7 +136,7 @@ impl<T: GroupType> Group<T> {
         &self,
         commands: Vec<T::Request>,
     ) -> Result<Vec<T::Response>, ClientError> {
-        Ok(self.target.execute_all(commands).await?.into_iter().map(T::response).collect())
+        Ok(self.target.execute_all(commands).await?.reply.into_iter().map(T::response).collect())
     }
 
     /// Opens a session of this group that lasts until it is closed or idle for `ttl`.
@@ -197,6 +192,7 @@ impl<T: GroupType> Group<T> {
     ///
     /// Call it on every host, also on those without a replica: one may move there. The task is
     /// dropped when the group is retired or the host stops. Fencing tokens are ordered per group.
+    /// Panics in a created group leave the host ready, with a warning.
     ///
     /// # Errors
     ///

@@ -6,9 +6,10 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::time::Instant;
 
-use paxos_core::ids::GroupId;
+use paxos_core::ids::{ClusterId, GroupId};
 
 use super::frame::Description;
+use super::target::{Remote, Target};
 use super::types::short_name;
 use super::{Group, GroupType, MAIN_GROUP, command_codec};
 use crate::error::{ClientError, Rejection};
@@ -16,7 +17,7 @@ use crate::remote::after;
 use crate::remote::client::RemoteClient;
 use crate::remote::client::calls::Timeouts;
 use crate::remote::client::channel::{Channel, Connection};
-use crate::remote::client::routed::Sessions;
+use crate::remote::client::routed::{RoutedChannel, Sessions};
 use crate::remote::wire::Operation;
 use crate::service::connector::{self, Wanted};
 use crate::service::error::ServiceError;
@@ -46,15 +47,7 @@ const GROUP_REQUESTS_MAX: usize = 64;
 ///
 /// As [`crate::connect`].
 pub async fn connect_host(settings: Settings) -> Result<HostClient, ServiceError> {
-    let codec = settings.codec;
-    let (connection, options) = connector::open(settings, Wanted::AnyGroup).await?;
-
-    Ok(HostClient {
-        connection: Arc::new(connection),
-        sessions: Arc::new(Sessions::new(Timeouts::of(&options), GROUP_REQUESTS_MAX)),
-        codec,
-        timeout: options.request_timeout,
-    })
+    HostClient::connect(settings, Wanted::AnyGroup).await
 }
 
 /// A connection to a cluster, created by [`connect_host`]. Cheap to clone.
@@ -63,6 +56,7 @@ pub async fn connect_host(settings: Settings) -> Result<HostClient, ServiceError
 /// The link fails over to other hosts, and closes when the last of these handles is dropped.
 #[derive(Clone)]
 pub struct HostClient {
+    cluster: ClusterId,
     connection: Arc<Connection>,
     sessions: Arc<Sessions>,
     codec: Codec,
@@ -83,6 +77,28 @@ enum Expected<'a> {
 }
 
 impl HostClient {
+    async fn connect(settings: Settings, wanted: Wanted) -> Result<Self, ServiceError> {
+        let codec = settings.codec;
+        let (connection, options) = connector::open(settings, wanted).await?;
+
+        Ok(Self {
+            cluster: options.cluster,
+            connection: Arc::new(connection),
+            sessions: Arc::new(Sessions::new(Timeouts::of(&options), GROUP_REQUESTS_MAX)),
+            codec,
+            timeout: options.request_timeout,
+        })
+    }
+
+    /// Connects to the main group, without checking its type.
+    pub(in crate::service) async fn connect_main<T: GroupType>(
+        settings: Settings,
+    ) -> Result<Group<T>, ServiceError> {
+        let client = Self::connect(settings, Wanted::MainGroup).await?;
+        let channel = client.sessions.channel(MAIN_GROUP, client.connection.clone());
+        Ok(client.handle(MAIN_GROUP, channel))
+    }
+
     /// Returns a handle of a group, where 0 is the main one. This takes a round trip, so keep it.
     ///
     /// # Errors
@@ -110,9 +126,14 @@ impl HostClient {
         Ok(self.handle(group, channel))
     }
 
-    fn handle<T: GroupType>(&self, group: GroupId, channel: Arc<dyn Channel>) -> Group<T> {
+    fn handle<T: GroupType>(&self, group: GroupId, channel: Arc<RoutedChannel>) -> Group<T> {
         let codec = command_codec::<T::Machine>(self.codec);
-        Group::remote(group, RemoteClient::new(channel, codec, self.timeout))
+        // Every node has a replica of the main group.
+        let requests: Arc<dyn Channel> =
+            if group == MAIN_GROUP { self.connection.clone() } else { channel.clone() };
+
+        let routed = RemoteClient::new(requests, codec, self.timeout);
+        Group::new(group, Target::Remote(Remote { cluster: self.cluster, routed, channel }))
     }
 
     /// Checks what a group runs. Once is enough: its kind never changes, and its id is never reused.
@@ -120,7 +141,7 @@ impl HostClient {
         &self,
         group: GroupId,
         expected: Expected<'_>,
-    ) -> Result<Arc<dyn Channel>, GroupError> {
+    ) -> Result<Arc<RoutedChannel>, GroupError> {
         let routed = self.sessions.channel(group, self.connection.clone());
         match routed.send(Operation::Describe, after(Instant::now(), self.timeout)).await {
             Ok(done) => expected.check(group, &done.payload).map_err(GroupError::Refused)?,
@@ -138,8 +159,7 @@ impl HostClient {
             Err(error) => return Err(GroupError::Unreachable { group, reason: error.to_string() }),
         }
 
-        // Every node has a replica of the main group.
-        Ok(if group == MAIN_GROUP { self.connection.clone() } else { routed })
+        Ok(routed)
     }
 }
 

@@ -14,7 +14,7 @@ use super::{Group, GroupType, MAIN_GROUP, Machine, NO_MAIN_GROUP, command_codec}
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::remote::client::RemoteClient;
-use crate::remote::client::channel::Channel;
+use crate::remote::client::routed::RoutedChannel;
 use crate::service::groups::GroupError;
 use crate::service::handle::Service;
 use crate::service::host_service::HostService;
@@ -46,8 +46,8 @@ impl HostService {
 
         let state = Arc::clone(&self.state);
         let codec = command_codec::<T::Machine>(state.routing.codec);
-        let routed = RemoteClient::new(channel, codec, state.request_timeout);
-        Ok(Group::new(group, Target::Hosted(Hosted::new(state, group, routed, None))))
+        let routed = RemoteClient::new(channel.clone(), codec, state.request_timeout);
+        Ok(Group::new(group, Target::Hosted(Hosted::new(state, group, routed, channel, None))))
     }
 
     /// Returns this host's node of a group, if it is running now and its state machine is `M`.
@@ -63,7 +63,7 @@ impl HostService {
         group: GroupId,
         node_type: TypeId,
         machine_name: &str,
-    ) -> Result<Option<Arc<dyn Channel>>, GroupError> {
+    ) -> Result<Option<Arc<RoutedChannel>>, GroupError> {
         let groups = self.groups().await?;
         if group == MAIN_GROUP {
             let main = groups

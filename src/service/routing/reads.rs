@@ -6,9 +6,8 @@ use serde::de::DeserializeOwned;
 use super::target::{Target, needs_other_replica};
 use super::{Group, Machine};
 use crate::app::{self, App, Query};
-use crate::error::{ClientError, Rejection};
+use crate::error::ClientError;
 use crate::machine::StateMachine;
-use crate::remote::server::executor::NO_QUERIES;
 use crate::request::Consistency;
 
 impl<A: App> Group<A> {
@@ -39,7 +38,7 @@ impl<A: App> Group<A> {
     ///
     /// # Errors
     ///
-    /// Always [`ClientError::Rejected`]: with [`Rejection::NotLocal`] if there is no local replica.
+    /// Always [`ClientError::Rejected`]: with [`crate::Rejection::NotLocal`] if there is no local replica.
     pub async fn read<R: Send + 'static>(
         &self,
         read: impl FnOnce(&A) -> R + Send + 'static,
@@ -83,7 +82,7 @@ impl<M: StateMachine> Group<Machine<M>> {
     ///
     /// # Errors
     ///
-    /// Always [`ClientError::Rejected`]: with [`Rejection::NotLocal`] if there is no local replica.
+    /// Always [`ClientError::Rejected`]: with [`crate::Rejection::NotLocal`] if there is no local replica.
     pub async fn query_local(
         &self,
         consistency: Consistency,
@@ -94,7 +93,7 @@ impl<M: StateMachine> Group<Machine<M>> {
 }
 
 impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
-    async fn query(
+    pub(super) async fn query(
         &self,
         consistency: Consistency,
         query: M::Query,
@@ -103,14 +102,11 @@ impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
             Self::Pinned(pinned) => {
                 return pinned.started().await?.client.read(consistency, query).await;
             }
-            Self::Remote(client) => return client.read(consistency, query).await,
+            Self::Remote(remote) => return remote.routed.read(consistency, query).await,
             Self::Hosted(hosted) => hosted,
         };
 
-        // Also with a local replica, so that the mistake does not first show when that moves away.
-        if hosted.state.groups.get().and_then(|groups| groups.kinds.query_codec::<M>()).is_none() {
-            return Err(ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned())));
-        }
+        hosted.check_queries()?;
         let encoded = hosted.routed.encode_query(&query)?;
 
         if let Some(replica) = hosted.settled() {

@@ -7,6 +7,7 @@ use futures::FutureExt as _;
 use paxos_core::ids::GroupId;
 
 use super::frame::{self, Description, OVERHEAD_BYTES, Origin, Reply};
+use super::versions::LogId;
 use crate::error::{ClientError, Rejection, panic_message};
 use crate::pipeline::admission::ClientBucket;
 use crate::remote::server::executor::Requester;
@@ -62,7 +63,13 @@ pub(super) async fn execute(
         Ok(Description::answer(&kind.name, kind.machine_name))
     } else {
         let executor = (kind.executor)(&groups.kinds, &*node);
-        executor.execute(request, Requester { bucket, removes_defaults: true }).await
+        let requester = Requester { bucket, removes_defaults: true };
+        if request.operation.is_versioned() {
+            // Boxed, so that the future of a command stays small.
+            Box::pin(LogId::of(groups, group).answer(&shared, &*executor, request, requester)).await
+        } else {
+            executor.execute(request, requester).await
+        }
     };
     let leader = shared.leader_host();
     Reply { leader, outcome }

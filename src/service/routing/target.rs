@@ -8,7 +8,7 @@ use core::time::Duration;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use futures::future::Either;
-use paxos_core::ids::GroupId;
+use paxos_core::ids::{ClusterId, GroupId};
 use tokio::time::timeout;
 
 use super::lookup::running_node;
@@ -17,6 +17,8 @@ use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::remote::client::RemoteClient;
+use crate::remote::client::routed::RoutedChannel;
+use crate::remote::server::executor::NO_QUERIES;
 use crate::request::{Applied, Delivery};
 use crate::service::groups::GroupError;
 use crate::service::state::State;
@@ -26,7 +28,14 @@ use crate::worker::apply::ReplyTo;
 pub(super) enum Target<M: StateMachine> {
     Pinned(Pinned<M>),
     Hosted(Hosted<M>),
-    Remote(RemoteClient<M>),
+    Remote(Remote<M>),
+}
+
+/// A group as a remote client reaches it.
+pub(super) struct Remote<M: StateMachine> {
+    pub(super) cluster: ClusterId,
+    pub(super) routed: RemoteClient<M>,
+    pub(super) channel: Arc<RoutedChannel>,
 }
 
 /// One local replica, for good.
@@ -41,6 +50,7 @@ pub(super) struct Pinned<M: StateMachine> {
 pub(super) struct Hosted<M: StateMachine> {
     pub(super) state: Arc<State>,
     pub(super) routed: RemoteClient<M>,
+    pub(super) channel: Arc<RoutedChannel>,
     group: GroupId,
     timeout: Option<Duration>,
     /// The local replica when it was last looked for.
@@ -69,11 +79,21 @@ impl<M: StateMachine> Target<M> {
                 let node = pinned.replica.get().map(|replica| Arc::clone(&replica.node));
                 Self::Pinned(Pinned::new(&pinned.state, node, Some(timeout)))
             }
-            Self::Hosted(Hosted { state, routed, group, .. }) => {
+            Self::Hosted(Hosted { state, routed, channel, group, .. }) => {
                 let routed = routed.clone().with_timeout(timeout);
-                Self::Hosted(Hosted::new(Arc::clone(state), *group, routed, Some(timeout)))
+                Self::Hosted(Hosted::new(
+                    Arc::clone(state),
+                    *group,
+                    routed,
+                    Arc::clone(channel),
+                    Some(timeout),
+                ))
             }
-            Self::Remote(client) => Self::Remote(client.clone().with_timeout(timeout)),
+            Self::Remote(remote) => Self::Remote(Remote {
+                cluster: remote.cluster,
+                routed: remote.routed.clone().with_timeout(timeout),
+                channel: Arc::clone(&remote.channel),
+            }),
         }
     }
 
@@ -101,7 +121,9 @@ impl<M: StateMachine> Target<M> {
     ) -> Result<Either<&Client<M>, &RemoteClient<M>>, ClientError> {
         match self {
             Self::Pinned(pinned) => Ok(Either::Left(&pinned.started().await?.client)),
-            Self::Hosted(Hosted { routed, .. }) | Self::Remote(routed) => Ok(Either::Right(routed)),
+            Self::Hosted(Hosted { routed, .. }) | Self::Remote(Remote { routed, .. }) => {
+                Ok(Either::Right(routed))
+            }
         }
     }
 
@@ -126,7 +148,7 @@ impl<M: StateMachine> Target<M> {
                 }
                 &hosted.routed
             }
-            Self::Remote(routed) => routed,
+            Self::Remote(remote) => &remote.routed,
         };
 
         // Boxed, so that the future of a local command stays small.
@@ -136,12 +158,12 @@ impl<M: StateMachine> Target<M> {
     pub(super) async fn execute_all(
         &self,
         commands: Vec<M::Command>,
-    ) -> Result<Vec<M::Reply>, ClientError> {
+    ) -> Result<Applied<Vec<M::Reply>>, ClientError> {
         let routed = match self {
             Self::Pinned(pinned) => {
-                return pinned.started().await?.client.execute_all(commands).await;
+                return pinned.started().await?.client.execute_all_at(commands).await;
             }
-            Self::Hosted(_) if commands.is_empty() => return Ok(Vec::new()),
+            Self::Hosted(hosted) if commands.is_empty() => &hosted.routed,
             Self::Hosted(hosted) => {
                 if let Some(Replica { client, .. }) = hosted.settled().as_deref() {
                     client.wait_for_level().await?;
@@ -151,15 +173,15 @@ impl<M: StateMachine> Target<M> {
                         .execute_encoded(Delivery::ExactlyOnce, payload, ReplyTo::Group)
                         .await;
                     if !needs_other_replica(&outcome) {
-                        return outcome.map(|applied| applied.reply);
+                        return outcome;
                     }
                 }
                 &hosted.routed
             }
-            Self::Remote(routed) => routed,
+            Self::Remote(remote) => &remote.routed,
         };
 
-        Box::pin(routed.execute_all(commands)).await
+        Box::pin(routed.execute_all_at(commands)).await
     }
 }
 
@@ -209,9 +231,19 @@ impl<M: StateMachine> Hosted<M> {
         state: Arc<State>,
         group: GroupId,
         routed: RemoteClient<M>,
+        channel: Arc<RoutedChannel>,
         timeout: Option<Duration>,
     ) -> Self {
-        Self { state, routed, group, timeout, replica: RwLock::new(None) }
+        Self { state, routed, channel, group, timeout, replica: RwLock::new(None) }
+    }
+
+    /// Fails unless the group's kind serves queries. That is checked also with a local replica, so that
+    /// the mistake does not first show when that moves away.
+    pub(super) fn check_queries(&self) -> Result<(), ClientError> {
+        let codec = self.state.groups.get().and_then(|groups| groups.kinds.query_codec::<M>());
+        codec
+            .map(drop)
+            .ok_or_else(|| ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned())))
     }
 
     fn replica(&self) -> Option<Arc<Replica<M>>> {

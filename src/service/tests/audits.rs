@@ -244,7 +244,11 @@ async fn h12_replica_without_a_source_of_its_release_answers_nothing() {
     let client = connect::<Ledger>(cluster.settings(0)).await.unwrap();
     assert_eq!(client.execute(Command::Deposit(1)).await, Ok(102));
 
+    let mut balances = canary.changes(|state| state.balance.load(Ordering::Relaxed));
+    assert!(timeout(Duration::from_millis(100), balances.next()).await.is_err());
+
     let upgraded = [canary, cluster.restart(1, Counting::default()).await.unwrap()];
+    assert_eq!(timeout(PATIENCE, balances.next()).await, Ok(Ok(102)));
     assert_eq!(one_answer(&upgraded, |state| state.balance.load(Ordering::Relaxed)).await, 102);
 }
 

@@ -100,6 +100,11 @@ impl Catalog {
         group
     }
 
+    /// Returns the group whose successor this is.
+    pub(in crate::service) fn predecessor(&self, group: GroupId) -> Option<GroupId> {
+        self.restores.successors.iter().find(|(_, new)| **new == group).map(|(old, _)| *old)
+    }
+
     pub(in crate::service) fn specs(&self) -> Vec<GroupSpec> {
         let spec = |(group, entry): (_, &Entry)| GroupSpec {
             group,

@@ -1,0 +1,240 @@
+//! Reads that report the version of their state, and waits for a later one. Waiters and session
+//! tokens are built on both (protocol.md, "Versions").
+//!
+//! # Invariants
+//!
+//! - Only ordinary reads see the state, so a replica that refuses those shows nothing here.
+//! - A wait is no request of the replica, so a quiescent group stays quiescent.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use paxos_core::ids::{ClusterId, GroupId, Slot};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::MAIN_GROUP;
+use super::target::{Hosted, Pinned, Replica, Target, needs_other_replica};
+use crate::app::{self, App, Replicated};
+use crate::error::{ClientError, Rejection};
+use crate::machine::StateMachine;
+use crate::remote::client::routed::Versioned;
+use crate::remote::server::executor::{Executor, Requester};
+use crate::remote::wire::{Operation, Outcome, Request, Version};
+use crate::request::Consistency;
+use crate::service::groups::Groups;
+use crate::service::state::State;
+use crate::shared::{Closing, Shared};
+
+/// Identifies one log of a group. Each recovery starts another, which may reuse slots.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct LogId {
+    /// The id that the group had before any recovery.
+    pub(super) original: GroupId,
+    pub(super) recoveries: u32,
+}
+
+impl LogId {
+    /// The recovery of the main group makes a new cluster instead.
+    pub(super) const MAIN: Self = Self { original: MAIN_GROUP, recoveries: 0 };
+
+    pub(super) fn of(groups: &Groups, group: GroupId) -> Self {
+        let mut log = Self { original: group, recoveries: 0 };
+        while log.original != MAIN_GROUP
+            && let Some(original) = groups.catalog().predecessor(log.original)
+        {
+            log = Self { original, recoveries: log.recoveries + 1 };
+        }
+        log
+    }
+
+    pub(super) fn at(self, slot: Slot) -> Version {
+        Version { recoveries: self.recoveries, slot }
+    }
+
+    /// Runs a read on a replica that has reached `floor`, or a linearizable one if there is none.
+    async fn read<T, F: Future<Output = Result<T, ClientError>>>(
+        self,
+        shared: &Shared,
+        floor: Option<Version>,
+        read: impl FnOnce(Consistency) -> F,
+    ) -> Result<Versioned<T>, ClientError> {
+        let slot = match floor {
+            Some(floor) if floor.recoveries > self.recoveries => {
+                // This host has yet to learn that its replica was replaced.
+                return Err(ClientError::Rejected(Rejection::Unreachable));
+            }
+            Some(floor) if floor.recoveries == self.recoveries || floor == Version::default() => {
+                Some(floor.slot)
+            }
+            Some(_) | None => None,
+        };
+
+        let included = shared.applied().max(slot.unwrap_or_default());
+        let value = read(slot.map_or(Consistency::Linearizable, Consistency::AtLeast)).await?;
+        let version = self.at(shared.state_slot());
+        Ok(Versioned { original: self.original, included, version, value })
+    }
+
+    /// Waits until the replica has reached `version`. Returns false if it stops first.
+    async fn reach(self, shared: &Shared, version: Version) -> bool {
+        let is_reached = || self.at(shared.applied()) >= version;
+        let mut events = shared.events.subscribe();
+        drop(events.wait_for(|_| is_reached() || shared.closing() != Closing::No).await);
+        is_reached()
+    }
+
+    /// Answers a long poll. It fails if the replica may be missing commands, so that the caller moves
+    /// to another.
+    async fn answer_wait(self, shared: &Shared, version: Version, limit: Duration) -> Outcome {
+        let committed = shared.published(|published| published.status.committed);
+        // The rest of the time is for the answer's way back.
+        let reached = timeout(limit - limit / 4, self.reach(shared, version)).await;
+
+        let applied = shared.applied();
+        let is_behind = applied < committed || self.recoveries < version.recoveries;
+        let rejection = match reached {
+            Ok(false) => Rejection::Stopped,
+            Err(_) if shared.events.borrow().leader.is_none() => Rejection::NoLeader,
+            Err(_) if is_behind => Rejection::TimedOut,
+            Ok(true) | Err(_) => {
+                let version = self.at(applied);
+                let value = Bytes::new();
+                let original = self.original;
+                return Ok(Versioned { original, included: applied, version, value }.encode());
+            }
+        };
+        Err(ClientError::Rejected(rejection))
+    }
+
+    /// Answers a request whose operation [is versioned](Operation::is_versioned).
+    pub(super) async fn answer(
+        self,
+        shared: &Shared,
+        executor: &dyn Executor,
+        request: Request,
+        requester: Requester,
+    ) -> Outcome {
+        if let Operation::Wait(version) = request.operation {
+            return self.answer_wait(shared, version, request.timeout).await;
+        }
+        let Operation::VersionedRead(floor, query) = request.operation else {
+            unreachable!("the operation is versioned");
+        };
+
+        let read = |consistency| {
+            let operation = Operation::Read(consistency, query);
+            executor.execute(Request { operation, ..request }, requester)
+        };
+        Ok(self.read(shared, floor, read).await?.try_map(|done| Ok(done.payload))?.encode())
+    }
+}
+
+fn groups(state: &State) -> &Groups {
+    state.groups.get().expect("a host that has found a group has started")
+}
+
+impl<M: StateMachine> Target<M> {
+    fn log_of(&self, replica: &Replica<M>) -> LogId {
+        let (Self::Pinned(Pinned { state, .. }) | Self::Hosted(Hosted { state, .. })) = self else {
+            unreachable!("a remote client has no replica");
+        };
+        LogId::of(groups(state), replica.node.identity.group)
+    }
+
+    /// Returns the cluster, and the log to which requests go now. A remote client asks a replica,
+    /// unless `group` is the main one.
+    pub(super) async fn locate(&self, group: GroupId) -> Result<(ClusterId, LogId), ClientError> {
+        match self {
+            Self::Pinned(pinned) => {
+                let replica = pinned.started().await?;
+                Ok((replica.node.identity.cluster, self.log_of(replica)))
+            }
+            Self::Hosted(Hosted { state, .. }) => {
+                let format = state.format.get().expect("a started host is a member");
+                let groups = groups(state);
+                Ok((format.cluster, LogId::of(groups, groups.current_id(group))))
+            }
+            Self::Remote(remote) if group == MAIN_GROUP => Ok((remote.cluster, LogId::MAIN)),
+            Self::Remote(remote) => {
+                let operation = Operation::Wait(Version::default());
+                let Versioned { original, version, .. } =
+                    remote.channel.read_versioned(operation, remote.routed.timeout()).await?;
+                Ok((remote.cluster, LogId { original, recoveries: version.recoveries }))
+            }
+        }
+    }
+
+    /// Waits until the local replica has reached `version`. Returns false if it is gone.
+    pub(super) async fn reach_locally(&self, version: Version) -> bool {
+        let Some(replica) = self.replica() else { return false };
+        self.log_of(&replica).reach(&replica.shared, version).await
+    }
+
+    /// Waits until some replica has reached `version`. Returns false if the wait ended otherwise.
+    pub(super) async fn reach(&self, version: Version) -> bool {
+        match self {
+            Self::Hosted(hosted)
+                if hosted.settled().is_none_or(|replica| replica.shared.refuses_requests()) =>
+            {
+                hosted.channel.reach(version).await
+            }
+            Self::Remote(remote) => remote.channel.reach(version).await,
+            Self::Pinned(_) | Self::Hosted(_) => self.reach_locally(version).await,
+        }
+    }
+}
+
+impl<A: App> Target<Replicated<A>> {
+    /// Runs `read` on the local replica once it has reached `floor`, or else linearizably.
+    pub(super) async fn read_versioned<T: Send + 'static>(
+        &self,
+        floor: Option<Version>,
+        read: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> Result<Versioned<T>, ClientError> {
+        let replica = self.started().await?;
+        let read = |consistency| app::read_with(&replica.client, consistency, read);
+        self.log_of(&replica).read(&replica.shared, floor, read).await
+    }
+}
+
+impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Target<M> {
+    /// Runs `query` on some replica that has reached `floor`, or else linearizably.
+    pub(super) async fn query_versioned(
+        &self,
+        floor: Option<Version>,
+        query: M::Query,
+    ) -> Result<Versioned<M::Answer>, ClientError> {
+        let (routed, channel, local) = match self {
+            Self::Pinned(pinned) => {
+                return self.query_on(pinned.started().await?, floor, query).await;
+            }
+            Self::Hosted(hosted) => {
+                hosted.check_queries()?;
+                (&hosted.routed, &hosted.channel, hosted.settled())
+            }
+            Self::Remote(remote) => (&remote.routed, &remote.channel, None),
+        };
+        let operation = Operation::VersionedRead(floor, routed.encode_query(&query)?);
+
+        if let Some(replica) = local {
+            let outcome = self.query_on(&replica, floor, query).await;
+            if !needs_other_replica(&outcome) {
+                return outcome;
+            }
+        }
+        let answer = channel.read_versioned(operation, routed.timeout()).await?;
+        answer.try_map(|answer| routed.decode_answer(&answer))
+    }
+
+    async fn query_on(
+        &self,
+        replica: &Replica<M>,
+        floor: Option<Version>,
+        query: M::Query,
+    ) -> Result<Versioned<M::Answer>, ClientError> {
+        let read = |consistency| replica.client.read(consistency, query);
+        self.log_of(replica).read(&replica.shared, floor, read).await
+    }
+}

@@ -1,0 +1,337 @@
+//! Waits for a [`Group`]'s state to change: reads it, waits for a later version, and reads again.
+//!
+//! # Invariants
+//!
+//! - The first read is linearizable, and no later one sees an older state of the same log.
+//! - Every change is followed by a read, though one read may cover many changes.
+
+use core::fmt;
+use core::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::future::ready;
+use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+
+use super::target::Target;
+use super::{Group, Machine};
+use crate::app::{App, Query, Read};
+use crate::error::{ClientError, Rejection};
+use crate::machine::StateMachine;
+use crate::remote::client::routed::Versioned;
+use crate::remote::wire::Version;
+use crate::request::Consistency;
+
+/// The first and the longest pause after a read that failed. The latter is also the interval at which
+/// nodes of a release without waits are queried.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// The values of a part of the state: the current one, and then each that differs from the last.
+/// Created by [`Group::changes`] or `query_changes`.
+///
+/// It reads the state only when it is polled, so a slow consumer delays nothing and skips the values
+/// in between. It continues through elections, snapshots and repairs. It never goes back to an older
+/// state, except after a forced recovery of its group.
+#[must_use = "it reads nothing until it is polled"]
+pub struct Changes<T> {
+    /// Ends only after an error.
+    values: BoxStream<'static, Result<T, ClientError>>,
+    error: Option<ClientError>,
+}
+
+impl<T> fmt::Debug for Changes<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Changes").field("error", &self.error).finish_non_exhaustive()
+    }
+}
+
+impl<T: Send + 'static> Changes<T> {
+    fn new(values: impl Stream<Item = Result<T, ClientError>> + Send + 'static) -> Self {
+        Self { values: values.boxed(), error: None }
+    }
+
+    /// Waits for the next value, for as long as that takes. Cancel safe: no value is lost.
+    ///
+    /// # Errors
+    ///
+    /// As [`Group::wait_until`]. Every later call returns the same error.
+    pub async fn next(&mut self) -> Result<T, ClientError> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+
+        let value = self.values.next().await.expect("the stream ends only after an error");
+        value.inspect_err(|error| self.error = Some(error.clone()))
+    }
+
+    /// Converts this to a [`Stream`], which ends after its first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<T, ClientError>> + Send + Unpin {
+        let next = |mut changes: Self| async { Ok(Some((changes.next().await?, changes))) };
+        stream::try_unfold(self, next).boxed()
+    }
+
+    async fn find<R>(mut self, mut check: impl FnMut(T) -> Option<R>) -> Result<R, ClientError> {
+        loop {
+            if let Some(found) = check(self.next().await?) {
+                return Ok(found);
+            }
+        }
+    }
+
+    fn without_repeats(self) -> Self
+    where
+        T: Clone + PartialEq,
+    {
+        let mut last = None;
+        Self::new(self.values.try_filter(move |value| {
+            let is_new = last.as_ref() != Some(value);
+            if is_new {
+                last = Some(value.clone());
+            }
+            ready(is_new)
+        }))
+    }
+}
+
+/// What a waiter has read so far.
+#[derive(Clone, Copy)]
+enum Cursor {
+    Start,
+    After {
+        floor: Version,
+        awaited: Version,
+    },
+    /// The last answer came from a release that reports no versions.
+    Unversioned,
+}
+
+impl Cursor {
+    fn after<T>(read: Versioned<T>) -> (T, Self) {
+        let cursor = Self::After { floor: read.version, awaited: read.next_version() };
+        (read.value, cursor)
+    }
+
+    /// Waits until the state may have changed, and returns the floor of the next read.
+    async fn wait<F: Future<Output = bool>>(
+        self,
+        reach: impl FnOnce(Version) -> F,
+    ) -> Option<Version> {
+        match self {
+            Self::Start => None,
+            Self::After { floor, awaited } => {
+                Some(if reach(awaited).await { floor.max(awaited) } else { floor })
+            }
+            Self::Unversioned => {
+                sleep(PAUSE_MAX).await;
+                None
+            }
+        }
+    }
+}
+
+/// Repeats a read until it succeeds or can never succeed.
+async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
+    mut read: impl FnMut() -> F,
+) -> Result<T, ClientError> {
+    let mut pause = PAUSE_MIN;
+    let mut has_stopped = false;
+    loop {
+        match read().await {
+            Err(error) if error.is_retryable() => has_stopped = false,
+            // The host may be replacing the replica, which the next read then waits for.
+            Err(ClientError::Rejected(Rejection::Stopped)) if !has_stopped => has_stopped = true,
+            outcome => return outcome,
+        }
+
+        sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+impl<M: StateMachine<Query: Clone + Serialize, Answer: DeserializeOwned>> Target<M> {
+    /// Returns the answers to `query`, now and after each change.
+    fn answers(self: Arc<Self>, query: M::Query) -> Changes<M::Answer> {
+        Changes::new(stream::try_unfold(Cursor::Start, move |cursor| {
+            let target = Arc::clone(&self);
+            let query = query.clone();
+            async move {
+                let target = &*target;
+                let floor = cursor.wait(|version| target.reach(version)).await;
+                retry(move || target.next_answer(floor, query.clone())).await.map(Some)
+            }
+        }))
+    }
+
+    async fn next_answer(
+        &self,
+        floor: Option<Version>,
+        query: M::Query,
+    ) -> Result<(M::Answer, Cursor), ClientError> {
+        match self.query_versioned(floor, query.clone()).await {
+            Err(ClientError::Rejected(Rejection::NotRouted)) => {}
+            outcome => return outcome.map(Cursor::after),
+        }
+        Ok((self.query(Consistency::Linearizable, query).await?, Cursor::Unversioned))
+    }
+}
+
+impl<A: App> Group<A> {
+    /// Waits until `check` returns a value for the local replica's state.
+    ///
+    /// The first check is linearizable. Further ones follow commands, and one may cover many, so a
+    /// condition that holds only briefly can be missed. Commands wait while `check` runs.
+    ///
+    /// It has no timeout, and continues through elections, snapshots and repairs. It uses no CPU
+    /// while no command arrives. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Only errors that are not [retryable](ClientError::is_retryable): the node has stopped, the
+    /// group is retired, `check` panicked, or there is no local replica ([`Rejection::NotLocal`]).
+    pub async fn wait_until<T: Send + 'static>(
+        &self,
+        check: impl FnMut(&A) -> Option<T> + Send + 'static,
+    ) -> Result<T, ClientError> {
+        self.reads(check).find(|found| found).await
+    }
+
+    /// Streams the values of `project` for the local replica's state, which it reads as
+    /// [`Group::wait_until`] does.
+    pub fn changes<T: Clone + PartialEq + Send + 'static>(
+        &self,
+        project: impl FnMut(&A) -> T + Send + 'static,
+    ) -> Changes<T> {
+        self.reads(project).without_repeats()
+    }
+
+    /// Like [`Group::wait_until`], on any host or remote client: repeats a [query](Self::query) after
+    /// commands until `check` accepts its answer.
+    pub async fn query_until<Q: Query<A, Answer: Send>, T>(
+        &self,
+        query: Q,
+        check: impl FnMut(Q::Answer) -> Option<T>,
+    ) -> Result<T, ClientError> {
+        self.answers(query).find(check).await
+    }
+
+    /// Like [`Group::changes`], on any host or remote client: streams the answers to a
+    /// [query](Self::query).
+    pub fn query_changes<Q: Query<A, Answer: Clone + PartialEq + Send>>(
+        &self,
+        query: Q,
+    ) -> Changes<Q::Answer> {
+        self.answers(query).without_repeats()
+    }
+
+    /// Returns the results of `read`, now and after each change.
+    fn reads<T: Send + 'static>(&self, read: impl FnMut(&A) -> T + Send + 'static) -> Changes<T> {
+        let target = Arc::clone(&self.target);
+        let read = Arc::new(Mutex::new(read));
+        let read = move |state: &A| read.lock().unwrap_or_else(PoisonError::into_inner)(state);
+
+        Changes::new(stream::try_unfold(Cursor::Start, move |cursor| {
+            let target = Arc::clone(&target);
+            let read = read.clone();
+            async move {
+                let floor = cursor.wait(|version| target.reach_locally(version)).await;
+                let value = retry(|| target.read_versioned(floor, read.clone())).await?;
+                Ok(Some(Cursor::after(value)))
+            }
+        }))
+    }
+
+    fn answers<Q: Query<A, Answer: Send>>(&self, query: Q) -> Changes<Q::Answer> {
+        match Read::of_query(query) {
+            Ok(read) => {
+                let answers = Arc::clone(&self.target).answers(read).values;
+                Changes::new(answers.map(|answer| answer?.into_value()))
+            }
+            Err(error) => Changes::new(stream::iter([Err(error)])),
+        }
+    }
+}
+
+impl<M: StateMachine<Query: Clone + Serialize, Answer: DeserializeOwned>> Group<Machine<M>> {
+    /// Repeats a [query](Self::query) after commands until `check` accepts its answer. It behaves like
+    /// [`Group::wait_until`], but works on any host or remote client.
+    pub async fn query_until<T>(
+        &self,
+        query: M::Query,
+        check: impl FnMut(M::Answer) -> Option<T>,
+    ) -> Result<T, ClientError> {
+        Arc::clone(&self.target).answers(query).find(check).await
+    }
+
+    /// Streams the answers to a [query](Self::query), on any host or remote client.
+    pub fn query_changes(&self, query: M::Query) -> Changes<M::Answer>
+    where
+        M::Answer: Clone + PartialEq,
+    {
+        Arc::clone(&self.target).answers(query).without_repeats()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::sync::atomic::{AtomicU8, Ordering};
+
+    use async_trait::async_trait;
+    use paxos_core::ids::{ClusterId, GroupId, Slot};
+
+    use super::super::target::Remote;
+    use super::*;
+    use crate::codec::Postcard;
+    use crate::machine::Batch;
+    use crate::remote::client::RemoteClient;
+    use crate::remote::client::calls::Timeouts;
+    use crate::remote::client::routed::{Route, Sessions};
+    use crate::remote::wire::{Done, Operation, Outcome};
+
+    /// A node of a release without versions, which counts its queries.
+    #[derive(Default)]
+    struct OlderNode(AtomicU8);
+
+    #[async_trait]
+    impl StateMachine for OlderNode {
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type Answer = u8;
+
+        async fn apply(&mut self, batch: Batch<()>) -> Vec<()> {
+            batch.commands
+        }
+
+        async fn query(&self, (): ()) -> u8 {
+            self.0.fetch_add(1, Ordering::Relaxed)
+        }
+    }
+
+    #[async_trait]
+    impl Route for OlderNode {
+        async fn attempt(&self, _: GroupId, operation: Operation, _: Duration) -> Outcome {
+            if !matches!(operation, Operation::Read(Consistency::Linearizable, _)) {
+                return Err(ClientError::Rejected(Rejection::NotRouted));
+            }
+            Ok(Done { slot: Slot::ZERO, payload: vec![self.query(()).await].into() })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiter_polls_a_node_of_an_older_release() {
+        let id = GroupId::new(1);
+        let minute = Duration::from_secs(60);
+        let sessions = Sessions::new(Timeouts { attempt: minute, session_ttl: minute }, 1);
+        let channel = sessions.channel(id, Arc::new(OlderNode::default()));
+        let routed = RemoteClient::new(channel.clone(), Arc::new(Postcard), minute);
+        let remote = Remote { cluster: ClusterId::new(1), routed, channel };
+        let group = Group::<Machine<OlderNode>>::new(id, Target::Remote(remote));
+
+        let began = tokio::time::Instant::now();
+        let waiter = group.query_until((), |count| (count == 3).then(|| began.elapsed()));
+        assert_eq!(tokio::time::timeout(minute, waiter).await, Ok(Ok(PAUSE_MAX * 3)));
+    }
+}

@@ -1,0 +1,142 @@
+//! The requests of a [`Group`] that check and advance a [`SessionToken`].
+//!
+//! # Invariants
+//!
+//! - A command's token is checked before the command is sent, so its error is a rejection.
+//! - A command's slot is recorded for the log that was current before it was sent. After a recovery
+//!   in between, the token is therefore refused rather than trusted.
+
+use core::cmp::Ordering;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::target::Target;
+use super::{Group, GroupType, Machine, SessionToken};
+use crate::app::{Answer, App, Query, Read};
+use crate::error::{ClientError, Rejection, TokenError};
+use crate::machine::StateMachine;
+use crate::remote::client::routed::Versioned;
+use crate::remote::wire::Version;
+use crate::request::{Applied, SessionRequest};
+
+fn rejected(error: TokenError) -> ClientError {
+    ClientError::Rejected(Rejection::Token(error))
+}
+
+impl<T: GroupType> Group<T> {
+    /// Like [`Group::execute`], and adds the command to `token`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Group::execute`], or [`Rejection::Token`]. After [`ClientError::Unknown`] the token is
+    /// unchanged, so only a linearizable read shows whether the command was applied.
+    pub async fn execute_with_token(
+        &self,
+        token: &mut SessionToken,
+        command: T::Request,
+    ) -> Result<T::Response, ClientError> {
+        self.record_write(token, self.execute_at(command)).await
+    }
+
+    /// Like [`Group::execute_all`], and adds the commands to `token`.
+    pub async fn execute_all_with_token(
+        &self,
+        token: &mut SessionToken,
+        commands: Vec<T::Request>,
+    ) -> Result<Vec<T::Response>, ClientError> {
+        let replies = self.record_write(token, self.target.execute_all(commands)).await?;
+        Ok(replies.into_iter().map(T::response).collect())
+    }
+
+    /// Like [`Group::execute_in_session`], and adds the command to `token`.
+    pub async fn execute_in_session_with_token(
+        &self,
+        token: &mut SessionToken,
+        request: SessionRequest,
+        command: T::Request,
+    ) -> Result<T::Response, ClientError> {
+        self.record_write(token, self.execute_in_session(request, command)).await
+    }
+
+    async fn record_write<R>(
+        &self,
+        token: &mut SessionToken,
+        write: impl Future<Output = Result<Applied<R>, ClientError>>,
+    ) -> Result<R, ClientError> {
+        let (cluster, log) = self.target.locate(self.id()).await?;
+        let seen = token.seen(cluster, log.original).map_err(rejected)?;
+        match seen.map(|seen| seen.recoveries.cmp(&log.recoveries)) {
+            Some(Ordering::Less) => return Err(rejected(TokenError::Recovered(log.original))),
+            // This host has yet to learn of the recovery.
+            Some(Ordering::Greater) => return Err(ClientError::Rejected(Rejection::Unreachable)),
+            Some(Ordering::Equal) | None => {}
+        }
+
+        let outcome = write.await;
+        if let Ok(Applied { slot, .. }) | Err(ClientError::ReplyNotKept { slot }) = &outcome {
+            token.advance(cluster, log.original, log.at(*slot)).expect("the token was checked");
+        }
+        outcome.map(|applied| applied.reply)
+    }
+
+    async fn record_read<R, F: Future<Output = Result<Versioned<R>, ClientError>>>(
+        &self,
+        token: &mut SessionToken,
+        read: impl FnOnce(Option<Version>) -> F,
+    ) -> Result<R, ClientError> {
+        let (cluster, original) = if let Target::Remote(remote) = &*self.target
+            && let Some(original) = remote.channel.original()
+        {
+            (remote.cluster, original)
+        } else {
+            let (cluster, log) = self.target.locate(self.id()).await?;
+            (cluster, log.original)
+        };
+        let floor = token.seen(cluster, original).map_err(rejected)?.unwrap_or_default();
+
+        let Versioned { version, value, .. } = read(Some(floor)).await?;
+        token.advance(cluster, original, version).map_err(rejected)?;
+        Ok(value)
+    }
+}
+
+impl<A: App> Group<A> {
+    /// Runs `read` on the local replica's state once that includes what `token` has seen of this
+    /// group, and adds the state to `token`. It sends no message, so it may miss others' writes.
+    ///
+    /// # Errors
+    ///
+    /// As [`Group::read`], or [`Rejection::Token`]. A replica that does not catch up in time gives
+    /// [`Rejection::TimedOut`].
+    pub async fn read_with_token<R: Send + 'static>(
+        &self,
+        token: &mut SessionToken,
+        read: impl FnOnce(&A) -> R + Send + 'static,
+    ) -> Result<R, ClientError> {
+        self.record_read(token, |floor| self.target.read_versioned(floor, read)).await
+    }
+
+    /// Like [`Group::read_with_token`], for a [query](Self::query) from any host or remote client.
+    pub async fn query_with_token<Q: Query<A>>(
+        &self,
+        token: &mut SessionToken,
+        query: Q,
+    ) -> Result<Q::Answer, ClientError> {
+        let read = Read::of_query(query)?;
+        let answer =
+            self.record_read(token, |floor| self.target.query_versioned(floor, read)).await;
+        answer.and_then(Answer::into_value)
+    }
+}
+
+impl<M: StateMachine<Query: Serialize, Answer: DeserializeOwned>> Group<Machine<M>> {
+    /// Like [`Group::read_with_token`], for a [query](Self::query) from any host or remote client.
+    pub async fn query_with_token(
+        &self,
+        token: &mut SessionToken,
+        query: M::Query,
+    ) -> Result<M::Answer, ClientError> {
+        self.record_read(token, |floor| self.target.query_versioned(floor, query)).await
+    }
+}

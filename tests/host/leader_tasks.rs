@@ -1,15 +1,15 @@
 //! Leaders' tasks that panic.
 
-use paxos::TestCluster;
 use testkit::PATIENCE;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::waiting::patient_cluster;
 use super::{Counter, eventually};
 
 #[tokio::test]
 async fn task_that_panics_once_runs_again_under_the_same_leader_and_is_reported() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = patient_cluster(3);
     let nodes = cluster.start(Counter::default).await.unwrap();
     let (restarts_tx, mut restarts) = mpsc::unbounded_channel();
     let mut tasks = Vec::new();
@@ -20,7 +20,10 @@ async fn task_that_panics_once_runs_again_under_the_same_leader_and_is_reported(
             let is_restart = previous.replace(leading) == Some(leading);
             let restarts_tx = restarts_tx.clone();
             async move {
-                assert!(is_restart, "the mail server is down");
+                if !is_restart {
+                    // Printing a backtrace could take long enough to cause an election.
+                    std::panic::resume_unwind(Box::new("the mail server is down"));
+                }
                 restarts_tx.send(index).unwrap();
             }
         }));

@@ -66,7 +66,7 @@ async fn token_of_another_cluster_is_refused_before_a_command_is_sent() {
 #[tokio::test]
 async fn merged_token_spans_groups_and_is_refused_only_by_one_that_was_recovered() {
     let mut cluster = patient_cluster(3);
-    let hosts = sparse_hosts(&mut cluster, 1).await;
+    let hosts = sparse_hosts(&mut cluster).await;
     let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
     let id = GroupId::new(1);
     let main = client.group::<Counter>(GroupId::new(0)).await.unwrap();

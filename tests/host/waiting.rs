@@ -28,9 +28,14 @@ impl Query<Counter> for Total {
     }
 }
 
+/// Returns a cluster whose timers suit a loaded machine.
 pub(super) fn patient_cluster(size: usize) -> TestCluster {
     let mut cluster = TestCluster::new(size).unwrap();
-    cluster.settings_mut().node.request_timeout = PATIENCE;
+    let settings = cluster.settings_mut();
+    settings.node.request_timeout = PATIENCE;
+    settings.config.heartbeat_interval = Duration::from_millis(200);
+    settings.config.election_timeout = Duration::from_millis(1500);
+    settings.network = paxos::Settings::default().network;
     cluster
 }
 
@@ -40,8 +45,8 @@ pub(super) async fn start_counters(cluster: &TestCluster) -> Vec<AppNode<Counter
     nodes
 }
 
-/// Starts hosts with the groups 1 to `count`, of one replica each. The first host has group 1.
-pub(super) async fn sparse_hosts(cluster: &mut TestCluster, count: u64) -> Vec<HostService> {
+/// Starts hosts with group 1, whose only replica is on the first.
+pub(super) async fn sparse_hosts(cluster: &mut TestCluster) -> Vec<HostService> {
     cluster.settings_mut().group_replicas = 1;
     let open = |settings| async {
         let kinds = Kinds::new().app("counter", |_| Counter(0)).queries::<Counter, Total>();
@@ -52,10 +57,9 @@ pub(super) async fn sparse_hosts(cluster: &mut TestCluster, count: u64) -> Vec<H
     let nodes = cluster.start_with(open).await.unwrap();
     let mut hosts: Vec<_> = nodes.iter().map(paxos::Service::host).collect();
 
-    for group in (1..=count).map(GroupId::new) {
-        eventually("a group", async || hosts[0].create(group, "counter").await.ok()).await;
-    }
-    let voter = hosts[0].placement(GroupId::new(1)).unwrap().voters[0];
+    let group = GroupId::new(1);
+    eventually("a group", async || hosts[0].create(group, "counter").await.ok()).await;
+    let voter = hosts[0].placement(group).unwrap().voters[0];
     hosts.sort_by_key(|host| host.id() != Some(voter));
     hosts
 }
@@ -143,7 +147,9 @@ async fn repair_wakes_a_waiter_without_a_further_command() {
 #[tokio::test]
 async fn thousand_idle_waiters_of_each_kind_are_not_polled_and_leave_their_group_quiescent() {
     let mut cluster = patient_cluster(2);
-    let hosts = sparse_hosts(&mut cluster, 1).await;
+    // Long polls last three election timeouts.
+    cluster.settings_mut().config.election_timeout = Duration::from_millis(800);
+    let hosts = sparse_hosts(&mut cluster).await;
     let id = GroupId::new(1);
     let local = hosts[0].group::<Counter>(id).await.unwrap();
     let routed = hosts[1].group::<Counter>(id).await.unwrap();
@@ -172,7 +178,7 @@ async fn thousand_idle_waiters_of_each_kind_are_not_polled_and_leave_their_group
     // The period includes the renewal of each long poll.
     let is_idle = async || {
         let before = polls.load(Ordering::Relaxed);
-        for _ in 0..20 {
+        for _ in 0..25 {
             sleep(Duration::from_millis(100)).await;
             let metrics = hosts[0].prometheus();
             metrics
@@ -182,7 +188,7 @@ async fn thousand_idle_waiters_of_each_kind_are_not_polled_and_leave_their_group
         }
         Some(())
     };
-    eventually("two idle seconds", is_idle).await;
+    eventually("an idle period", is_idle).await;
 
     remote.execute(7).await.unwrap();
     for outcome in timeout(PATIENCE, join_all(waiters)).await.unwrap() {
@@ -193,7 +199,7 @@ async fn thousand_idle_waiters_of_each_kind_are_not_polled_and_leave_their_group
 #[tokio::test]
 async fn streams_of_queries_follow_a_move_and_end_with_their_group() {
     let mut cluster = patient_cluster(2);
-    let hosts = sparse_hosts(&mut cluster, 1).await;
+    let hosts = sparse_hosts(&mut cluster).await;
     let id = GroupId::new(1);
     let client = paxos::connect_host(cluster.settings(0)).await.unwrap();
     let groups =

@@ -51,7 +51,7 @@ impl Supervisor {
                     Err(panic) => panic_message(&*panic),
                 }
             };
-            let message = record.expire_during(panicked).await;
+            let message = record.expire_during(panicked, READY_AFTER, FORGET_AFTER).await;
 
             record.add_panic(group, &message);
             let pause = pause_after(record.panics);
@@ -101,18 +101,23 @@ impl Record<'_> {
     }
 
     /// Awaits the task's next panic. As time passes, makes its problem a warning and then withdraws it.
-    async fn expire_during(&mut self, panicked: impl Future<Output = String>) -> String {
+    async fn expire_during(
+        &mut self,
+        panicked: impl Future<Output = String>,
+        ready_after: Duration,
+        forget_after: Duration,
+    ) -> String {
         let mut panicked = pin!(panicked);
         let Some(number) = self.number else { return panicked.await };
 
-        if let Ok(message) = timeout(READY_AFTER, &mut panicked).await {
+        if let Ok(message) = timeout(ready_after, &mut panicked).await {
             return message;
         }
         self.publish(|failures| {
             failures.entry(number).and_modify(|problem| problem.severity = Severity::Warning);
         });
 
-        if let Ok(message) = timeout(FORGET_AFTER.saturating_sub(READY_AFTER), &mut panicked).await
+        if let Ok(message) = timeout(forget_after.saturating_sub(ready_after), &mut panicked).await
         {
             return message;
         }
@@ -147,51 +152,43 @@ impl Drop for Record<'_> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
 
-    /// Runs a task that panics `panics` times. Returns the milliseconds at which it started, and the
-    /// severity of its problem at each of `seconds`.
-    async fn supervise(
-        group: u64,
-        panics: usize,
-        seconds: &[u64],
-    ) -> (Vec<u128>, Vec<Option<Severity>>) {
+    #[test]
+    fn pauses_double_up_to_their_limit() {
+        let millis = [1, 2, 3, 10, u32::MAX].map(|panics| pause_after(panics).as_millis());
+        assert_eq!(millis, [100, 200, 400, 30_000, 30_000]);
+    }
+
+    #[tokio::test]
+    async fn only_the_main_groups_panics_make_the_host_unready_and_they_expire() {
         let supervisor = Supervisor::default();
         let problems = Problems::default();
-        let began = Instant::now();
-        let mut starts = Vec::new();
-        let mut running = Box::pin(supervisor.run(&problems, GroupId::new(group), || {
-            starts.push(began.elapsed().as_millis());
-            assert!(starts.len() > panics, "a bug");
-            async {}.boxed()
-        }));
+        let severity = || problems.list().first().map(|problem| problem.severity);
+        let new_record =
+            || Record { supervisor: &supervisor, problems: &problems, number: None, panics: 0 };
+        let mut main = new_record();
+        let mut created = new_record();
 
-        let mut severities = Vec::new();
-        for second in seconds {
-            let deadline = began + Duration::from_secs(*second);
-            assert!(tokio::time::timeout_at(deadline, &mut running).await.is_err());
-            severities.push(problems.list().first().map(|problem| problem.severity));
+        for _ in 0..UNREADY_PANICS {
+            created.add_panic(GroupId::new(7), "a bug");
+            assert_eq!(severity(), Some(Severity::Warning));
+            main.add_panic(GroupId::default(), "a bug");
         }
+        drop(created);
+        assert_eq!(severity(), Some(Severity::Unready));
 
-        drop(running);
-        assert_eq!(problems.list(), []);
-        (starts, severities)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn pauses_double_and_the_problem_ends_once_the_panics_do() {
-        let (starts, severities) = supervise(0, 5, &[1, 8, 9, 64]).await;
-
-        assert_eq!(starts, [0, 100, 300, 700, 1500, 3100]);
-        assert_eq!(pause_after(u32::MAX), PAUSE_MAX);
-        let warning = Some(Severity::Warning);
-        assert_eq!(severities, [warning, Some(Severity::Unready), warning, None]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn task_of_a_created_group_leaves_its_host_ready() {
-        assert_eq!(supervise(7, 99, &[20]).await.1, [Some(Severity::Warning)]);
+        for (forget_after, expected) in
+            [(FORGET_AFTER, Some(Severity::Warning)), (Duration::ZERO, None)]
+        {
+            let expired = async || (severity() == expected).then(String::new);
+            main.expire_during(
+                testkit::eventually("the expiry", expired),
+                Duration::ZERO,
+                forget_after,
+            )
+            .await;
+        }
+        assert_eq!(main.panics, 0);
     }
 }

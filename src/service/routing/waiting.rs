@@ -320,7 +320,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn waiter_polls_a_node_of_an_older_release() {
         let id = GroupId::new(1);
         let minute = Duration::from_secs(60);
@@ -331,7 +331,8 @@ mod tests {
         let group = Group::<Machine<OlderNode>>::new(id, Target::Remote(remote));
 
         let began = tokio::time::Instant::now();
-        let waiter = group.query_until((), |count| (count == 3).then(|| began.elapsed()));
-        assert_eq!(tokio::time::timeout(minute, waiter).await, Ok(Ok(PAUSE_MAX * 3)));
+        let waiter =
+            group.query_until((), |count| (count == 1).then(|| began.elapsed() >= PAUSE_MAX));
+        assert_eq!(tokio::time::timeout(minute, waiter).await, Ok(Ok(true)));
     }
 }

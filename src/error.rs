@@ -179,6 +179,9 @@ pub enum TokenError {
          again with a new token"
     )]
     Recovered(GroupId),
+    /// The token names a state that this group has never had, so it was forged.
+    #[error("the session token is ahead of {0}; start again with a new token")]
+    Ahead(GroupId),
     /// The token has no room for another group.
     #[error("the session token has too many groups; start again with a new token")]
     TooManyGroups,

@@ -167,6 +167,10 @@ impl<M: StateMachine> Applier<M> {
             }
 
             if !self.inbox.work.is_empty() {
+                // Under load, the backlog of an asynchronous state machine may never end.
+                if self.inbox.shared.events.receiver_count() > 0 {
+                    self.inbox.shared.announce_applied(self.applied);
+                }
                 self.inbox.check_sync().await;
                 self.inbox.yield_now().await;
             }

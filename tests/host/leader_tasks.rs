@@ -7,6 +7,14 @@ use tokio::time::timeout;
 use super::waiting::patient_cluster;
 use super::{Counter, eventually};
 
+struct PanicOnDrop;
+
+impl Drop for PanicOnDrop {
+    fn drop(&mut self) {
+        std::panic::resume_unwind(Box::new("a lock is poisoned"));
+    }
+}
+
 #[tokio::test]
 async fn task_that_panics_once_runs_again_under_the_same_leader_and_is_reported() {
     let cluster = patient_cluster(3);
@@ -24,7 +32,9 @@ async fn task_that_panics_once_runs_again_under_the_same_leader_and_is_reported(
                     // Printing a backtrace could take long enough to cause an election.
                     std::panic::resume_unwind(Box::new("the mail server is down"));
                 }
+                let _guard = PanicOnDrop;
                 restarts_tx.send(index).unwrap();
+                std::future::pending::<()>().await;
             }
         }));
     }
@@ -40,4 +50,5 @@ async fn task_that_panics_once_runs_again_under_the_same_leader_and_is_reported(
 
     tasks[index].cancel();
     eventually("the problem's end", async || problem().is_none().then_some(())).await;
+    assert!(leader.prometheus().contains("\npaxos_leader_task_panics_total 2\n"));
 }

@@ -40,7 +40,7 @@ async fn lone_node_serves_exactly_the_tokens_that_it_has_caught_up_with() {
     for token in &tokens {
         let outcome =
             impatient.read_with_token(&mut token.to_string().parse().unwrap(), total).await;
-        assert_eq!(outcome, Err(ClientError::Rejected(Rejection::TimedOut)));
+        assert_eq!(outcome, Err(ClientError::Rejected(Rejection::NoLeader)));
     }
 
     cluster.open(0, Counter(0)).await.unwrap();
@@ -48,7 +48,7 @@ async fn lone_node_serves_exactly_the_tokens_that_it_has_caught_up_with() {
 }
 
 #[tokio::test]
-async fn token_of_another_cluster_is_refused_before_a_command_is_sent() {
+async fn foreign_and_forged_tokens_are_refused_without_effect() {
     let clusters = [patient_cluster(1), patient_cluster(1)];
     let mut token = SessionToken::new();
     start_counters(&clusters[0]).await[0].execute_with_token(&mut token, 1).await.unwrap();
@@ -60,6 +60,13 @@ async fn token_of_another_cluster_is_refused_before_a_command_is_sent() {
         assert_eq!(group.execute_with_token(&mut token, 1).await, refusal);
         assert_eq!(group.query_with_token(&mut token, Total).await, refusal);
         assert_eq!(group.query(Total).await, Ok(0));
+
+        for entry in ["0-99999", "0-1-1"] {
+            let body = format!("1.{:x}.{entry}", node.cluster().unwrap().bits());
+            let forged = format!("{body}.{:08x}", crc32c::crc32c(body.as_bytes()));
+            let outcome = group.query_with_token(&mut forged.parse().unwrap(), Total).await;
+            assert_eq!(outcome, refused(TokenError::Ahead(group.id())));
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use paxos_core::ids::SessionTtl;
+use paxos_core::ids::{GroupId, SessionTtl};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::remote::after;
@@ -446,21 +446,23 @@ impl Calls {
         let link = self.link.as_mut().expect("an answer arrives on a link");
         link.waits -= usize::from(call.kind.is_wait());
 
-        let needs_quorum = !matches!(
-            call.kind,
-            CallKind::Attempt(
-                _,
-                Operation::Describe
-                    | Operation::Read(Consistency::AtLeast(_), _)
-                    | Operation::VersionedRead(Some(_), _)
-            )
-        );
+        let needs_quorum = call.kind.is_wait()
+            || !matches!(
+                call.kind,
+                CallKind::Attempt(
+                    _,
+                    Operation::Describe
+                        | Operation::Read(Consistency::AtLeast(_), _)
+                        | Operation::VersionedRead(Some(_), _)
+                        | Operation::Wait(_)
+                )
+            );
         if outcome.is_ok() && needs_quorum {
             link.served_at = Some(now);
         }
 
-        // The node passes no request for its own group to another.
-        let is_stalled = call.group() == Some(link.hello.group)
+        // The node passes no request for the main group to another.
+        let is_stalled = call.group() == Some(GroupId::default())
             || link.served_at.is_none_or(|at| after(at, self.timeouts.attempt) <= now);
         let should_leave = match &outcome {
             Err(ClientError::Rejected(Rejection::Stopped)) => true,

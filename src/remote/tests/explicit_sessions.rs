@@ -33,7 +33,7 @@ fn close_and_its_feature_bit_have_the_documented_bytes() {
     body[12] = 1;
     assert_eq!(bytes_of(&Frame::Welcome(NEWER))[LENGTH_BYTES..], body);
     // Unknown features are ignored.
-    for (features, welcome) in [(0xfb, NEWER), (0xfa, WELCOME)] {
+    for (features, welcome) in [(0xf3, NEWER), (0xf2, WELCOME)] {
         body[12] = features;
         assert_eq!(wire::decode(body.clone().into()), Ok(Frame::Welcome(welcome)));
     }

@@ -3,7 +3,7 @@
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::panic::AssertUnwindSafe;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -46,7 +46,12 @@ impl Supervisor {
         let mut record = Record { supervisor: self, problems, number: None, panics: 0 };
         loop {
             let panicked = async {
-                match AssertUnwindSafe(async { start().await }).catch_unwind().await {
+                let mut attempt = Attempt { supervisor: self, future: None };
+                let running = async { attempt.future.insert(start()).await };
+                let outcome = AssertUnwindSafe(running).catch_unwind().await;
+                drop(attempt);
+
+                match outcome {
                     Ok(()) => core::future::pending().await,
                     Err(panic) => panic_message(&*panic),
                 }
@@ -73,6 +78,22 @@ impl Supervisor {
 
 fn pause_after(panics: u32) -> Duration {
     PAUSE_MIN.saturating_mul(2_u32.saturating_pow(panics - 1)).min(PAUSE_MAX)
+}
+
+/// One run of a task. A panic in its destructors must not end the supervision of later leaderships.
+struct Attempt<'a> {
+    supervisor: &'a Supervisor,
+    future: Option<BoxFuture<'static, ()>>,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let future = self.future.take();
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(future))) {
+            self.supervisor.panics.fetch_add(1, Ordering::Relaxed);
+            tracing::error!(panic = panic_message(&*panic), "a cancelled leader's task panicked");
+        }
+    }
 }
 
 /// The recent panics of one task.

@@ -27,6 +27,10 @@ use crate::service::groups::Groups;
 use crate::service::state::State;
 use crate::shared::{Closing, Shared};
 
+/// How long a read waits for its floor before it becomes linearizable, which covers every floor that
+/// exists. A forged one therefore holds nothing until the timeout.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(50);
+
 /// Identifies one log of a group. Each recovery starts another, which may reuse slots.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct LogId {
@@ -66,12 +70,14 @@ impl LogId {
                 return Err(ClientError::Rejected(Rejection::Unreachable));
             }
             Some(floor) if floor.recoveries == self.recoveries || floor == Version::default() => {
-                Some(floor.slot)
+                let is_reached = shared.applied() >= floor.slot
+                    || timeout(CATCH_UP_TIMEOUT, self.reach(shared, floor)).await == Ok(true);
+                is_reached.then_some(floor.slot)
             }
             Some(_) | None => None,
         };
 
-        let included = shared.applied().max(slot.unwrap_or_default());
+        let included = shared.applied();
         let value = read(slot.map_or(Consistency::Linearizable, Consistency::AtLeast)).await?;
         let version = self.at(shared.state_slot());
         Ok(Versioned { original: self.original, included, version, value })
@@ -149,6 +155,9 @@ impl<M: StateMachine> Target<M> {
         match self {
             Self::Pinned(pinned) => {
                 let replica = pinned.started().await?;
+                if replica.shared.closing() != Closing::No {
+                    return Err(ClientError::Rejected(Rejection::Stopped));
+                }
                 Ok((replica.node.identity.cluster, self.log_of(replica)))
             }
             Self::Hosted(Hosted { state, .. }) => {

@@ -8,11 +8,13 @@
 
 use core::cmp::Ordering;
 
+use paxos_core::ids::{ClusterId, Slot};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::target::Target;
-use super::{Group, GroupType, Machine, SessionToken};
+use super::versions::LogId;
+use super::{Group, GroupType, MAIN_GROUP, Machine, SessionToken};
 use crate::app::{Answer, App, Query, Read};
 use crate::error::{ClientError, Rejection, TokenError};
 use crate::machine::StateMachine;
@@ -22,6 +24,18 @@ use crate::request::{Applied, SessionRequest};
 
 fn rejected(error: TokenError) -> ClientError {
     ClientError::Rejected(Rejection::Token(error))
+}
+
+/// Returns the version that `token` requires of `log`. Fails if it has seen another log of the group.
+fn floor_in(log: LogId, cluster: ClusterId, token: &SessionToken) -> Result<Version, ClientError> {
+    let floor = token.seen(cluster, log.original).map_err(rejected)?.unwrap_or(log.at(Slot::ZERO));
+    match floor.recoveries.cmp(&log.recoveries) {
+        Ordering::Equal => Ok(floor),
+        Ordering::Less => Err(rejected(TokenError::Recovered(log.original))),
+        Ordering::Greater if log == LogId::MAIN => Err(rejected(TokenError::Ahead(log.original))),
+        // This host has yet to learn of the recovery.
+        Ordering::Greater => Err(ClientError::Rejected(Rejection::Unreachable)),
+    }
 }
 
 impl<T: GroupType> Group<T> {
@@ -65,13 +79,7 @@ impl<T: GroupType> Group<T> {
         write: impl Future<Output = Result<Applied<R>, ClientError>>,
     ) -> Result<R, ClientError> {
         let (cluster, log) = self.target.locate(self.id()).await?;
-        let seen = token.seen(cluster, log.original).map_err(rejected)?;
-        match seen.map(|seen| seen.recoveries.cmp(&log.recoveries)) {
-            Some(Ordering::Less) => return Err(rejected(TokenError::Recovered(log.original))),
-            // This host has yet to learn of the recovery.
-            Some(Ordering::Greater) => return Err(ClientError::Rejected(Rejection::Unreachable)),
-            Some(Ordering::Equal) | None => {}
-        }
+        floor_in(log, cluster, token)?;
 
         let outcome = write.await;
         if let Ok(Applied { slot, .. }) | Err(ClientError::ReplyNotKept { slot }) = &outcome {
@@ -85,17 +93,22 @@ impl<T: GroupType> Group<T> {
         token: &mut SessionToken,
         read: impl FnOnce(Option<Version>) -> F,
     ) -> Result<R, ClientError> {
-        let (cluster, original) = if let Target::Remote(remote) = &*self.target
+        let (cluster, original, floor) = if let Target::Remote(remote) = &*self.target
+            && self.id() != MAIN_GROUP
             && let Some(original) = remote.channel.original()
         {
-            (remote.cluster, original)
+            // This saves a round trip, and the answer shows any recovery.
+            let seen = token.seen(remote.cluster, original).map_err(rejected)?;
+            (remote.cluster, original, seen.unwrap_or_default())
         } else {
             let (cluster, log) = self.target.locate(self.id()).await?;
-            (cluster, log.original)
+            (cluster, log.original, floor_in(log, cluster, token)?)
         };
-        let floor = token.seen(cluster, original).map_err(rejected)?.unwrap_or_default();
 
         let Versioned { version, value, .. } = read(Some(floor)).await?;
+        if version < floor {
+            return Err(rejected(TokenError::Ahead(original)));
+        }
         token.advance(cluster, original, version).map_err(rejected)?;
         Ok(value)
     }
@@ -103,12 +116,12 @@ impl<T: GroupType> Group<T> {
 
 impl<A: App> Group<A> {
     /// Runs `read` on the local replica's state once that includes what `token` has seen of this
-    /// group, and adds the state to `token`. It sends no message, so it may miss others' writes.
+    /// group, and adds the state to `token`. A replica that has caught up sends no message, so it may
+    /// miss others' writes.
     ///
     /// # Errors
     ///
-    /// As [`Group::read`], or [`Rejection::Token`]. A replica that does not catch up in time gives
-    /// [`Rejection::TimedOut`].
+    /// As [`Group::read`], or [`Rejection::Token`].
     pub async fn read_with_token<R: Send + 'static>(
         &self,
         token: &mut SessionToken,

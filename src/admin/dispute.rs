@@ -41,8 +41,9 @@ pub(super) async fn keep_state(replica: ReplicaId, shared: &Shared) -> Answer {
     };
     if timeout(VERDICT_TIMEOUT, verdict).await.is_err() {
         return failed(
-            "there is no verdict yet, which needs a leader and a majority; the choice stands until \
-             this node restarts",
+            "no verdict has kept this state yet: that needs a leader, and a state that has dropped \
+             no field and that the absent voters could make win; the choice stands until this node \
+             restarts",
         );
     }
 

@@ -12,7 +12,7 @@ use std::{io, thread};
 use paxos_core::ids::{LogClock, Slot};
 
 use super::image::{self, NESTING_MAX};
-use super::inspect::{cpu_time, encode, summarize, summarize_restored};
+use super::inspect::{cpu_time, encode, program, summarize, summarize_restored};
 use super::{App, Replicated};
 use crate::audit::{Capture, Fingerprint, Replayable};
 use crate::codec::CodecError;
@@ -48,7 +48,7 @@ pub(crate) fn changed_field<A: App>(
         let field = in_memory.differing_field(&recorded);
         let field = field.filter(|_| restored.differs_from(&recorded));
         let path = field.map(|index| name(&paths[index]));
-        return Ok(path.or_else(|| diff::missing_number(stored, &replayed)));
+        return Ok(path.or_else(|| diff::missing_value(stored, &replayed)));
     };
 
     let allowed = image::droppable::<A>(drop_fields);
@@ -61,7 +61,7 @@ pub(crate) fn changed_field<A: App>(
         return Ok(Some(path));
     }
     let is_renamed_without_alias = is_cut && !added.is_empty();
-    Ok(is_renamed_without_alias.then(|| diff::missing_number(stored, &replayed)).flatten())
+    Ok(is_renamed_without_alias.then(|| diff::missing_value(stored, &replayed)).flatten())
 }
 
 /// Compares two encodings of one release, except in the fields that the release has added.
@@ -120,6 +120,10 @@ impl<A> LiveState<A> {
 impl<A: App> Replayable for LiveState<A> {
     fn slot(&self) -> Slot {
         Slot::new(self.slot.load(Ordering::Relaxed))
+    }
+
+    fn program(&self) -> u64 {
+        program::<A>().unwrap_or_default()
     }
 
     fn fork(&self) -> Option<Box<dyn Replayable>> {

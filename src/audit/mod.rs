@@ -85,6 +85,8 @@ pub(crate) struct Capture {
 pub(crate) trait Replayable: Send + Sync {
     /// Returns the slot of the last command since a restore, or zero.
     fn slot(&self) -> Slot;
+    /// Identifies the executable and the state's type. Zero if that is unknown.
+    fn program(&self) -> u64;
     /// Returns a copy that later batches do not affect, if that is cheap.
     fn fork(&self) -> Option<Box<dyn Replayable>>;
     fn capture(&self) -> io::Result<Capture>;

@@ -121,7 +121,7 @@ pub(crate) struct Report {
 /// What speaks for or against a replica's state, apart from the states of the others.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Evidence {
-    /// The slot of the record that the replay at startup reproduced, or zero.
+    /// The slot of a confirmed record that the replay at startup reproduced, or zero.
     pub(crate) unchanged_at: u64,
     /// The slot of the record that it did not reproduce.
     pub(crate) changed_at: Option<u64>,
@@ -131,6 +131,8 @@ pub(crate) struct Evidence {
     pub(crate) is_chosen: bool,
     /// The [`Fingerprint::digest`] of a replay from the last agreed snapshot.
     pub(crate) replayed: Option<u64>,
+    /// Whether another program wrote the replica's record.
+    pub(crate) is_upgraded: bool,
 }
 
 /// A host frame about the check in one slot.
@@ -207,9 +209,10 @@ mod tests {
             is_suspended: true,
             is_chosen: false,
             replayed: Some(4),
+            is_upgraded: true,
         };
         let bytes = AuditFrame::ReportWithEvidence(Box::default(), Box::new(evidence)).encode();
-        assert_eq!(bytes, [3, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4]);
+        assert_eq!(bytes, [3, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1]);
         assert_eq!(AuditFrame::Recheck.encode(), [4]);
 
         let largest = frame(u64::MAX, FIELDS_MAX);

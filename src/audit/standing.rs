@@ -22,13 +22,13 @@ const ALARM: &str = "divergence_alarm";
 const REPLAY_REMEDY: &str = "a member that still has the earlier state and the same fields repairs \
     this one; otherwise start the previous release, which still has that state, and put the change \
     behind a level (`App::level`) or run `paxosctl snapshot` on every node before you upgrade; to \
-    change the past instead, start once with `accept_changed_replay` \
-    (PAXOS_ACCEPT_CHANGED_REPLAY=true)";
+    change the past instead, or until `apply` is made deterministic, start with the setting \
+    `accept_changed_replay` (PAXOS_ACCEPT_CHANGED_REPLAY, if the program reads its environment)";
 
 /// How the replay at startup compares with the state that was recorded at a slot.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Replay {
-    /// There is no record above the snapshot.
+    /// There is no record above the snapshot, or it is no evidence for other replicas.
     #[default]
     Unchecked,
     Pending(Slot),
@@ -67,6 +67,9 @@ pub(crate) struct Record {
     /// Whether an operator has chosen this state.
     #[serde(skip)]
     pub(crate) is_chosen: bool,
+    /// Whether another program wrote the recorded state.
+    #[serde(skip)]
+    pub(crate) is_upgraded: bool,
 }
 
 impl Record {
@@ -86,8 +89,8 @@ impl Record {
     }
 
     pub(crate) fn evidence(&self) -> Evidence {
-        let Self { is_suspended, is_chosen, .. } = *self;
-        let evidence = Evidence { is_suspended, is_chosen, ..Evidence::default() };
+        let Self { is_suspended, is_chosen, is_upgraded, .. } = *self;
+        let evidence = Evidence { is_suspended, is_chosen, is_upgraded, ..Evidence::default() };
         match self.replay {
             Replay::Unchecked | Replay::Pending(_) => evidence,
             Replay::Unchanged(slot) => Evidence { unchanged_at: slot.number(), ..evidence },
@@ -204,6 +207,12 @@ impl Standing {
 
     pub(crate) fn record(&self) -> Record {
         lock(&self.record).clone()
+    }
+
+    /// Returns whether the replica serves, or is only suspended.
+    pub(crate) fn may_be_kept(&self) -> bool {
+        let record = lock(&self.record);
+        (record.diverged.is_none() || record.is_suspended) && !record.has_changed_replay()
     }
 
     pub(crate) fn set_replay(&self, replay: Replay) {

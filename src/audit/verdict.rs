@@ -168,12 +168,15 @@ impl Verdict {
     pub(crate) fn of(reports: &BTreeMap<ReplicaId, Report>, electorate: Electorate) -> Self {
         let mut candidates = rank(reports, electorate.leader);
         let contenders = contenders(&candidates, electorate.absent);
-        if let Some(winner) = proven(&contenders) {
+        let winner = proven(&contenders);
+        if let Some(winner) = winner {
             candidates.sort_by_key(|candidate| candidate.id != winner);
         } else if !contenders.is_empty() && !electorate.may_guess {
+            // A replica that has lost to a contender is no party to the dispute.
+            candidates.retain(|candidate| !candidate.has_lost || contenders[0].has_lost);
             return Self::undecided(&candidates);
         }
-        Self::in_order(&candidates, electorate)
+        Self::in_order(&candidates, winner, electorate)
     }
 
     /// Keeps no state, and replaces none.
@@ -184,14 +187,20 @@ impl Verdict {
     }
 
     /// Keeps each state that may serve, and does not differ from one that was kept before it.
-    fn in_order(candidates: &[Candidate<'_>], electorate: Electorate) -> Self {
+    fn in_order(
+        candidates: &[Candidate<'_>],
+        winner: Option<ReplicaId>,
+        electorate: Electorate,
+    ) -> Self {
         let members = electorate.members;
         let mut kept: Vec<Candidate<'_>> = Vec::new();
         let mut losers = Vec::new();
         for candidate in candidates {
             let may_serve = if candidate.is_changed {
                 false
-            } else if !candidate.report.is_diverged {
+            } else if !candidate.report.is_diverged
+                || winner == Some(candidate.id) && !candidate.has_lost
+            {
                 true
             } else if !kept.is_empty() {
                 // Another release may agree only because it cannot compare the field that differs.
@@ -234,7 +243,7 @@ impl Candidate<'_> {
         let Some(slot) = other.evidence.changed_at else { return true };
         let is_independent = self.report.was_confirmed
             || self.report.restored.max(self.evidence.unchanged_at) >= slot
-            || self.state.program != other.state.program;
+            || self.state.program != other.state.program && !self.evidence.is_upgraded;
         is_independent && !self.has_lost && !self.is_changed
     }
 

@@ -224,7 +224,12 @@ impl<W: Waiter> Driver<W> {
                 self.on_audit_frame(from, origin, slot, AuditFrame::Report(report));
             }
             AuditFrame::Recheck => {
-                if matches!(auditor.step, Step::Idle | Step::Scheduled(Depth::Quick, _)) {
+                if matches!(
+                    auditor.step,
+                    Step::Idle
+                        | Step::Scheduled(Depth::Quick, _)
+                        | Step::Collecting(Check { depth: Depth::Replay, .. })
+                ) {
                     auditor.step = Step::Scheduled(Depth::Thorough, Time::ZERO);
                 }
             }
@@ -415,6 +420,10 @@ impl<W: Waiter> Driver<W> {
             Step::Scheduled(depth, at) if at <= now && !self.repair.is_fetching() => {
                 let mut asked: BTreeMap<_, _> =
                     self.audited_peers().chain([(self.id, self.incarnation)]).collect();
+                // A peer that missed the last check would be awaited for as long as a replay.
+                asked.retain(|id, _| {
+                    depth != Depth::Replay || *id == self.id || auditor.asked.contains_key(id)
+                });
                 let left_out = self.peer_to_leave_out(auditor, depth);
                 let is_partial = left_out.is_some_and(|peer| asked.remove(&peer).is_some());
 

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //!
-//! - Only a state that the replica serves from is recorded.
+//! - A state that has lost a verdict, or whose replay has changed, is not recorded.
 //! - A record is replaced only by one of a later slot, or after an operator has accepted a change.
 
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -31,6 +31,15 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 const LOW_DISK_BYTES_MAX: usize = 1 << 20;
 /// Limits the threads and the memory that the stopping groups of a process use.
 static FINISHING: Semaphore = Semaphore::const_new(16);
+
+/// A record that an earlier incarnation wrote.
+pub(super) struct Stored {
+    pub(super) slot: Slot,
+    /// Whether a majority had agreed with that incarnation.
+    pub(super) was_confirmed: bool,
+    pub(super) is_of_other_program: bool,
+    pub(super) record: Bytes,
+}
 
 pub(crate) struct Recorder {
     pub(super) state: Arc<dyn Replayable>,
@@ -71,7 +80,7 @@ impl Recorder {
     }
 
     /// Reads the record, unless there is none or it belongs to an earlier replica or cluster.
-    pub(super) fn load(&self) -> io::Result<Option<(Slot, Bytes)>> {
+    pub(super) fn load(&self) -> io::Result<Option<Stored>> {
         let path = self.dir.path().join(FILE);
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -85,10 +94,17 @@ impl Recorder {
         }
         let Some(rest) = body.strip_prefix(&self.owner[..]) else { return Ok(None) };
 
-        let (slot, record) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let (slot, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let (program, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let (was_confirmed, record) = rest.split_first().ok_or_else(damaged)?;
         let slot = u64::from_le_bytes(*slot);
         self.recorded.store(slot, Ordering::Relaxed);
-        Ok(Some((Slot::new(slot), bytes.slice_ref(record))))
+        Ok(Some(Stored {
+            slot: Slot::new(slot),
+            was_confirmed: *was_confirmed == 1,
+            is_of_other_program: u64::from_le_bytes(*program) != self.state.program(),
+            record: bytes.slice_ref(record),
+        }))
     }
 
     /// Lets a record of the same slot replace the stored one.
@@ -97,7 +113,8 @@ impl Recorder {
     }
 
     fn is_new(&self, slot: Slot) -> bool {
-        slot.number() > self.recorded.load(Ordering::Relaxed) && !self.shared.is_diverged()
+        slot.number() > self.recorded.load(Ordering::Relaxed)
+            && self.shared.standing.get().is_some_and(|standing| standing.may_be_kept())
     }
 
     /// Returns whether there is a state to record.
@@ -133,7 +150,10 @@ impl Recorder {
             return Err(io::Error::other("the disk is low on space"));
         }
 
-        let head = [&self.owner[..], &slot.number().to_le_bytes()].concat();
+        let mut head = self.owner.clone();
+        head.extend(slot.number().to_le_bytes());
+        head.extend(self.state.program().to_le_bytes());
+        head.push(self.shared.status().comparison.confirmed.is_some().into());
         let check = crc32c::crc32c_append(crc32c::crc32c(&head), record).to_le_bytes();
         self.dir.write(FILE, &[&head, record, &check], durability)?;
         self.recorded.store(slot.number(), Ordering::Relaxed);

@@ -99,6 +99,7 @@ fn renamed_field_is_compared_in_a_rollout_and_a_rollback() {
     assert_eq!([1, 2].map(|sum| change(Old { total: 1 }, Aliased { sum })), ["", "sum"]);
     assert_eq!([1, 2].map(|sum| change(Aliased { sum }, Old { total: 1 })), ["", "sum"]);
     assert_eq!([1, 2].map(|sum| change(Old { total: 1 }, Forgotten { sum })), ["", "total"]);
+    assert_eq!(change(Old { total: "a".to_owned() }, Forgotten { sum: 0 }), "total");
 }
 
 #[test]

@@ -125,6 +125,10 @@ fn h16_changed_replay_is_repaired_only_from_an_independent_past() {
     assert!(is_kept(Report { was_confirmed: true, ..state(&[100]) }));
     assert!(is_kept(state(&[100, 1])));
     assert!(!is_kept(checked(8)));
+    assert!(!is_kept(with(
+        Evidence { is_upgraded: true, ..Evidence::default() },
+        state(&[150, 1])
+    )));
     assert!(!is_kept(diverged(checked(9))));
     assert_eq!(judge(&vec![changed; 3]).impasse, Some(Impasse::ChangedReplay));
 }
@@ -148,6 +152,7 @@ fn h17_repair_needs_evidence_while_an_absent_voter_could_decide() {
     assert!(kept(3, &[replayed(1, 1), with(suspended, state(&[2, 5]))]).is_empty());
 
     assert_eq!(kept(3, &[replayed(1, 2), with(suspended, state(&[2]))]), [2]);
+    assert_eq!(kept(4, &[replayed(1, 1), chosen.clone()]), [2]);
     assert_eq!(kept(3, &[replayed(1, 1), chosen]), [2]);
     assert_eq!(kept(3, &[lossy(&[1]), state(&[2])]), [2]);
     assert_eq!(kept(3, &[diverged(state(&[1])), state(&[2])]), [2]);

@@ -193,10 +193,10 @@ pub(crate) fn first_path(before: &[u8], after: &[u8]) -> Option<String> {
     Some(Item(before).path_to(Item(before).range_of(pair.before).start))
 }
 
-/// Returns the path of a number in `before` that occurs nowhere in `after`.
-pub(crate) fn missing_number(before: &[u8], after: &[u8]) -> Option<String> {
-    let present: HashSet<_> = Item(after).numbers().into_iter().collect();
-    let missing = Item(before).numbers().into_iter().find(|number| !present.contains(number))?;
+/// Returns the path of a number or a field's scalar in `before` that occurs nowhere in `after`.
+pub(crate) fn missing_value(before: &[u8], after: &[u8]) -> Option<String> {
+    let present: HashSet<_> = Item(after).data().into_iter().collect();
+    let missing = Item(before).data().into_iter().find(|value| !present.contains(value))?;
     Some(Item(before).path_to(Item(before).range_of(missing).start))
 }
 

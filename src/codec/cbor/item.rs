@@ -150,17 +150,17 @@ impl<'a> Item<'a> {
         });
     }
 
-    /// Returns the numbers in the value, except zeros.
-    pub(super) fn numbers(mut self) -> Vec<Self> {
-        let mut numbers = Vec::new();
-        take(&mut self.0, |_, scalar| {
+    /// Returns the numbers in the value and the scalars of its fields, except empty ones.
+    pub(super) fn data(mut self) -> Vec<Self> {
+        let mut data = Vec::new();
+        take(&mut self.0, |key, scalar| {
             let is_number = matches!(
                 scalar.header(),
                 Header::Positive(_) | Header::Negative(_) | Header::Float(_)
             );
-            numbers.extend((is_number && !scalar.is_empty()).then_some(scalar));
+            data.extend(((is_number || key.is_some()) && !scalar.is_empty()).then_some(scalar));
         });
-        numbers
+        data
     }
 
     /// Returns the position of `inner`, which must be a part of this value.

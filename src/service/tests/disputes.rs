@@ -53,12 +53,18 @@ async fn replay_repairs_a_wrong_leader_while_a_follower_is_down() {
             confirmed(&shared(node)).await;
         }
 
+        let leads = async || {
+            drop(nodes[0].transfer(nodes[0].id()).await);
+            (nodes[0].leader() == nodes[0].id()).then_some(())
+        };
+        eventually("the first node to lead", leads).await;
         cluster.stop(2).await;
         read(&nodes[0], corrupt).await;
         send(&nodes[0], Command::Deposit(1)).await;
         assert_eq!(one_answer(&nodes[..2], Ledger::balance).await, 101);
         assert!(alarm(&shared(&nodes[0])).unwrap().contains("in `balance`"));
         assert_eq!(alarm(&shared(&nodes[1])), None);
+        assert!(cluster.dir(1).join("audit/0/disputed.cbor").exists());
 
         nodes[2] = cluster.restart(2, Ledger::default()).await.unwrap();
         assert_eq!(one_answer(&nodes, Ledger::balance).await, 101);

@@ -169,6 +169,18 @@ async fn rolling_upgrade_to_a_new_price_keeps_the_past() {
 }
 
 #[tokio::test]
+async fn releases_that_differ_on_a_new_command_wait_for_the_third_voter() {
+    let cluster = sold(3).await;
+    let first = cluster.restart(0, New::default()).await.unwrap();
+    cluster.stop(1).await;
+    eventually("a command", async || first.execute(()).await.ok()).await;
+    until("the dispute", || first.health().to_string().contains("keep-state")).await;
+
+    let second = cluster.restart(1, New::default()).await.unwrap();
+    assert!((101..200).contains(&total(&[first, second]).await));
+}
+
+#[tokio::test]
 async fn node_that_missed_the_commands_does_not_spread_their_new_effect() {
     let cluster = TestCluster::new(3).unwrap();
     let nodes = cluster.start(Old::default).await.unwrap();

@@ -18,7 +18,7 @@ use crate::audit::{LONG_PAUSE, Replay};
 use crate::machine::StateMachine;
 use crate::mailbox::{AuditEvent, WorkerEvent};
 use crate::problem::Problem;
-use crate::worker::recorder::Recorder;
+use crate::worker::recorder::{Recorder, Stored};
 use crate::worker::thread::on_thread;
 
 const NOT_CHECKED: &str = "replay_not_checked";
@@ -31,6 +31,8 @@ pub(super) struct Records {
     pub(super) initial: Option<Bytes>,
     /// The record that the replay has yet to reach.
     expected: Bytes,
+    /// Whether reproducing that record is evidence for other replicas. Rule H16.
+    vouches: bool,
     accepts_change: bool,
     /// Whether the last record paused the replica for more than [`LONG_PAUSE`].
     pauses_long: bool,
@@ -38,7 +40,14 @@ pub(super) struct Records {
 
 impl Records {
     pub(super) fn new(recorder: Arc<Recorder>, accepts_change: bool) -> Self {
-        Self { recorder, initial: None, expected: Bytes::new(), accepts_change, pauses_long: false }
+        Self {
+            recorder,
+            initial: None,
+            expected: Bytes::new(),
+            vouches: false,
+            accepts_change,
+            pauses_long: false,
+        }
     }
 }
 
@@ -58,7 +67,12 @@ impl<M: StateMachine> Applier<M> {
         };
 
         auditee.records.initial = initial.map(Bytes::from);
-        if let Some((slot, record)) = record.filter(|(slot, _)| *slot > self.applied) {
+        let Some(Stored { slot, was_confirmed, is_of_other_program, record }) = record else {
+            return;
+        };
+        auditee.standing.change(|record| record.is_upgraded = is_of_other_program);
+        if slot > self.applied {
+            auditee.records.vouches = was_confirmed;
             auditee.records.expected = record;
             auditee.standing.set_replay(Replay::Pending(slot));
             self.recorded_slot = slot;
@@ -75,7 +89,8 @@ impl<M: StateMachine> Applier<M> {
         let compared = self.inbox.drive(on_thread(move || state.changed_field(&record))).await;
 
         match compared.expect("the thread catches the state's panics") {
-            Ok(None) => auditee.standing.set_replay(Replay::Unchanged(slot)),
+            Ok(None) if records.vouches => auditee.standing.set_replay(Replay::Unchanged(slot)),
+            Ok(None) => auditee.standing.set_replay(Replay::Unchecked),
             Ok(Some(field)) if records.accepts_change => {
                 tracing::warn!(%slot, field, "accepted a replay that changed the state");
                 records.recorder.discard();

@@ -90,6 +90,9 @@ pub(crate) enum Control {
     /// Commits the slots that an earlier incarnation applied, for a forced recovery.
     #[cfg(feature = "service")]
     CommitApplied,
+    /// Makes a leader whose round is lower than this one campaign again, above it.
+    #[cfg(feature = "service")]
+    RaiseRound(u64),
     Transfer(TransferRequest),
     Reconfigure(Box<ReconfigureRequest>),
     Page(PageRequest),

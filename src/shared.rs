@@ -102,6 +102,8 @@ pub(crate) struct Shared {
     pub(crate) application: OnceLock<String>,
     /// Whether the apply task is waiting for the snapshot that repairs its state.
     pub(crate) is_repairing: AtomicBool,
+    /// Whether all requests are refused, because a second cluster claims to be this one.
+    pub(crate) is_suspended: AtomicBool,
     /// The number of clients created.
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
@@ -160,6 +162,7 @@ impl Shared {
             standing: OnceLock::new(),
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
+            is_suspended: AtomicBool::new(false),
             owners: AtomicU64::new(0),
             published: Mutex::new(published),
             problems: Problems::default(),

@@ -378,7 +378,7 @@ bodies!(SendAfterDurable: Prepare, Promise, Accepted);
 
 /// The highest plausible slot or round. Only a faulty peer exceeds it, and counting on from such a
 /// number could overflow.
-const NUMBER_MAX: u64 = 1 << 62;
+pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 impl Body {
     /// Returns whether every slot and round in the message is within `NUMBER_MAX`.

@@ -1,6 +1,6 @@
 //! The requests and answers about a cluster's backups and its lost groups.
 
-use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 
 use crate::admin::plain;
@@ -11,6 +11,18 @@ use crate::admin::plain;
 pub struct BackupReport {
     /// The URL that restores exactly this backup.
     pub url: String,
+}
+
+/// An order to replace other clusters, once it is durable.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SupersedeReport {
+    /// The cluster that holds the order.
+    #[serde(with = "plain")]
+    pub cluster: ClusterId,
+    /// The named clusters that the node has never heard of.
+    #[serde(with = "plain")]
+    pub unknown: Vec<ClusterId>,
 }
 
 /// What to do about the groups that have lost their quorum. The default only reports them.

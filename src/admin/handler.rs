@@ -242,6 +242,7 @@ impl Handler {
             Request::Groups
             | Request::Backup { .. }
             | Request::RecoverGroups(_)
+            | Request::Supersede { .. }
             | Request::Decommission { .. }
             | Request::Drain
             | Request::Undrain

@@ -33,7 +33,7 @@ mod socket;
 mod wire;
 
 pub use alarm::AlarmReport;
-pub use backups::{BackupReport, LostGroupReport, RecoveryRequest};
+pub use backups::{BackupReport, LostGroupReport, RecoveryRequest, SupersedeReport};
 pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
 #[cfg(feature = "service")]

@@ -175,7 +175,9 @@ impl Connection {
                     self.send(&Answer::Metrics(target.metrics())).await?;
                 }
                 Some(Input::Request(
-                    request @ (Request::Backup { .. } | Request::RecoverGroups(_)),
+                    request @ (Request::Backup { .. }
+                    | Request::RecoverGroups(_)
+                    | Request::Supersede { .. }),
                 )) => self.run_long(target, request).await?,
                 Some(Input::Request(request)) => match Arc::clone(target).handler() {
                     Err(fault) => self.send(&Answer::Error(fault)).await?,

@@ -6,13 +6,13 @@
 //!   effect.
 //! - A line's only newline is its last byte.
 
-use paxos_core::ids::{GroupId, ReplicaId, Slot};
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::admin::alarm::AlarmReport;
-use crate::admin::backups::{BackupReport, LostGroupReport, RecoveryRequest};
+use crate::admin::backups::{BackupReport, LostGroupReport, RecoveryRequest, SupersedeReport};
 use crate::admin::change::ChangeRequest;
 use crate::admin::dispute::KeptStateReport;
 use crate::admin::groups::{
@@ -93,6 +93,11 @@ pub enum Request {
     },
     /// Reports or replaces the groups that have lost their quorum.
     RecoverGroups(RecoveryRequest),
+    /// Orders the node's cluster to replace others, whose writes are given up.
+    Supersede {
+        /// The clusters to replace.
+        clusters: Vec<ClusterId>,
+    },
     /// Moves all replicas off some hosts, and then removes those from the cluster.
     Decommission {
         /// The hosts.
@@ -105,7 +110,7 @@ pub enum Request {
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 20] = [
+const VERBS: [(&str, ParseArguments); 21] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -131,6 +136,10 @@ const VERBS: [(&str, ParseArguments); 20] = [
         Ok(Request::Backup { url })
     }),
     ("recover-groups", |rest| arguments(rest).map(Request::RecoverGroups)),
+    ("supersede", |rest| {
+        let SupersedeArguments { clusters } = arguments(rest)?;
+        Ok(Request::Supersede { clusters })
+    }),
     ("change", |rest| arguments(rest).map(Request::Change)),
     ("raise", |rest| {
         let RaiseArguments { level } = arguments(rest)?;
@@ -149,6 +158,13 @@ const VERBS: [(&str, ParseArguments); 20] = [
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NoArguments {}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SupersedeArguments {
+    #[serde(with = "plain")]
+    clusters: Vec<ClusterId>,
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -231,6 +247,12 @@ impl Request {
             Self::Backup { url } => {
                 line.insert("url".to_owned(), url.clone().into());
             }
+            Self::Supersede { clusters } => {
+                line.insert(
+                    "clusters".to_owned(),
+                    clusters.iter().map(ToString::to_string).collect(),
+                );
+            }
             Self::RecoverGroups(request) => {
                 let request = serde_json::to_value(request).expect("a request always serializes");
                 line.extend(request.as_object().cloned().unwrap_or_default());
@@ -276,6 +298,7 @@ impl Request {
             Self::Export { .. } => "export",
             Self::Backup { .. } => "backup",
             Self::RecoverGroups(_) => "recover-groups",
+            Self::Supersede { .. } => "supersede",
             Self::Change(_) => "change",
             Self::Raise { .. } => "raise",
             Self::Groups => "groups",
@@ -386,6 +409,8 @@ pub enum Answer {
     Decommissioning(DecommissionReport),
     /// The answer to [`Request::KeepState`], sent once the replica serves again.
     StateKept(KeptStateReport),
+    /// The answer to [`Request::Supersede`].
+    Superseded(SupersedeReport),
 }
 
 /// An error answer.
@@ -493,6 +518,7 @@ mod tests {
             }),
             Request::Raise { level: 7 },
             Request::Backup { url: Some("file:///backups".to_owned()) },
+            Request::Supersede { clusters: vec![ClusterId::new(u128::MAX)] },
             Request::RecoverGroups(RecoveryRequest {
                 only: Some(GroupId::new(7)),
                 ..RecoveryRequest::default()

@@ -25,6 +25,9 @@ pub struct Manifest {
     pub files: Vec<FileEntry>,
     /// The groups that a restore creates from those files.
     pub layout: serde_json::Value,
+    /// The clusters that this one has replaced, which a restored one replaces too.
+    #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
+    pub lineage: serde_json::Value,
 }
 
 /// One file of a backup.
@@ -50,6 +53,12 @@ impl Manifest {
     /// Returns the total size of the files.
     pub fn bytes(&self) -> u64 {
         self.files.iter().fold(0, |total, file| total.saturating_add(file.bytes))
+    }
+
+    /// Returns a digest of the contents of all files.
+    pub(crate) fn files_digest(&self) -> String {
+        let digests: String = self.files.iter().map(|file| file.sha256.as_str()).collect();
+        hex(digest(&SHA256, digests.as_bytes()))
     }
 
     pub(super) fn encode(&self, id: &BackupId) -> String {

@@ -25,7 +25,7 @@ use crate::backup::error::{BackupError, failed};
 const META: &str = "META";
 /// The entries of a log besides META and the lock file, which stays.
 const CONTENTS: [&str; 3] = ["META.tmp", "wal", "snapshots"];
-const KEPT_PREFIX: &str = "of-cluster-";
+pub(super) const KEPT_PREFIX: &str = "of-cluster-";
 const PARTIAL: &str = "partial";
 
 /// Returns the directory in which the new log is built.

@@ -133,6 +133,27 @@ impl Paths {
     }
 }
 
+/// Returns the clusters whose logs a recovery has kept beside or inside the log in `dir`.
+#[cfg(feature = "service")]
+pub(crate) fn kept_clusters(dir: &Path) -> Vec<ClusterId> {
+    let Ok(paths) = Paths::of(dir) else { return Vec::new() };
+    let entries =
+        [&paths.parent, &paths.dir].into_iter().flat_map(fs::read_dir).flatten().flatten();
+    let cluster_of = |path: PathBuf| {
+        let (_, id) = path.file_name()?.to_str()?.rsplit_once(in_place::KEPT_PREFIX)?;
+        let old = id.parse().ok()?;
+        [paths.kept(old), in_place::kept(&paths.dir, old)].contains(&path).then_some(old)
+    };
+    entries.filter_map(|entry| cluster_of(entry.path())).collect()
+}
+
+/// Returns the log with which an interrupted recovery was to replace the one in `dir`.
+#[cfg(feature = "service")]
+pub(crate) fn unfinished_log(dir: &Path) -> Option<PathBuf> {
+    let paths = Paths::of(dir).ok()?;
+    [paths.recovering, in_place::staging(&paths.dir)].into_iter().find(|log| log.exists())
+}
+
 /// An inspected survivor. Its directory stays locked and unmodified while this value exists.
 #[derive(Debug)]
 pub struct Survey {

@@ -219,6 +219,8 @@ impl<W: Waiter> Driver<W> {
                 Control::CommitApplied => {
                     self.replica.commit_applied(self.snapshots.self_applied, now);
                 }
+                #[cfg(feature = "service")]
+                Control::RaiseRound(floor) => self.replica.raise_round(floor, now),
                 Control::Transfer(request) => self.start_transfer(request, now),
                 Control::Reconfigure(request) => self.queue_change(*request, now),
                 Control::Page(request) => self.serve_page(request, now),

@@ -40,6 +40,13 @@ impl<W: Waiter> Driver<W> {
         }
 
         let mut requests = core::mem::take(&mut self.intake.requests);
+        if self.shared.is_suspended.load(core::sync::atomic::Ordering::Relaxed) {
+            for request in requests.drain(..) {
+                let (_, waiting) = request.into_waiting();
+                self.shared.reject(waiting, ClientError::Rejected(Rejection::NoQuorum));
+            }
+        }
+
         let is_refusing = self.shared.refuses_requests();
         for request in requests.drain(..) {
             let (kind, waiting) = request.into_waiting();

@@ -13,6 +13,7 @@ use crate::backup::Progress;
 use crate::service::backups;
 use crate::service::error::ServiceError;
 use crate::service::forward::AdminForward;
+use crate::service::lineage::supersede;
 use crate::service::state::State;
 use crate::settings::{AdminSocket, Settings};
 
@@ -63,7 +64,11 @@ impl Target for State {
         progress: Progress,
     ) -> BoxFuture<'static, Answer> {
         async move {
-            let answer = backups::answer_admin(&self, request, &progress).await;
+            let answer = if let Request::Supersede { clusters } = &request {
+                supersede::answer(&self, clusters).await.map(Answer::Superseded)
+            } else {
+                backups::answer_admin(&self, request, &progress).await
+            };
             answer.unwrap_or_else(|reason| Answer::Error(Fault { code: FaultCode::Failed, reason }))
         }
         .boxed()

@@ -3,12 +3,13 @@
 use core::time::Duration;
 
 use futures::future::join_all;
-use paxos_core::ids::Epoch;
+use paxos_core::ids::{ClusterId, Epoch};
 use paxos_core::port::Format;
 use tokio::time::sleep;
 
 use crate::service::error::ServiceError;
-use crate::service::message::{self, Request, Response};
+use crate::service::lineage::Lineage;
+use crate::service::message::{self, Description, Request, Response};
 use crate::service::peers;
 use crate::service::plan::{Planner, Round, Step};
 use crate::service::profile::{Origin, Source};
@@ -44,6 +45,7 @@ pub(super) async fn find_cluster(
             }
             Step::Format(format) => {
                 adopt_origin(state, &round, &format);
+                adopt_orders(state, round, format.cluster).await?;
                 return Ok(format);
             }
             Step::WrongCodec(found) => {
@@ -91,6 +93,19 @@ fn adopt_origin(state: &State, round: &Round, format: &Format) {
     let mut known = state.discovery.known();
     known.origin = profiles().find_map(|profile| own.origin_of(profile)).or(founded);
     known.names = profiles().fold(own.names.clone(), |names, profile| names.or(&profile.names));
+}
+
+/// Stores the orders of the cluster that this node founds or joins after `round`.
+async fn adopt_orders(state: &State, round: Round, cluster: ClusterId) -> Result<(), ServiceError> {
+    let adopt = move |lineage: &mut Lineage| {
+        // This node stays a witness of other restores until its replica exists.
+        let seen = core::mem::take(&mut lineage.seen);
+        *lineage = Lineage { cluster: Some(cluster), seen, ..Lineage::default() };
+        for theirs in round.values().flatten().filter_map(Description::lineage) {
+            lineage.merge(theirs);
+        }
+    };
+    state.discovery.lineage.update(adopt).await
 }
 
 async fn probe_all(state: &State, planner: &Planner) -> Round {

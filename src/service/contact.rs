@@ -1,7 +1,8 @@
 //! A member's probes of the members and listed peers that it is not connected to.
 //!
 //! They tell an empty node at such an address that a cluster exists (rule J6), find members that
-//! have moved, and reveal a second cluster (rule J10).
+//! have moved, and reveal a second cluster (rule J10). Connected members are probed only to tell
+//! them of orders and refusals.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,17 +11,16 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use paxos_transport_quic::Carrier;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::problem::Problem;
+use crate::service::conflict::Conflict;
 use crate::service::directory::Directory;
+use crate::service::lineage::rivals::{self, OTHER_CLUSTER, RIVAL_MEMORY};
 use crate::service::message::{self, Description, Standing, View};
 use crate::service::plan::{self, Round, canonical, has_address};
 use crate::service::reporter::Reporter;
-use crate::service::runner::blocking;
 use crate::service::state::State;
 use crate::service::{conflict, peers};
-use crate::status::Leadership;
 
 /// How often the member checks which others it is connected to.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,19 +33,14 @@ const REFUSED_INTERVAL: Duration = Duration::from_millis(400);
 const ANSWERED_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause after an answer from a connected member, at another address than its own.
 const ALIAS_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a node of another cluster is probed and reported after it was last heard of.
-const RIVAL_MEMORY: Duration = Duration::from_secs(5);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the directory records that the node still knows a leader.
-const SERVED_INTERVAL: Duration = Duration::from_secs(60);
-const PROBLEM: &str = "other_cluster";
 
 /// Runs until it is cancelled.
 pub(super) async fn run(state: Arc<State>, directory: Arc<Directory>) {
     futures::join!(
         probe_missing(&state, &directory),
         keep_peers_resolved(&state),
-        track_outages(&state, &directory),
+        rivals::deliver_orders(&state),
     );
 }
 
@@ -59,6 +54,9 @@ async fn probe_missing(state: &State, directory: &Directory) {
     let mut round = Round::new();
     let mut due = BTreeMap::new();
     let mut rivals = Rivals::new();
+    let mut lineage = state.discovery.lineage.subscribe();
+    // The addresses that have answered since this node's orders last changed.
+    let mut informed = BTreeSet::new();
     let mut reporter = Reporter::default();
     let has_tcp = state.endpoint.has_carrier(Carrier::Tcp);
     let retry_interval = if has_tcp { REFUSED_INTERVAL } else { SILENT_INTERVAL };
@@ -70,11 +68,12 @@ async fn probe_missing(state: &State, directory: &Directory) {
     loop {
         tokio::select! {
             Some((address, probe)) = probes.next() => {
-                if let Ok(node) = &probe {
-                    let pause = examine(state, String::as_str(&address), node, &mut rivals);
+                round.insert(String::clone(&address), probe);
+                if let Ok(node) = &round[&address] {
+                    let pause = examine(state, &address, node, &round, &mut rivals).await;
                     due.insert(address.clone(), Instant::now() + pause);
+                    informed.insert(address);
                 }
-                round.insert(address, probe);
                 continue;
             }
             _ = ticks.tick() => {}
@@ -84,16 +83,28 @@ async fn probe_missing(state: &State, directory: &Directory) {
 
         let callers = core::mem::take(&mut *state.discovery.callers());
         for (address, node) in &callers {
-            examine(state, address, node, &mut rivals);
+            examine(state, address, node, &round, &mut rivals).await;
         }
         let now = Instant::now();
         rivals.retain(|_, until| *until > now);
         if rivals.is_empty() {
-            state.problems.clear(PROBLEM);
+            state.problems.clear(OTHER_CLUSTER);
         }
+        rivals::enforce_contest(state, view.cluster);
 
         let mut missing = missing_addresses(state, &view);
         missing.extend(rivals.keys().cloned());
+        let is_contested = view.is_leader() && state.discovery.known().contest.is_some();
+        if lineage.borrow_and_update().has_changed() {
+            informed.clear();
+            due.clear();
+        }
+        if is_running && (is_contested || !lineage.borrow().orders.is_empty()) {
+            let others = view.addresses().filter(|address| view.own_address() != Some(address));
+            let others = others.map(|address| canonical(address));
+            missing.extend(others.filter(|address| is_contested || !informed.contains(address)));
+        }
+
         round.retain(|address, _| missing.contains(address));
         // Until the replica runs, the view has the membership that the directory was created with.
         if is_running && let Some(warning) = plan::needs_operator(&view, &round, directory.path()) {
@@ -126,7 +137,13 @@ fn missing_addresses(state: &State, view: &View) -> BTreeSet<String> {
 }
 
 /// Acts on the description of the node at `address`. Returns the time until its next probe.
-fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals) -> Duration {
+async fn examine(
+    state: &State,
+    address: &str,
+    node: &Description,
+    round: &Round,
+    rivals: &mut Rivals,
+) -> Duration {
     let own = state.describe();
     // Restored nodes that list only one empty peer can meet only through it.
     if let Standing::Empty { contact: Some(contact), .. } = &node.standing
@@ -137,14 +154,19 @@ fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals
 
     let Some((view, their_view)) = own.view().zip(node.view()) else { return ANSWERED_INTERVAL };
     if state.node().is_none() {
-        return SILENT_INTERVAL;
-    }
-    if let Some(conflict) = conflict::lost_to(&own, node, address) {
-        state.discovery.stop(conflict);
+        return CHECK_INTERVAL;
     }
 
     if their_view.cluster == view.cluster {
+        if conflict::is_later_copy(&own, node) {
+            state.discovery.stop(Conflict::Identity { address: address.to_owned() });
+        }
+        rivals::learn_from_member(state, node).await;
         note_location(state, view, node, address);
+
+        if state.discovery.known().contest.is_some() {
+            return SILENT_INTERVAL;
+        }
         let is_alias = state.up_members().contains(&their_view.replica) && !own.is_copy_of(node);
         return if is_alias { ALIAS_INTERVAL } else { ANSWERED_INTERVAL };
     }
@@ -152,21 +174,10 @@ fn examine(state: &State, address: &str, node: &Description, rivals: &mut Rivals
         return ANSWERED_INTERVAL;
     }
 
-    let cause = format!(
-        "the node at {} belongs to cluster {}, but this node to {}",
-        address.escape_debug(),
-        their_view.cluster,
-        view.cluster
-    );
-    let remedy = "start the nodes whose data is obsolete with empty directories, or give each \
-                  cluster its own `cluster_name`";
-    state.problems.report(Problem::warning(PROBLEM, cause, remedy));
+    rivals::meet(state, address, node, round);
 
-    // The two leaders decide.
-    let leader =
-        their_view.membership.members().filter(|member| Some(member.id) == their_view.leader);
-    let leader = leader.filter_map(|leader| leader.addresses.first()).map(String::as_str);
-    for address in leader.chain([address]) {
+    // Without an order, the two leaders decide.
+    for address in their_view.leader_address().map(String::as_str).into_iter().chain([address]) {
         rivals.insert(canonical(address), Instant::now() + RIVAL_MEMORY);
     }
     CHECK_INTERVAL * 2
@@ -193,16 +204,8 @@ async fn keep_peers_resolved(state: &State) {
     while state.started().await.is_ok()
         && let Some(view) = state.view()
     {
-        let mut resolved = Vec::new();
-        for peer in &discovery.peers {
-            let may_be_shared = discovery.peers.len() == 1 || !view.has_address(peer);
-            let records = if may_be_shared {
-                peers::records(&state.endpoint, peer).await
-            } else {
-                Vec::new()
-            };
-            resolved.extend(if records.len() > 1 { records } else { vec![peer.clone()] });
-        }
+        let resolved =
+            peers::resolve_for_member(&state.endpoint, &discovery.peers, &view.membership).await;
         discovery.known().resolved_peers = resolved;
 
         // Any other node may have that address by now, and must not take this for a contact.
@@ -215,55 +218,5 @@ async fn keep_peers_resolved(state: &State) {
             discovery.note_caller(address, node);
         }
         sleep(RESOLVE_INTERVAL).await;
-    }
-}
-
-/// Records when the node knows a leader: in memory, and in the directory for its next start.
-async fn track_outages(state: &State, directory: &Arc<Directory>) {
-    let Ok(running) = state.started().await else { return };
-    let mut leadership = running.leadership();
-    let mut was_serving = false;
-    loop {
-        let has_leader = *leadership.borrow_and_update() != Leadership::Unknown;
-        state.discovery.note_leader(has_leader);
-        if has_leader || was_serving {
-            let directory = Arc::clone(directory);
-            if let Err(error) = blocking(move || directory.mark_served()).await {
-                tracing::debug!(%error, "cannot record that the node has a leader");
-            }
-        }
-        if has_leader && !was_serving {
-            compare_outages(state).await;
-        }
-        was_serving = has_leader;
-
-        if let Ok(Err(_)) = timeout(SERVED_INTERVAL, leadership.changed()).await {
-            return;
-        }
-    }
-}
-
-/// Asks the other voters for their outages, so that this node's does not pass for the cluster's.
-async fn compare_outages(state: &State) {
-    // The connections are published a little after the leader.
-    sleep(CHECK_INTERVAL).await;
-    let Some(view) = state.view() else { return };
-    let connected = state.connected();
-
-    for voter in view.membership.voters() {
-        if connected.contains(&voter.id)
-            && let Some(address) = voter.addresses.first()
-            && let Ok(node) = message::describe(&state.endpoint, address, None).await
-            && node.view().is_some_and(|their_view| {
-                their_view.cluster == view.cluster && their_view.leader.is_some()
-            })
-            && let Some(profile) = &node.profile
-        {
-            state.discovery.share_outage(profile);
-            let contradiction = state.discovery.known().names.contradiction(&profile.names);
-            if let Some(contradiction) = contradiction {
-                tracing::warn!("{} has other names than this node: {contradiction}", voter.id);
-            }
-        }
     }
 }

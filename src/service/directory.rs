@@ -1,8 +1,8 @@
 //! The directory of a node that [`super::open`] manages.
 //!
 //! ```text
-//! DIR/pending/   key.pem, until the node is a member
-//! DIR/replica/   key.pem, node.json, served, the log in data/, and conflict if it lost one
+//! DIR/pending/   key.pem and lineage.json, until the node is a member
+//! DIR/replica/   key.pem, node.json, lineage.json, the log in data/, and conflict if it lost one
 //! DIR/replica/state/     the files of on-disk state machines
 //! DIR/replica/restore/   what a restore or a recovery has yet to do
 //! DIR/replaced-replica/  a replica with unusable state, until the node has been rebuilt
@@ -32,7 +32,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::state_files::{self, delete};
 use crate::service::error::ServiceError;
-use crate::service::profile::{Millis, Names, Origin, Source, wall_millis};
+use crate::service::lineage::Lineage;
+use crate::service::profile::{Names, Origin, Source, wall_millis};
 
 pub(super) const PENDING: &str = "pending";
 pub(super) const REPLICA: &str = "replica";
@@ -41,8 +42,9 @@ const REPLACED: &str = "replaced-replica";
 const REPLACED_AGAIN: &str = "replaced-again";
 const KEY: &str = "key.pem";
 const RECORD: &str = "node.json";
-/// An empty file, last modified when the replica last knew a leader.
-const SERVED: &str = "served";
+const LINEAGE: &str = "lineage.json";
+/// An empty file that keeps a directory from starting empty. It has no effect in `replica`.
+const RESTORE_ORDER: &str = "restore-ordered";
 /// An empty file, present once the cluster has had a group beside its main one.
 const GROWN: &str = "has-groups";
 /// Holds the reason why the replica must not start.
@@ -199,14 +201,18 @@ impl Directory {
     }
 
     pub(super) fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ServiceError> {
-        let text = fs::read(self.path.join(REPLICA).join(name));
+        self.read_json_in(REPLICA, name)
+    }
+
+    fn read_json_in<T: DeserializeOwned>(&self, home: &str, name: &str) -> Result<T, ServiceError> {
+        let text = fs::read(self.path.join(home).join(name));
         let text = text.map_err(|error| self.damaged(name, &error))?;
 
         let damaged = |error| self.damaged(name, &error);
         match serde_json::from_slice::<Versioned<()>>(&text).map_err(damaged)?.version {
             VERSION | RESTORING_VERSION => serde_json::from_slice(&text).map_err(damaged),
             other => Err(self.failed(&format!(
-                "{REPLICA}/{name} has version {other}, but this release reads up to \
+                "{home}/{name} has version {other}, but this release reads up to \
                  {RESTORING_VERSION}; start the release that wrote it"
             ))),
         }
@@ -316,6 +322,7 @@ impl Directory {
 
     /// Gives up a replica that has never run, and makes its key pending again.
     pub(super) fn discard_unstarted(&self) -> Result<(), ServiceError> {
+        self.withdraw_restore_order()?;
         fs::rename(self.path.join(REPLICA), self.path.join(PENDING))
             .and_then(|()| sync_dir(&self.path))
             .map_err(|error| self.failed(&error))
@@ -341,29 +348,57 @@ impl Directory {
         }
     }
 
-    /// Returns the time of the last [`Directory::mark_served`], or else of the last write to the log.
-    pub(super) fn served_at(&self) -> Option<SystemTime> {
-        let modified = |path: PathBuf| fs::metadata(path).ok()?.modified().ok();
-        modified(self.path.join(REPLICA).join(SERVED)).or_else(|| {
-            fs::read_dir(self.log()).ok()?.filter_map(|entry| modified(entry.ok()?.path())).max()
-        })
+    /// Returns the name of the directory that holds the key.
+    fn home(&self) -> &'static str {
+        if Self::holds_replica(&self.path) { REPLICA } else { PENDING }
     }
 
-    /// Returns the time at which a recovery last renamed the old log, if that is still there.
-    pub(super) fn recovered_at(&self) -> Option<Millis> {
-        let entries = fs::read_dir(self.path.join(REPLICA)).ok()?.flatten();
-        let kept =
-            entries.filter(|entry| entry.file_name().to_string_lossy().contains(".of-cluster-"));
-        let renamed = kept.filter_map(|entry| entry.metadata().ok());
-        renamed.map(|file| file.ctime().saturating_mul(1000) + file.ctime_nsec() / 1_000_000).max()
+    fn has_file(&self, name: &str) -> Result<bool, ServiceError> {
+        self.path.join(self.home()).join(name).try_exists().map_err(|error| self.failed(&error))
     }
 
-    /// Records that the replica knows a leader now, without an fsync.
-    pub(super) fn mark_served(&self) -> Result<(), ServiceError> {
-        let path = self.path.join(REPLICA).join(SERVED);
-        let file = File::open(&path).or_else(|_| private::create_file(&path));
-        file.and_then(|file| file.set_modified(SystemTime::now()))
+    fn remove_file(&self, name: &str) -> Result<(), ServiceError> {
+        let home = self.path.join(self.home());
+        match fs::remove_file(home.join(name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| sync_dir(&home)).map_err(|error| self.failed(&error)),
+        }
+    }
+
+    pub(super) fn lineage(&self) -> Result<Lineage, ServiceError> {
+        if !self.has_file(LINEAGE)? {
+            return Ok(Lineage::default());
+        }
+        self.read_json_in(self.home(), LINEAGE)
+    }
+
+    pub(super) fn store_lineage(&self, lineage: &Lineage) -> Result<(), ServiceError> {
+        write_json(&self.path.join(self.home()), LINEAGE, lineage)
             .map_err(|error| self.failed(&error))
+    }
+
+    /// Keeps a directory with a pending key from starting empty. Returns whether it could before.
+    pub(super) fn record_restore_order(&self) -> Result<bool, ServiceError> {
+        let is_first = !self.has_file(RESTORE_ORDER)?;
+        write_atomically(&self.path.join(PENDING), RESTORE_ORDER, &[])
+            .map_err(|error| self.failed(&error))?;
+        Ok(is_first)
+    }
+
+    pub(super) fn withdraw_restore_order(&self) -> Result<(), ServiceError> {
+        self.remove_file(RESTORE_ORDER)
+    }
+
+    /// Fails if a directory without a replica was ordered to be restored.
+    pub(super) fn check_no_restore(&self) -> Result<(), ServiceError> {
+        if !self.has_file(RESTORE_ORDER)? {
+            return Ok(());
+        }
+        Err(self.failed(&format!(
+            "a restore into it has not finished; repeat the restore command, such as `paxosctl \
+             restore`. To start without the backup's data instead, delete {}",
+            self.path.join(PENDING).join(RESTORE_ORDER).display()
+        )))
     }
 
     pub(super) fn has_grown(&self) -> bool {
@@ -390,11 +425,15 @@ impl Directory {
         write().map_err(|error| self.failed(&error))
     }
 
-    /// Fails if the replica has lost a conflict.
-    pub(super) fn check_no_conflict(&self) -> Result<(), ServiceError> {
+    pub(super) fn clear_conflict(&self) -> Result<(), ServiceError> {
+        self.remove_file(CONFLICT)
+    }
+
+    /// Returns the cause, if the replica has lost a conflict.
+    pub(super) fn conflict(&self) -> Result<Option<String>, ServiceError> {
         match fs::read(self.path.join(REPLICA).join(CONFLICT)) {
-            Ok(cause) => Err(self.conflict_error(String::from_utf8_lossy(&cause).trim())),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Ok(cause) => Ok(Some(String::from_utf8_lossy(&cause).trim().to_owned())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(self.damaged(CONFLICT, &error)),
         }
     }
@@ -402,8 +441,9 @@ impl Directory {
     pub(super) fn conflict_error(&self, cause: &str) -> ServiceError {
         let path = self.path.display();
         ServiceError::Conflict(format!(
-            "{cause}. This node no longer serves, and its data is kept. To join the other side, move \
-             {path} away and start this node again. To keep this data instead, stop the other side \
+            "{cause}. This node no longer serves, and its data is kept. To join the other side, and \
+             give up any writes that only this side has, move {path} away and start this node \
+             again. To keep this data instead, and give up the other side's writes, stop that side \
              and delete {path}/{REPLICA}/{CONFLICT}"
         ))
     }
@@ -414,8 +454,10 @@ impl Directory {
 
     fn damaged(&self, name: &str, reason: &dyn core::fmt::Display) -> ServiceError {
         self.failed(&format!(
-            "cannot read {REPLICA}/{name}: {reason}. If that cannot be repaired and a majority of the \
-             nodes is running, move the directory away, and this node joins again"
+            "cannot read {}/{name}: {reason}. If that cannot be repaired, and the other nodes are \
+             ready without this one, move the directory away, and this node joins again. If they \
+             are not, it may hold the only copy of some writes",
+            self.home()
         ))
     }
 }

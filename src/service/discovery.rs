@@ -4,28 +4,35 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::SystemTime;
 
-use paxos_core::ids::ReplicaId;
+use paxos_core::ids::{ClusterId, ReplicaId};
+use paxos_core::membership::Membership;
 use paxos_core::port::Format;
 use paxos_transport_quic::QuicHandle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::service::conflict::Conflict;
-use crate::service::directory::Record;
+use crate::service::lineage::Advice;
+use crate::service::lineage::store::LineageStore;
 use crate::service::message::Description;
+use crate::service::opened::Opened;
 use crate::service::plan::canonical;
-use crate::service::profile::{Millis, Names, Origin, Outage, Profile, millis, wall_millis};
+use crate::service::profile::{Millis, Names, Origin, Profile, Rival, millis, wall_millis};
 use crate::service::voters::{Policy, Presence};
 use crate::settings::Settings;
 
 /// The most descriptions of callers that wait to be examined.
 const CALLERS_MAX: usize = 128;
+/// The most other clusters that are remembered.
+const RIVALS_MAX: usize = 16;
 
 pub(super) struct Discovery {
     /// The configured peers, sorted.
     pub(super) peers: Vec<String>,
     pub(super) expected_peers: usize,
     pub(super) policy: Policy,
+    pub(super) lineage: LineageStore,
+    pub(super) advice: Advice,
     only_joins: bool,
     started: Instant,
     started_at: Millis,
@@ -53,13 +60,17 @@ pub(super) struct Known {
     /// Where members were found, if the membership has another address for them.
     pub(super) found_at: BTreeMap<ReplicaId, String>,
     pub(super) presence: Presence,
-    leaderless_since: Option<Millis>,
-    outage: Outage,
+    /// The cluster because of which this node refuses requests, and until when.
+    pub(super) contest: Option<(Rival, Instant)>,
+    /// One node of each other cluster that was met, most recent first.
+    rivals: Vec<Description>,
+    /// The newest membership that any member has reported.
+    newest_membership: Option<Membership>,
 }
 
 impl Discovery {
-    /// `served_at` is the time at which the directory's replica last knew a leader.
-    pub(super) fn new(settings: &Settings, record: &Record, served_at: Option<SystemTime>) -> Self {
+    pub(super) fn new(settings: &Settings, opened: &Opened) -> Self {
+        let record = &opened.record;
         let mut peers: Vec<_> = settings.peers.iter().map(|peer| canonical(peer)).collect();
         peers.sort();
 
@@ -69,13 +80,14 @@ impl Discovery {
             resolved_peers: peers.clone(),
             new_address: settings.advertise.as_deref().map(canonical),
             former_address: record.former_address.clone(),
-            leaderless_since: served_at.map(wall_millis),
             ..Known::default()
         };
         Self {
             peers,
             expected_peers: settings.expected_peers,
             policy: Policy::of(settings),
+            lineage: LineageStore::new(&opened.directory, opened.lineage.clone()),
+            advice: Advice::for_running(settings, opened.directory.path()),
             only_joins: !settings.founding || settings.observer,
             started: Instant::now(),
             started_at: wall_millis(SystemTime::now()),
@@ -90,7 +102,6 @@ impl Discovery {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// May be held while calling [`Discovery::known`], but not the reverse.
     pub(super) fn callers(&self) -> MutexGuard<'_, BTreeMap<String, Description>> {
         self.callers.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -107,28 +118,27 @@ impl Discovery {
         self.started_at.saturating_add(millis(self.started.elapsed()))
     }
 
-    /// Records whether the node knows a leader now.
-    pub(super) fn note_leader(&self, has_leader: bool) {
-        let now = self.now();
-        let mut known = self.known();
-        if !has_leader {
-            known.leaderless_since.get_or_insert(now);
-        } else if let Some(from) = known.leaderless_since.take()
-            && now - from > known.outage.until - known.outage.from
-        {
-            known.outage = Outage { from, until: now };
-        }
+    pub(super) fn note_rival(&self, node: &Description) {
+        let rivals = &mut self.known().rivals;
+        rivals.retain(|known| known.cluster() != node.cluster());
+        rivals.insert(0, node.clone());
+        rivals.truncate(RIVALS_MAX);
     }
 
-    /// Shortens this node's outage to the part that another member had too.
-    pub(super) fn share_outage(&self, other: &Profile) {
-        let own = self.profile(false, Vec::new());
-        let from = own.outage.from.max(own.local_time(other, other.outage.from));
-        let until = own.outage.until.min(own.local_time(other, other.outage.until));
-        self.known().outage = Outage { from, until: until.max(from) };
+    /// Returns the node of `cluster` that was met last.
+    pub(super) fn rival(&self, cluster: ClusterId) -> Option<Description> {
+        self.known().rivals.iter().find(|node| node.cluster() == Some(cluster)).cloned()
+    }
+
+    /// Records a membership of this cluster, and returns the newest so far.
+    pub(super) fn note_membership(&self, membership: &Membership) -> Membership {
+        let newest = &mut self.known().newest_membership;
+        newest.take_if(|known| known.epoch() < membership.epoch());
+        newest.get_or_insert_with(|| membership.clone()).clone()
     }
 
     pub(super) fn profile(&self, is_unstarted: bool, connected: Vec<ReplicaId>) -> Profile {
+        let lineage = self.lineage.borrow().clone();
         let known = self.known();
         Profile {
             names: known.names.clone(),
@@ -137,7 +147,8 @@ impl Discovery {
             now: self.now(),
             started_at: self.started_at,
             origin: known.origin,
-            outage: known.outage,
+            lineage: Some(lineage),
+            contested_by: known.contest.as_ref().map(|(rival, _)| rival.clone()),
             is_unstarted,
             connected,
         }

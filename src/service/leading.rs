@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 pub(super) use self::supervisor::Supervisor;
 use crate::service::groups::{AnyNode, GroupError, Groups};
+use crate::service::lineage::tokens;
 use crate::service::state::State;
 use crate::status::Leadership;
 
@@ -29,8 +30,8 @@ impl Leading {
     /// Returns the fencing token, which is higher for every later leadership of its group.
     ///
     /// Send it with each write to another system, and have that system reject tokens below the
-    /// highest that it has seen. Tokens start over in a cluster that was recovered from a survivor
-    /// or a backup.
+    /// highest that it has seen. Tokens keep rising through restores and recoveries, provided that
+    /// the clocks were roughly right at each of those (docs/backup.md).
     pub fn token(self) -> u64 {
         self.0.round().saturating_mul(1 << 16).saturating_add(self.0.leader().number().into())
     }
@@ -116,6 +117,9 @@ async fn follow(state: &State, group: GroupId, node: &dyn AnyNode, task: &mut Ta
         tokio::select! {
             biased;
             () = ended => {}
+            floor = tokens::outdated(state, group, current) => {
+                tokens::raise(&node.shared(), floor).await;
+            }
             () = work => {}
         }
     }

@@ -17,8 +17,9 @@ use tokio::time::timeout;
 
 use crate::service::error::OperationError;
 use crate::service::gossip::Update;
+use crate::service::lineage::{Lineage, Order};
 use crate::service::plan::has_address;
-use crate::service::profile::Profile;
+use crate::service::profile::{Profile, Source};
 use crate::status::Changed;
 
 /// The size limit of a message: more than the largest membership needs.
@@ -52,7 +53,14 @@ pub(super) enum Request {
     /// Asks a member whether this address leads to this process. The leader also records it.
     Move { address: String, process: u64 },
     /// Tells a member of `cluster` to stop, because `winner` is established at this address.
-    Concede { cluster: ClusterId, winner: ClusterId, address: String },
+    Concede {
+        cluster: ClusterId,
+        winner: ClusterId,
+        address: String,
+        /// If an order binds the sender, the membership that it checked. A later one may cancel it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        bound_in: Option<Epoch>,
+    },
     /// Asks a member of `cluster` whether every group has a live quorum without this one.
     MayReplace { cluster: ClusterId, replica: ReplicaId },
     /// Asks the leader for a membership change.
@@ -125,6 +133,10 @@ impl View {
         self.own()?.addresses.first()
     }
 
+    pub(super) fn leader_address(&self) -> Option<&String> {
+        self.membership.members().find(|member| Some(member.id) == self.leader)?.addresses.first()
+    }
+
     pub(super) fn is_leader(&self) -> bool {
         self.leader == Some(self.replica)
     }
@@ -140,10 +152,6 @@ impl View {
     pub(super) fn has_address(&self, address: &str) -> bool {
         self.membership.members().any(|member| has_address(member, address))
     }
-
-    pub(super) fn shares_address_with(&self, other: &Self) -> bool {
-        self.addresses().any(|address| other.has_address(address))
-    }
 }
 
 impl Description {
@@ -157,6 +165,39 @@ impl Description {
         let profiles = self.profile.as_ref().zip(other.profile.as_ref());
         self.is_host != other.is_host
             || profiles.is_some_and(|(own, other)| own.names.contradiction(&other.names).is_some())
+    }
+
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        self.view().map(|view| view.cluster)
+    }
+
+    pub(super) fn is_unstarted(&self) -> bool {
+        self.profile.as_ref().is_some_and(|profile| profile.is_unstarted)
+    }
+
+    /// Returns whether `member` is this node or is connected to it.
+    pub(super) fn is_connected_to(&self, member: ReplicaId) -> bool {
+        self.view().is_some_and(|view| view.replica == member)
+            || self.profile.as_ref().is_some_and(|profile| profile.connected.contains(&member))
+    }
+
+    /// Returns the data that its cluster began with. An unknown origin counts as empty.
+    pub(super) fn source(&self) -> Source {
+        let origin = self.profile.as_ref().and_then(|profile| profile.origin);
+        origin.map_or(Source::Empty, |origin| origin.source)
+    }
+
+    pub(super) fn lineage(&self) -> Option<&Lineage> {
+        self.profile.as_ref()?.lineage.as_ref()
+    }
+
+    pub(super) fn order_for(&self, cluster: ClusterId) -> Option<&Order> {
+        self.view().and(self.lineage())?.order_for(cluster)
+    }
+
+    /// Like [`Description::order_for`], once the node may serve.
+    pub(super) fn announced_order_for(&self, cluster: ClusterId) -> Option<&Order> {
+        self.order_for(cluster).filter(|_| !self.is_unstarted())
     }
 
     pub(super) fn view(&self) -> Option<&View> {

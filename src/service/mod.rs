@@ -50,6 +50,7 @@ mod health;
 mod host_service;
 mod launch;
 mod leading;
+mod lineage;
 mod message;
 mod network;
 mod opened;
@@ -77,7 +78,9 @@ use std::sync::Arc;
 pub use self::app_client::AppClient;
 pub use self::app_group::AppGroup;
 pub use self::app_node::AppNode;
-pub use self::backups::{Dump, DumpError, SurvivingGroup, Survivors, restore, restore_stored};
+pub use self::backups::{
+    Dump, DumpError, RestoreOrder, SurvivingGroup, Survivors, restore, restore_stored,
+};
 pub use self::error::{OperationError, ServiceError};
 pub use self::gossip::{HostInfo, LOAD_BYTES_MAX};
 pub use self::groups::{GroupError, Kinds, Placement};
@@ -86,6 +89,7 @@ pub use self::health::Health;
 pub use self::host_service::{HostService, open_host};
 use self::launch::{Launch, Main};
 pub use self::leading::{LeaderTask, Leading};
+pub use self::lineage::supersede::supersede;
 pub use self::routing::{
     Changes, Group, GroupType, HostClient, Machine, SessionToken, connect_host,
 };

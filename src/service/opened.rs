@@ -1,14 +1,16 @@
 //! Reads a node's directory, and checks the settings against it.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use paxos_core::port::Format;
 use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
 
+use crate::backup::recover::unfinished_log;
+use crate::problem::Problem;
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
-use crate::service::profile::{Names, Origin, Source};
+use crate::service::lineage::{Lineage, store};
+use crate::service::profile::{Names, Source};
 use crate::service::{credentials, storage};
 use crate::settings::{Settings, SettingsError};
 
@@ -19,7 +21,9 @@ pub(super) struct Opened {
     /// `None` if the directory holds no replica.
     pub(super) format: Option<Format>,
     pub(super) record: Record,
-    pub(super) served_at: Option<SystemTime>,
+    pub(super) lineage: Lineage,
+    pub(super) interrupted_recovery: Option<Problem>,
+    pub(super) has_run: bool,
     /// Whether the replica has run before, and the lock does not show that it has stopped.
     pub(super) may_be_copy: bool,
 }
@@ -32,20 +36,24 @@ pub(super) fn open_directory(
 ) -> Result<(Opened, ClusterCredentials), ServiceError> {
     let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
     let directory = Directory::lock(path)?;
-    let (stored, key, format) = if let Some(record) = directory.record()? {
+    let (stored, key, format, lineage) = if let Some(record) = directory.record()? {
         check_restored_application(&directory, &record, settings)?;
         check_groups(&directory, &record, is_host, has_catalog)?;
-        directory.check_no_conflict()?;
         storage::check_kind(&directory, settings)?;
 
-        let (key, format) = directory.replica()?;
-        let record = with_current_origin(record, &format, &directory);
-        (record, key, Some(format))
+        let StoredReplica { key, format, record, lineage } = read_replica(&directory, record)?;
+        if let Some(cause) = directory.conflict()? {
+            return Err(directory.conflict_error(&cause));
+        }
+        (record, key, Some(format), lineage)
     } else if settings.peers.is_empty() {
         return Err(SettingsError::missing("peers").into());
     } else {
-        (Record::default(), directory.pending_key()?, None)
+        directory.check_no_restore()?;
+        let lineage = Lineage { seen: directory.lineage()?.seen, ..Lineage::default() };
+        (Record::default(), directory.pending_key()?, None, lineage)
     };
+
     let names = Names::of(settings);
     if let Some(contradiction) = names.contradiction(&stored.names) {
         return Err(directory.failed(&format!(
@@ -82,9 +90,58 @@ pub(super) fn open_directory(
         location,
         ..stored
     };
-    let served_at = directory.served_at();
-    let directory = Arc::new(directory);
-    Ok((Opened { directory, key, format, record, served_at, may_be_copy }, credentials))
+
+    let opened = Opened {
+        interrupted_recovery: interrupted_recovery(&directory),
+        directory: Arc::new(directory),
+        key,
+        format,
+        record,
+        lineage,
+        has_run,
+        may_be_copy,
+    };
+    Ok((opened, credentials))
+}
+
+pub(super) struct StoredReplica {
+    key: Identity,
+    format: Format,
+    pub(super) record: Record,
+    pub(super) lineage: Lineage,
+}
+
+/// Reads a directory's replica, and accounts for a recovery since its `record` was written.
+pub(super) fn read_replica(
+    directory: &Directory,
+    record: Record,
+) -> Result<StoredReplica, ServiceError> {
+    let (key, format) = directory.replica().map_err(|error| {
+        let reason = "its recovery was interrupted; run `paxosctl recover` on it again";
+        unfinished_log(&directory.log()).map_or(error, |_| directory.failed(&reason))
+    })?;
+
+    let recorded = record.cluster;
+    if recorded.is_some_and(|cluster| cluster != format.cluster) {
+        // It was the old cluster that lost.
+        directory.clear_conflict()?;
+    }
+
+    let record = with_current_origin(record, &format);
+    let lineage = store::load(directory, &format, recorded, record.origin)?;
+    Ok(StoredReplica { key, format, record, lineage })
+}
+
+/// Reports a recovery that ended before it replaced the log, which is therefore still intact.
+fn interrupted_recovery(directory: &Directory) -> Option<Problem> {
+    let unfinished = unfinished_log(&directory.log())?;
+    let cause = "a recovery of this directory was interrupted, so it is still in its old cluster";
+    let remedy = format!(
+        "stop this node and run `paxosctl recover` again. If that is no longer needed, delete the \
+         unused copy {} and restart",
+        unfinished.display()
+    );
+    Some(Problem::warning("recovery_interrupted", cause, remedy))
 }
 
 /// Refuses a directory that was restored from the backup of another application.
@@ -124,15 +181,10 @@ fn check_groups(
 }
 
 /// Accounts for a recovery, and for a restore by an earlier release, which record no origin.
-fn with_current_origin(record: Record, format: &Format, directory: &Directory) -> Record {
+fn with_current_origin(record: Record, format: &Format) -> Record {
     match record.cluster {
         Some(cluster) if cluster == format.cluster => record,
-        None if record.codec.is_some() => {
-            let recovered_at = directory.recovered_at();
-            let origin =
-                recovered_at.map(|founded_at| Origin { founded_at, source: Source::Survivor });
-            Record { origin, ..record }
-        }
+        None if record.codec.is_some() => record,
         Some(_) | None => record.unstarted(format.cluster, Source::Survivor),
     }
 }

@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 
 use futures::future::join_all;
+use paxos_core::membership::Membership;
 use paxos_core::quorum::VOTERS_MAX;
 use paxos_transport_quic::ControlEndpoint;
 use tokio::time::timeout;
 
 use crate::service::message;
+use crate::service::plan::has_address;
 
 /// Returns the records of `name`, or none if it cannot be resolved.
-pub(super) async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<String> {
+async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<String> {
     if !endpoint.resolves_names() {
         return Vec::new();
     }
@@ -55,6 +57,22 @@ pub(super) async fn resolve(
 
     let resolved = join_all(peers.iter().map(resolve_name)).await;
     Vec::from_iter(resolved.into_iter().flatten().collect::<BTreeSet<_>>())
+}
+
+/// Like [`resolve`], for a member, which needs no probes to tell which names are shared.
+pub(super) async fn resolve_for_member(
+    endpoint: &ControlEndpoint,
+    peers: &[String],
+    membership: &Membership,
+) -> Vec<String> {
+    let mut resolved = Vec::new();
+    for peer in peers {
+        let is_member = membership.members().any(|member| has_address(member, peer));
+        let may_be_shared = peers.len() == 1 || !is_member;
+        let records = if may_be_shared { records(endpoint, peer).await } else { Vec::new() };
+        resolved.extend(if records.len() > 1 { records } else { vec![peer.clone()] });
+    }
+    resolved
 }
 
 async fn leads_to_several(

@@ -368,7 +368,7 @@ impl Planner {
     }
 }
 
-fn answers(round: &Round) -> impl Iterator<Item = (&String, &Description)> {
+pub(super) fn answers(round: &Round) -> impl Iterator<Item = (&String, &Description)> {
     round.iter().filter_map(|(address, probe)| Some((address, probe.as_ref().ok()?)))
 }
 

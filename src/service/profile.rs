@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 
+use crate::service::lineage::Lineage;
 use crate::settings::Settings;
 
 /// Milliseconds since the Unix epoch, on one node's clock.
@@ -87,11 +88,11 @@ pub(super) enum Source {
     Survivor,
 }
 
-/// A period in which a member was down or knew no leader.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Outage {
-    pub(super) from: Millis,
-    pub(super) until: Millis,
+/// Another cluster, and the address of one of its nodes.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Rival {
+    pub(super) cluster: ClusterId,
+    pub(super) address: String,
 }
 
 /// The part of a node's description that nodes of release 0.2 do not send.
@@ -107,8 +108,10 @@ pub(super) struct Profile {
     pub(super) started_at: Millis,
     /// `None` if it is empty, or an earlier release founded its cluster.
     pub(super) origin: Option<Origin>,
-    /// The longest outage that has ended since it started.
-    pub(super) outage: Outage,
+    /// `None` if it runs release 0.3.
+    pub(super) lineage: Option<Lineage>,
+    /// The cluster because of which it refuses requests.
+    pub(super) contested_by: Option<Rival>,
     /// Whether it was restored or recovered, and its replica has never run.
     pub(super) is_unstarted: bool,
     /// The members that it is connected to.

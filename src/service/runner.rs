@@ -5,6 +5,7 @@ use core::time::Duration;
 use std::hash::RandomState;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::SystemTime;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -30,20 +31,22 @@ use crate::service::error::ServiceError;
 use crate::service::gossip::{self, Gossip, LeaderHints};
 use crate::service::launch::Launch;
 use crate::service::leading::Supervisor;
+use crate::service::lineage::first_start::FirstStart;
+use crate::service::lineage::{next_round_floor, rivals};
 use crate::service::opened::{Opened, open_directory};
 use crate::service::plan::Planner;
+use crate::service::profile::wall_millis;
 use crate::service::reporter::Reporter;
 use crate::service::rotation::{self, Rotation};
 use crate::service::routing::Routing;
 use crate::service::running::Running;
-use crate::service::startup::{self, FirstStart};
+use crate::service::startup;
 use crate::service::state::{Phase, State};
 use crate::service::state_dir::is_unusable;
 use crate::service::{
     address, bootstrap, conflict, contact, credentials, network, rejoin, server, storage, voters,
 };
 use crate::settings::Settings;
-use crate::shared::Closing;
 
 /// The pause after the directory could not be marked.
 const MARK_PAUSE: Duration = Duration::from_secs(1);
@@ -133,7 +136,7 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
     }
     tasks.spawn(backup_schedule::run(Arc::clone(&state), settings.backup.clone()));
     tasks.spawn(rotation::follow(Arc::clone(&state)));
-    if let Some(problem) = misread {
+    for problem in misread.into_iter().chain(opened.interrupted_recovery.clone()) {
         state.problems.report(problem);
     }
     let error = ServiceError::Stopped(StopReason::RuntimeDropped);
@@ -155,7 +158,7 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
 }
 
 fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) -> State {
-    let discovery = Discovery::new(settings, &opened.record, opened.served_at);
+    let discovery = Discovery::new(settings, opened);
     let mut format = opened.format.clone();
     discovery.known().unstarted = format.take_if(|_| opened.record.is_unstarted);
 
@@ -265,7 +268,7 @@ impl Runner {
 
         if self.opened.record.is_unstarted {
             let limit = self.settings.network.handshake_timeout * 2;
-            let deciding = startup::first_start(&self.state, election_timeout);
+            let deciding = startup::first_start(&self.state);
             if let Ok(decision) = timeout(limit, deciding).await {
                 self.store_first_start(decision).await?;
             }
@@ -275,6 +278,14 @@ impl Runner {
 
     /// Stores the decision about a restored replica, before it runs.
     async fn store_first_start(&mut self, decision: FirstStart) -> Result<(), ServiceError> {
+        if decision == FirstStart::Run {
+            let now = wall_millis(SystemTime::now());
+            let raising = self.state.discovery.lineage.update(move |lineage| {
+                lineage.round_floor = next_round_floor(lineage.round_floor, now);
+            });
+            raising.await?;
+        }
+
         let directory = Arc::clone(&self.opened.directory);
         let origin = self.state.discovery.known().origin;
         let cluster = self.opened.record.cluster;
@@ -301,7 +312,7 @@ impl Runner {
         let state = Arc::clone(&self.state);
         if self.opened.record.is_unstarted {
             let decision = tokio::select! {
-                decision = startup::first_start(&state, self.settings.config.election_timeout) => decision,
+                decision = startup::first_start(&state) => decision,
                 () = state.closing() => return Ok(false),
             };
             self.store_first_start(decision).await?;
@@ -372,6 +383,11 @@ impl Runner {
             self.start_replica(launch).await?;
         }
 
+        if state.node().is_none() {
+            let conflict = conflict::lost(&state).await;
+            return Err(conflict::concede(&state, &self.opened.directory, conflict).await);
+        }
+
         let running = state.started().await?;
         let groups = state.groups.get().expect("the host starts before its replica");
         let catching_up = self.become_ready(running).then(|()| core::future::pending());
@@ -381,9 +397,7 @@ impl Runner {
                 groups.host.shutdown().await;
             }
             conflict = conflict::lost(&state) => {
-                let error = conflict::concede(&state, &self.opened.directory, conflict).await;
-                running.shared().close(Closing::AtOnce);
-                return Err(error);
+                return Err(conflict::concede(&state, &self.opened.directory, conflict).await);
             }
             _ = running.stopped() => sleep(LAST_ANSWER_DELAY).await,
             () = catching_up => {}
@@ -409,6 +423,7 @@ impl Runner {
         Ok(())
     }
 
+    /// Starts the replica, and makes it available unless its cluster has been replaced.
     async fn start_replica(&mut self, launch: Launch) -> Result<(), ServiceError> {
         let format = self.state.format.get().expect("the directory holds a replica");
         let storage =
@@ -420,6 +435,15 @@ impl Runner {
         let (running, groups) = launch.start(&self.settings, storage, transport).await?;
         let state = &self.state;
         let groups = Arc::new(groups);
+        if self.opened.has_run {
+            rivals::ask_before_serving(state, running.membership()).await;
+            if state.discovery.conflict.borrow().is_some() {
+                groups.host.abort();
+                groups.host.stopped().await;
+                return Ok(());
+            }
+        }
+
         groups.name_application(&running.shared());
         let restoring = backups::begin_restore(state, &groups, &running, &self.opened.directory);
         if let Some(restoring) = restoring.await? {

@@ -18,6 +18,7 @@ use crate::service::conflict::Conflict;
 use crate::service::error::OperationError;
 use crate::service::message::{self, Request, Response, WATCH_TIMEOUT};
 use crate::service::plan::canonical;
+use crate::service::profile::Rival;
 use crate::service::running::Running;
 use crate::service::state::State;
 use crate::service::{address, admit, forward, gossip, rejoin, rotation};
@@ -56,7 +57,7 @@ async fn answer(state: &State, stream: ControlStream) -> io::Result<()> {
         },
         Ok(Request::Describe { member, caller: description }) => {
             if let Some(address) = member.filter(|address| caller.may_be_node_at(address)) {
-                state.note_contact(canonical(&address), description.map(|boxed| *boxed));
+                state.note_contact(canonical(&address), description.map(|boxed| *boxed)).await;
             }
             Ok(Response::Description(Box::new(state.describe())))
         }
@@ -116,9 +117,12 @@ async fn on_replica(
         return Err(not_a_node_at("a member's address"));
     }
 
-    if let Request::Concede { cluster, winner, address } = request {
-        if state.format.get().is_some_and(|format| format.cluster == cluster) {
-            state.discovery.stop(Conflict::Cluster { winner, address });
+    if let Request::Concede { cluster, winner, address, bound_in } = request {
+        let is_current = bound_in.is_none_or(|epoch| epoch >= membership.epoch());
+        let is_overruled = state.discovery.lineage.borrow().supersedes(winner);
+        if node.identity.cluster == cluster && is_current && !is_overruled {
+            let winner = Rival { cluster: winner, address };
+            state.discovery.stop(Conflict::Cluster { winner, is_ordered: bound_in.is_some() });
         }
         return Ok(Response::Accepted);
     }

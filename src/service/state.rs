@@ -19,12 +19,13 @@ use crate::remote::server::options::ServeOptions;
 use crate::service::backup_schedule::BackupMeters;
 use crate::service::backups::{DumpSlot, OpenImages};
 use crate::service::calls::HandlerSlot;
-use crate::service::conflict::is_outdated_contact;
 use crate::service::discovery::Discovery;
 use crate::service::error::ServiceError;
 use crate::service::gossip::{Gossip, LeaderHints};
 use crate::service::groups::Groups;
 use crate::service::leading::Supervisor;
+use crate::service::lineage::first_start::sighting_of_caller;
+use crate::service::lineage::is_outdated_contact;
 use crate::service::message::{self, Description, Probe, Standing, View};
 use crate::service::rotation::Rotation;
 use crate::service::routing::Routing;
@@ -155,11 +156,18 @@ impl State {
         self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that a member at `address` has contacted this node.
-    pub(super) fn note_contact(&self, address: String, description: Option<Description>) {
+    /// Records that a member at `address` has contacted this node. Call it before answering.
+    pub(super) async fn note_contact(&self, address: String, description: Option<Description>) {
         let own = self.describe();
         if description.as_ref().is_some_and(|member| own.is_unrelated_to(member)) {
             return;
+        }
+
+        let caller = description.as_ref();
+        if let Some(sighting) = caller.and_then(|node| sighting_of_caller(&own, &address, node))
+            && let Err(error) = self.discovery.lineage.update(|lineage| lineage.see(sighting)).await
+        {
+            tracing::warn!(%error, "cannot record a caller, which may wait for that");
         }
 
         if let Standing::Empty { founders, .. } = &own.standing {
@@ -177,17 +185,21 @@ impl State {
     /// Asks the node at `address` for its description, and gives it this member's.
     pub(super) async fn introduce(&self, address: &str) -> Probe {
         let own = self.describe();
-        let new_address = self.discovery.known().new_address.clone();
-        let own_address = new_address.or_else(|| own.view()?.own_address().cloned());
+        let own_address = self.own_address(&own);
         message::describe(&self.endpoint, address, own_address.zip(Some(Box::new(own)))).await
     }
 
+    /// Returns the address that this node, described by `own`, gives to others.
+    pub(super) fn own_address(&self, own: &Description) -> Option<String> {
+        let new_address = self.discovery.known().new_address.clone();
+        new_address.or_else(|| own.view()?.own_address().cloned())
+    }
+
     pub(super) fn describe(&self) -> Description {
+        // In this order, a node that starts meanwhile is never described as empty.
+        let unstarted = self.discovery.known().unstarted.clone();
         let started = self.view();
-        if let Some(view) = &started {
-            self.discovery.note_leader(view.leader.is_some());
-        }
-        let unstarted = self.discovery.known().unstarted.clone().filter(|_| started.is_none());
+        let unstarted = unstarted.filter(|_| started.is_none());
         let profile = self.discovery.profile(unstarted.is_some(), self.connected());
 
         let view = started.or_else(|| unstarted.map(|format| self.view_of(&format)));

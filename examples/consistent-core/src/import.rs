@@ -60,6 +60,8 @@ pub(crate) struct Source {
 pub(crate) async fn import(source: &Source, target: &Target) -> Result<(), String> {
     target.check()?;
     let (url, etcd) = source.connect().await?;
+    let order = target.record_order()?;
+
     let failed = |status: Status| format!("cannot copy from {url}: {}", reason(&status));
     let mut attempts = 1..=ATTEMPTS;
     let (copied, store) = loop {
@@ -71,7 +73,7 @@ pub(crate) async fn import(source: &Source, target: &Target) -> Result<(), Strin
     };
 
     let later = etcd.revision().await.map_err(failed)? - copied;
-    target.create(store).await?;
+    target.create(store, order).await?;
     if later > 0 {
         console::error_line(&format!(
             "consistent-core: warning: {later} revisions were written during the copy, and are not \

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
-use paxos::archive::StoredBackup;
+use paxos::archive::{ArchiveError, StoredBackup};
 use paxos::backup::Backup;
-use paxos::storage::{MemoryStorage, private};
+use paxos::service::RestoreOrder;
+use paxos::storage::MemoryStorage;
 use paxos::{
     ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions, ReplicaId, Slot,
     StateMachine as _,
@@ -66,15 +67,38 @@ pub(crate) struct Target {
 /// Creates the first member of a new cluster from a backup file, or the URL of a scheduled backup.
 pub(crate) async fn restore(file: &Path, target: &Target) -> Result<(), String> {
     target.check()?;
-    let store = match file.to_str().filter(|text| text.contains("://") || file.is_dir()) {
-        Some(url) => download(url, &target.data_dir).await.map_err(|error| error.to_string()),
-        None => load(file).await,
+    let failed = |why: &dyn Error| format!("cannot restore {}: {why}", file.display());
+    let url = file.to_str().filter(|text| text.contains("://") || file.is_dir());
+    if url.is_none() {
+        fs::metadata(file).map_err(|error| failed(&error))?;
+    }
+
+    let mut order = target.record_order()?;
+    let loaded = match url {
+        Some(url) => download(url, &target.data_dir, &mut order).await,
+        None => load(file, &mut order).await.map_err(Into::into),
     };
-    target.create(store.map_err(|why| format!("cannot restore {}: {why}", file.display()))?).await
+    let store = match loaded {
+        Ok(store) => store,
+        Err(error) => {
+            if let Some(ArchiveError::NoBackup(_) | ArchiveError::Invalid(_)) = error.downcast_ref()
+            {
+                order.withdraw().map_err(|error| failed(&error))?;
+            }
+            return Err(failed(&*error));
+        }
+    };
+    target.create(store, order).await
 }
 
-async fn download(url: &str, dir: &Path) -> Result<Store, Box<dyn Error>> {
+async fn download(
+    url: &str,
+    dir: &Path,
+    order: &mut RestoreOrder,
+) -> Result<Store, Box<dyn Error + Send + Sync>> {
     let backup = StoredBackup::find(url, &paxos::Settings::backup_from_env()?).await?;
+    order.replaces_source_of(&backup);
+
     let manifest = backup.manifest();
     let (Some("consistent-core"), [file]) = (manifest.application.as_deref(), &manifest.files[..])
     else {
@@ -85,18 +109,18 @@ async fn download(url: &str, dir: &Path) -> Result<Store, Box<dyn Error>> {
     let staged = dir.join(STAGED);
     backup.download(&file.name, &staged).await?;
 
-    let store = load_export(&staged).await;
+    let store = load_export(&staged, order).await;
     let _removed = fs::remove_file(&staged);
     Ok(store?)
 }
 
-async fn load(path: &Path) -> Result<Store, String> {
+async fn load(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {
     let mut file = BufReader::new(File::open(path).map_err(|error| error.to_string())?);
     let head = file.fill_buf().map_err(|error| error.to_string())?;
     if head.starts_with(&backup::MAGIC) {
         backup::read(file).map_err(|error| error.to_string())
     } else if head.starts_with(EXPORT_MAGIC) {
-        load_export(path).await
+        load_export(path, order).await
     } else if head.get(BOLT_MAGIC.0..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC.1)) {
         Err("it is a snapshot of etcd. Restore it with etcd's tools, start etcd on the result, and \
              use `consistent-core import`"
@@ -106,9 +130,11 @@ async fn load(path: &Path) -> Result<Store, String> {
     }
 }
 
-async fn load_export(path: &Path) -> Result<Store, String> {
+async fn load_export(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {
     let backup = Backup::open(path).map_err(|error| error.to_string())?;
     backup.check_application("consistent-core").map_err(|error| error.to_string())?;
+    order.replaces(backup.info().origin.cluster);
+
     let storage = memory_storage(ClusterId::new(!backup.info().origin.cluster.bits()));
     backup.found(&mut storage.clone()).map_err(|error| error.to_string())?;
 
@@ -185,21 +211,20 @@ impl Target {
         self.initial_advertise_peer_urls.check_dialable()
     }
 
+    /// Keeps the member from starting empty if the work is interrupted.
+    pub(crate) fn record_order(&self) -> Result<RestoreOrder, String> {
+        let address = &self.initial_advertise_peer_urls.address;
+        RestoreOrder::record(&self.data_dir, address).map_err(|error| error.to_string())
+    }
+
     /// Creates the member, with `store` as its state.
-    pub(crate) async fn create(&self, mut store: Store) -> Result<(), String> {
+    pub(crate) async fn create(&self, mut store: Store, order: RestoreOrder) -> Result<(), String> {
         let dir = &self.data_dir;
-        let url = &self.initial_advertise_peer_urls;
         // The old cluster's members and alarms do not apply to the new one.
         store.clear_attributes();
 
         if self.bump_revision > 0 {
             store = bumped(&store, self.bump_revision)?;
-        }
-
-        if !dir.exists() {
-            let created = dir.parent().map_or(Ok(()), fs::create_dir_all);
-            let created = created.and_then(|()| private::create_dir(dir));
-            created.map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         }
 
         let staged = dir.join(STAGED);
@@ -208,9 +233,8 @@ impl Target {
         export(&store, &staged).await?;
 
         let backup = Backup::open(&staged).map_err(|error| error.to_string());
-        let restored = backup.and_then(|backup| {
-            paxos::service::restore(&backup, dir, &url.address).map_err(|error| error.to_string())
-        });
+        let restored =
+            backup.and_then(|backup| order.restore(&backup).map_err(|error| error.to_string()));
         let _removed = fs::remove_file(&staged);
         let cluster = restored?;
         let dir = dir.display();

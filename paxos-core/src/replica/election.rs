@@ -216,6 +216,24 @@ impl Replica {
         here.quorums().is_prepare_quorum(here.voters_where(promised))
     }
 
+    /// Makes a leader whose round is below `floor` campaign again, above it. A host uses this to keep
+    /// fencing tokens rising after a bootstrap (rule B12). Does nothing on other replicas, during a
+    /// transfer, or while a rule forbids a campaign.
+    pub fn raise_round(&mut self, floor: u64, now: crate::ids::Time) {
+        self.advance_time(now);
+        let own = self.outbox.replica();
+        let Proposer::Leading(leadership) = &self.proposer else { return };
+        let is_due = leadership.ballot().round() < floor && floor < crate::message::NUMBER_MAX / 2;
+        let is_free = !self.halted && self.transferring().is_none() && !self.withholds_from(own);
+
+        if is_due && is_free && self.may_campaign() {
+            self.pacemaker.see(Some(Ballot::new(floor, own)));
+            self.step_down();
+            self.campaign(None);
+            self.settle();
+        }
+    }
+
     /// Starts a campaign. `after` is the ballot of a leader that is transferring leadership here.
     pub(super) fn campaign(&mut self, after: Option<Ballot>) {
         let seen = self.acceptor.promised().max(self.pacemaker.seen());

@@ -78,6 +78,7 @@ paxosctl recover-groups /var/lib/kv --yes-lose-what-only-others-have
 paxosctl recover /var/lib/kv
 paxosctl recover /var/lib/kv --with /mnt/second-survivor
 paxosctl recover /var/lib/kv --yes-lose-what-only-others-have
+paxosctl supersede /var/lib/kv 7a3108f255c94d109be604aac3d7e182
 paxosctl secret";
 
 /// A valid command line.

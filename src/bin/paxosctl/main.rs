@@ -36,6 +36,8 @@ mod slot;
 mod snapshot;
 mod status;
 #[cfg(feature = "service")]
+mod supersede;
+#[cfg(feature = "service")]
 mod survivors;
 mod transfer;
 mod trim;
@@ -109,6 +111,8 @@ fn run() -> Result<(), Failure> {
         Verb::Log(LogVerb::Show(target)) => slot::run(&target),
         #[cfg(feature = "service")]
         Verb::Restore { backup, dir, address } => restore::run(&backup, &dir, &address),
+        #[cfg(feature = "service")]
+        Verb::Supersede { target, clusters } => supersede::run(&target, &clusters),
         Verb::Recover(arguments) => recover::run(&arguments),
         Verb::RecoverGroups(arguments) => recover_groups::run(&arguments),
         #[cfg(feature = "service")]

@@ -1,11 +1,13 @@
 //! `restore`: creates the first node of a new cluster from a backup.
 
 use std::error::Error;
+use std::fs;
 use std::path::Path;
 
-use paxos::archive::StoredBackup;
+use paxos::archive::{ArchiveError, StoredBackup};
 use paxos::backup::{Backup, Progress};
-use paxos::{GroupId, Settings, service};
+use paxos::service::RestoreOrder;
+use paxos::{GroupId, Settings};
 
 use crate::outcome::{Failure, print_line};
 use crate::progress;
@@ -18,15 +20,22 @@ pub(crate) fn run(backup: &str, dir: &str, address: &str) -> Result<(), Failure>
     progress::run(|progress| restore(backup, dir, address, progress))
         .map_err(|error| Failure::Failed(error.to_string()))?;
 
-    print_line("start it as usual; the other nodes join it when they start, empty or restored too");
+    print_line("start all nodes as usual, empty or restored too; it waits for a majority of them");
     Ok(())
 }
 
 fn restore_cluster(url: &str, dir: &str, address: &str, progress: &Progress) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let backup = runtime.block_on(StoredBackup::find(url, &Settings::backup_from_env()?))?;
-    let restoring = service::restore_stored(&backup, Path::new(dir), address, progress);
-    let cluster = runtime.block_on(restoring)?;
+    let options = Settings::backup_from_env()?;
+    let order = RestoreOrder::record(Path::new(dir), address)?;
+    let backup = match runtime.block_on(StoredBackup::find(url, &options)) {
+        Err(error @ (ArchiveError::NoBackup(_) | ArchiveError::Invalid(_))) => {
+            order.withdraw()?;
+            return Err(error.into());
+        }
+        found => found?,
+    };
+    let cluster = runtime.block_on(order.restore_stored(&backup, progress))?;
 
     let url = backup.url();
     print_line(format_args!("{dir} is the only voter of the new cluster {cluster}, from {url}"));
@@ -34,10 +43,13 @@ fn restore_cluster(url: &str, dir: &str, address: &str, progress: &Progress) -> 
 }
 
 fn restore_file(file: &str, dir: &str, address: &str, progress: &Progress) -> Outcome {
+    fs::metadata(file).map_err(|error| format!("cannot open {file}: {error}"))?;
+    let order = RestoreOrder::record(Path::new(dir), address)?;
+
     progress.set_step(format!("verifying {file}"));
     let backup = Backup::open(file)?;
     progress.set_step(format!("writing {dir}"));
-    let cluster = service::restore(&backup, Path::new(dir), address)?;
+    let cluster = order.restore(&backup)?;
 
     let last = backup.info().last;
     print_line(format_args!("{dir} is the only voter of the new cluster {cluster}, up to {last}"));

@@ -438,6 +438,19 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "HOST:PORT")]
         address: String,
     },
+    /// Order a node's cluster to replace another, and give up the other's writes
+    ///
+    /// Use it when `paxosctl health` prints it. The node may be running, waiting or stopped. The
+    /// other cluster's nodes stop when they hear of the order, and keep their directories.
+    #[cfg(feature = "service")]
+    #[command(verbatim_doc_comment)]
+    Supersede {
+        #[command(flatten)]
+        target: OneHost,
+        /// The ids of the clusters to give up
+        #[arg(required = true, value_name = "CLUSTER")]
+        clusters: Vec<paxos::ClusterId>,
+    },
 }
 
 #[derive(Debug, Eq, PartialEq, Subcommand)]

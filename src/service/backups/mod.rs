@@ -28,7 +28,7 @@ pub(super) use self::calls::answer_call;
 pub(super) use self::dump::DumpSlot;
 pub use self::dump::{Dump, DumpError};
 pub(super) use self::images::OpenImages;
-pub use self::restore::{restore, restore_stored};
+pub use self::restore::{RestoreOrder, restore, restore_stored};
 pub(super) use self::resume::{begin_restore, wait_for_restore};
 pub use self::survivors::{SurvivingGroup, Survivors};
 pub(super) use self::take::take;

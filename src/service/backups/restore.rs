@@ -14,6 +14,7 @@ use crate::backup::bootstrap::Bootstrapper;
 use crate::backup::{Backup, BackupError, Progress};
 use crate::service::directory::{Directory, PENDING, Record, create_durably};
 use crate::service::error::ServiceError;
+use crate::service::lineage::{Lineage, Order};
 use crate::service::plan::canonical;
 use crate::service::profile::{Names, Source};
 use crate::service::runner::blocking;
@@ -23,24 +24,15 @@ use crate::settings::Settings;
 /// at `address`. Blocks on the disk.
 ///
 /// Start that node as usual, with the codec of the old cluster. The other nodes join it when they
-/// start, with empty directories or restored from the same backup. It waits while a peer still runs
-/// the old cluster.
+/// start, with empty directories or restored from the same backup. It waits for a majority of its
+/// peers, and while one of them has other data.
 ///
 /// # Errors
 ///
 /// Fails if the address is invalid, the directory is in use or holds a replica, or the backup cannot
-/// be read. The call can then be repeated.
+/// be read. The call can then be repeated; see [`RestoreOrder`].
 pub fn restore(backup: &Backup, dir: &Path, address: &str) -> Result<ClusterId, ServiceError> {
-    let info = backup.info();
-    let contents = Contents {
-        cluster: info.origin.cluster,
-        application: backup.application().map(ToOwned::to_owned),
-        codec: None,
-        layout: Layout { position: info.last.number(), has_main: true, ..Layout::default() },
-    };
-
-    let first = FirstNode::prepare(dir, address)?;
-    first.create(contents, &Progress::default(), |_, sink| backup.copy_to(sink))
+    RestoreOrder::record(dir, address)?.restore(backup)
 }
 
 /// Like [`restore`], for the backup of a whole cluster. The directory needs space for all of it,
@@ -57,35 +49,10 @@ pub async fn restore_stored(
     address: &str,
     progress: &Progress,
 ) -> Result<ClusterId, ServiceError> {
-    let manifest = backup.manifest();
-    let layout = serde_json::from_value(manifest.layout.clone()).map_err(|error| {
-        let reason = format!("the backup needs the release that wrote it: {error}");
-        ServiceError::directory(dir, &reason)
-    })?;
-    let contents = Contents {
-        cluster: backup.id().cluster(),
-        application: manifest.application.clone(),
-        codec: Some(manifest.codec.clone()),
-        layout,
-    };
-
-    let path = dir.to_owned();
+    let dir = dir.to_owned();
     let address = address.to_owned();
-    let first = blocking(move || FirstNode::prepare(&path, &address)).await?;
-    let copy = download(backup, &first.home.join(RESTORE_DIR).join(COPY_DIR), progress).await;
-    let copy = copy.map_err(|error| first.directory.failed(&error))?;
-
-    let progress = progress.clone();
-    let move_group = move |group, sink: &mut Bootstrapper<'_>| {
-        let missing = || BackupError::Damaged { what: format!("the backup lacks {group}") };
-        let path = copy.path(&group_file(group)).ok_or_else(missing)?;
-        Backup::open(&path)?.copy_to(sink)?;
-
-        // If this fails, the file goes when the restore is finished.
-        let _removed = fs::remove_file(path);
-        Ok(())
-    };
-    blocking(move || first.create(contents, &progress, move_group)).await
+    let order = blocking(move || RestoreOrder::record(&dir, &address)).await?;
+    order.restore_stored(backup, progress).await
 }
 
 /// Makes a verified copy of the backup in `dir`.
@@ -105,18 +72,33 @@ struct Contents {
     application: Option<String>,
     codec: Option<String>,
     layout: Layout,
+    /// Tells it from other backups of that cluster and position.
+    fingerprint: String,
 }
 
-/// A locked directory that holds no replica yet.
-struct FirstNode {
+/// A directory that is locked and durably marked for a restore.
+///
+/// From then on no node starts in it empty, even after a crash, until a restore succeeds. A tool
+/// records the order first if finding or converting its backup takes time.
+#[derive(Debug)]
+pub struct RestoreOrder {
     directory: Directory,
     /// The directory that one rename turns into the replica's.
     home: PathBuf,
     format: Format,
+    lineage: Lineage,
+    /// Whether the directory had no earlier, unfinished order.
+    is_first: bool,
 }
 
-impl FirstNode {
-    fn prepare(dir: &Path, address: &str) -> Result<Self, ServiceError> {
+impl RestoreOrder {
+    /// Marks `dir` as the first node of a new cluster, which peers reach at `address`. Blocks on the
+    /// disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address is invalid, or the directory is in use or holds a replica.
+    pub fn record(dir: &Path, address: &str) -> Result<Self, ServiceError> {
         Settings::default().advertise(address).check()?;
         let directory = Directory::lock(dir)?;
         if directory.record()?.is_some() {
@@ -124,6 +106,8 @@ impl FirstNode {
         }
 
         let key = directory.pending_key()?.pin();
+        let is_first = directory.record_restore_order()?;
+
         let replica = ReplicaId::new(1);
         let member = Member { id: replica, addresses: vec![canonical(address)], keys: vec![key] };
         let membership =
@@ -137,7 +121,85 @@ impl FirstNode {
         let files = home.join(RESTORE_DIR);
         let cleared = if files.exists() { fs::remove_dir_all(&files) } else { Ok(()) };
         cleared.and_then(|()| create_durably(&files)).map_err(|error| directory.failed(&error))?;
-        Ok(Self { directory, home, format })
+
+        let seen = directory.lineage()?.seen;
+        let lineage = Lineage { cluster: Some(cluster), seen, ..Lineage::default() };
+        Ok(Self { directory, home, format, lineage, is_first })
+    }
+
+    /// Takes the order back, because it named no backup. An earlier one that is unfinished stays.
+    /// Blocks on the disk.
+    pub fn withdraw(self) -> Result<(), ServiceError> {
+        if self.is_first { self.directory.withdraw_restore_order() } else { Ok(()) }
+    }
+
+    /// Names the cluster that the data came from, for a backup that a tool has converted.
+    pub fn replaces(&mut self, cluster: ClusterId) {
+        self.lineage.add(Order::restore(cluster));
+    }
+
+    /// Like [`RestoreOrder::replaces`], for the cluster of `backup` and those that it had replaced.
+    pub fn replaces_source_of(&mut self, backup: &StoredBackup) {
+        // Backups of release 0.3 have no lineage.
+        let stored: Lineage =
+            serde_json::from_value(backup.manifest().lineage.clone()).unwrap_or_default();
+        self.lineage.merge(&stored.inherited_by(self.format.cluster));
+        self.replaces(backup.id().cluster());
+    }
+
+    /// Does the work of [`restore`].
+    pub fn restore(mut self, backup: &Backup) -> Result<ClusterId, ServiceError> {
+        let info = backup.info();
+        if self.lineage.orders.is_empty() {
+            self.replaces(info.origin.cluster);
+        }
+
+        let contents = Contents {
+            cluster: info.origin.cluster,
+            application: backup.application().map(ToOwned::to_owned),
+            codec: None,
+            layout: Layout { position: info.last.number(), has_main: true, ..Layout::default() },
+            fingerprint: group_file(info.origin.group),
+        };
+        self.create(contents, &Progress::default(), |_, sink| backup.copy_to(sink))
+    }
+
+    /// Does the work of [`restore_stored`].
+    pub async fn restore_stored(
+        mut self,
+        backup: &StoredBackup,
+        progress: &Progress,
+    ) -> Result<ClusterId, ServiceError> {
+        let manifest = backup.manifest();
+        let layout: Layout = serde_json::from_value(manifest.layout.clone()).map_err(|error| {
+            self.directory.failed(&format!("the backup needs the release that wrote it: {error}"))
+        })?;
+        // One group's state follows from its cluster and its last slot.
+        let fingerprint =
+            if layout.is_only_main() { group_file(GROUP_ZERO) } else { manifest.files_digest() };
+        let contents = Contents {
+            cluster: backup.id().cluster(),
+            application: manifest.application.clone(),
+            codec: Some(manifest.codec.clone()),
+            layout,
+            fingerprint,
+        };
+        self.replaces_source_of(backup);
+
+        let copy = download(backup, &self.home.join(RESTORE_DIR).join(COPY_DIR), progress).await;
+        let copy = copy.map_err(|error| self.directory.failed(&error))?;
+
+        let progress = progress.clone();
+        let move_group = move |group, sink: &mut Bootstrapper<'_>| {
+            let missing = || BackupError::Damaged { what: format!("the backup lacks {group}") };
+            let path = copy.path(&group_file(group)).ok_or_else(missing)?;
+            Backup::open(&path)?.copy_to(sink)?;
+
+            // If this fails, the file goes when the restore is finished.
+            let _removed = fs::remove_file(path);
+            Ok(())
+        };
+        blocking(move || self.create(contents, &progress, move_group)).await
     }
 
     fn create(
@@ -146,8 +208,10 @@ impl FirstNode {
         progress: &Progress,
         copy: impl FnMut(GroupId, &mut Bootstrapper<'_>) -> Result<(), BackupError>,
     ) -> Result<ClusterId, ServiceError> {
-        let Self { directory, home, format } = &self;
-        let Contents { cluster: old, application, codec, layout } = contents;
+        let Self { directory, home, format, lineage, .. } = &self;
+        let Contents { cluster: old, application, codec, layout, fingerprint } = contents;
+        directory.store_lineage(&Lineage { contents: Some(fingerprint), ..lineage.clone() })?;
+
         let source = Source::Backup { cluster: old, last: Slot::new(layout.position) };
         let record = Record {
             codec,
@@ -160,6 +224,7 @@ impl FirstNode {
             let filled = FirstLog { wal, format, home, old }.fill(layout, progress, copy);
             filled.map(drop).map_err(|error| directory.failed(&error))
         })?;
+        directory.withdraw_restore_order()?;
         Ok(format.cluster)
     }
 }

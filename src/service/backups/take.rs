@@ -103,12 +103,14 @@ impl Job<'_> {
             layout.position = wall_millis(SystemTime::now()).unsigned_abs();
         }
 
+        let lineage = self.state.discovery.lineage.borrow().inherited_by(self.id.cluster());
         Ok(Manifest {
             application: self.groups.settings.application.clone(),
             cluster_name: self.groups.settings.cluster_name.clone(),
             codec: self.state.codec.to_owned(),
             files,
             layout: serde_json::to_value(layout).map_err(text)?,
+            lineage: serde_json::to_value(lineage).map_err(text)?,
         })
     }
 

@@ -183,7 +183,7 @@ async fn backup_is_restored_into_one_node_that_the_others_join() {
     // The restored node is not among the peers, who must not found a cluster beside it.
     service::restore(&backup, &site.dir(3), &site.addresses[3]).unwrap();
 
-    let restored = site.open_ready(3).await;
+    let restored = site.open(3).await;
     let nodes = [site.open(0).await, site.open(1).await, site.open(2).await];
     has_voters(&nodes[0], &[1, 2, 3, 4]).await;
     assert_eq!(restored.id(), Some(ReplicaId::new(1)));

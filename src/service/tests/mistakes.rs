@@ -1,32 +1,30 @@
 //! Operators' mistakes that could merge or split clusters.
 
-use std::fs;
-
 use futures::future::join_all;
 
 use super::*;
-use crate::backup::{self, Backup};
+use crate::backup::Backup;
 use crate::service::{self, ServiceError};
 
 fn named(settings: Settings, name: &str) -> Settings {
     Settings { cluster_name: Some(name.to_owned()), ..settings }
 }
 
-async fn refusal(settings: Settings) -> String {
+pub(super) async fn refusal(settings: Settings) -> String {
     open(settings, Words::default()).await.unwrap_err().to_string()
 }
 
-async fn loses_conflict(node: &AppNode<Words>) {
+pub(super) async fn loses_conflict(node: &AppNode<Words>) {
     let error = timeout(PATIENCE, node.stopped()).await.expect("the node stops");
     assert!(matches!(error, ServiceError::Conflict(_)), "{error}");
 }
 
-fn copy(site: &Site, from: usize, to: usize) {
+pub(super) fn copy(site: &Site, from: usize, to: usize) {
     let copied = testkit::command("cp").arg("-a").args([site.dir(from), site.dir(to)]).status();
     assert!(copied.unwrap().success());
 }
 
-async fn export(site: &Site, node: &AppNode<Words>) -> Backup {
+pub(super) async fn export(site: &Site, node: &AppNode<Words>) -> Backup {
     let file = site.scratch.path().join("backup");
     node.node().unwrap().export(&file).await.unwrap();
     Backup::open(&file).unwrap()
@@ -71,73 +69,6 @@ async fn new_cluster_at_a_dead_members_address_waits_or_founds_under_its_own_nam
     let staging = [2, 3].map(|node| start_ready(named(site.listing(node, &[2, 3]), "staging")));
     assert_eq!(count(&join_all(staging).await[0], "first").await, 0);
     has_voters(&production[0], &[1, 2, 3]).await;
-}
-
-/// **J9** A restored or recovered replica runs for the first time only after a round in which no
-/// peer held other data that could be served. If a peer runs the same backup, it joins that peer.
-#[tokio::test]
-async fn j9_backup_restored_on_every_node_gives_one_cluster_once_the_old_one_is_gone() {
-    let site = Site::new().await;
-    let old = site.founded().await;
-    let backup = export(&site, &old[0]).await;
-    let restore = async |node: usize| {
-        site.wipe(node, &old[node]).await;
-        service::restore(&backup, &site.dir(node), &site.addresses[node]).unwrap();
-    };
-
-    restore(0).await;
-    let early = site.open(0).await;
-    waits_because(&early, "has other data").await;
-    assert_eq!(say(&old[1], "first").await, 2);
-    early.shutdown().await.unwrap();
-
-    restore(1).await;
-    restore(2).await;
-    let mut nodes = join_all((0..=1).map(|node| site.open_ready(node))).await;
-    nodes.push(site.open_ready(2).await);
-    for (node, expected) in nodes.iter().zip(2..) {
-        assert_eq!(say(node, "first").await, expected);
-    }
-    has_voters(&nodes[2], &[1, 2, 3]).await;
-}
-
-/// **J10** When the leaders of two related clusters meet, the younger cluster stops, unless it has
-/// replaced the older one, which then stops. A stopped directory does not start again by itself.
-#[tokio::test]
-async fn j10_cluster_of_a_wiped_seed_stops_whole_and_keeps_its_data() {
-    let site = Site::new().await;
-    let established = site.founded().await;
-    site.wipe(0, &established[0]).await;
-    join_all(established[1..].iter().map(|node| node.shutdown())).await;
-    let second = join_all([0, 3, 4].map(|node| start_ready(site.listing(node, &[0, 3, 4])))).await;
-    say(&second[0], "second").await;
-
-    let established = join_all((1..=2).map(|node| site.open_ready(node))).await;
-    join_all(second.iter().map(loses_conflict)).await;
-    assert_eq!(say(&established[0], "first").await, 2);
-    assert!(refusal(site.listing(3, &[3])).await.contains("is established at"));
-
-    join_all(established.iter().map(|node| node.shutdown())).await;
-    let reopened = [3, 4].map(|node| {
-        fs::remove_file(site.dir(node).join("replica/conflict")).unwrap();
-        start(site.listing(node, &[0, 3, 4]))
-    });
-    assert_eq!(count(&join_all(reopened).await[0], "second").await, 1);
-}
-
-#[tokio::test]
-async fn lost_majority_that_returns_after_a_recovery_stops() {
-    let site = Site::new().await;
-    let old = site.founded().await;
-    join_all(old.iter().map(|node| node.shutdown())).await;
-    let survey = backup::survey(site.dir(0).join("replica/data")).unwrap();
-    survey.recover(site.settings(0).wal).unwrap();
-    let recovered = site.open_ready(0).await;
-    assert_eq!(say(&recovered, "later").await, 1);
-
-    let returned = join_all((1..=2).map(|node| site.open(node))).await;
-    join_all(returned.iter().map(loses_conflict)).await;
-    assert_eq!(say(&recovered, "later").await, 2);
 }
 
 /// **J11** A directory that may be a copy does not start while its replica is seen running. Of two

@@ -19,6 +19,7 @@ mod health;
 mod host_changes;
 mod large_states;
 mod mistakes;
+mod orders;
 mod overload;
 mod replays;
 mod returns;

@@ -1,0 +1,72 @@
+//! Tells an operator how to choose between clusters, and what each choice gives up.
+
+use std::path::{Path, absolute};
+
+use paxos_core::ids::ClusterId;
+
+use super::first_start::Wait;
+use crate::settings::{AdminSocket, Settings};
+
+/// Words commands for one node.
+pub(in crate::service) struct Advice {
+    /// The argument by which `paxosctl` finds the node, as a word of a shell.
+    node: String,
+}
+
+impl Advice {
+    pub(in crate::service) fn for_running(settings: &Settings, dir: &Path) -> Self {
+        match &settings.admin {
+            AdminSocket::At(socket) => Self::for_path(socket),
+            AdminSocket::InDir | AdminSocket::Off => Self::for_path(dir),
+        }
+    }
+
+    pub(in crate::service) fn for_path(path: &Path) -> Self {
+        let text = absolute(path).as_deref().unwrap_or(path).display().to_string();
+        let is_plain =
+            text.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter));
+        Self { node: if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) } }
+    }
+
+    pub(in crate::service) fn supersede(&self, clusters: &[ClusterId]) -> String {
+        let ids: Vec<_> = clusters.iter().map(ToString::to_string).collect();
+        format!("`paxosctl supersede {} {}`", self.node, ids.join(" "))
+    }
+
+    /// Explains why a restored or recovered node has not started.
+    pub(in crate::service) fn explain(&self, wait: &Wait) -> String {
+        const JOIN: &str = "move this node's directory away, with any writes that only it has, and \
+                            start it empty";
+
+        match wait {
+            Wait::Sibling { address } => format!(
+                "{} was restored from the same backup, and starts first; see its health",
+                address.escape_debug()
+            ),
+            Wait::Superseded { cluster } => {
+                format!(
+                    "an operator has replaced this node's data with cluster {cluster}. To join it, {JOIN}"
+                )
+            }
+            Wait::OtherData { sighting, is_silent, clusters } => {
+                let address = sighting.address.escape_debug();
+                let state = if *is_silent { "does not answer and has" } else { "has" };
+                format!(
+                    "this node was restored or recovered, but {address} {state} other data, of \
+                     cluster {}. To keep that data and join it, {JOIN}. A drill needs a new \
+                     directory and peers of its own. To give up every write that this node lacks, \
+                     start the other nodes with empty directories, or stop them for good with {}",
+                    sighting.cluster,
+                    self.supersede(clusters)
+                )
+            }
+            Wait::Majority { agreeing, listed, replaced } => format!(
+                "this node was restored, but only {agreeing} of its {listed} peers answer as empty \
+                 or restored from the same backup, and the others may have newer writes. Start a \
+                 majority of them; for a drill, list only its own nodes as peers. To start without \
+                 them, and give up every write since the backup, run {}",
+                self.supersede(&[*replaced])
+            ),
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The record of the clusters that this one replaces, and of those that a new node has seen.
+
+use paxos_core::ids::{ClusterId, ReplicaId};
+use paxos_core::membership::KeyPin;
+use serde::{Deserialize, Serialize};
+
+const ORDERS_MAX: usize = 64;
+const SIGHTINGS_MAX: usize = 1024;
+
+/// Floors count hundredths of a second since 2025, which keeps tokens below 2^53 until 2068.
+const FLOOR_EPOCH_MILLIS: i64 = 1_735_689_600_000;
+const MILLIS_PER_ROUND: i64 = 10;
+/// The lowest floor, and the step between two floors if the clock is behind.
+pub(in crate::service) const ROUND_FLOOR_MIN: u64 = 1 << 24;
+/// Keeps a token within 63 bits, whatever the clock says.
+const ROUND_FLOOR_MAX: u64 = 1 << 46;
+
+/// Returns a round above those used since the floor `previous`, given the wall time. Rule B12.
+pub(in crate::service) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
+    let elapsed = now_millis.saturating_sub(FLOOR_EPOCH_MILLIS) / MILLIS_PER_ROUND;
+    let from_clock = u64::try_from(elapsed).unwrap_or(0).min(ROUND_FLOOR_MAX);
+    if from_clock >= previous.max(ROUND_FLOOR_MIN) {
+        from_clock + 1
+    } else {
+        previous.saturating_add(ROUND_FLOOR_MIN)
+    }
+}
+
+/// An operator's decision to give up a cluster.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(in crate::service) struct Order {
+    pub(in crate::service) cluster: ClusterId,
+    /// The member whose directory was recovered, if one was.
+    pub(in crate::service) survivor: Option<ReplicaId>,
+    /// Whether `paxosctl supersede` gave it to the very cluster that holds it.
+    pub(in crate::service) is_explicit: bool,
+    /// Where to deliver an explicit order.
+    pub(in crate::service) addresses: Vec<String>,
+}
+
+impl Order {
+    pub(in crate::service) fn restore(cluster: ClusterId) -> Self {
+        Self { cluster, survivor: None, is_explicit: false, addresses: Vec::new() }
+    }
+
+    pub(super) fn recovery(cluster: ClusterId, survivor: ReplicaId) -> Self {
+        Self { survivor: Some(survivor), ..Self::restore(cluster) }
+    }
+
+    pub(super) fn explicit(cluster: ClusterId, addresses: Vec<String>) -> Self {
+        Self { is_explicit: true, addresses, ..Self::restore(cluster) }
+    }
+}
+
+/// A node that was seen with the data of another cluster.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(in crate::service) struct Sighting {
+    pub(in crate::service) cluster: ClusterId,
+    pub(in crate::service) key: KeyPin,
+    pub(in crate::service) address: String,
+}
+
+impl Sighting {
+    /// Identifies the replica, at whichever address.
+    pub(in crate::service) fn id(&self) -> (ClusterId, KeyPin) {
+        (self.cluster, self.key)
+    }
+}
+
+/// The contents of `lineage.json`, which a node also tells its peers.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub(in crate::service) struct Lineage {
+    /// The cluster that holds the orders, or `None` on an empty node.
+    pub(in crate::service) cluster: Option<ClusterId>,
+    /// At most one for each cluster, newest first.
+    pub(in crate::service) orders: Vec<Order>,
+    /// Tells apart backups with equal origins, if the cluster was restored from one.
+    pub(in crate::service) contents: Option<String>,
+    /// The lowest round that gives a fencing token.
+    pub(in crate::service) round_floor: u64,
+    /// What this node saw while it was empty or had not started.
+    pub(in crate::service) seen: Vec<Sighting>,
+    /// The cluster whose order stopped this node.
+    pub(in crate::service) superseded_by: Option<ClusterId>,
+}
+
+impl Lineage {
+    pub(in crate::service) fn order_for(&self, cluster: ClusterId) -> Option<&Order> {
+        self.orders.iter().find(|order| order.cluster == cluster)
+    }
+
+    /// Returns whether an explicit order names `cluster`.
+    pub(in crate::service) fn supersedes(&self, cluster: ClusterId) -> bool {
+        self.order_for(cluster).is_some_and(|order| order.is_explicit)
+    }
+
+    /// Adds an order, or extends the one for the same cluster.
+    pub(in crate::service) fn add(&mut self, order: Order) {
+        if let Some(known) = self.orders.iter_mut().find(|known| known.cluster == order.cluster) {
+            known.survivor = known.survivor.or(order.survivor);
+            known.is_explicit |= order.is_explicit;
+            known.addresses.extend(order.addresses);
+            known.addresses.sort();
+            known.addresses.dedup();
+        } else if self.cluster != Some(order.cluster) {
+            self.orders.insert(0, order);
+            self.orders.truncate(ORDERS_MAX);
+        }
+    }
+
+    /// Adds what another member of the same cluster has recorded.
+    pub(in crate::service) fn merge(&mut self, other: &Self) {
+        if other.cluster != self.cluster {
+            return;
+        }
+
+        for order in other.orders.iter().rev() {
+            // Two full lists must not displace each other's entries for ever.
+            if order.is_explicit || self.orders.len() < ORDERS_MAX {
+                self.add(order.clone());
+            }
+        }
+        self.contents = self.contents.take().or_else(|| other.contents.clone());
+        self.round_floor = self.round_floor.max(other.round_floor);
+    }
+
+    /// Returns the lineage of `cluster`, which starts from this one's data. No order stays explicit,
+    /// because the new cluster may be a drill.
+    pub(in crate::service) fn inherited_by(&self, cluster: ClusterId) -> Self {
+        let others = self.orders.iter().filter(|order| order.cluster != cluster);
+        let orders =
+            others.map(|order| Order { survivor: order.survivor, ..Order::restore(order.cluster) });
+        Self {
+            cluster: Some(cluster),
+            orders: orders.collect(),
+            round_floor: self.round_floor,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn has_seen(&self, cluster: ClusterId) -> bool {
+        self.seen.iter().any(|sighting| sighting.cluster == cluster)
+    }
+
+    pub(in crate::service) fn see(&mut self, sighting: Sighting) {
+        let is_new = self.seen.iter().all(|known| known.id() != sighting.id());
+        if is_new && self.seen.len() < SIGHTINGS_MAX {
+            self.seen.push(sighting);
+        }
+    }
+}

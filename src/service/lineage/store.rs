@@ -1,0 +1,106 @@
+//! Keeps a node's [`Lineage`] in its directory.
+//!
+//! # Invariants
+//!
+//! - A change is durable before any peer or decision sees it.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use paxos_core::ids::ClusterId;
+use paxos_core::port::Format;
+use tokio::sync::watch;
+
+use super::{Lineage, Order};
+use crate::backup::recover::kept_clusters;
+use crate::error::StopReason;
+use crate::service::directory::Directory;
+use crate::service::error::ServiceError;
+use crate::service::profile::{Origin, Source};
+use crate::service::runner::blocking;
+
+/// Clones share the lineage. They do not keep the directory locked.
+#[derive(Clone)]
+pub(in crate::service) struct LineageStore {
+    directory: Arc<Mutex<Weak<Directory>>>,
+    current: watch::Sender<Lineage>,
+}
+
+impl LineageStore {
+    pub(in crate::service) fn new(directory: &Arc<Directory>, lineage: Lineage) -> Self {
+        let directory = Arc::new(Mutex::new(Arc::downgrade(directory)));
+        Self { directory, current: watch::Sender::new(lineage) }
+    }
+
+    /// No change becomes visible while the result is held.
+    pub(in crate::service) fn borrow(&self) -> watch::Ref<'_, Lineage> {
+        self.current.borrow()
+    }
+
+    pub(in crate::service) fn subscribe(&self) -> watch::Receiver<Lineage> {
+        self.current.subscribe()
+    }
+
+    /// Makes a change, and stores it. If this is cancelled, the change may still be made.
+    pub(in crate::service) async fn update(
+        &self,
+        change: impl FnOnce(&mut Lineage) + Send + 'static,
+    ) -> Result<(), ServiceError> {
+        let store = self.clone();
+        let change: Box<dyn FnOnce(&mut Lineage) + Send> = Box::new(change);
+        store.apply(change).await
+    }
+
+    async fn apply(self, change: Box<dyn FnOnce(&mut Lineage) + Send>) -> Result<(), ServiceError> {
+        blocking(move || {
+            let turn = self.directory.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut lineage = self.borrow().clone();
+            change(&mut lineage);
+
+            if lineage != *self.borrow() {
+                let directory =
+                    turn.upgrade().ok_or(ServiceError::Stopped(StopReason::Shutdown))?;
+                directory.store_lineage(&lineage)?;
+                self.current.send_replace(lineage);
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// Reads the lineage of a replica, with the orders that a recovery or an earlier release left only as
+/// traces. `recorded` is the cluster that `node.json` names. Blocks on the disk.
+pub(in crate::service) fn load(
+    directory: &Directory,
+    format: &Format,
+    recorded: Option<ClusterId>,
+    origin: Option<Origin>,
+) -> Result<Lineage, ServiceError> {
+    let stored = directory.lineage()?;
+    let is_current = stored.cluster == Some(format.cluster);
+    let mut lineage = if is_current { stored.clone() } else { stored.inherited_by(format.cluster) };
+
+    // An operator who puts the old log back has withdrawn the recovery.
+    let is_withdrawn = stored.order_for(format.cluster).is_some();
+    if !is_current && !is_withdrawn {
+        for old in kept_clusters(&directory.log()).into_iter().chain(recorded) {
+            lineage.add(Order::recovery(old, format.replica));
+        }
+    }
+    if lineage.orders.is_empty()
+        && let Some(Origin { source: Source::Backup { cluster, .. }, .. }) = origin
+    {
+        lineage.add(Order::restore(cluster));
+    }
+    if directory.conflict()?.is_none() {
+        lineage.superseded_by = None;
+    }
+
+    // A full disk must not keep a member from starting. The traces are still there next time.
+    if lineage != stored
+        && let Err(error) = directory.store_lineage(&lineage)
+    {
+        tracing::warn!(%error, "cannot record which clusters this one replaces");
+    }
+    Ok(lineage)
+}

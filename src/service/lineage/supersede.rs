@@ -1,0 +1,118 @@
+//! Records an operator's explicit order that this node's cluster replaces others.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use paxos_core::ids::ClusterId;
+
+use super::{Lineage, Order, next_round_floor};
+use crate::admin::SupersedeReport;
+use crate::service::directory::Directory;
+use crate::service::error::ServiceError;
+use crate::service::message::Description;
+use crate::service::opened::read_replica;
+use crate::service::profile::wall_millis;
+use crate::service::state::State;
+
+const NO_CLUSTER: &str = "this node is empty; give the order to a node whose data is to be kept";
+
+/// Orders the cluster of the stopped node in `dir` to replace `clusters`, as `paxosctl supersede`
+/// does. A running node takes [`crate::admin::Request::Supersede`]. Blocks on the disk.
+///
+/// Their nodes stop when they hear of it, and keep their directories. Their writes are not merged.
+///
+/// # Errors
+///
+/// Fails if the directory is in use or holds no replica, or if one of the clusters is its own or is
+/// known to have replaced it.
+pub fn supersede(dir: &Path, clusters: &[ClusterId]) -> Result<SupersedeReport, ServiceError> {
+    if !Directory::holds_replica(dir) {
+        return Err(ServiceError::directory(dir, &"it holds no replica"));
+    }
+    let directory = Directory::lock(dir)?;
+    let record = directory.record()?.ok_or_else(|| directory.failed(&NO_CLUSTER))?;
+    let mut replica = read_replica(&directory, record)?;
+
+    let conflict = directory.conflict()?;
+    let is_winner = |cluster: &ClusterId| {
+        conflict.as_ref().is_some_and(|cause| cause.contains(&cluster.to_string()))
+    };
+    if let Some(cause) = conflict.as_ref().filter(|_| !clusters.iter().any(is_winner)) {
+        return Err(directory.conflict_error(cause));
+    }
+
+    let report = add_orders(&mut replica.lineage, clusters, &[], replica.record.is_unstarted);
+    let mut report = report.map_err(|reason| directory.failed(&reason))?;
+    report.unknown.retain(|cluster| !is_winner(cluster));
+    directory.store_lineage(&replica.lineage)?;
+    directory.clear_conflict()?;
+    Ok(report)
+}
+
+/// Like [`supersede`], on a node that runs or waits.
+pub(in crate::service) async fn answer(
+    state: &State,
+    clusters: &[ClusterId],
+) -> Result<SupersedeReport, String> {
+    let discovery = &state.discovery;
+    let own = state.describe();
+    let mut ordered = own.view().and(own.lineage()).ok_or(NO_CLUSTER)?.clone();
+    let rivals: Vec<_> = clusters.iter().filter_map(|cluster| discovery.rival(*cluster)).collect();
+    let report = add_orders(&mut ordered, clusters, &rivals, own.is_unstarted())?;
+
+    let stored = discovery.lineage.update(move |lineage| lineage.merge(&ordered)).await;
+    stored.map_err(|error| error.to_string())?;
+    for cluster in clusters {
+        tracing::warn!("an operator has ordered this cluster to replace cluster {cluster}");
+    }
+    Ok(report)
+}
+
+/// Checks and adds the orders. `rivals` are the known nodes of those clusters.
+fn add_orders(
+    lineage: &mut Lineage,
+    clusters: &[ClusterId],
+    rivals: &[Description],
+    is_unstarted: bool,
+) -> Result<SupersedeReport, String> {
+    let own = lineage.cluster.ok_or(NO_CLUSTER)?;
+    let mut unknown = Vec::new();
+    for &cluster in clusters {
+        let rival = rivals.iter().find(|node| node.cluster() == Some(cluster));
+        if cluster == own {
+            return Err(format!("{own} is this node's own cluster; name the one to give up"));
+        }
+        if lineage.superseded_by == Some(cluster)
+            || rival.is_some_and(|node| node.announced_order_for(own).is_some())
+        {
+            return Err(format!(
+                "cluster {cluster} already holds an order to replace this one. Stop its nodes; or \
+                 give this data a new id with `paxosctl recover`, and repeat this command"
+            ));
+        }
+
+        let sightings = lineage.seen.iter().filter(|sighting| sighting.cluster == cluster);
+        let members =
+            rival.and_then(Description::view).into_iter().flat_map(|view| view.addresses());
+        let addresses: Vec<_> =
+            sightings.map(|sighting| &sighting.address).chain(members).cloned().collect();
+        if addresses.is_empty() && lineage.order_for(cluster).is_none() {
+            unknown.push(cluster);
+        }
+        lineage.add(Order::explicit(cluster, addresses));
+    }
+
+    // Any explicit order lets a restored node start without a majority, but a mistyped one must not.
+    let is_waiting_restore = is_unstarted && lineage.contents.is_some();
+    if let Some(cluster) = unknown.first().filter(|_| is_waiting_restore) {
+        return Err(format!(
+            "this restored node knows no cluster {cluster}; once it runs, `paxosctl health` prints \
+             the command"
+        ));
+    }
+
+    let floors = rivals.iter().filter_map(Description::lineage).map(|theirs| theirs.round_floor);
+    let highest = floors.fold(lineage.round_floor, u64::max);
+    lineage.round_floor = next_round_floor(highest, wall_millis(SystemTime::now()));
+    Ok(SupersedeReport { cluster: own, unknown })
+}

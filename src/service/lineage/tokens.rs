@@ -1,0 +1,49 @@
+//! Keeps fencing tokens rising through restores and recoveries, after which ballots start over.
+//! Rule B12.
+
+use core::time::Duration;
+use std::time::SystemTime;
+
+use paxos_core::ids::GroupId;
+use tokio::time::sleep;
+
+use super::orders::{ROUND_FLOOR_MIN, next_round_floor};
+use crate::mailbox::Control;
+use crate::service::profile::wall_millis;
+use crate::service::state::State;
+use crate::shared::Shared;
+use crate::status::Leadership;
+
+const RAISE_PAUSE: Duration = Duration::from_millis(20);
+
+/// Waits until this node leads with too low a round for a token, and returns the round to exceed.
+/// Cancel safe.
+pub(in crate::service) async fn outdated(
+    state: &State,
+    group: GroupId,
+    leadership: Leadership,
+) -> u64 {
+    let Leadership::Leads(ballot) = leadership else { return core::future::pending().await };
+    let mut lineage = state.discovery.lineage.subscribe();
+    loop {
+        let floor = lineage.borrow_and_update().round_floor;
+        if ballot.round() < ROUND_FLOOR_MIN && is_successor(state, group) {
+            return next_round_floor(floor, wall_millis(SystemTime::now()));
+        }
+        if ballot.round() < floor {
+            return floor;
+        }
+        lineage.changed().await.expect("`state` holds the sender");
+    }
+}
+
+fn is_successor(state: &State, group: GroupId) -> bool {
+    let retired = state.groups.get().map(|groups| groups.catalog().retired_ids());
+    retired.iter().flatten().any(|(_, successor)| *successor == Some(group))
+}
+
+/// Asks a leader to campaign again above `floor`, and gives it a moment.
+pub(in crate::service) async fn raise(node: &Shared, floor: u64) {
+    node.request(Control::RaiseRound(floor));
+    sleep(RAISE_PAUSE).await;
+}

@@ -20,7 +20,7 @@ pub struct SupersedeReport {
     /// The cluster that holds the order.
     #[serde(with = "plain")]
     pub cluster: ClusterId,
-    /// The named clusters that the node has never heard of.
+    /// The named clusters of which the node knows no address.
     #[serde(with = "plain")]
     pub unknown: Vec<ClusterId>,
 }

@@ -31,7 +31,11 @@ pub(super) async fn find_cluster(
     let mut reporter = Reporter::default();
     loop {
         let expected = state.discovery.expected_peers;
-        let resolved = peers::resolve(&state.endpoint, &state.discovery.peers, expected).await;
+        let mut resolved = peers::resolve(&state.endpoint, &state.discovery.peers, expected).await;
+        // A node that gave up its backup must not found an empty cluster with the listed peers.
+        resolved.extend(state.discovery.lineage.borrow().joins_at.clone());
+        resolved.sort();
+        resolved.dedup();
         state.discovery.known().resolved_peers.clone_from(&resolved);
         planner.set_peers(resolved, expected);
 
@@ -99,8 +103,7 @@ fn adopt_origin(state: &State, round: &Round, format: &Format) {
 async fn adopt_orders(state: &State, round: Round, cluster: ClusterId) -> Result<(), ServiceError> {
     let adopt = move |lineage: &mut Lineage| {
         // This node stays a witness of other restores until its replica exists.
-        let seen = core::mem::take(&mut lineage.seen);
-        *lineage = Lineage { cluster: Some(cluster), seen, ..Lineage::default() };
+        *lineage = Lineage { cluster: Some(cluster), ..lineage.of_empty_node() };
         for theirs in round.values().flatten().filter_map(Description::lineage) {
             lineage.merge(theirs);
         }

@@ -88,9 +88,10 @@ async fn probe_missing(state: &State, directory: &Directory) {
         let now = Instant::now();
         rivals.retain(|_, until| *until > now);
         if rivals.is_empty() {
+            state.discovery.known().rivals.clear();
             state.problems.clear(OTHER_CLUSTER);
         }
-        rivals::enforce_contest(state, view.cluster);
+        rivals::enforce_contest(state, view.cluster).await;
 
         let mut missing = missing_addresses(state, &view);
         missing.extend(rivals.keys().cloned());
@@ -99,7 +100,7 @@ async fn probe_missing(state: &State, directory: &Directory) {
             informed.clear();
             due.clear();
         }
-        if is_running && (is_contested || !lineage.borrow().orders.is_empty()) {
+        if is_running && (is_contested || lineage.borrow().is_worth_sharing()) {
             let others = view.addresses().filter(|address| view.own_address() != Some(address));
             let others = others.map(|address| canonical(address));
             missing.extend(others.filter(|address| is_contested || !informed.contains(address)));
@@ -174,7 +175,7 @@ async fn examine(
         return ANSWERED_INTERVAL;
     }
 
-    rivals::meet(state, address, node, round);
+    rivals::meet(state, address, node, round).await;
 
     // Without an order, the two leaders decide.
     for address in their_view.leader_address().map(String::as_str).into_iter().chain([address]) {

@@ -63,7 +63,7 @@ pub(super) struct Known {
     /// The cluster because of which this node refuses requests, and until when.
     pub(super) contest: Option<(Rival, Instant)>,
     /// One node of each other cluster that was met, most recent first.
-    rivals: Vec<Description>,
+    pub(super) rivals: Vec<Description>,
     /// The newest membership that any member has reported.
     newest_membership: Option<Membership>,
 }

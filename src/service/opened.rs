@@ -5,7 +5,7 @@ use std::sync::Arc;
 use paxos_core::port::Format;
 use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
 
-use crate::backup::recover::unfinished_log;
+use crate::backup::recover::{kept_clusters, unfinished_log};
 use crate::problem::Problem;
 use crate::service::directory::{Directory, Record};
 use crate::service::error::ServiceError;
@@ -50,7 +50,7 @@ pub(super) fn open_directory(
         return Err(SettingsError::missing("peers").into());
     } else {
         directory.check_no_restore()?;
-        let lineage = Lineage { seen: directory.lineage()?.seen, ..Lineage::default() };
+        let lineage = directory.lineage()?.of_empty_node();
         (Record::default(), directory.pending_key()?, None, lineage)
     };
 
@@ -127,7 +127,7 @@ pub(super) fn read_replica(
         directory.clear_conflict()?;
     }
 
-    let record = with_current_origin(record, &format);
+    let record = with_current_origin(record, &format, directory);
     let lineage = store::load(directory, &format, recorded, record.origin)?;
     Ok(StoredReplica { key, format, record, lineage })
 }
@@ -181,10 +181,10 @@ fn check_groups(
 }
 
 /// Accounts for a recovery, and for a restore by an earlier release, which record no origin.
-fn with_current_origin(record: Record, format: &Format) -> Record {
+fn with_current_origin(record: Record, format: &Format, directory: &Directory) -> Record {
     match record.cluster {
         Some(cluster) if cluster == format.cluster => record,
-        None if record.codec.is_some() => record,
+        None if record.codec.is_some() && kept_clusters(&directory.log()).is_empty() => record,
         Some(_) | None => record.unstarted(format.cluster, Source::Survivor),
     }
 }

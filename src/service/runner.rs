@@ -32,7 +32,7 @@ use crate::service::gossip::{self, Gossip, LeaderHints};
 use crate::service::launch::Launch;
 use crate::service::leading::Supervisor;
 use crate::service::lineage::first_start::FirstStart;
-use crate::service::lineage::{next_round_floor, rivals};
+use crate::service::lineage::rivals;
 use crate::service::opened::{Opened, open_directory};
 use crate::service::plan::Planner;
 use crate::service::profile::wall_millis;
@@ -278,13 +278,13 @@ impl Runner {
 
     /// Stores the decision about a restored replica, before it runs.
     async fn store_first_start(&mut self, decision: FirstStart) -> Result<(), ServiceError> {
-        if decision == FirstStart::Run {
-            let now = wall_millis(SystemTime::now());
-            let raising = self.state.discovery.lineage.update(move |lineage| {
-                lineage.round_floor = next_round_floor(lineage.round_floor, now);
-            });
-            raising.await?;
-        }
+        let now = wall_millis(SystemTime::now());
+        let recorded = decision.clone();
+        let recording = self.state.discovery.lineage.update(move |lineage| match recorded {
+            FirstStart::Run => lineage.raise_floor(0, now),
+            FirstStart::Join { address } => lineage.joins_at = Some(address),
+        });
+        recording.await?;
 
         let directory = Arc::clone(&self.opened.directory);
         let origin = self.state.discovery.known().origin;
@@ -294,7 +294,7 @@ impl Runner {
                 let stored = directory.record()?.unwrap_or_default();
                 directory.update(&Record { cluster, origin, is_unstarted: false, ..stored })
             }
-            FirstStart::Join => {
+            FirstStart::Join { .. } => {
                 tracing::info!("a peer runs the same backup already, so this node joins it");
                 directory.discard_unstarted()
             }

@@ -132,7 +132,7 @@ async fn conclude(
     match decision {
         FirstStart::Run if !may_run => return Ok(None),
         FirstStart::Run => announce_start(state),
-        FirstStart::Join => {}
+        FirstStart::Join { .. } => {}
     }
     Ok(Some(decision))
 }

@@ -33,7 +33,10 @@ pub(crate) fn run(target: &OneHost, clusters: &[ClusterId]) -> Result<(), Failur
         ));
     }
     for cluster in &report.unknown {
-        print_line(format_args!("! this node knows no node of cluster {cluster}: check the id"));
+        print_line(format_args!(
+            "! this node is not in contact with cluster {cluster}: check the id. The order reaches \
+             it only if one side has the other's addresses among its members or peers"
+        ));
     }
     Ok(())
 }

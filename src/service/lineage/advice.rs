@@ -61,10 +61,11 @@ impl Advice {
                 )
             }
             Wait::Majority { agreeing, listed, replaced } => format!(
-                "this node was restored, but only {agreeing} of its {listed} peers answer as empty \
+                "this node was restored, but only {agreeing} of {listed} peers answer as empty \
                  or restored from the same backup, and the others may have newer writes. Start a \
                  majority of them; for a drill, list only its own nodes as peers. To start without \
-                 them, and give up every write since the backup, run {}",
+                 them, and give up every write since the backup, run {}. That stops the named \
+                 cluster on any contact. The others must then return with empty directories",
                 self.supersede(&[*replaced])
             ),
         }

@@ -17,11 +17,13 @@ use crate::service::plan::{Round, answers, has_address};
 use crate::service::profile::Source;
 
 /// What to do with a restored or recovered replica that has never run.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(in crate::service) enum FirstStart {
     Run,
-    /// Another node already runs the same backup: join that one.
-    Join,
+    /// The node at this address already runs the same backup: join that one.
+    Join {
+        address: String,
+    },
 }
 
 /// The reason why it does neither yet.
@@ -61,8 +63,10 @@ fn sighting(own: &Description, address: &str, node: &Description) -> Option<Sigh
         return None;
     }
 
-    // A recovery gives up the members that have no quorum without the survivor.
-    if is_recovered_from(own, view.cluster) && !own.is_copy_of(node) {
+    // A recovery gives up the members that have no quorum without the survivor. Once they have had
+    // one, any of them may hold later writes.
+    let has_served = own.lineage().is_some_and(|lineage| lineage.has_seen(view.cluster));
+    if is_recovered_from(own, view.cluster) && !own.is_copy_of(node) && !has_served {
         let others = view.membership.voters_where(|id| {
             let is_survivor = own.view().is_some_and(|own| own.replica == id);
             let is_known = node.profile.is_some();
@@ -116,6 +120,13 @@ impl Inquiry {
                 lineage.see(sighting);
             }
 
+            // The operator cannot know which sibling starts.
+            if let Some(theirs) = node.lineage().filter(|_| self.is_sibling(node)) {
+                for order in theirs.orders.iter().filter(|order| order.is_explicit) {
+                    lineage.add(order.clone());
+                }
+            }
+
             let is_witness = node.view().is_none() || node.is_unstarted();
             for reported in node.lineage().filter(|_| is_witness).iter().flat_map(|of| &of.seen) {
                 let is_own = Some(reported.cluster) == self.own.cluster();
@@ -143,7 +154,9 @@ impl Inquiry {
         let mut precedence = None;
         for sighting in lineage.seen.iter().filter(|seen| !lineage.supersedes(seen.cluster)) {
             match self.holder_of(sighting) {
-                Some((_, node)) if self.may_join(node) => return Ok(FirstStart::Join),
+                Some((address, node)) if self.may_join(node) => {
+                    return Ok(FirstStart::Join { address: address.clone() });
+                }
                 Some((_, node)) if node.announced_order_for(own_cluster).is_some() => {
                     precedence = Some(Wait::Superseded { cluster: sighting.cluster });
                 }
@@ -173,13 +186,14 @@ impl Inquiry {
 
     fn check_majority(&self, lineage: &Lineage) -> Result<(), Wait> {
         let Source::Backup { cluster, .. } = self.own.source() else { return Ok(()) };
-        let peers = self.related().filter(|(address, _)| self.listed.contains(address));
-        let peers = peers.filter(|(_, node)| node.process == self.own.process || self.agrees(node));
-        let agreeing = peers.map(|(_, node)| node.key).collect::<BTreeSet<_>>().len();
+        let peers = || self.related().filter(|(address, _)| self.listed.contains(address));
+        let others = peers().filter(|(_, node)| self.agrees(node)).map(|(_, node)| node.key);
+        let agreeing = others.chain([self.own.key]).collect::<BTreeSet<_>>().len();
 
-        let listed = self.listed.len().max(self.expected_peers);
+        let is_listed = peers().any(|(_, node)| node.process == self.own.process);
+        let listed = (self.listed.len() + usize::from(!is_listed)).max(self.expected_peers);
         let is_ordered = lineage.orders.iter().any(|order| order.is_explicit);
-        if listed == 0 || agreeing * 2 > listed || is_ordered {
+        if agreeing * 2 > listed || is_ordered {
             return Ok(());
         }
 

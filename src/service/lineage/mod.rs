@@ -22,7 +22,7 @@ mod verdict;
 
 pub(super) use self::advice::Advice;
 use self::orders::Sighting;
-pub(super) use self::orders::{Lineage, Order, next_round_floor};
+pub(super) use self::orders::{Lineage, Order};
 pub(super) use self::verdict::is_outdated_contact;
 
 #[cfg(test)]

@@ -10,17 +10,21 @@ const SIGHTINGS_MAX: usize = 1024;
 /// Floors count hundredths of a second since 2025, which keeps tokens below 2^53 until 2068.
 const FLOOR_EPOCH_MILLIS: i64 = 1_735_689_600_000;
 const MILLIS_PER_ROUND: i64 = 10;
+/// The least step between two floors: one second.
+const FLOOR_STEP: u64 = 100;
+/// A clock that is behind the previous floor by less than this, a minute, is taken to be right.
+const CLOCK_TOLERANCE: u64 = 6000;
 /// The lowest floor, and the step between two floors if the clock is behind.
-pub(in crate::service) const ROUND_FLOOR_MIN: u64 = 1 << 24;
+pub(super) const ROUND_FLOOR_MIN: u64 = 1 << 24;
 /// Keeps a token within 63 bits, whatever the clock says.
 const ROUND_FLOOR_MAX: u64 = 1 << 46;
 
 /// Returns a round above those used since the floor `previous`, given the wall time. Rule B12.
-pub(in crate::service) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
+pub(super) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
     let elapsed = now_millis.saturating_sub(FLOOR_EPOCH_MILLIS) / MILLIS_PER_ROUND;
     let from_clock = u64::try_from(elapsed).unwrap_or(0).min(ROUND_FLOOR_MAX);
-    if from_clock >= previous.max(ROUND_FLOOR_MIN) {
-        from_clock + 1
+    if from_clock + CLOCK_TOLERANCE >= previous.max(ROUND_FLOOR_MIN) {
+        from_clock.max(previous + FLOOR_STEP).max(ROUND_FLOOR_MIN)
     } else {
         previous.saturating_add(ROUND_FLOOR_MIN)
     }
@@ -81,6 +85,8 @@ pub(in crate::service) struct Lineage {
     pub(in crate::service) round_floor: u64,
     /// What this node saw while it was empty or had not started.
     pub(in crate::service) seen: Vec<Sighting>,
+    /// The node for which this one gave up its copy of a backup, until it has joined that node.
+    pub(in crate::service) joins_at: Option<String>,
     /// The cluster whose order stopped this node.
     pub(in crate::service) superseded_by: Option<ClusterId>,
 }
@@ -107,6 +113,11 @@ impl Lineage {
             self.orders.insert(0, order);
             self.orders.truncate(ORDERS_MAX);
         }
+    }
+
+    /// Returns whether it has anything that the other members need.
+    pub(in crate::service) fn is_worth_sharing(&self) -> bool {
+        !self.orders.is_empty() || self.round_floor > 0
     }
 
     /// Adds what another member of the same cluster has recorded.
@@ -137,6 +148,16 @@ impl Lineage {
             round_floor: self.round_floor,
             ..Self::default()
         }
+    }
+
+    /// Returns the part that holds for an empty node.
+    pub(in crate::service) fn of_empty_node(&self) -> Self {
+        Self { seen: self.seen.clone(), joins_at: self.joins_at.clone(), ..Self::default() }
+    }
+
+    /// Raises the floor above the tokens of this cluster, and of another with the floor `other`.
+    pub(in crate::service) fn raise_floor(&mut self, other: u64, now_millis: i64) {
+        self.round_floor = next_round_floor(self.round_floor.max(other), now_millis);
     }
 
     pub(super) fn has_seen(&self, cluster: ClusterId) -> bool {

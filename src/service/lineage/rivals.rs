@@ -13,6 +13,7 @@ use paxos_core::membership::Membership;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::verdict::{Verdict, judge};
+use super::{Lineage, tokens};
 use crate::problem::Problem;
 use crate::service::conflict::Conflict;
 use crate::service::message::{self, Description, Standing};
@@ -65,7 +66,7 @@ pub(in crate::service) async fn ask_before_serving(state: &State, membership: Me
     }
     for (address, node) in answers(&round) {
         if node.cluster() != own.cluster() && !own.is_unrelated_to(node) {
-            meet(state, address, node, &round);
+            meet(state, address, node, &round).await;
         }
     }
 }
@@ -80,7 +81,7 @@ pub(in crate::service) async fn learn_from_member(state: &State, node: &Descript
         tracing::warn!("{} has other names than this node: {contradiction}", view.replica);
     }
 
-    if let Some(theirs) = profile.lineage.clone().filter(|theirs| !theirs.orders.is_empty())
+    if let Some(theirs) = profile.lineage.clone().filter(Lineage::is_worth_sharing)
         && let Err(error) = discovery.lineage.update(move |own| own.merge(&theirs)).await
     {
         tracing::debug!(%error, "cannot record the orders of another member");
@@ -94,7 +95,12 @@ pub(in crate::service) async fn learn_from_member(state: &State, node: &Descript
 }
 
 /// Acts on a node of another, related cluster. `round` has the latest answers to this node's probes.
-pub(in crate::service) fn meet(state: &State, address: &str, node: &Description, round: &Round) {
+pub(in crate::service) async fn meet(
+    state: &State,
+    address: &str,
+    node: &Description,
+    round: &Round,
+) {
     let Some(cluster) = node.cluster() else { return };
     let discovery = &state.discovery;
     discovery.note_rival(node);
@@ -111,6 +117,12 @@ pub(in crate::service) fn meet(state: &State, address: &str, node: &Description,
         Verdict::Yield => discovery.stop(Conflict::Cluster { winner: rival, is_ordered: false }),
         Verdict::Refuse => discovery.known().contest = Some((rival, Instant::now() + RIVAL_MEMORY)),
         Verdict::Continue => {
+            let floor = node.lineage().map_or(0, |lineage| lineage.round_floor);
+            let is_higher = floor > discovery.lineage.borrow().round_floor;
+            if is_higher && judge(node, &own, &Round::new(), &listed) == Verdict::Yield {
+                tokens::raise_floor(state, floor).await;
+            }
+
             let remedy = if node.is_unstarted() {
                 "that node was restored or recovered, and waits; its health gives the choices"
                     .into()
@@ -149,7 +161,7 @@ fn remedy(state: &State, own: ClusterId, other: ClusterId) -> String {
 }
 
 /// Makes every local replica refuse requests for as long as another cluster contests this one.
-pub(in crate::service) fn enforce_contest(state: &State, own: ClusterId) {
+pub(in crate::service) async fn enforce_contest(state: &State, own: ClusterId) {
     let Some((rival, until)) = state.discovery.known().contest.clone() else { return };
     let is_contested = until > Instant::now();
     for (_, shared) in state.groups.get().iter().flat_map(|groups| groups.host.started()) {
@@ -166,6 +178,7 @@ pub(in crate::service) fn enforce_contest(state: &State, own: ClusterId) {
     } else {
         state.discovery.known().contest = None;
         state.problems.clear(CONTESTED);
+        tokens::raise_floor(state, 0).await;
     }
 }
 

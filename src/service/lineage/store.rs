@@ -5,6 +5,7 @@
 //! - A change is durable before any peer or decision sees it.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::SystemTime;
 
 use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
@@ -15,7 +16,7 @@ use crate::backup::recover::kept_clusters;
 use crate::error::StopReason;
 use crate::service::directory::Directory;
 use crate::service::error::ServiceError;
-use crate::service::profile::{Origin, Source};
+use crate::service::profile::{Origin, Source, wall_millis};
 use crate::service::runner::blocking;
 
 /// Clones share the lineage. They do not keep the directory locked.
@@ -92,8 +93,9 @@ pub(in crate::service) fn load(
     {
         lineage.add(Order::restore(cluster));
     }
-    if directory.conflict()?.is_none() {
-        lineage.superseded_by = None;
+    if directory.conflict()?.is_none() && lineage.superseded_by.take().is_some() {
+        // The operator has gone back to this cluster, after the other may have handed out tokens.
+        lineage.raise_floor(0, wall_millis(SystemTime::now()));
     }
 
     // A full disk must not keep a member from starting. The traces are still there next time.

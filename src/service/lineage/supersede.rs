@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use paxos_core::ids::ClusterId;
 
-use super::{Lineage, Order, next_round_floor};
+use super::{Lineage, Order};
 use crate::admin::SupersedeReport;
 use crate::service::directory::Directory;
 use crate::service::error::ServiceError;
@@ -96,7 +96,8 @@ fn add_orders(
             rival.and_then(Description::view).into_iter().flat_map(|view| view.addresses());
         let addresses: Vec<_> =
             sightings.map(|sighting| &sighting.address).chain(members).cloned().collect();
-        if addresses.is_empty() && lineage.order_for(cluster).is_none() {
+        let ends_wait = is_unstarted && lineage.order_for(cluster).is_some();
+        if addresses.is_empty() && !ends_wait {
             unknown.push(cluster);
         }
         lineage.add(Order::explicit(cluster, addresses));
@@ -112,7 +113,6 @@ fn add_orders(
     }
 
     let floors = rivals.iter().filter_map(Description::lineage).map(|theirs| theirs.round_floor);
-    let highest = floors.fold(lineage.round_floor, u64::max);
-    lineage.round_floor = next_round_floor(highest, wall_millis(SystemTime::now()));
+    lineage.raise_floor(floors.max().unwrap_or(0), wall_millis(SystemTime::now()));
     Ok(SupersedeReport { cluster: own, unknown })
 }

@@ -6,10 +6,10 @@ use paxos_core::membership::{Member, Membership};
 use paxos_core::sim::Rng;
 
 use super::first_start::{FirstStart, Inquiry, Wait, sighting_of_caller};
-use super::orders::{ROUND_FLOOR_MIN, Sighting};
+use super::orders::{ROUND_FLOOR_MIN, Sighting, next_round_floor};
 use super::verdict::Verdict::{Continue, Obey, Refuse, Yield};
 use super::verdict::{Verdict, judge};
-use super::{Lineage, Order, is_outdated_contact, next_round_floor};
+use super::{Lineage, Order, is_outdated_contact};
 use crate::service::message::{Description, Standing, View};
 use crate::service::plan::Round;
 use crate::service::profile::{Origin, Profile, Source};
@@ -262,7 +262,10 @@ fn two_restores_that_cannot_meet_do_not_both_count_one_peer() {
     let mut second = restored(2, "c");
     assert!(waits_for_data(&inquire(&mut second, &mut [&mut witness])));
     let mut started = Cluster::restored(3, "a", "abc").first();
-    assert_eq!(inquire(&mut second, &mut [&mut started]), Ok(FirstStart::Join));
+    assert_eq!(
+        inquire(&mut second, &mut [&mut started]),
+        Ok(FirstStart::Join { address: "a:1".to_owned() })
+    );
 }
 
 #[test]
@@ -298,7 +301,8 @@ fn recovered_node_waits_only_for_an_old_quorum_that_does_not_need_it() {
     }
 
     assert!(waits_for_data(&inquire(&mut own, &mut [&mut Cluster::old("bc").first()])));
-    assert!(waits_for_data(&inquire(&mut own, &mut [&mut Cluster::old("b").first()])));
+    assert!(waits_for_data(&inquire(&mut own, &mut [&mut Cluster::old("c").first()])));
+    assert!(waits_for_data(&inquire(&mut own, &mut [&mut empty("b")])));
 }
 
 #[test]
@@ -306,7 +310,8 @@ fn floors_rise_with_the_clock_and_despite_a_wrong_one() {
     const YEAR_2060: i64 = 2_840_140_800_000;
     let floor = next_round_floor(0, YEAR_2060);
     assert!(floor << 16 < 1 << 53);
-    assert_eq!(next_round_floor(floor, YEAR_2060 + 1000), floor + 100);
+    assert_eq!(next_round_floor(floor, YEAR_2060 + 5000), floor + 500);
+    assert_eq!(next_round_floor(floor, YEAR_2060), floor + 100);
 
     assert_eq!(next_round_floor(floor, 0), floor + ROUND_FLOOR_MIN);
     assert_eq!(next_round_floor(0, 0), ROUND_FLOOR_MIN);

@@ -47,3 +47,12 @@ pub(in crate::service) async fn raise(node: &Shared, floor: u64) {
     node.request(Control::RaiseRound(floor));
     sleep(RAISE_PAUSE).await;
 }
+
+/// Lets this cluster's tokens overtake those of one that served in its place, with the floor `other`.
+pub(super) async fn raise_floor(state: &State, other: u64) {
+    let now = wall_millis(SystemTime::now());
+    let raising = state.discovery.lineage.update(move |lineage| lineage.raise_floor(other, now));
+    if let Err(error) = raising.await {
+        tracing::error!(%error, "cannot raise the fencing tokens above another cluster's");
+    }
+}

@@ -91,12 +91,30 @@ async fn late_restored_node_waits_for_its_siblings_and_joins_them() {
     stop(&early).await;
 
     let late = site.open(2).await;
-    waits_because(&late, "only 1 of its 3 peers").await;
+    waits_because(&late, "only 1 of 3 peers").await;
     let mistyped = supersede::answer(&late.state, &[ClusterId::new(7)]).await.unwrap_err();
     assert!(mistyped.contains("knows no cluster"), "{mistyped}");
 
     let _early = join_all((0..2).map(|node| site.open_ready(node))).await;
     assert_eq!(count(&late, "first").await, 2);
+}
+
+#[tokio::test]
+async fn restored_node_that_lists_only_itself_joins_its_sibling_instead_of_founding() {
+    let site = Site::new().await;
+    let old = start_ready(site.listing(4, &[4])).await;
+    say(&old, "first").await;
+    let backup = export(&site, &old).await;
+    let mut order = [0, 1];
+    order.sort_by_cached_key(|&node| {
+        service::restore(&backup, &site.dir(node), &site.addresses[node]).unwrap()
+    });
+
+    let [starter, seed] = order;
+    let settings = [site.listing(starter, &order), site.listing(seed, &[seed])];
+    for (node, expected) in join_all(settings.map(start_ready)).await.iter().zip(2..) {
+        assert_eq!(say(node, "first").await, expected);
+    }
 }
 
 #[tokio::test]

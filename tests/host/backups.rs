@@ -130,6 +130,11 @@ async fn wiped_hosts_get_back_every_group_and_create_none_empty() {
 
     // Alone, it waits for the others. The application creates its groups at each start.
     let first = paxos::open_host(settings[0].clone(), kinds()).await.unwrap();
+    let printed = async || {
+        let health = first.health().to_string();
+        Some(health.split_once("`paxosctl ")?.1.split_once('`')?.0.to_owned())
+    };
+    operator.prints(&eventually("the command", printed).await, "replaces").await;
     let progress = async || first.health().to_string().find("1 of 3 hosts have joined");
     eventually("the progress", progress).await;
     assert!(first.create(GroupId::new(1), "counter").await.unwrap_err().is_retryable());
@@ -227,6 +232,12 @@ async fn lost_groups_are_replaced_while_the_others_serve() {
     let handle = hosts[0].group::<Counter>(GroupId::new(1)).await.unwrap();
     operator.prints("transfer-leader --group 1 --to 3 .", "replica 3").await;
     let acknowledged = add(&hosts[2], 1, 10).await;
+    let (tokens_tx, mut tokens) = tokio::sync::watch::channel(0);
+    let report_token = move |leading: paxos::service::Leading| {
+        tokens_tx.send_replace(leading.token());
+        async {}
+    };
+    handle.while_leading(report_token).unwrap();
     drop(hosts.pop());
 
     let reports = async |line: &str, expected: &str| {
@@ -235,6 +246,9 @@ async fn lost_groups_are_replaced_while_the_others_serve() {
     reports("recover-groups 2", "group 1 (\"counter\") lost hosts 3: host 1 has it").await;
     reports(&format!("recover-groups 2 {YES}"), "groups not recovered: 2").await;
     assert_eq!(eventually("a write", async || handle.execute(0).await.ok()).await, acknowledged);
+    // Rule B12: the lost group had far fewer than a thousand leaders.
+    let raised = tokens.wait_for(|token| *token > 1000 << 16);
+    assert!(tokio::time::timeout(testkit::PATIENCE, raised).await.unwrap().is_ok());
 
     reports(&format!("recover-groups 1 --group 3 --from two.backup {YES}"), "holds group 2").await;
     operator.prints(&format!("recover-groups 1 --group 2 --from two.backup {YES}"), "group").await;

@@ -20,7 +20,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The reason why a node stops.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Conflict {
-    /// Another cluster prevails, by an order (rule J10) or without one (rule J16).
+    /// Another cluster prevails, by an order (rule J10) or without one (rule J15).
     Cluster { winner: Rival, is_ordered: bool },
     /// Another process runs this replica.
     Identity { address: String },

@@ -1,5 +1,5 @@
 //! Decides, without I/O, what a member does when it meets a node of another cluster. Rules J10 and
-//! J16.
+//! J15.
 //!
 //! # Invariants
 //!

@@ -202,10 +202,10 @@ async fn recovery_drill_on_a_copy_stops_itself_when_it_meets_production() {
     assert_eq!(say(&production[1], "first").await, 2);
 }
 
-/// **J16** Without an order, a cluster stops only if it claims one with more voters, or if it is the
+/// **J15** Without an order, a cluster stops only if it claims one with more voters, or if it is the
 /// younger of two that were founded empty, have equally many voters and claim each other.
 #[tokio::test]
-async fn j16_cluster_of_a_wiped_seed_stops_and_keeps_its_data_for_an_order() {
+async fn j15_cluster_of_a_wiped_seed_stops_and_keeps_its_data_for_an_order() {
     let site = Site::new().await;
     let established = site.founded().await;
     site.wipe(0, &established[0]).await;

@@ -386,8 +386,8 @@ pub enum StartError {
     #[error(
         "the state machine is ahead of its log: `applied()` is {applied}, but the log and \
          snapshots end at {stored}, so commands would be skipped; start it with the log that it \
-         was built from, or move its state aside to rebuild it from this log; if this log was \
-         wiped or restored from a copy, replace the replica"
+         was built from, or move its state aside to rebuild it from this log, without the later \
+         slots; if this log was wiped or restored from a copy, replace the replica"
     )]
     AheadOfLog {
         /// The slot that the state machine reports.
@@ -427,6 +427,15 @@ pub enum StartError {
     Thread(#[source] std::io::Error),
 }
 
+/// The core calls a removed replica's directory unneeded, but other groups may share it.
+fn halt_message(halt: &Halt) -> String {
+    let Halt::Removed { epoch, from } = halt else { return halt.to_string() };
+    format!(
+        "this replica was removed from the cluster: {epoch}, in effect from {from}, does not \
+         include it"
+    )
+}
+
 fn restore_failure(slot: Slot, trimmed: Slot, why: &SnapshotError) -> String {
     if trimmed == Slot::ZERO {
         format!(
@@ -457,7 +466,7 @@ pub enum StopReason {
     #[error("the node was shut down")]
     Shutdown,
     /// The protocol halted the replica.
-    #[error("{0}")]
+    #[error("{}", halt_message(.0))]
     Halt(Halt),
     /// The storage failed. Nothing was acknowledged after the failure.
     #[error("storage failed: {0}")]

@@ -58,7 +58,7 @@ impl Diagnosis {
                 problems.push(Problem::warning(
                     "disk_low",
                     cause,
-                    "delete data or enlarge the volume",
+                    "enlarge the volume, or delete data through the service, never its files",
                 ));
             }
             problems.extend(delay(shared, published, is_overdue));

@@ -104,6 +104,10 @@ impl<W: Waiter> Driver<W> {
         self.hosted.is_some() || self.main_link.is_some()
     }
 
+    pub(super) fn host_link(&self) -> Option<&GroupLink> {
+        self.hosted.as_ref().map(|hosted| &hosted.link).or(self.main_link.as_ref())
+    }
+
     /// Makes this the driver of a group on a host. Call it before the first poll.
     pub(crate) fn attach(&mut self, link: GroupLink, balances_leaders: bool) {
         self.hosted = Some(Box::new(Hosted {

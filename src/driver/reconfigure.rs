@@ -250,6 +250,9 @@ impl<W: Waiter> Driver<W> {
         }
 
         self.transport.set_members(&members);
+        if let Some(link) = self.host_link() {
+            link.note_epoch(epochs.1);
+        }
         self.changes.used_ids.extend(members.iter().map(|member| member.id));
         self.changes.transport_epochs = Some(epochs);
         self.timer.published = None;

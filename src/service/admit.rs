@@ -56,7 +56,12 @@ pub(super) async fn admit(
             let presence = voters::observe(state, &membership, Duration::ZERO);
             if as_observer {
                 change = Change::AddObserver(new.clone());
-            } else if !voters::policy(state).may_add(&membership, &presence, new) {
+            } else if !voters::policy(state).may_add(
+                &membership,
+                &presence,
+                new,
+                node.identity.replica,
+            ) {
                 change = Change::AddObserver(voters::as_standby(new));
             }
         } else if as_observer && let Change::Replace { old, .. } = change {

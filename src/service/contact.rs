@@ -20,7 +20,7 @@ use crate::service::message::{self, Description, Standing, View};
 use crate::service::plan::{self, Round, canonical, has_address};
 use crate::service::reporter::Reporter;
 use crate::service::state::State;
-use crate::service::{conflict, peers};
+use crate::service::{conflict, newcomers, peers};
 
 /// How often the member checks which others it is connected to.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -164,6 +164,7 @@ async fn examine(
         }
         rivals::learn_from_member(state, node).await;
         note_location(state, view, node, address);
+        newcomers::admit(state, view, their_view);
 
         if state.discovery.known().contest.is_some() {
             return SILENT_INTERVAL;

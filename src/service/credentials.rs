@@ -73,7 +73,7 @@ pub(super) fn check_literals(settings: &Settings) -> Result<Option<Problem>, Ser
     let Some(cause) = settings.misread_values() else { return Ok(None) };
     if settings.dir.as_deref().is_some_and(Directory::holds_replica) {
         let remedy = "correct the setting; give the old secret as `previous_secret`, or move the \
-                      directory while the node is stopped";
+                      directory to the corrected path while the node is stopped";
         return Ok(Some(Problem::warning("misread_setting", cause, remedy)));
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use paxos_core::ids::ReplicaId;
-use paxos_core::membership::{Change, Membership};
+use paxos_core::membership::{Change, FORMER_MAX, Membership};
 use paxos_core::output::Halt;
 use paxos_core::quorum::QuorumRule;
 use tokio::time::{Instant, sleep};
@@ -29,6 +29,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(20);
 impl HostService {
     /// Moves all replicas off these hosts, removes them from the cluster, and waits for that. Unlike
     /// [`HostService::remove_host`], it leaves no group short of a replica meanwhile.
+    ///
+    /// It does nothing for a former member, whose machine may have joined again under a new id.
     ///
     /// # Errors
     ///
@@ -55,8 +57,8 @@ pub(super) async fn run(
 ) -> Result<DecommissionReport, OperationError> {
     let waiting = || OperationError::Unavailable(state.health().to_string());
     let groups = state.groups.get().ok_or_else(waiting)?;
-    let highest = admit::highest_id(&groups.hosts.membership());
-    if let Some(host) = hosts.iter().find(|host| **host > highest) {
+    let membership = groups.hosts.membership();
+    if let Some(host) = hosts.iter().find(|host| was_never_member(&membership, **host)) {
         return Err(OperationError::Refused(format!("{host} is not a member")));
     }
 
@@ -77,6 +79,13 @@ pub(super) async fn run(
     let remaining = members(groups, hosts)?;
     let obstacle = groups.obstacle_to_leaving(&remaining);
     Ok(DecommissionReport { remaining: groups.host_reports(remaining), obstacle })
+}
+
+fn was_never_member(membership: &Membership, id: ReplicaId) -> bool {
+    let former = membership.former();
+    let is_known = membership.contains(id) || former.iter().any(|former| former.id == id);
+    let may_be_forgotten = former.len() == FORMER_MAX && id < admit::highest_id(membership);
+    !(is_known || may_be_forgotten)
 }
 
 /// Returns those of `hosts` whose removal has not taken effect.

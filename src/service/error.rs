@@ -85,13 +85,20 @@ fn remedy(reason: &StopReason) -> &'static str {
         return "; restart this node, and it is rebuilt from its peers";
     }
 
+    if matches!(reason, StopReason::HistoryDiverged { .. }) {
+        return "; to join again without those writes, move the directory away and restart this node";
+    }
+
     let is_final = matches!(
         reason,
-        StopReason::Halt(Halt::Removed { .. } | Halt::Refused { .. })
-            | StopReason::Diverged { .. }
-            | StopReason::HistoryDiverged { .. }
+        StopReason::Halt(Halt::Removed { .. } | Halt::Refused { .. }) | StopReason::Diverged { .. }
     );
-    if is_final { "; to join again, move the directory away and restart this node" } else { "" }
+    if is_final {
+        "; to join again, move the directory away and restart this node. Keep the old one until \
+         every group is healthy, because a recovery may need its data"
+    } else {
+        ""
+    }
 }
 
 impl ServiceError {

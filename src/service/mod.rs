@@ -53,6 +53,7 @@ mod leading;
 mod lineage;
 mod message;
 mod network;
+mod newcomers;
 mod opened;
 mod peers;
 mod plan;

@@ -227,7 +227,8 @@ impl Planner {
         let is_copy = |node: &Description| node.key == self.key && node.process != self.process;
         if let Some((member_address, _)) = answers(round).find(|(_, node)| is_copy(node)) {
             return Step::Wait(format!(
-                "this directory is a copy of the one at {member_address}; delete it, and start again"
+                "this directory is a copy of the one at {member_address}. It holds a key but no \
+                 replica: start this node with a new, empty directory"
             ));
         }
         let membership = &newest.membership;
@@ -414,18 +415,16 @@ pub(super) fn needs_operator(own: &View, round: &Round, dir: &Path) -> Option<St
 
     let mut views = answers(round).filter_map(|(address, node)| Some((address, node.view()?)));
     views.find_map(|(address, theirs)| {
-        let is_shared = |member: &Member| member.id != own.replica && own.membership.contains(member.id);
-        if theirs.cluster == own.cluster
-            && own.leader.is_none() && theirs.membership.epoch() > own.membership.epoch()
-            && !theirs.membership.members().any(is_shared)
-        {
-            Some(format!(
-                "every member that this node knows was replaced while it was down, as {address} reports; \
-                 delete this node's directory and start it again, and it rejoins"
-            ))
-        } else {
-            None
-        }
+        let is_removed = theirs.cluster == own.cluster
+            && theirs.membership.epoch() > own.membership.epoch()
+            && !theirs.membership.contains(own.replica);
+        (own.leader.is_none() && is_removed).then(|| {
+            format!(
+                "this node was removed while it was down, as {address} reports. Keep it running \
+                 until the others are ready, because the removal may need its vote. It can then \
+                 join again with an empty directory"
+            )
+        })
     })
 }
 
@@ -443,7 +442,7 @@ fn leaderless(view: &View, round: &Round, dir: Option<&Path>) -> String {
              empty directory ({}). To recover, put their directories back. If those are gone, stop \
              a node that still has its data, run `paxosctl recover {dir}` on its directory and \
              start it again. Writes that it lacks are lost. Every other node then joins it with an \
-             empty directory",
+             empty directory; keep the old ones, which may hold those writes",
             wiped.len(),
             voters.len(),
             addresses.collect::<Vec<_>>().join(", ")

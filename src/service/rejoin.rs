@@ -68,7 +68,8 @@ async fn ask_peers(
         return Err("to join again, it needs its peers and credentials in the settings".to_owned());
     }
     if settings.adapters.storage.is_some() {
-        return Err("it cannot empty its storage adapter; move both away to join again".to_owned());
+        return Err("it cannot empty its storage adapter. Once the other nodes are ready without it, it can \
+             join again with an empty directory and storage; keep the old ones until then".to_owned());
     }
 
     let format = opened.format.as_ref().ok_or("its replica has disappeared")?;

@@ -26,7 +26,8 @@ use crate::service::runner::blocking;
 use crate::settings::Settings;
 
 const REPLACE: &str = "move the directory away while a majority of the nodes is running, and this \
-                       node joins again";
+                       node joins again. Keep the old data until it is ready, because a quorum \
+                       may need it";
 
 /// Creates a replica for the kind of storage that the settings name. Blocks on the disk.
 pub(super) fn create_replica(

@@ -1,7 +1,8 @@
-//! Decides which members vote (rule J12), and which are removed.
+//! Decides which members vote (rules J12 and J14), and which are removed.
 
 mod spread;
 
+use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,9 +74,27 @@ impl Presence {
         self.time(member.id, true) >= Some(time)
     }
 
+    /// Returns whether a member that awaits its promotion is up.
+    fn is_promotion_near(&self, membership: &Membership) -> bool {
+        membership.joining().iter().any(|new| self.time(new.id, true).is_some())
+    }
+
     fn is_down_for(&self, member: &Member, time: Duration) -> bool {
         self.time(member.id, false) >= Some(time)
     }
+}
+
+/// The strength of a member's claim to a vote, weakest first. Rule J14.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Claim {
+    Joiner,
+    /// One of the three oldest members. It matters where `peers` is unset or a shared name.
+    Senior,
+    Listed,
+}
+
+fn is_senior(membership: &Membership, member: &Member) -> bool {
+    membership.members().filter(|other| other.id < member.id).count() < VOTERS_MIN
 }
 
 /// The settings that govern automatic changes. The leader's apply.
@@ -118,12 +137,72 @@ impl Policy {
         }
     }
 
+    fn lists(&self, member: &Member) -> bool {
+        self.peers.iter().any(|peer| has_address(member, peer))
+    }
+
+    fn claim(&self, membership: &Membership, member: &Member) -> Claim {
+        if self.lists(member) {
+            Claim::Listed
+        } else if is_senior(membership, member) {
+            Claim::Senior
+        } else {
+            Claim::Joiner
+        }
+    }
+
+    /// Returns the voter to demote first. It is never the leader, so leaders with different lists
+    /// cannot demote each other in turn.
+    fn weakest_voter<'a>(
+        &self,
+        membership: &'a Membership,
+        leader: ReplicaId,
+    ) -> Option<&'a Member> {
+        let others = membership.voters().iter().filter(|voter| voter.id != leader);
+        others.min_by_key(|voter| (self.claim(membership, voter), Reverse(voter.id)))
+    }
+
+    /// Returns the standbys that are up, strongest claim first.
+    fn live_standbys<'a>(
+        &self,
+        membership: &'a Membership,
+        presence: &Presence,
+    ) -> Vec<&'a Member> {
+        let mut standbys: Vec<_> = membership.observers().iter().collect();
+        standbys.retain(|host| is_standby(host) && presence.is_up_for(host, Duration::ZERO));
+        standbys.sort_by_key(|host| Reverse(self.claim(membership, host)));
+        standbys
+    }
+
+    /// Returns the exchanges of a voter for a standby with a stronger claim. Rule J14.
+    fn reclaims(
+        &self,
+        membership: &Membership,
+        presence: &Presence,
+        leader: ReplicaId,
+    ) -> Vec<(Change, String)> {
+        let weakest = self.weakest_voter(membership, leader);
+        let Some(voter) = weakest.filter(|_| !presence.is_promotion_near(membership)) else {
+            return Vec::new();
+        };
+
+        let reclaim = |standby: &Member| {
+            let line =
+                format!("give the vote of {}, which is not listed, to {}", voter.id, standby.id);
+            (exchange(membership, Some(voter), Some(standby)), line)
+        };
+        let mut standbys = self.live_standbys(membership, presence);
+        standbys.retain(|standby| self.claim(membership, standby) > self.claim(membership, voter));
+        standbys.into_iter().map(reclaim).collect()
+    }
+
     /// Returns whether `new` may become an additional voter now.
     pub(super) fn may_add(
         &self,
         membership: &Membership,
         presence: &Presence,
         new: &Member,
+        leader: ReplicaId,
     ) -> bool {
         let voters = membership.voters();
         let additions = membership.joining().iter().filter(|joining| joining.replaces.is_none());
@@ -138,8 +217,9 @@ impl Policy {
         let are_all_up = voters.iter().all(|voter| presence.is_up_for(voter, Duration::ZERO));
 
         let proven = voters.iter().chain([new]).filter(|member| {
-            presence.is_up_for(member, PROBATION)
-                || self.peers.iter().any(|peer| has_address(member, peer))
+            // A joiner may list itself, and then win an election.
+            let is_own_entry = member.id == leader && !is_senior(membership, member);
+            presence.is_up_for(member, PROBATION) || self.lists(member) && !is_own_entry
         });
         are_all_up && total <= self.voters_max && proven.count().max(VOTERS_MIN) > total / 2
     }
@@ -158,12 +238,15 @@ impl Policy {
         // Any other rule was written by an operator, for particular voters.
         let is_majority = *membership.quorums().rule() == QuorumRule::Majority;
         if is_majority {
-            changes.extend(self.promotions(membership, presence));
+            changes.extend(self.promotions(membership, presence, leader));
+        }
+        if is_majority && self.roster.is_none() {
+            changes.extend(self.reclaims(membership, presence, leader));
         }
         if let Some(roster) = &self.roster {
             let may_change_voters = is_majority && spread::is_steady(membership, presence, roster);
             if may_change_voters {
-                let change = spread::change(membership, presence, roster, leader, self.voters_max);
+                let change = spread::change(membership, presence, roster, leader, self);
                 let line = "spread three or five voters over the hosts";
                 changes.extend(change.map(|change| (change, line.to_owned())));
             }
@@ -172,7 +255,7 @@ impl Policy {
         } else if is_majority
             && voters.len() > self.voters_max.max(VOTERS_MIN)
             && voters.iter().all(|voter| presence.is_up_for(voter, Duration::ZERO))
-            && let Some(surplus) = voters.iter().rfind(|voter| voter.id != leader)
+            && let Some(surplus) = self.weakest_voter(membership, leader)
         {
             let line = format!("make {} a standby, because of `voters_max`", surplus.id);
             changes.push((exchange(membership, Some(surplus), None), line));
@@ -210,7 +293,12 @@ impl Policy {
             .collect()
     }
 
-    fn promotions(&self, membership: &Membership, presence: &Presence) -> Vec<(Change, String)> {
+    fn promotions(
+        &self,
+        membership: &Membership,
+        presence: &Presence,
+        leader: ReplicaId,
+    ) -> Vec<(Change, String)> {
         let has_successor = |voter: &Member| {
             let mut joining = membership.joining().iter();
             joining
@@ -225,7 +313,7 @@ impl Policy {
                 Some(dead) => {
                     format!("give the vote of {}, which is down, to {}", dead.id, standby.id)
                 }
-                None if self.may_add(membership, presence, standby) => {
+                None if self.may_add(membership, presence, standby, leader) => {
                     format!("promote {}", standby.id)
                 }
                 None => return None,
@@ -233,8 +321,7 @@ impl Policy {
             Some((exchange(membership, dead, Some(standby)), line))
         };
 
-        let mut standbys: Vec<_> = membership.observers().iter().collect();
-        standbys.retain(|host| is_standby(host) && presence.is_up_for(host, Duration::ZERO));
+        let mut standbys = self.live_standbys(membership, presence);
         if let Some(roster) = &self.roster {
             let staying = membership.voters().iter().filter(|voter| Some(*voter) != dead);
             let staying: Vec<_> = staying.map(|voter| voter.id).collect();

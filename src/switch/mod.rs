@@ -171,6 +171,32 @@ impl Switch {
         }
     }
 
+    /// Also keeps links with `newcomers`, until group 0 has advanced from `membership` to `epoch`.
+    /// Returns false, and does nothing, if that epoch is covered already.
+    #[cfg(feature = "service")]
+    pub(crate) fn admit_newcomers(
+        &self,
+        membership: &paxos_core::membership::Membership,
+        epoch: paxos_core::ids::Epoch,
+        newcomers: Vec<Member>,
+    ) -> bool {
+        let mut state = self.lock();
+        if epoch <= state.hosts_epoch {
+            return false;
+        }
+
+        state.hosts_epoch = epoch;
+        state.newcomers = newcomers;
+        state.hosts.get_or_insert_with(|| membership.members().cloned().collect());
+        state.update_members();
+        true
+    }
+
+    #[cfg(all(test, feature = "service"))]
+    pub(crate) fn has_newcomers(&self) -> bool {
+        !self.lock().newcomers.is_empty()
+    }
+
     /// Makes every group prefer another leader, or stop doing so.
     pub(crate) fn set_draining(&self, is_draining: bool) {
         let mut state = self.lock();

@@ -4,7 +4,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use core::task::{Context, Poll};
 use std::sync::Arc;
 
-use paxos_core::ids::{GroupId, Incarnation, ReplicaId};
+use paxos_core::ids::{Epoch, GroupId, Incarnation, ReplicaId};
 use paxos_core::membership::{FormerMember, Member};
 use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
 
@@ -212,6 +212,13 @@ impl GroupLink {
     pub(crate) fn take_drain_notice(&self) -> Option<bool> {
         let has_notice = self.has_notice() && self.notice.swap(false, Ordering::AcqRel);
         has_notice.then(|| self.switch.is_draining())
+    }
+
+    /// Reports the newest epoch whose members the group has given to its transport.
+    pub(crate) fn note_epoch(&self, epoch: Epoch) {
+        if self.group == GroupId::default() {
+            self.switch.lock().on_hosts_epoch(epoch);
+        }
     }
 
     /// Marks the group as active, and reports the state of its host and of each of `peers`.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Time};
+use paxos_core::ids::{Epoch, GroupId, Incarnation, ReplicaId, Time};
 use paxos_core::membership::Member;
 use paxos_core::port::{Channel, Format, Frame, Released, Transport, TransportEvent};
 
@@ -55,6 +55,10 @@ pub(super) struct State {
     pub(super) peers: BTreeMap<ReplicaId, Peer>,
     /// All hosts, if they were ever set.
     pub(super) hosts: Option<Vec<Member>>,
+    /// The hosts that only a later membership of group 0 has. Rule M13.
+    pub(super) newcomers: Vec<Member>,
+    /// The latest epoch of group 0 that `hosts` and `newcomers` cover.
+    pub(super) hosts_epoch: Epoch,
     /// The addresses to dial before those in `hosts`.
     pub(super) learned: BTreeMap<ReplicaId, String>,
     pub(super) pacer: Pacer,
@@ -96,6 +100,8 @@ impl State {
             routes: BTreeMap::new(),
             peers: BTreeMap::new(),
             hosts: None,
+            newcomers: Vec::new(),
+            hosts_epoch: Epoch::FIRST,
             learned: BTreeMap::new(),
             pacer: Pacer::new(options.waking_max, options.election_timeout * TURN_TIMEOUTS),
             calls: Calls::new(),
@@ -450,11 +456,31 @@ impl State {
         self.update_members();
     }
 
-    /// Gives the transport the hosts, with their learned addresses first.
+    /// Forgets the newcomers once the log has reached the membership that they were taken from.
+    pub(super) fn on_hosts_epoch(&mut self, epoch: Epoch) {
+        if epoch < self.hosts_epoch {
+            return;
+        }
+
+        self.hosts_epoch = epoch;
+        if !core::mem::take(&mut self.newcomers).is_empty() {
+            self.update_members();
+        }
+    }
+
+    /// Gives the transport the hosts and newcomers, with their learned addresses first.
     pub(super) fn update_members(&mut self) {
         let (Some(transport), Some(mut hosts)) = (&mut self.transport, self.hosts.clone()) else {
             return;
         };
+
+        // A transport refuses the whole list for one missing or repeated key.
+        for new in self.newcomers.iter().filter(|new| !new.keys.is_empty()) {
+            let shares_key = |host: &Member| host.keys.iter().any(|key| new.keys.contains(key));
+            if !hosts.iter().any(|host| host.id == new.id || shares_key(host)) {
+                hosts.push(new.clone());
+            }
+        }
 
         for host in &mut hosts {
             if let Some(new) = self.learned.get(&host.id).filter(|at| !host.addresses.contains(at))

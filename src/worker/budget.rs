@@ -103,7 +103,9 @@ impl LogBudget {
         };
 
         match (meters.is_disk_low.swap(is_low, Ordering::Relaxed), is_low) {
-            (false, true) => tracing::warn!("the disk is low: delete data or enlarge the volume"),
+            (false, true) => tracing::warn!(
+                "the disk is low: enlarge the volume, or delete data through the service"
+            ),
             (true, false) => tracing::info!("the disk is no longer low"),
             _ => {}
         }

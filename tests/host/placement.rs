@@ -210,7 +210,10 @@ async fn replicas_of_a_killed_host_are_rebuilt_unless_over_a_third_are_down() {
     };
     eventually("the refusal", refusal).await;
     operator.prints("decommission --cancel --replica 1 1", "replica 1 stays").await;
-    operator.prints(&format!("decommission --replica {} 1", dead.number()), "was removed").await;
+    let line = format!("decommission --replica {} 1", dead.number());
+    operator.prints(&line, "you can delete its directory").await;
+    let (_, repeated) = operator.run(&line).await;
+    assert!(repeated.contains("no longer a member") && !repeated.contains("delete"), "{repeated}");
 
     // Every group survives a further failure.
     kill(hosts.remove(0)).await;

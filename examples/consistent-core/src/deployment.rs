@@ -44,7 +44,7 @@ fn check_vacant(dir: &Path) -> Result<(), String> {
         return Err(format!(
             "{shown} holds etcd's data, which this program cannot read. Copy the data from the \
              running etcd with `consistent-core import`. On the other members, move {shown}/member \
-             away"
+             away, and keep it until the imported cluster serves: nothing in it is carried over"
         ));
     }
 

@@ -206,7 +206,11 @@ impl Target {
     pub(crate) fn check(&self) -> Result<(), String> {
         let dir = &self.data_dir;
         if deployment::holds_member(dir) {
-            return Err(format!("{} holds a member: move it away first", dir.display()));
+            return Err(format!(
+                "{} holds a member: move it away first, and keep it, because its writes since the \
+                 snapshot are not restored",
+                dir.display()
+            ));
         }
         self.initial_advertise_peer_urls.check_dialable()
     }

@@ -1,5 +1,7 @@
 //! Membership changes: `add`, `observe`, `promote`, `remove`, `replace`, `move`, `set` and `quorums`.
 
+use std::path::{Path, PathBuf};
+
 use paxos::ReplicaId;
 use paxos::admin::{Answer, ChangeReport, ChangeRequest, MoveReport, Request, RuleRequest};
 use serde_json::json;
@@ -9,7 +11,7 @@ use crate::ask::{self, RequestError};
 use crate::groups::listed;
 use crate::members::fault_tolerance;
 use crate::outcome::{Failure, print_line};
-use crate::status;
+use crate::{removed, status};
 
 pub(crate) fn add(target: &ManyNodes, member: NewMember) -> Result<(), Failure> {
     let NewMember { id, addresses, keys } = member;
@@ -32,9 +34,25 @@ pub(crate) fn promote(target: &ManyNodes, id: ReplicaId) -> Result<(), Failure> 
 }
 
 pub(crate) fn remove(target: &ManyNodes, id: ReplicaId) -> Result<(), Failure> {
-    let note =
-        format!("{id} was removed: it stops automatically, and you can delete its directory");
-    submit(target, ChangeRequest::Remove { id }, &note)
+    let socket = find_leader(target)?;
+    let has_groups = || match ask::one(&socket, Request::Groups, target.timeout) {
+        Ok(Answer::Groups(groups)) => groups.total > 0,
+        // A node without a catalog refuses the request.
+        Err(RequestError::Refused(_)) => false,
+        Ok(_) | Err(_) => true,
+    };
+
+    let note = if target.group.is_some() {
+        format!("{id} was removed from this group: keep its directory, which may hold others")
+    } else if has_groups() {
+        format!(
+            "{id} was removed: it stops automatically. Its directory holds a copy of its groups: \
+             keep it until paxosctl groups shows none as moving, degraded or leaderless"
+        )
+    } else {
+        removed::describe(id, &removed::members(&socket, target.timeout)?)
+    };
+    submit_to(&socket, target, ChangeRequest::Remove { id }, &note)
 }
 
 pub(crate) fn replace(target: &ManyNodes, old: ReplicaId, new: NewMember) -> Result<(), Failure> {
@@ -70,15 +88,27 @@ pub(crate) fn quorums(target: &ManyNodes, quorums: RuleRequest) -> Result<(), Fa
     submit(target, ChangeRequest::Quorums { quorums }, "the voters are unchanged")
 }
 
-/// Sends `change` to the leader, and prints `note` if it succeeds.
-fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), Failure> {
+fn find_leader(target: &ManyNodes) -> Result<PathBuf, Failure> {
     // Any host changes the voters of any group, through the catalog.
     let (socket, _) = status::find_leader(target).or_else(|error| match target.group {
         Some(_) => status::find_leader(&ManyNodes { group: None, ..target.clone() }),
         None => Err(error),
     })?;
+    Ok(socket)
+}
 
-    match ask::one(&socket, in_group(target.group, Request::Change(change)), target.timeout) {
+/// Sends `change` to the leader, and prints `note` if it succeeds.
+fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), Failure> {
+    submit_to(&find_leader(target)?, target, change, note)
+}
+
+fn submit_to(
+    socket: &Path,
+    target: &ManyNodes,
+    change: ChangeRequest,
+    note: &str,
+) -> Result<(), Failure> {
+    match ask::one(socket, in_group(target.group, Request::Change(change)), target.timeout) {
         Ok(Answer::Changed(report)) if target.json => print_line(json!(report)),
         Ok(Answer::Changed(ChangeReport { epoch, from, took, .. })) => {
             print_line(format_args!("{epoch} is in effect from {from} ({} ms)", took.as_millis()));
@@ -86,12 +116,12 @@ fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), F
 
             // A leader that removed itself no longer answers.
             if let Ok(Answer::Members(report)) =
-                ask::one(&socket, in_group(target.group, Request::Members), target.timeout)
+                ask::one(socket, in_group(target.group, Request::Members), target.timeout)
             {
                 print_line(fault_tolerance(&report));
             }
 
-            if let Ok(Answer::Groups(groups)) = ask::one(&socket, Request::Groups, target.timeout)
+            if let Ok(Answer::Groups(groups)) = ask::one(socket, Request::Groups, target.timeout)
                 && groups.total > 0
             {
                 print_line(
@@ -106,7 +136,7 @@ fn submit(target: &ManyNodes, change: ChangeRequest, note: &str) -> Result<(), F
                 "{group} is moving to the voters {voters}: check paxosctl groups"
             ));
         }
-        Ok(_) => return Err(ask::unexpected(&socket).into()),
+        Ok(_) => return Err(ask::unexpected(socket).into()),
         Err(
             RequestError::Refused(reason)
             | RequestError::NoReplica(reason)

@@ -1,17 +1,21 @@
 //! `decommission`: empties hosts and removes them, and shows the progress.
 
 use paxos::ReplicaId;
-use paxos::admin::{Answer, DecommissionReport, DecommissionStep, Request};
+use paxos::admin::{Answer, DecommissionReport, DecommissionStep, MemberReport, Request};
 use serde_json::json;
 
 use crate::args::OneHost;
 use crate::ask::{self, RequestError};
 use crate::groups::count_groups;
-use crate::nodes;
 use crate::outcome::{Failure, print_line};
+use crate::{nodes, removed};
 
 pub(crate) fn run(target: &OneHost, hosts: &[ReplicaId], cancel: bool) -> Result<(), Failure> {
     let socket = nodes::one("decommission", &target.host)?;
+    let mut members = removed::members(&socket, target.timeout)?;
+    let mut former = hosts.to_vec();
+    former.retain(|id| members.iter().all(|member| member.id != *id));
+
     let mut step = if cancel { DecommissionStep::Cancel } else { DecommissionStep::Start };
     let mut shown = Vec::new();
     loop {
@@ -26,10 +30,17 @@ pub(crate) fn run(target: &OneHost, hosts: &[ReplicaId], cancel: bool) -> Result
             Err(error) => return Err(error.into()),
         };
 
+        // A machine may join again meanwhile. A host that has removed itself no longer answers.
+        let mut current = removed::members(&socket, target.timeout).unwrap_or_default();
+        current.retain(|member| !members.contains(member));
+        members.extend(current);
+
         let lines = if target.json {
-            vec![json!(report).to_string()]
+            let mut object = json!(report);
+            object["former"] = former.iter().map(|id| id.number()).collect();
+            vec![object.to_string()]
         } else {
-            describe(hosts, &report, cancel)
+            describe(hosts, &former, &members, &report, cancel)
         };
         lines.iter().filter(|line| !shown.contains(*line)).for_each(print_line);
         if cancel || report.remaining.is_empty() {
@@ -41,11 +52,19 @@ pub(crate) fn run(target: &OneHost, hosts: &[ReplicaId], cancel: bool) -> Result
     }
 }
 
-fn describe(hosts: &[ReplicaId], report: &DecommissionReport, cancel: bool) -> Vec<String> {
+fn describe(
+    hosts: &[ReplicaId],
+    former: &[ReplicaId],
+    members: &[MemberReport],
+    report: &DecommissionReport,
+    cancel: bool,
+) -> Vec<String> {
     let line = |id: &ReplicaId| match report.remaining.iter().find(|host| host.replica == *id) {
-        None => {
-            format!("{id} was removed: it stops automatically, and you can delete its directory")
-        }
+        None if former.contains(id) => format!(
+            "! {id} is no longer a member, so nothing was done for it. Its machine may hold \
+             replicas under a new id: look for its address in paxosctl members"
+        ),
+        None => removed::describe(*id, members),
         Some(_) if cancel => format!("{id} stays in the cluster"),
         Some(host) if host.groups == 0 => format!("{id} is empty, and is being removed"),
         Some(host) => format!("{id} has {} left to move", count_groups(host.groups)),

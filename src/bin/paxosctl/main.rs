@@ -26,6 +26,7 @@ mod progress;
 mod raise;
 mod recover;
 mod recover_groups;
+mod removed;
 #[cfg(feature = "service")]
 mod restore;
 mod retire;

@@ -127,7 +127,10 @@ fn print_recovery(recovery: &Recovery, json: bool) {
     }
 
     if recovery.dir.ends_with("replica/data") {
-        print_line("next, start this node as usual; the others join it with empty directories");
+        print_line(
+            "next, start this node as usual; the others join it with empty directories. Keep their \
+             old ones, which may hold writes that this node lacks",
+        );
     } else {
         print_line(
             "next, configure the new cluster id and its single member; for kv: kv adopt DIR/I",

@@ -313,7 +313,8 @@ fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
         let peer = mismatch.peer;
         let what = &mismatch.what;
         notes.push(format!(
-            "! {id} ignores {peer}, which {what}: one of the two must be reformatted"
+            "! {id} ignores {peer}, which {what}: one of the two must be reformatted, which \
+             loses the writes that only its side has"
         ));
     }
 

@@ -357,7 +357,7 @@ impl Worker {
             if !lock(queues).holds_more_than(groups) {
                 let what = format!(
                     "cannot retire {}, the last group of this host: create another first, or stop \
-                     the host and remove its directory",
+                     the host and remove its directory, which deletes this replica's data",
                     groups[0]
                 );
                 return Err(StorageError::Mismatch { what });

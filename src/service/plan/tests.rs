@@ -160,7 +160,7 @@ fn copy_of_a_members_directory_does_not_take_its_id() {
 }
 
 #[test]
-fn member_reports_the_replacement_of_all_its_peers() {
+fn member_is_told_to_rejoin_only_if_it_was_removed() {
     let own = member_of(&founded(1), 1, None);
     let warning = |theirs: &Format| {
         needs_operator(
@@ -175,13 +175,13 @@ fn member_reports_the_replacement_of_all_its_peers() {
     assert_eq!(warning(&other), None, "another cluster is a conflict, which `contact` reports");
 
     let mut later = founded(2);
-    for (address, key) in [("b:1", 7), ("c:1", 8)] {
+    for (address, key) in [("b:1", 7), ("c:1", 8), ("a:1", 9)] {
         assert_eq!(warning(&later), None);
         let change = next_change(&later.membership, address, [key; 32]).unwrap();
         let joining = later.membership.changed(change).unwrap();
         later.membership = joining.promoted(joining.joining()[0]).unwrap();
     }
-    assert!(warning(&later).unwrap().contains("was replaced while it was down"));
+    assert!(warning(&later).unwrap().contains("was removed while it was down"));
 }
 
 #[test]

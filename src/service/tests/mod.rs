@@ -18,6 +18,7 @@ mod handles;
 mod health;
 mod host_changes;
 mod large_states;
+mod majorities;
 mod mistakes;
 mod orders;
 mod overload;

@@ -1,12 +1,13 @@
 //! Chooses the three or five hosts that vote in group 0 once the catalog is elastic (rule G4).
 
+use core::cmp::Reverse;
 use core::time::Duration;
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, Member, Membership};
 use paxos_core::quorum::QuorumRule;
 
-use super::{Presence, VOTERS_MIN, as_standby, unmarked};
+use super::{Policy, Presence, VOTERS_MIN, as_standby, unmarked};
 use crate::service::groups::Roster;
 use crate::standby::is_standby;
 
@@ -18,13 +19,15 @@ fn best_hosts(
     presence: &Presence,
     roster: &Roster,
     leader: ReplicaId,
+    policy: &Policy,
 ) -> Vec<ReplicaId> {
     let standbys = membership.observers().iter().filter(|observer| is_standby(observer));
     let mut candidates: Vec<_> = membership.voters().iter().chain(standbys).collect();
     candidates
         .retain(|host| presence.is_up_for(host, Duration::ZERO) && roster.is_eligible(host.id));
 
-    // Voters come first, and so win ties.
+    // Ties go to the stronger claim (rule J14), and then to voters.
+    candidates.sort_by_key(|host| Reverse(policy.claim(membership, host)));
     let mut chosen = Vec::new();
     for _ in 0..CATALOG_VOTERS_MAX {
         let unused = candidates.iter().map(|host| host.id).filter(|host| !chosen.contains(host));
@@ -40,8 +43,7 @@ pub(super) fn is_steady(membership: &Membership, presence: &Presence, roster: &R
         roster.is_excluded(voter.id)
             || presence.is_up_for(voter, Duration::ZERO) && roster.is_eligible(voter.id)
     };
-    membership.voters().iter().all(is_known)
-        && membership.joining().iter().all(|new| presence.time(new.id, true).is_none())
+    membership.voters().iter().all(is_known) && !presence.is_promotion_near(membership)
 }
 
 /// Returns the change to the best voters, unless they vote already or are fewer than three.
@@ -50,9 +52,10 @@ pub(super) fn change(
     presence: &Presence,
     roster: &Roster,
     leader: ReplicaId,
-    voters_max: usize,
+    policy: &Policy,
 ) -> Option<Change> {
-    let best = best_hosts(membership, presence, roster, leader);
+    let voters_max = policy.voters_max;
+    let best = best_hosts(membership, presence, roster, leader, policy);
     let survives_a_zone = |voters: &[ReplicaId]| {
         voters.iter().all(|voter| roster.zone_peers(*voter, voters) < voters.len() / 2)
     };

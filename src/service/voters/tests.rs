@@ -15,13 +15,23 @@ fn settled(members: &str, elapsed: Duration, settings: &Settings) -> String {
 }
 
 fn settled_by(policy: &Policy, members: &str, elapsed: Duration) -> String {
+    settled_under(id(1), policy, members, elapsed)
+}
+
+fn address(number: u16) -> String {
+    format!("node:{number}")
+}
+
+fn settled_under(leader: ReplicaId, policy: &Policy, members: &str, elapsed: Duration) -> String {
+    let member =
+        |id: ReplicaId| Member { addresses: vec![address(id.number())], ..Member::new(id) };
     let ids = |letters: &'static str| {
         let numbered = members.chars().zip(1..);
         numbered.filter(move |(letter, _)| letters.contains(*letter)).map(|(_, number)| id(number))
     };
-    let mut membership = Membership::voters_only(ids("Vv")).unwrap();
-    let standbys = ids("Ss").map(|id| as_standby(&Member::new(id)));
-    for observer in ids("Oo").map(Member::new).chain(standbys) {
+    let mut membership = Membership::majority(ids("Vv").map(member).collect()).unwrap();
+    let standbys = ids("Ss").map(|id| as_standby(&member(id)));
+    for observer in ids("Oo").map(member).chain(standbys) {
         membership = membership.changed(Change::AddObserver(observer)).unwrap();
     }
 
@@ -30,11 +40,11 @@ fn settled_by(policy: &Policy, members: &str, elapsed: Duration) -> String {
     presence.observe(&membership, &up, Duration::ZERO);
     presence.observe(&membership, &up, elapsed);
     for _ in 0..members.len() {
-        if let Some((change, _)) = policy.due_changes(&membership, &presence, id(1)).first() {
+        if let Some((change, _)) = policy.due_changes(&membership, &presence, leader).first() {
             membership = membership.changed(change.clone()).unwrap();
         }
     }
-    assert_eq!(policy.due_changes(&membership, &presence, id(1)), []);
+    assert_eq!(policy.due_changes(&membership, &presence, leader), []);
 
     let letter = |id| {
         let letter = match membership.members().find(|member| member.id == id) {
@@ -60,6 +70,31 @@ fn j12_voters_are_added_only_while_the_quorum_is_safe() {
     assert_eq!(settled("VVvOs", MINUTE, &settings), "VVvOs");
     assert_eq!(settled("VVVSSSS", MINUTE, &settings), "VVVVVSS");
     assert_eq!(settled("VVVSSSS", PROBATION, &settings), "VVVVVVV");
+}
+
+/// **J14** A standby that is up takes the vote of a follower with a weaker claim. The members that the
+/// leader lists have the strongest claim, and the three oldest members the next.
+#[test]
+fn j14_joiner_keeps_a_vote_only_while_its_lender_is_down() {
+    let plain = Policy::of(&Settings::default());
+    let capped = Policy { voters_max: 3, ..plain.clone() };
+    let elastic = with_zones("------", &[], &[]);
+
+    for (policy, leader, listed, before, after) in [
+        (&plain, 1, &[1, 2, 3][..], "VVvVVS", "VVsVVV"),
+        (&plain, 1, &[1, 2, 3], "VVSVVV", "VVVVVS"),
+        (&plain, 1, &[], "VVSVVV", "VVVVVS"),
+        (&plain, 1, &[1, 2, 6], "VVVVVS", "VVVVSV"),
+        (&plain, 6, &[1, 2, 3, 6], "VVSVVV", "VVVVSV"),
+        (&capped, 1, &[1, 2, 3], "VSSVV", "VVVSS"),
+        (&capped, 1, &[1, 2, 3], "VVOV", "VVOV"),
+        (&capped, 1, &[1, 2, 3, 4], "VVSV", "VVSV"),
+        (&elastic, 1, &[1, 2, 3], "VVSVVV", "VVVVVS"),
+    ] {
+        let peers = listed.iter().copied().map(address).collect();
+        let policy = Policy { peers, ..policy.clone() };
+        assert_eq!(settled_under(id(leader), &policy, before, MINUTE), after, "{listed:?}");
+    }
 }
 
 #[test]

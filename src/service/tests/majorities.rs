@@ -1,0 +1,61 @@
+//! A majority with intact directories serves, whatever its members have missed.
+
+use futures::future::join_all;
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::Change;
+
+use super::*;
+
+async fn remove(node: &AppNode<Words>, id: ReplicaId) {
+    let is_removed = async || {
+        drop(node.reconfigure(Change::Remove(id)).await);
+        (!node.membership()?.contains(id)).then_some(())
+    };
+    eventually("the removal", is_removed).await;
+}
+
+/// **M13** A member without a leader also links to the new members of a later membership that a node of
+/// its cluster reports, until its own log has reached that membership.
+#[tokio::test]
+async fn m13_returning_voter_forms_a_quorum_with_members_that_it_never_knew() {
+    let site = Site::new().await;
+    let settings = |node| site.listing(node, &[0, 1, 2, 3, 4]);
+    let mut nodes = join_all((0..5).map(|node| start_ready(settings(node)))).await;
+    nodes[4].shutdown().await.unwrap();
+
+    for index in 0..2 {
+        site.wipe(index, &nodes[index]).await;
+        nodes[index] = start_ready(settings(index)).await;
+    }
+    for node in &nodes[..2] {
+        has_voters(node, &[3, 4, 5, 6, 7]).await;
+        say(node, "missed").await;
+        node.node().unwrap().snapshot().await.unwrap();
+        node.node().unwrap().trim(None).await.unwrap();
+    }
+    join_all(nodes[2..4].iter().map(|node| node.shutdown())).await;
+
+    let returned = start_ready(settings(4)).await;
+    assert_eq!(say(&returned, "missed").await, 3);
+    assert!(!returned.host().host().unwrap().resources().switch.has_newcomers());
+}
+
+#[tokio::test]
+async fn removed_member_that_knows_no_running_member_learns_of_its_removal() {
+    let site = Site::new().await;
+    let old = site.founded().await;
+    old[2].shutdown().await.unwrap();
+    remove(&old[0], old[2].id().unwrap()).await;
+
+    let new = start_ready(site.listing(3, &[0, 1, 3])).await;
+    for node in &old[..2] {
+        remove(&new, node.id().unwrap()).await;
+    }
+    has_voters(&new, &[4]).await;
+    timeout(PATIENCE, join_all(old.iter().map(|node| node.stopped()))).await.unwrap();
+
+    let removed = start(site.listing(2, &[2, 3])).await;
+    let error = timeout(PATIENCE, removed.stopped()).await.unwrap().to_string();
+    assert!(error.contains("was removed") && !error.contains("no longer needed"), "{error}");
+    assert_eq!(say(&new, "first").await, 2);
+}

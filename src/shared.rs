@@ -263,7 +263,6 @@ impl Shared {
         Duration::from_nanos(self.sweep_delay.load(Ordering::Relaxed))
     }
 
-    #[cfg(all(unix, feature = "ctl"))]
     pub(crate) fn call_started(&self) -> Option<Time> {
         let nanos = self.call_started.load(Ordering::Relaxed);
         (nanos != u64::MAX).then(|| Time::from_nanos(nanos))

@@ -286,6 +286,10 @@ pub(crate) struct Progress {
     pub(crate) is_disk_stalled: bool,
     /// The peers that are connected, and store committed slots within the limit.
     pub(crate) live_peers: Vec<ReplicaId>,
+    /// How long a call of the state machine has run, if a connected peer has applied more and the
+    /// call is no part of a replay or restore.
+    #[cfg_attr(not(feature = "service"), allow(dead_code, reason = "only `service` reads it"))]
+    pub(crate) stall: Option<Duration>,
 }
 
 /// The state that the driver last published.

@@ -16,7 +16,7 @@ pub struct HealthReport {
     pub replica: Option<ReplicaId>,
     /// Whether it serves requests: no problem makes it unready.
     pub ready: bool,
-    /// Whether it has not stopped.
+    /// Whether it has not stopped, nor stalled for longer than the setting `livez_stall`.
     pub live: bool,
     /// Its problems. Those that make it unready come first.
     pub problems: Vec<Problem>,

@@ -292,6 +292,9 @@ impl<W: Waiter> Driver<W> {
                     self.on_history_frame(from, frame);
                 }
             }
+            Some(HostFrame::Fitness { origin, report }) => {
+                self.on_fitness(from, origin, report, now)
+            }
             Some(HostFrame::Clock { origin, reading }) => self.on_reading(from, origin, reading),
             Some(HostFrame::Audit { origin, slot, frame }) => {
                 self.on_audit_frame(from, origin, slot, frame);

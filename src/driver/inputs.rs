@@ -259,7 +259,6 @@ impl<W: Waiter> Driver<W> {
                 }
                 DiskSpace::Ample => {
                     tracing::info!(replica = %self.id, "storage has space again");
-                    self.reset_transfer_backoff();
                 }
             }
             self.timer.published = None;

@@ -15,6 +15,7 @@ mod commit_delay;
 mod dispatch;
 mod divergence;
 mod early_apply;
+mod handover;
 mod heartbeats;
 mod history;
 mod inputs;
@@ -70,6 +71,7 @@ use crate::driver::clock_watch::ClockWatch;
 use crate::driver::commit_delay::CommitDelay;
 use crate::driver::dispatch::ForwardedBatch;
 use crate::driver::divergence::Comparison;
+use crate::driver::handover::Handover;
 use crate::driver::heartbeats::Heartbeats;
 use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
@@ -134,6 +136,7 @@ pub(crate) struct Driver<W> {
     leader: Option<Ballot>,
     leads: bool,
     transfers: Transfers,
+    handover: Handover,
     changes: Changes,
     pages: Pages,
     snapshots: Snapshots,
@@ -324,6 +327,7 @@ impl<W: Waiter> Driver<W> {
         self.take_requests(now);
 
         if self.timers_due().is_some_and(|at| at <= now) {
+            self.check_fitness(now);
             self.replica.handle_timeout(now);
         }
 

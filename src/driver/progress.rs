@@ -1,7 +1,7 @@
 //! Measures whether this replica and its peers keep up with the log, for health checks.
 //!
 //! Lag is measured in time, because a number of slots means nothing without their size and rate.
-//! The protocol uses none of this.
+//! Only the choice of a leader depends on it.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -56,9 +56,15 @@ pub(super) struct ProgressTracker {
     own: Lag,
     leaderless_since: Option<Time>,
     peers: BTreeMap<ReplicaId, Peer>,
+    /// The last time at which the state was neither replayed after a start, nor restored or repaired.
+    steady_at: Option<Time>,
 }
 
 impl ProgressTracker {
+    pub(super) fn is_behind(&self) -> bool {
+        self.own.pace == Pace::Behind
+    }
+
     pub(super) fn on_heartbeat(&mut self, from: ReplicaId, heartbeat: &Heartbeat) {
         let peer = self.peers.entry(from).or_default();
         peer.committed = heartbeat.committed;
@@ -117,7 +123,22 @@ impl<W: Waiter> Driver<W> {
             leaderless_since: tracker.leaderless_since,
             is_disk_stalled: self.disk.is_stalled(),
             live_peers,
+            stall: self.measure_stall(status, now),
         }
+    }
+
+    fn measure_stall(&mut self, status: &Status, now: Time) -> Option<Duration> {
+        let tracker = &mut self.progress;
+        let has_replayed = tracker.steady_at.is_some() || tracker.own.pace == Pace::Current;
+        let is_restoring = self.snapshots.receiver.status().is_some() || self.shared.is_diverged();
+        if has_replayed && !is_restoring {
+            tracker.steady_at = Some(now);
+        }
+
+        // A snapshot that arrives during the call waits behind it, and does not excuse it.
+        let started = self.shared.call_started().filter(|at| Some(*at) < tracker.steady_at)?;
+        let mut ahead = self.handover.peers_beyond(self.shared.applied());
+        ahead.any(|peer| status.connected_peers.contains(&peer)).then(|| now.since(started))
     }
 }
 

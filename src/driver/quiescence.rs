@@ -132,8 +132,8 @@ impl<W: Waiter> Driver<W> {
     /// Brings the replica up to date with its host. The first thing in every step.
     pub(super) fn sync_with_host(&mut self, now: Time) {
         if let Some(is_draining) = self.main_link.as_ref().and_then(GroupLink::take_drain_notice) {
-            let priority = if is_draining { Priority::new(0) } else { self.config.priority };
-            self.replica.set_priority(priority);
+            self.handover.is_draining = is_draining;
+            self.update_priority();
         }
 
         let Some(hosted) = self.hosted.as_deref_mut() else { return };
@@ -194,16 +194,20 @@ impl<W: Waiter> Driver<W> {
         hosted.memory_bytes = host.memory_bytes;
         self.replica.limit_cache(host.memory_bytes / 2);
 
-        let avoids_leading = host.is_draining || self.shared.refuses_requests();
-        self.replica.set_priority(match (avoids_leading, hosted.balances_leaders) {
-            (true, _) => Priority::new(0),
-            (false, true) => balanced_priority(
-                self.config.priority,
-                self.group,
-                self.id,
-                self.replica.membership(),
-            ),
-            (false, false) => Priority::new(self.config.priority.number().saturating_add(1)),
+        self.handover.is_draining = host.is_draining;
+        self.update_priority();
+    }
+
+    /// Sets the priority that this replica announces.
+    pub(super) fn update_priority(&mut self) {
+        let base = self.config.priority;
+        self.replica.set_priority(match &self.hosted {
+            _ if self.handover.is_draining || self.handover.avoids_leading => Priority::new(0),
+            Some(hosted) if hosted.balances_leaders => {
+                balanced_priority(base, self.group, self.id, self.replica.membership())
+            }
+            Some(_) => Priority::new(base.number().saturating_add(1)),
+            None => base,
         });
     }
 
@@ -331,6 +335,7 @@ impl<W: Waiter> Driver<W> {
 
     fn has_no_work(&self) -> bool {
         let has_requests = self.shared.waiting() > 0
+            || self.shared.call_started().is_some()
             || !self.queue.is_empty()
             || !self.reads.is_empty()
             || self.forwarder.unanswered() > 0;

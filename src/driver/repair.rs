@@ -64,6 +64,10 @@ impl Repair {
         }
     }
 
+    pub(super) fn has_kept(&self, id: ReplicaId) -> bool {
+        self.successors.contains(&id)
+    }
+
     pub(super) fn is_fetching(&self) -> bool {
         self.fetch.is_some()
     }
@@ -124,7 +128,6 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn tend_repair(&mut self, now: Time) {
         self.write_repair_image(now);
         self.fetch_repair_image(now);
-        self.resign_if_diverged(now);
     }
 
     fn write_repair_image(&mut self, now: Time) {
@@ -168,23 +171,9 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    /// Hands leadership to a replica that serves, unless this one is repaired quickly.
-    fn resign_if_diverged(&mut self, now: Time) {
-        if !self.leads || !self.shared.is_diverged() {
-            return;
-        }
-
+    /// Returns whether a repair has taken longer than another replica would need to take over.
+    pub(super) fn is_repair_slow(&self, now: Time) -> bool {
         let is_slow = |fetch: &Fetch| now.since(fetch.began) >= self.config.election_timeout;
-        if self.shared.refuses_requests() || self.repair.fetch.as_deref().is_some_and(is_slow) {
-            let successors = core::mem::take(&mut self.repair.successors);
-            if successors.is_empty() || successors.contains(&self.id) {
-                return;
-            }
-            let mut candidates = self.replica.transfer_candidates().into_iter();
-            if let Some(successor) = candidates.find(|id| successors.contains(id)) {
-                // A failed transfer is repeated after the next verdict.
-                drop(self.shared.request_transfer(Some(successor)));
-            }
-        }
+        self.repair.fetch.as_deref().is_some_and(is_slow)
     }
 }

@@ -15,6 +15,7 @@ use crate::driver::clock_watch::ClockWatch;
 use crate::driver::commit_delay::CommitDelay;
 use crate::driver::divergence::Comparison;
 use crate::driver::early_apply::EarlyApply;
+use crate::driver::handover::Handover;
 use crate::driver::heartbeats::Heartbeats;
 use crate::driver::inputs::Inbox;
 use crate::driver::log_pages::Pages;
@@ -108,6 +109,7 @@ impl<W: Waiter> Driver<W> {
             leader: None,
             leads: false,
             transfers: Transfers::default(),
+            handover: Handover::default(),
             pages: Pages::default(),
             comparison: Comparison::default(),
             auditor: None,

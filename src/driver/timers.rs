@@ -66,7 +66,7 @@ impl<W: Waiter> Driver<W> {
     /// Arms the timer for the earliest deadline. It is never moved later: an early wake-up is
     /// harmless, and rearming has a cost.
     pub(super) fn arm(&mut self, now: Time) {
-        let mut due = self.timers_due().filter(|_| !self.is_quiescent());
+        let mut due = if self.is_quiescent() { self.handover.due() } else { self.timers_due() };
         let has_reads = !self.reads.is_empty() || !self.quorum_reads.is_empty();
         let mut at_latest = |at: Time| due = Some(due.map_or(at, |due| due.min(at)));
         let has_requests = !self.queue.is_empty() || self.forwarder.unanswered() > 0 || has_reads;

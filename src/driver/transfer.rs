@@ -1,4 +1,4 @@
-//! Leadership transfer: on request, before a shutdown, or when the leader's disk is full.
+//! Leadership transfer: on request, or before a shutdown. `handover` starts the automatic ones.
 //!
 //! # Invariants
 //!
@@ -18,11 +18,6 @@ use crate::mailbox::TransferRequest;
 use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 
-/// Backoff between transfers caused by a full disk, in election timeouts. It doubles up to
-/// `DOUBLINGS_MAX` times.
-const FULL_WAIT: u32 = 4;
-const DOUBLINGS_MAX: u32 = 6;
-
 type ReplySender = oneshot::Sender<Result<Ballot, TransferError>>;
 
 /// The state of leadership transfers.
@@ -33,10 +28,6 @@ pub(crate) struct Transfers {
     close_by: Option<Time>,
     /// A successor has been seen.
     has_successor: bool,
-    /// The number of transfers attempted because of a full disk; `full_disk_retry_at` is when the
-    /// next is allowed.
-    full_disk_attempts: u32,
-    full_disk_retry_at: Time,
 }
 
 /// A requested transfer in progress.
@@ -62,17 +53,15 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn start_transfers(&mut self, now: Time) {
         if self.shared.closing() == Closing::Graceful && self.transfers.close_by.is_none() {
             self.begin_shutdown_transfer(now);
-        } else if self.leads
-            && self.disk_space == DiskSpace::Full
-            && self.transfers.full_disk_retry_at <= now
-        {
-            self.transfer_from_full_disk(now);
+        } else if self.leads && self.disk_space == DiskSpace::Full {
+            // Without waiting for the timers, so that commands are held and not rejected.
+            self.check_fitness(now);
         }
     }
 
     pub(super) fn start_transfer(&mut self, request: TransferRequest, now: Time) {
         let TransferRequest { to, answer } = request;
-        let Some(to) = to.or_else(|| self.replica.transfer_candidates().first().copied()) else {
+        let Some(to) = to.or_else(|| self.best_successor(now)) else {
             return reply(answer, Err(self.no_target_error()));
         };
 
@@ -101,30 +90,6 @@ impl<W: Waiter> Driver<W> {
         TransferError::Refused(paxos_core::output::TransferError::NotLeader { hint })
     }
 
-    /// Transfers leadership away from a full disk. Attempts rotate through the voters, because a
-    /// target whose disk is also full does not take over.
-    fn transfer_from_full_disk(&mut self, now: Time) {
-        let candidates = self.replica.transfer_candidates();
-        if candidates.is_empty() || self.replica.transferring().is_some() {
-            return;
-        }
-
-        let to = candidates[self.transfers.full_disk_attempts as usize % candidates.len()];
-        if self.replica.transfer(to, now).is_ok() {
-            tracing::warn!(replica = %self.id, %to, "transferring leadership: the disk is full");
-            let doublings = self.transfers.full_disk_attempts.min(DOUBLINGS_MAX);
-            let wait = self.config.election_timeout * FULL_WAIT * (1 << doublings);
-            self.transfers.full_disk_retry_at = now.after(wait);
-            self.transfers.full_disk_attempts = self.transfers.full_disk_attempts.saturating_add(1);
-        }
-    }
-
-    /// Resets the backoff once the disk has space again.
-    pub(super) fn reset_transfer_backoff(&mut self) {
-        self.transfers.full_disk_attempts = 0;
-        self.transfers.full_disk_retry_at = Time::ZERO;
-    }
-
     /// Returns whether to hold commands rather than reject them, since the next leader may have
     /// space.
     pub(super) fn holds_commands(&self) -> bool {
@@ -136,7 +101,7 @@ impl<W: Waiter> Driver<W> {
         let mut wait = Duration::ZERO;
         if self.leads && self.replica.transferring().is_some() {
             wait = self.config.election_timeout;
-        } else if let Some(to) = self.replica.transfer_candidates().first().copied()
+        } else if let Some(to) = self.best_successor(now)
             && self.replica.transfer(to, now).is_ok()
         {
             tracing::info!(replica = %self.id, %to, "transferring leadership before shutdown");

@@ -29,8 +29,10 @@ pub(crate) const HISTORY: u64 = 4;
 pub(crate) const CLOCKS: u64 = 8;
 /// The node understands that a peer is still making the image that it asked for.
 pub(crate) const PREPARING: u64 = 1 << 13;
+/// The node reports how well it could lead.
+pub(crate) const FITNESS: u64 = 1 << 20;
 /// All optional features of this release.
-const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING;
+const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING | FITNESS;
 /// Commands are checked before they are proposed. It depends on the codec.
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.
@@ -136,6 +138,7 @@ impl<W: Waiter> Driver<W> {
         self.releases.on_connected(peer, Retry { at: now.after(backoff), backoff });
         self.peer_configs.on_connected(peer);
         self.history.forget(peer);
+        self.handover.forget(peer);
         self.approvals.forget(peer, now);
         self.announce(peer, true);
     }

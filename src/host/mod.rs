@@ -11,6 +11,8 @@ mod builder;
 mod error;
 mod group;
 mod handle;
+#[cfg(all(test, unix, feature = "wal", feature = "ctl"))]
+mod handover_tests;
 mod isolate;
 mod options;
 mod rounds;

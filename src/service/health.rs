@@ -116,7 +116,29 @@ impl State {
         if let Some(groups) = self.groups.get().and_then(|groups| groups.dependent_groups()) {
             report.mark_needed_by(&groups);
         }
+        if let Some(problem) = self.stall().filter(|_| matches!(phase, Phase::Serving)) {
+            report.live = false;
+            report.ready = false;
+            report.problems.insert(0, problem);
+        }
         report
+    }
+
+    /// Reports a replica that has stalled for longer than `livez_stall`.
+    fn stall(&self) -> Option<Problem> {
+        let groups = self.groups.get()?;
+        let limit = groups.settings.livez_stall?;
+        let (identity, _) = groups.host.started().into_iter().find(|(_, shared)| {
+            shared.stopped.borrow().is_none()
+                && shared.published(|published| published.progress.stall > Some(limit))
+        })?;
+
+        let cause = format!(
+            "a call of the state machine of {} has exceeded `livez_stall`, while another replica \
+             has progressed",
+            identity.group
+        );
+        Some(Problem::unready("stalled", cause, "restart this node"))
     }
 
     /// Returns the report, except for whether a host's groups need it, which takes a scan of them.

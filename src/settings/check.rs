@@ -84,6 +84,9 @@ impl Settings {
         if !(1..=VOTERS_MAX).contains(&self.voters_max) {
             return Err(self.violation("", &format!("voters_max must be 1 to {VOTERS_MAX}")));
         }
+        if self.livez_stall.is_some_and(|time| time < self.node.request_timeout) {
+            return Err(self.violation("", "livez_stall must be off, or at least request_timeout"));
+        }
         let shortest = self.config.election_timeout.saturating_mul(2);
         if self.remove_after.is_some_and(|time| time < shortest) {
             return Err(

@@ -160,6 +160,10 @@ const BASICS: &[Key] = &[
         name: "remove_after",
         kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.remove_after)),
     },
+    Key {
+        name: "livez_stall",
+        kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.livez_stall)),
+    },
     Key { name: "codec", kind: Kind::Codec },
     Key { name: "drop_fields", kind: Kind::DropFields },
     Key {

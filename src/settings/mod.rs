@@ -107,6 +107,9 @@ pub struct Settings {
     pub voters_max: usize,
     /// The time after which the leader removes a member that stays down. Default never.
     pub remove_after: Option<Duration>,
+    /// The time after which a call of the state machine that has not returned fails `/livez`, if
+    /// another replica has progressed. A replay or a restore does not count. Default never.
+    pub livez_stall: Option<Duration>,
     /// The encoding of commands and snapshots. It is fixed when the directory is created.
     pub codec: Codec,
     /// Fields of an app's state whose data a snapshot may lose when it is restored, for a rollback
@@ -232,6 +235,7 @@ impl Default for Settings {
             observer: false,
             voters_max: VOTERS_MAX,
             remove_after: None,
+            livez_stall: None,
             codec: Codec::default(),
             drop_fields: Vec::new(),
             accept_changed_replay: false,

@@ -221,6 +221,14 @@ impl GroupLink {
         }
     }
 
+    /// Wakes the host's groups if this is news, because they share the disk.
+    pub(crate) fn note_low_disk(&self, is_low: bool) {
+        let mut state = self.switch.lock();
+        if core::mem::replace(&mut state.is_disk_low, is_low) != is_low {
+            state.notify_groups(None);
+        }
+    }
+
     /// Marks the group as active, and reports the state of its host and of each of `peers`.
     pub(crate) fn look(
         &self,

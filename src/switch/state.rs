@@ -44,6 +44,7 @@ pub(super) struct Peer {
 }
 
 /// Everything behind the switch's lock.
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct State {
     /// `None` once the switch is closed.
     pub(super) transport: Option<Box<dyn Transport>>,
@@ -71,6 +72,7 @@ pub(super) struct State {
     /// Whether the drivers are in a round, whose small frames wait for its end.
     pub(super) is_in_round: bool,
     pub(super) is_draining: bool,
+    pub(super) is_disk_low: bool,
     is_started: bool,
     link_changes: u64,
     /// The bytes of the frames in all inboxes.
@@ -110,6 +112,7 @@ impl State {
             stretch: Stretch::new(),
             is_in_round: false,
             is_draining: false,
+            is_disk_low: false,
             is_started: false,
             link_changes: 0,
             queued_bytes: 0,

@@ -16,6 +16,7 @@ use crate::audit::AuditFrame;
 use crate::history::HistoryFrame;
 use crate::machine::StateDigest;
 use crate::wire::compat_frame::CompatFrame;
+use crate::wire::fitness::FitnessReport;
 
 pub(super) const VERSION: u8 = 2;
 /// A batch of at least this size is sent as a separate chunk instead of being copied.
@@ -106,6 +107,8 @@ pub(crate) enum HostFrame {
     Compat { origin: Incarnation, release: u32, frame: CompatFrame },
     /// A step of the audit whose check is in `slot`.
     Audit { origin: Incarnation, slot: Slot, frame: AuditFrame },
+    /// How well the sender could lead. `origin` is always the sender's.
+    Fitness { origin: Incarnation, report: FitnessReport },
     /// The sender's settings.
     Tunables { origin: Incarnation, tunables: PeerConfig },
     /// The sender's clocks.
@@ -133,6 +136,7 @@ pub(crate) enum HostFrame {
 ///                  all three are milliseconds since 1970
 /// kind 12 Compat: see docs/formats/app.md; the sequence is the release
 /// kind 16 Audit:  see docs/formats/app.md; the sequence is the slot
+/// kind 24 Fitness: see docs/formats/host.md; the sequence is the applied slot
 /// ```
 pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
     let mut head = BytesMut::with_capacity(64);
@@ -146,6 +150,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::Clock { origin, reading } => (11, *origin, reading.wall.millis()),
         HostFrame::Compat { origin, release, .. } => (12, *origin, u64::from(*release)),
         HostFrame::Audit { origin, slot, .. } => (16, *origin, slot.number()),
+        HostFrame::Fitness { origin, report } => (24, *origin, report.applied.number()),
         HostFrame::Forward { origin, sequence, .. } => (1, *origin, *sequence),
         HostFrame::Taken { origin, sequence, .. } => (2, *origin, *sequence),
         HostFrame::Refused { origin, sequence, .. } => (3, *origin, *sequence),
@@ -177,6 +182,7 @@ pub(crate) fn encode(group: GroupId, frame: &HostFrame) -> Vec<Bytes> {
         HostFrame::Audit { frame, .. } => head.put_slice(&frame.encode()),
         HostFrame::AskPoint { .. } | HostFrame::NoPoint { .. } => {}
         HostFrame::Compat { frame, .. } => frame.put(&mut head),
+        HostFrame::Fitness { report, .. } => report.put(&mut head),
         HostFrame::Point { slot, .. } => head.put_u64_le(slot.number()),
         HostFrame::Announce { known, asks, .. } => {
             head.put_u16_le(known.library);
@@ -276,6 +282,7 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<HostFrame> {
         11 => HostFrame::Clock { origin, reading: reading(sequence, rest)? },
         12 => compat(origin, sequence, rest)?,
         16 => audit(origin, Slot::new(sequence), rest)?,
+        24 => HostFrame::Fitness { origin, report: FitnessReport::take(sequence, rest)? },
         _ => return None,
     };
     rest.is_empty().then_some(frame)
@@ -307,7 +314,7 @@ fn take<const N: usize>(rest: &mut Bytes) -> Option<[u8; N]> {
     Some(array)
 }
 
-fn flag(rest: &mut Bytes) -> Option<bool> {
+pub(super) fn flag(rest: &mut Bytes) -> Option<bool> {
     match take::<1>(rest)? {
         [0] => Some(false),
         [1] => Some(true),
@@ -324,6 +331,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
     use super::*;
+    use crate::wire::fitness::Fitness;
     use paxos_core::ids::{ClientId, RequestNumber};
     use paxos_core::value::Command;
 
@@ -361,6 +369,10 @@ mod tests {
             let [wall, log, highest] = [1 << 40, u64::MAX, 5].map(LogClock::from_millis);
             let reading = Reading { wall, log, highest, leads: asks };
             frames.push(HostFrame::Clock { origin, reading });
+            for fitness in [Fitness::Unfit, Fitness::Limited, Fitness::Fit] {
+                let report = FitnessReport { fitness, applied: slot, asks };
+                frames.push(HostFrame::Fitness { origin, report });
+            }
             let known = Level { library: 3, machine: 1 << 20 };
             frames.push(HostFrame::Announce { origin, features: 1 << 40 | 1, known, asks });
         }

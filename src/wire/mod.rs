@@ -4,6 +4,7 @@ pub(crate) mod backlog;
 pub(crate) mod call_frame;
 pub(crate) mod compat_frame;
 pub(crate) mod envelope;
+pub(crate) mod fitness;
 pub(crate) mod frame;
 pub(crate) mod liveness;
 pub(crate) mod payload;

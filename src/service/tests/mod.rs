@@ -15,6 +15,7 @@ mod gossip;
 mod groups;
 mod growth;
 mod handles;
+mod handovers;
 mod health;
 mod host_changes;
 mod large_states;

@@ -1,0 +1,316 @@
+//! Moves leadership away from a replica that cannot do a leader's job (rules E13 and E14).
+//!
+//! # Invariants
+//!
+//! - A fit replica sends nothing unless it is asked, and checks itself only when its timers run.
+//! - A successor is chosen from the reports that arrived since the last question.
+
+use core::cmp::Reverse;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::port::{DiskSpace, Lane};
+
+use crate::driver::Driver;
+use crate::driver::upgrade::FITNESS;
+use crate::pipeline::waiters::Waiter;
+use crate::shared::Closing;
+use crate::wire::fitness::{Fitness, FitnessReport};
+use crate::wire::frame::HostFrame;
+
+/// The first pause between two handovers, and the first hold-down, in election timeouts.
+const PAUSE_TIMEOUTS: u32 = 4;
+const PAUSE_DOUBLINGS_MAX: u32 = 6;
+/// The pause between questions starts at one election timeout, and doubles this many times.
+const QUESTION_DOUBLINGS_MAX: u32 = 4;
+
+/// A reason not to lead.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Impairment {
+    FullDisk,
+    /// The replica votes, but gives no answer from its state.
+    NotServing,
+    Stuck,
+    Behind,
+    LowDisk,
+}
+
+impl Impairment {
+    fn fitness(self) -> Fitness {
+        if self == Self::LowDisk { Fitness::Limited } else { Fitness::Unfit }
+    }
+
+    fn cause(self) -> &'static str {
+        match self {
+            Self::FullDisk => "the disk is full",
+            Self::NotServing => "this replica's state cannot be served",
+            Self::Stuck => "a call of the state machine has not returned",
+            Self::Behind => "the state machine is behind the log",
+            Self::LowDisk => "the disk is low",
+        }
+    }
+}
+
+/// A pause that doubles each time.
+#[derive(Debug, Default)]
+struct Pause {
+    count: u32,
+    until: Time,
+}
+
+impl Pause {
+    fn begin(&mut self, first: Duration, doublings_max: u32, now: Time) {
+        self.until = now.after(first * (1 << self.count.min(doublings_max)));
+        self.count = self.count.saturating_add(1);
+    }
+}
+
+/// A replica's own fitness, and what it knows of its peers'.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    pub(super) is_draining: bool,
+    /// Whether the replica announces the lowest priority because of its fitness.
+    pub(super) avoids_leading: bool,
+    impairment: Option<Impairment>,
+    /// The fitness under the current impairment, or under the last one until `hold_down` ends.
+    fitness: Fitness,
+    hold_down: Pause,
+    attempts: Pause,
+    questions: Pause,
+    /// Whether the replica led, and whether its disk was low, at the last check.
+    observed: Observed,
+    /// The committed slot at the last question.
+    asked_at_slot: Slot,
+    /// The slot that a successor must have applied: the committed one at the question before.
+    required_slot: Slot,
+    /// Reports from before this time answer an earlier question.
+    asked_at: Time,
+    /// Each peer's last report, with its arrival time.
+    reports: BTreeMap<ReplicaId, (FitnessReport, Time)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Observed {
+    leads: bool,
+    is_disk_low: bool,
+}
+
+impl Handover {
+    /// Forgets a peer that has restarted.
+    pub(super) fn forget(&mut self, peer: ReplicaId) {
+        self.reports.remove(&peer);
+    }
+
+    /// Returns the time at which even an idle replica must check itself again.
+    pub(super) fn due(&self) -> Option<Time> {
+        match self.impairment {
+            None => (self.fitness != Fitness::Fit).then_some(self.hold_down.until),
+            Some(_) => self.needs_reports().then_some(self.questions.until),
+        }
+    }
+
+    /// A stuck follower asks too, to find out whether the others progress.
+    fn needs_reports(&self) -> bool {
+        self.impairment.is_some_and(|cause| self.observed.leads || cause == Impairment::Stuck)
+    }
+
+    /// Returns the peers that have reported an applied slot above `slot`.
+    pub(super) fn peers_beyond(&self, slot: Slot) -> impl Iterator<Item = ReplicaId> {
+        self.reports.iter().filter(move |(_, (report, _))| report.applied > slot).map(|(id, _)| *id)
+    }
+
+    /// Returns a peer's fitness, if it has just reported that and keeps up with the log.
+    fn confirmed_fitness(&self, peer: ReplicaId) -> Option<Fitness> {
+        let (report, at) = self.reports.get(&peer)?;
+        (*at >= self.asked_at && report.applied >= self.required_slot).then_some(report.fitness)
+    }
+
+    /// Records the current impairment. One that ends still counts for a hold-down. Rule E14.
+    fn record(&mut self, impairment: Option<Impairment>, pause: Duration, now: Time) {
+        match (core::mem::replace(&mut self.impairment, impairment), impairment) {
+            (earlier, Some(current)) => {
+                self.fitness = current.fitness();
+                let longest = pause * (1 << PAUSE_DOUBLINGS_MAX);
+                if earlier.is_none() && self.hold_down.until.after(longest) <= now {
+                    self.hold_down = Pause::default();
+                }
+            }
+            (Some(_), None) => {
+                self.hold_down.begin(pause, PAUSE_DOUBLINGS_MAX, now);
+                self.attempts = Pause::default();
+            }
+            (None, None) if self.hold_down.until <= now => self.fitness = Fitness::Fit,
+            (None, None) => {}
+        }
+    }
+}
+
+impl<W: Waiter> Driver<W> {
+    fn impairment(&self, now: Time) -> Option<Impairment> {
+        let is_overdue = |since| now.since(since) > self.options.request_timeout;
+        if self.disk_space == DiskSpace::Full {
+            Some(Impairment::FullDisk)
+        } else if self.shared.refuses_requests() || self.is_repair_slow(now) {
+            Some(Impairment::NotServing)
+        } else if self.shared.call_started().is_some_and(is_overdue) {
+            Some(Impairment::Stuck)
+        } else if self.progress.is_behind() && self.shared.applied() < self.replica.committed() {
+            Some(Impairment::Behind)
+        } else {
+            self.shared.is_disk_low().then_some(Impairment::LowDisk)
+        }
+    }
+
+    /// Checks this replica's fitness, and hands leadership over if a voter's is better.
+    pub(super) fn check_fitness(&mut self, now: Time) {
+        let impairment = self.impairment(now);
+        let observed = Observed { leads: self.leads, is_disk_low: self.shared.is_disk_low() };
+        let earlier = core::mem::replace(&mut self.handover.observed, observed);
+        if earlier.is_disk_low != observed.is_disk_low
+            && let Some(link) = self.host_link()
+        {
+            link.note_low_disk(observed.is_disk_low);
+        }
+
+        let handover = &mut self.handover;
+        if earlier.leads != observed.leads || handover.impairment != impairment {
+            handover.questions = Pause::default();
+            handover.asked_at_slot = self.replica.committed();
+            handover.required_slot = handover.asked_at_slot;
+            handover.asked_at = now;
+        }
+        handover.record(impairment, self.config.election_timeout * PAUSE_TIMEOUTS, now);
+
+        // A leader keeps its priority, or E11 would choose a successor without asking it.
+        let avoids_leading = handover.fitness != Fitness::Fit && !self.leads;
+        if core::mem::replace(&mut handover.avoids_leading, avoids_leading) != avoids_leading {
+            self.update_priority();
+        }
+
+        if let Some(impairment) = impairment.filter(|_| self.leads) {
+            self.hand_over(impairment, now);
+        }
+        if self.handover.needs_reports() && self.handover.questions.until <= now {
+            self.ask_for_reports(now);
+        }
+    }
+
+    fn hand_over(&mut self, impairment: Impairment, now: Time) {
+        if now < self.handover.attempts.until || self.replica.transferring().is_some() {
+            return;
+        }
+
+        if let Some(to) = self.choose_successor(impairment)
+            && self.replica.transfer(to, now).is_ok()
+        {
+            tracing::warn!(replica = %self.id, %to, "transferring leadership: {}", impairment.cause());
+            let pause = self.config.election_timeout * PAUSE_TIMEOUTS;
+            self.handover.attempts.begin(pause, PAUSE_DOUBLINGS_MAX, now);
+        }
+    }
+
+    /// Rule E13. Attempts rotate through equally good voters, because one may fail to take over.
+    fn choose_successor(&self, impairment: Impairment) -> Option<ReplicaId> {
+        let fitness_of = |id: &ReplicaId| self.handover.confirmed_fitness(*id);
+        let mut candidates = self.replica.transfer_candidates();
+        let best = candidates.iter().filter_map(fitness_of).max();
+
+        if best > Some(impairment.fitness()) {
+            candidates.retain(|id| fitness_of(id) == best);
+        } else if impairment != Impairment::FullDisk {
+            // An earlier release makes no report. The others get one question to answer first.
+            let is_asked = self.handover.questions.count > 1;
+            let may_serve = |id| impairment != Impairment::NotServing || self.repair.has_kept(id);
+            candidates.retain(|id| is_asked && self.releases.lacks(*id, FITNESS) && may_serve(*id));
+        }
+
+        let index = (self.handover.attempts.count as usize).checked_rem(candidates.len())?;
+        Some(candidates[index])
+    }
+
+    /// Returns the best target for a transfer that names none.
+    pub(super) fn best_successor(&self, now: Time) -> Option<ReplicaId> {
+        let lifetime = self.config.election_timeout * (2 << QUESTION_DOUBLINGS_MAX);
+        let reported = |id| {
+            let (report, at) = self.handover.reports.get(&id)?;
+            (now.since(*at) < lifetime).then_some(report.fitness)
+        };
+
+        let candidates = self.replica.transfer_candidates().into_iter();
+        candidates.min_by_key(|id| Reverse(reported(*id).unwrap_or_default()))
+    }
+
+    fn ask_for_reports(&mut self, now: Time) {
+        let handover = &mut self.handover;
+        let peers = self.replica.peers().to_vec();
+        handover.reports.retain(|id, _| peers.contains(id));
+        handover.asked_at = now;
+        handover.required_slot =
+            core::mem::replace(&mut handover.asked_at_slot, self.replica.committed());
+        handover.questions.begin(self.config.election_timeout, QUESTION_DOUBLINGS_MAX, now);
+
+        for peer in peers {
+            self.send_fitness(peer, true, now);
+        }
+    }
+
+    fn send_fitness(&mut self, to: ReplicaId, asks: bool, now: Time) {
+        if !self.releases.knows(to, FITNESS) {
+            return;
+        }
+
+        let is_leaving = self.handover.is_draining || self.shared.closing() != Closing::No;
+        let current = match self.impairment(now) {
+            _ if is_leaving || self.shared.is_diverged() => Fitness::Unfit,
+            impairment => impairment.map_or(Fitness::Fit, Impairment::fitness),
+        };
+        let fitness = current.min(self.handover.fitness);
+        let report = FitnessReport { fitness, applied: self.shared.applied(), asks };
+
+        // A lost question is repeated.
+        let _ = self.send_frame(
+            to,
+            Lane::Control,
+            &HostFrame::Fitness { origin: self.incarnation, report },
+        );
+    }
+
+    pub(super) fn on_fitness(
+        &mut self,
+        from: ReplicaId,
+        origin: Incarnation,
+        report: FitnessReport,
+        now: Time,
+    ) {
+        if self.incarnations.get(&from) != Some(&origin) {
+            return;
+        }
+
+        self.handover.reports.insert(from, (report, now));
+        if report.asks {
+            self.send_fitness(from, false, now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hold_down_doubles_with_each_relapse_and_starts_over_after_a_long_recovery() {
+        let mut handover = Handover::default();
+        let mut is_fit_after = |impairment, second| {
+            let now = Time::ZERO.after(Duration::from_secs(second));
+            handover.record(impairment, Duration::from_secs(2), now);
+            handover.fitness == Fitness::Fit
+        };
+
+        let hold_downs = [0, 20, 40, 500].map(|start| {
+            assert!(!is_fit_after(Some(Impairment::Stuck), start));
+            (0..20).find(|elapsed| is_fit_after(None, start + elapsed))
+        });
+        assert_eq!(hold_downs, [2, 4, 8, 2].map(Some));
+    }
+}

@@ -3,6 +3,7 @@
 use futures::future::join_all;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Change;
+use paxos_core::quorum::QuorumRule;
 
 use super::*;
 
@@ -19,24 +20,33 @@ async fn remove(node: &AppNode<Words>, id: ReplicaId) {
 #[tokio::test]
 async fn m13_returning_voter_forms_a_quorum_with_members_that_it_never_knew() {
     let site = Site::new().await;
-    let settings = |node| site.listing(node, &[0, 1, 2, 3, 4]);
-    let mut nodes = join_all((0..5).map(|node| start_ready(settings(node)))).await;
-    nodes[4].shutdown().await.unwrap();
+    let old = site.founded().await;
+    old[2].shutdown().await.unwrap();
 
-    for index in 0..2 {
-        site.wipe(index, &nodes[index]).await;
-        nodes[index] = start_ready(settings(index)).await;
-    }
-    for node in &nodes[..2] {
-        has_voters(node, &[3, 4, 5, 6, 7]).await;
-        say(node, "missed").await;
-        node.node().unwrap().snapshot().await.unwrap();
-        node.node().unwrap().trim(None).await.unwrap();
-    }
-    join_all(nodes[2..4].iter().map(|node| node.shutdown())).await;
+    // As an observer, it does not take the vote of the member that is down.
+    let new = start_ready(Settings { observer: true, ..site.settings(3) }).await;
+    let is_replaced = async || {
+        let voters = new
+            .membership()?
+            .members()
+            .filter(|member| Some(member.id) != old[0].id())
+            .cloned()
+            .collect();
+        let change = Change::Set { voters, observers: Vec::new(), rule: QuorumRule::Majority };
+        drop(new.reconfigure(change).await);
+        (!new.membership()?.contains(old[0].id()?)).then_some(())
+    };
+    eventually("the replacement", is_replaced).await;
+    timeout(PATIENCE, old[0].stopped()).await.unwrap();
+    has_voters(&new, &[2, 3, 4]).await;
 
-    let returned = start_ready(settings(4)).await;
-    assert_eq!(say(&returned, "missed").await, 3);
+    say(&new, "missed").await;
+    new.node().unwrap().snapshot().await.unwrap();
+    new.node().unwrap().trim(None).await.unwrap();
+    old[1].shutdown().await.unwrap();
+
+    let returned = site.open_ready(2).await;
+    assert_eq!(say(&returned, "missed").await, 2);
     assert!(!returned.host().host().unwrap().resources().switch.has_newcomers());
 }
 

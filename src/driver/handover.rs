@@ -22,6 +22,7 @@ use crate::wire::frame::HostFrame;
 /// The first pause between two handovers, and the first hold-down, in election timeouts.
 const PAUSE_TIMEOUTS: u32 = 4;
 const PAUSE_DOUBLINGS_MAX: u32 = 6;
+const HOLD_DOUBLINGS_MAX: u32 = 16;
 /// The pause between questions starts at one election timeout, and doubles this many times.
 const QUESTION_DOUBLINGS_MAX: u32 = 4;
 
@@ -104,10 +105,9 @@ impl Handover {
 
     /// Returns the time at which even an idle replica must check itself again.
     pub(super) fn due(&self) -> Option<Time> {
-        match self.impairment {
-            None => (self.fitness != Fitness::Fit).then_some(self.hold_down.until),
-            Some(_) => self.needs_reports().then_some(self.questions.until),
-        }
+        let is_held_down = self.fitness < fitness_with(self.impairment);
+        let question = self.needs_reports().then_some(self.questions.until);
+        question.into_iter().chain(is_held_down.then_some(self.hold_down.until)).min()
     }
 
     /// A stuck follower asks too, to find out whether the others progress.
@@ -128,22 +128,27 @@ impl Handover {
 
     /// Records the current impairment. One that ends still counts for a hold-down. Rule E14.
     fn record(&mut self, impairment: Option<Impairment>, pause: Duration, now: Time) {
-        match (core::mem::replace(&mut self.impairment, impairment), impairment) {
-            (earlier, Some(current)) => {
-                self.fitness = current.fitness();
-                let longest = pause * (1 << PAUSE_DOUBLINGS_MAX);
-                if earlier.is_none() && self.hold_down.until.after(longest) <= now {
-                    self.hold_down = Pause::default();
-                }
+        let earlier = fitness_with(core::mem::replace(&mut self.impairment, impairment));
+        let current = fitness_with(impairment);
+        let hold_down = &mut self.hold_down;
+
+        if current > earlier {
+            // A relapse within a hold-down restarts it, so that it grows only as time passes.
+            hold_down.count -= u32::from(now < hold_down.until);
+            hold_down.begin(pause, HOLD_DOUBLINGS_MAX, now);
+            self.attempts = Pause::default();
+        } else if current < earlier {
+            let doublings = hold_down.count.clamp(PAUSE_DOUBLINGS_MAX, HOLD_DOUBLINGS_MAX);
+            if hold_down.until.after(pause * (1 << doublings)) <= now {
+                *hold_down = Pause::default();
             }
-            (Some(_), None) => {
-                self.hold_down.begin(pause, PAUSE_DOUBLINGS_MAX, now);
-                self.attempts = Pause::default();
-            }
-            (None, None) if self.hold_down.until <= now => self.fitness = Fitness::Fit,
-            (None, None) => {}
         }
+        self.fitness = if now < hold_down.until { self.fitness.min(current) } else { current };
     }
+}
+
+fn fitness_with(impairment: Option<Impairment>) -> Fitness {
+    impairment.map_or(Fitness::Fit, Impairment::fitness)
 }
 
 impl<W: Waiter> Driver<W> {
@@ -215,9 +220,12 @@ impl<W: Waiter> Driver<W> {
         let fitness_of = |id: &ReplicaId| self.handover.confirmed_fitness(*id);
         let mut candidates = self.replica.transfer_candidates();
         let best = candidates.iter().filter_map(fitness_of).max();
+        let own = if self.handover.is_draining { Fitness::Unfit } else { impairment.fitness() };
 
-        if best > Some(impairment.fitness()) {
+        if best > Some(own) {
             candidates.retain(|id| fitness_of(id) == best);
+        } else if own != Fitness::Unfit {
+            return None;
         } else if impairment != Impairment::FullDisk {
             // An earlier release makes no report. The others get one question to answer first.
             let is_asked = self.handover.questions.count > 1;
@@ -263,7 +271,7 @@ impl<W: Waiter> Driver<W> {
         let is_leaving = self.handover.is_draining || self.shared.closing() != Closing::No;
         let current = match self.impairment(now) {
             _ if is_leaving || self.shared.is_diverged() => Fitness::Unfit,
-            impairment => impairment.map_or(Fitness::Fit, Impairment::fitness),
+            impairment => fitness_with(impairment),
         };
         let fitness = current.min(self.handover.fitness);
         let report = FitnessReport { fitness, applied: self.shared.applied(), asks };
@@ -312,5 +320,18 @@ mod tests {
             (0..20).find(|elapsed| is_fit_after(None, start + elapsed))
         });
         assert_eq!(hold_downs, [2, 4, 8, 2].map(Some));
+    }
+
+    #[test]
+    fn hold_down_applies_on_a_low_disk_and_does_not_grow_by_flapping() {
+        let mut handover = Handover::default();
+        let pause = Duration::from_secs(2);
+        for impairment in [Impairment::Stuck, Impairment::LowDisk].repeat(20) {
+            handover.record(Some(impairment), pause, Time::ZERO);
+            assert_eq!(handover.fitness, Fitness::Unfit);
+        }
+
+        handover.record(Some(Impairment::LowDisk), pause, Time::ZERO.after(pause));
+        assert_eq!(handover.fitness, Fitness::Limited);
     }
 }

@@ -88,19 +88,24 @@ impl Presence {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Claim {
     Joiner,
-    /// One of the three oldest members. It matters where `peers` is unset or a shared name.
+    /// One of the three oldest members.
     Senior,
+    /// A record of a shared name in `peers`. A mistaken scale-up may be among those too.
+    Resolved {
+        is_senior: bool,
+    },
     Listed,
 }
 
-fn is_senior(membership: &Membership, member: &Member) -> bool {
-    membership.members().filter(|other| other.id < member.id).count() < VOTERS_MIN
+fn is_senior(membership: &Membership, id: ReplicaId) -> bool {
+    membership.members().filter(|other| other.id < id).count() < VOTERS_MIN
 }
 
 /// The settings that govern automatic changes. The leader's apply.
 #[derive(Clone, Debug)]
 pub(super) struct Policy {
     peers: Vec<String>,
+    resolved_peers: Vec<String>,
     voters_max: usize,
     replace_after: Duration,
     remove_after: Option<Duration>,
@@ -113,6 +118,7 @@ pub(super) struct Policy {
 /// Returns this node's policy, with what its catalog says about the hosts.
 pub(super) fn policy(state: &State) -> Policy {
     let mut policy = state.discovery.policy.clone();
+    policy.resolved_peers.clone_from(&state.discovery.known().resolved_peers);
     let catalog = state.catalog_groups().map(|groups| groups.catalog());
     let Some(catalog) = catalog.filter(|catalog| catalog.is_elastic()) else { return policy };
 
@@ -129,6 +135,7 @@ impl Policy {
         let replace_after = settings.config.election_timeout.saturating_mul(REPLACE_TIMEOUTS);
         Self {
             peers: settings.peers.clone(),
+            resolved_peers: Vec::new(),
             voters_max: settings.voters_max,
             replace_after: replace_after.min(settings.remove_after.unwrap_or(Duration::MAX)),
             remove_after: settings.remove_after,
@@ -141,10 +148,20 @@ impl Policy {
         self.peers.iter().any(|peer| has_address(member, peer))
     }
 
-    fn claim(&self, membership: &Membership, member: &Member) -> Claim {
-        if self.lists(member) {
+    fn lists_any(&self, membership: &Membership) -> bool {
+        membership.members().any(|member| self.lists(member))
+    }
+
+    fn claim(&self, membership: &Membership, member: &Member, leader: ReplicaId) -> Claim {
+        // The list of a leader that joined later must not demote the members that it joined.
+        let is_leader_senior = is_senior(membership, leader);
+        let is_senior = is_senior(membership, member.id);
+
+        if self.lists(member) || is_senior && !is_leader_senior && self.lists_any(membership) {
             Claim::Listed
-        } else if is_senior(membership, member) {
+        } else if self.resolved_peers.iter().any(|peer| has_address(member, peer)) {
+            Claim::Resolved { is_senior }
+        } else if is_senior {
             Claim::Senior
         } else {
             Claim::Joiner
@@ -159,7 +176,7 @@ impl Policy {
         leader: ReplicaId,
     ) -> Option<&'a Member> {
         let others = membership.voters().iter().filter(|voter| voter.id != leader);
-        others.min_by_key(|voter| (self.claim(membership, voter), Reverse(voter.id)))
+        others.min_by_key(|voter| (self.claim(membership, voter, leader), Reverse(voter.id)))
     }
 
     /// Returns the standbys that are up, strongest claim first.
@@ -167,10 +184,11 @@ impl Policy {
         &self,
         membership: &'a Membership,
         presence: &Presence,
+        leader: ReplicaId,
     ) -> Vec<&'a Member> {
         let mut standbys: Vec<_> = membership.observers().iter().collect();
         standbys.retain(|host| is_standby(host) && presence.is_up_for(host, Duration::ZERO));
-        standbys.sort_by_key(|host| Reverse(self.claim(membership, host)));
+        standbys.sort_by_key(|host| Reverse(self.claim(membership, host, leader)));
         standbys
     }
 
@@ -191,8 +209,10 @@ impl Policy {
                 format!("give the vote of {}, which is not listed, to {}", voter.id, standby.id);
             (exchange(membership, Some(voter), Some(standby)), line)
         };
-        let mut standbys = self.live_standbys(membership, presence);
-        standbys.retain(|standby| self.claim(membership, standby) > self.claim(membership, voter));
+        let mut standbys = self.live_standbys(membership, presence, leader);
+        standbys.retain(|standby| {
+            self.claim(membership, standby, leader) > self.claim(membership, voter, leader)
+        });
         standbys.into_iter().map(reclaim).collect()
     }
 
@@ -218,7 +238,7 @@ impl Policy {
 
         let proven = voters.iter().chain([new]).filter(|member| {
             // A joiner may list itself, and then win an election.
-            let is_own_entry = member.id == leader && !is_senior(membership, member);
+            let is_own_entry = member.id == leader && !is_senior(membership, leader);
             presence.is_up_for(member, PROBATION) || self.lists(member) && !is_own_entry
         });
         are_all_up && total <= self.voters_max && proven.count().max(VOTERS_MIN) > total / 2
@@ -321,7 +341,7 @@ impl Policy {
             Some((exchange(membership, dead, Some(standby)), line))
         };
 
-        let mut standbys = self.live_standbys(membership, presence);
+        let mut standbys = self.live_standbys(membership, presence, leader);
         if let Some(roster) = &self.roster {
             let staying = membership.voters().iter().filter(|voter| Some(*voter) != dead);
             let staying: Vec<_> = staying.map(|voter| voter.id).collect();

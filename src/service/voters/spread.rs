@@ -27,7 +27,7 @@ fn best_hosts(
         .retain(|host| presence.is_up_for(host, Duration::ZERO) && roster.is_eligible(host.id));
 
     // Ties go to the stronger claim (rule J14), and then to voters.
-    candidates.sort_by_key(|host| Reverse(policy.claim(membership, host)));
+    candidates.sort_by_key(|host| Reverse(policy.claim(membership, host, leader)));
     let mut chosen = Vec::new();
     for _ in 0..CATALOG_VOTERS_MAX {
         let unused = candidates.iter().map(|host| host.id).filter(|host| !chosen.contains(host));

@@ -78,6 +78,7 @@ fn j12_voters_are_added_only_while_the_quorum_is_safe() {
 fn j14_joiner_keeps_a_vote_only_while_its_lender_is_down() {
     let plain = Policy::of(&Settings::default());
     let capped = Policy { voters_max: 3, ..plain.clone() };
+    let shared_name = Policy { resolved_peers: [1, 2, 4].map(address).into(), ..capped.clone() };
     let elastic = with_zones("------", &[], &[]);
 
     for (policy, leader, listed, before, after) in [
@@ -89,6 +90,9 @@ fn j14_joiner_keeps_a_vote_only_while_its_lender_is_down() {
         (&capped, 1, &[1, 2, 3], "VSSVV", "VVVSS"),
         (&capped, 1, &[1, 2, 3], "VVOV", "VVOV"),
         (&capped, 1, &[1, 2, 3, 4], "VVSV", "VVSV"),
+        (&capped, 4, &[1, 4, 5], "VVOVS", "VVOVS"),
+        (&shared_name, 1, &[], "VVSV", "VVSV"),
+        (&shared_name, 1, &[], "VVVS", "VVSV"),
         (&elastic, 1, &[1, 2, 3], "VVSVVV", "VVVVVS"),
     ] {
         let peers = listed.iter().copied().map(address).collect();

@@ -67,6 +67,7 @@ use crate::remote::server::options::ServeOptions;
 /// parser's errors may then quote that file, so use `secret_file` there instead of `secret`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent setting")]
 pub struct Settings {
     /// The node's data directory. A remote client needs none.
     pub dir: Option<PathBuf>,

@@ -17,5 +17,5 @@ fn every_rule_of_the_document_is_quoted() {
         assert!(quotations.contains(&rule), "no test quotes: {rule}");
         rules += 1;
     }
-    assert_eq!(rules, 180, "a rule was added or lost");
+    assert_eq!(rules, 182, "a rule was added or lost");
 }

@@ -9,7 +9,7 @@ use super::{Lineage, Order};
 use crate::admin::SupersedeReport;
 use crate::service::directory::Directory;
 use crate::service::error::ServiceError;
-use crate::service::message::Description;
+use crate::service::message::{Description, View};
 use crate::service::opened::read_replica;
 use crate::service::profile::wall_millis;
 use crate::service::state::State;
@@ -27,7 +27,7 @@ const NO_CLUSTER: &str = "this node is empty; give the order to a node whose dat
 /// known to have replaced it.
 pub fn supersede(dir: &Path, clusters: &[ClusterId]) -> Result<SupersedeReport, ServiceError> {
     if !Directory::holds_replica(dir) {
-        return Err(ServiceError::directory(dir, &"it holds no replica"));
+        return Err(ServiceError::directory(dir, "it holds no replica"));
     }
     let directory = Directory::lock(dir)?;
     let record = directory.record()?.ok_or_else(|| directory.failed(&NO_CLUSTER))?;
@@ -92,8 +92,7 @@ fn add_orders(
         }
 
         let sightings = lineage.seen.iter().filter(|sighting| sighting.cluster == cluster);
-        let members =
-            rival.and_then(Description::view).into_iter().flat_map(|view| view.addresses());
+        let members = rival.and_then(Description::view).into_iter().flat_map(View::addresses);
         let addresses: Vec<_> =
             sightings.map(|sighting| &sighting.address).chain(members).cloned().collect();
         let ends_wait = is_unstarted && lineage.order_for(cluster).is_some();

@@ -96,7 +96,7 @@ impl LogId {
     async fn answer_wait(self, shared: &Shared, version: Version, limit: Duration) -> Outcome {
         let committed = shared.published(|published| published.status.committed);
         // The rest of the time is for the answer's way back.
-        let reached = timeout(limit - limit / 4, self.reach(shared, version)).await;
+        let reached = timeout(limit / 4 * 3, self.reach(shared, version)).await;
 
         let applied = shared.applied();
         let is_behind = applied < committed || self.recoveries < version.recoveries;

@@ -18,7 +18,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use paxos::{AppNode, ClientError, Health, Rejection};
+use paxos::{AppNode, ClientError, Rejection};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{Mutex, watch};
@@ -45,8 +45,8 @@ pub(crate) fn router(node: AppNode<Queue>, draining: watch::Receiver<()>) -> Rou
         .route("/jobs", post(submit).get(counts))
         .route("/claims", post(claim))
         .route("/jobs/{id}/complete", post(complete))
-        .route("/livez", get(async |node: Node| probe(&node.health(), Health::is_live)))
-        .route("/readyz", get(async |node: Node| probe(&node.health(), Health::is_ready)))
+        .route("/livez", get(async |node: Node| probe(&node, "/livez")))
+        .route("/readyz", get(async |node: Node| probe(&node, "/readyz")))
         .route("/metrics", get(metrics))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(Extension(Waiting { turn: Arc::default(), draining }))
@@ -116,9 +116,9 @@ async fn metrics(node: Node) -> impl IntoResponse {
     ([(CONTENT_TYPE, paxos::metrics::CONTENT_TYPE)], node.prometheus())
 }
 
-fn probe(health: &Health, passes: fn(&Health) -> bool) -> (StatusCode, String) {
-    let status = if passes(health) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, format!("{health}\n"))
+fn probe(node: &Node, path: &str) -> (StatusCode, String) {
+    let status = StatusCode::from_u16(node.probes().get(path).status);
+    (status.expect("a probe has a valid status"), format!("{}\n", node.health()))
 }
 
 impl IntoResponse for Reply {

@@ -293,7 +293,7 @@ impl<W: Waiter> Driver<W> {
                 }
             }
             Some(HostFrame::Fitness { origin, report }) => {
-                self.on_fitness(from, origin, report, now)
+                self.on_fitness(from, origin, report, now);
             }
             Some(HostFrame::Clock { origin, reading }) => self.on_reading(from, origin, reading),
             Some(HostFrame::Audit { origin, slot, frame }) => {

@@ -182,7 +182,9 @@ impl State {
             add_missing_metrics(&mut metrics, &main.prometheus());
         }
 
-        metrics += &self.supervisor.prometheus();
+        if self.node().is_some() {
+            metrics += &self.supervisor.prometheus();
+        }
         metrics += &self.backup_meters.prometheus();
         metrics += &self.application_metrics.borrow();
         gauges(&self.report()) + &certificates::metrics(self.endpoint.credentials()) + &metrics

@@ -48,7 +48,7 @@ where
 
 #[test]
 fn changed_value_variant_length_or_order_is_named() {
-    let entries = |count| BTreeMap::from_iter((0..count).map(|key| (key, Old { total: 1 })));
+    let entries = |count| (0..count).map(|key| (key, Old { total: 1 })).collect::<BTreeMap<_, _>>();
     assert_eq!(change(Old { total: 1 }, Old { total: 2 }), "total");
     assert_eq!(change(Old { total: Status::Open }, Old { total: Status::Closed }), "total");
     assert_eq!(change(Old { total: Some(1) }, Old { total: None::<i32> }), "total");

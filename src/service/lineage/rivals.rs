@@ -147,7 +147,7 @@ fn remedy(state: &State, own: ClusterId, other: ClusterId) -> String {
     let discovery = &state.discovery;
     let is_named = discovery.rival(other).is_some_and(|node| node.order_for(own).is_some());
     let choice = if discovery.lineage.borrow().supersedes(other) {
-        "An order has not stopped it, so stop the nodes of the cluster that is obsolete".to_owned()
+        "An order replaces the other. If this lasts, stop the nodes of the obsolete one".to_owned()
     } else if is_named {
         format!(
             "To keep only this one, stop the other's nodes. To keep only the other, and give up \

@@ -106,7 +106,7 @@ fn add_orders(
     let is_waiting_restore = is_unstarted && lineage.contents.is_some();
     if let Some(cluster) = unknown.first().filter(|_| is_waiting_restore) {
         return Err(format!(
-            "this restored node knows no cluster {cluster}; once it runs, `paxosctl health` prints \
+            "this restored node knows no cluster {cluster}; if it waits, `paxosctl health` prints \
              the command"
         ));
     }

@@ -1,8 +1,9 @@
-//! A node's counters, gauges and histograms.
+//! A node's counters, gauges and histograms, and a [`Page`] that writes Prometheus text.
 //!
 //! Counting costs a few relaxed atomic additions per batch, not per command.
 
 pub(crate) mod histogram;
+mod page;
 mod protocol;
 
 use core::fmt;
@@ -17,11 +18,12 @@ use crate::metrics::histogram::{BYTE_BOUNDS, COUNT_BOUNDS, NANOSECOND_BOUNDS};
 
 pub use crate::metrics::histogram::Distribution;
 pub(crate) use crate::metrics::histogram::Histogram;
+pub use crate::metrics::page::{Metric, MetricKind, Page};
 #[cfg(all(unix, feature = "ctl"))]
 pub(crate) use crate::metrics::protocol::Counted;
 pub(crate) use crate::metrics::protocol::protocol_counters;
 
-/// The HTTP `Content-Type` for the text of `Node::prometheus` (feature `ctl`).
+/// The HTTP `Content-Type` for the text of a [`Page`] or of `Node::prometheus` (feature `ctl`).
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 impl Histogram {

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use paxos::core::pacing::Backoff;
 use resp_server::resp::Reply;
 use resp_server::scan::{Filter, PAGE_KEYS};
 
@@ -61,7 +62,7 @@ impl<B: Backend> Gateway<B> {
         mut turn: Turn,
     ) -> Result<Executed<Op>, Failure> {
         let start = Instant::now();
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let command = Command::Guarded { ops, watched: watched.to_vec(), turn };
             let executed = self.backend.execute(command).await?;
@@ -77,8 +78,7 @@ impl<B: Backend> Gateway<B> {
             if turn == Turn::None {
                 turn = Turn::Write(new_ticket());
             } else {
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                tokio::time::sleep(backoff.next_pause()).await;
             }
         }
     }

@@ -5,16 +5,15 @@
 //! The log is formatted here, and `kv serve` only opens it. A replica whose log is missing may have
 //! forgotten votes, so it must not start as if it were new.
 
-use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{TcpListener, UdpSocket};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::time::Duration;
 
 use kv_server::cli::{LOOPBACK, SnapshotPolicy};
 use paxos::backup::Backup;
 use paxos::quic::{Carrier, Identity, listen_address};
+use paxos::storage::atomic::{Access, Fsync, write_atomically};
 use paxos::storage::inspect::Inspection;
 use paxos::storage::{StagedDir, Wal, private};
 use paxos::{ClusterId, Consistency, Format, GroupId, KeyPin, Member, ReplicaId};
@@ -190,31 +189,15 @@ pub(crate) fn adopt(dir: &Path) -> Result<Settings, String> {
 
     let text = Settings { format: format.clone(), ..settings.clone() };
     let text = text.text(&named(&settings.data)?, &named(&settings.key)?);
-    replace_file(dir, &settings.file, &text)
-        .map_err(|error| cannot("write", &settings.file, &error))?;
+    replace_file(&settings.file, &text).map_err(|error| cannot("write", &settings.file, &error))?;
     Ok(Settings { format, ..settings })
 }
 
-/// Replaces a file in `dir` atomically, keeping its owner and mode.
-fn replace_file(dir: &Path, path: &Path, text: &str) -> io::Result<()> {
-    let old = fs::metadata(path)?;
+/// Replaces a file atomically, keeping its owner and mode.
+fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let unfinished = path.with_extension("toml.unfinished");
-    if fs::symlink_metadata(&unfinished).is_ok() {
-        fs::remove_file(&unfinished)?;
-    }
-
-    let mut file = private::create_file(&unfinished)?;
-    match fchown(&file, Some(old.uid()), Some(old.gid())) {
-        // Only root can give a file away. The mode still applies.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-        changed => changed?,
-    }
-
-    file.set_permissions(fs::Permissions::from_mode(old.mode() & 0o777))?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&unfinished, path)?;
-    File::open(dir)?.sync_all()
+    let parts = [text.as_bytes()];
+    write_atomically(path, &unfinished, &parts, Access::Unchanged, Fsync::FileAndDirectory)
 }
 
 /// Returns a replica's default client address.

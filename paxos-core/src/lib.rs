@@ -100,6 +100,7 @@ pub mod message;
 mod outbox;
 pub mod output;
 mod pacemaker;
+pub mod pacing;
 mod peer_map;
 pub mod port;
 mod proposer;

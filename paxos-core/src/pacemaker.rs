@@ -23,6 +23,7 @@ use crate::ids::{Epoch, Incarnation, Priority, ReplicaId, Slot, Time};
 use crate::membership::Membership;
 use crate::membership_history::MembershipHistory;
 use crate::message::{Connectivity, Echo, Heartbeat};
+use crate::pacing::Backoff;
 use crate::quorum::VoterSet;
 use crate::read::Granted;
 pub(crate) use lease::Leases;
@@ -255,9 +256,9 @@ impl Pacemaker {
     pub(crate) fn hasten_election(&mut self, now: Time) {
         // After being outbid, back off over a range that doubles each time and is long enough for a
         // disk to write a promise.
-        let doubled = 1 << self.outbid.min(OUTBID_MAX);
-        let written = if self.outbid > 0 { self.wrote_in * doubled } else { Duration::ZERO };
-        let range = self.election_jitter.max(self.heartbeat_interval) * doubled;
+        let doubled = |first| Backoff::with_doublings(first, OUTBID_MAX).pause_after(self.outbid);
+        let written = if self.outbid > 0 { doubled(self.wrote_in) } else { Duration::ZERO };
+        let range = doubled(self.election_jitter.max(self.heartbeat_interval));
         let range = range.max(written.min(self.disk_stall * 2));
         let delay = self.heartbeat_interval + self.draw(range);
         let at = now.after(delay);
@@ -295,7 +296,8 @@ impl Pacemaker {
 
     /// Returns the time that a leader waits before an automatic transfer.
     fn yield_after(&self) -> Duration {
-        self.election_timeout * YIELD_AFTER * (1 << self.yields.min(YIELDS_MAX))
+        let first = self.election_timeout * YIELD_AFTER;
+        Backoff::with_doublings(first, YIELDS_MAX).pause_after(self.yields)
     }
 
     /// Schedules the first automatic transfer of a new leader. Resets the backoff unless the last

@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use paxos_core::pacing::Throttle;
+
 use crate::fs::{FileSystem, LogFile, is_out_of_descriptors};
 
 /// Descriptors held in reserve, shared by all logs of the process.
@@ -87,8 +89,8 @@ struct State {
     running: AtomicBool,
     /// One flag for each node that uses the log, set when that node shuts down.
     shutdowns: Mutex<Vec<Arc<AtomicBool>>>,
-    warned_of_reserve: Mutex<Option<Instant>>,
-    warned_of_wait: Mutex<Option<Instant>>,
+    reserve_warnings: Mutex<Throttle<Instant>>,
+    wait_warnings: Mutex<Throttle<Instant>>,
 }
 
 impl State {
@@ -99,10 +101,8 @@ impl State {
     }
 }
 
-fn warn(last: &Mutex<Option<Instant>>, path: &Path, error: &io::Error, action: &str) {
-    let mut last = lock(last);
-    if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
-        *last = Some(Instant::now());
+fn warn(throttle: &Mutex<Throttle<Instant>>, path: &Path, error: &io::Error, action: &str) {
+    if lock(throttle).admit(Instant::now(), WARNING_INTERVAL) {
         tracing::warn!(
             ?path,
             %error,
@@ -161,14 +161,14 @@ impl<F: FileSystem> RetryFs<F> {
 
             let spent = self.reserve.as_ref().and_then(|reserve| reserve.spend(self.floor, &open));
             if let Some(result) = spent {
-                warn(&self.state.warned_of_reserve, path, &error, "using reserved ones");
+                warn(&self.state.reserve_warnings, path, &error, "using reserved ones");
                 return result;
             }
             if !self.state.may_wait() {
                 return Err(error);
             }
 
-            warn(&self.state.warned_of_wait, path, &error, "waiting for one");
+            warn(&self.state.wait_warnings, path, &error, "waiting for one");
             self.inner.wait(RETRY_INTERVAL);
         }
     }

@@ -38,6 +38,7 @@ compile_error!(
      supported: build for Linux, or turn off default features and provide your own `Storage`"
 );
 
+pub mod atomic;
 #[cfg(feature = "ctl")]
 mod damage;
 mod descriptors;

@@ -89,7 +89,7 @@ pub(crate) fn restrict(path: &Path) -> io::Result<()> {
 
 /// Containers without the capability, user namespaces without the id and file systems without
 /// owners refuse these changes. The log works there all the same.
-fn ignore_refusal(result: io::Result<()>) -> io::Result<()> {
+pub(crate) fn ignore_refusal(result: io::Result<()>) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     match result {
         Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {

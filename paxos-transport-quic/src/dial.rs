@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use paxos_core::ids::ReplicaId;
+use paxos_core::pacing::Throttle;
 use quinn::{ClientConfig, Endpoint};
 use tokio::time::timeout;
 
@@ -71,9 +72,9 @@ impl Backoff {
     }
 }
 
-/// The time of the last warning about an unreachable peer.
+/// Limits the warnings about an unreachable peer.
 #[derive(Debug, Default)]
-pub(crate) struct Failures(pub(crate) Option<Instant>);
+pub(crate) struct Failures(pub(crate) Throttle<Instant>);
 
 impl Failures {
     /// Reports a failure through `say`, at a limited rate. Refusals are reported elsewhere, and a
@@ -81,11 +82,10 @@ impl Failures {
     pub(crate) fn log(&mut self, close: &Close, say: impl FnOnce(&str)) {
         let quiet = close.code == Some(Code::Superseded)
             || close.is_refusal()
-            || self.0.is_some_and(|last| last.elapsed() < FAILURE_LOG_INTERVAL);
+            || !self.0.admit(Instant::now(), FAILURE_LOG_INTERVAL);
         if quiet {
             tracing::debug!(reason = %close.text, "not linked");
         } else {
-            self.0 = Some(Instant::now());
             say(&close.text);
         }
     }

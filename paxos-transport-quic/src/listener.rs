@@ -18,6 +18,7 @@ use std::time::Instant;
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Membership;
+use paxos_core::pacing::Throttle;
 use paxos_core::port::{ClientLink, ClientListener, Format, Released};
 use quinn::{Connection, Endpoint, Incoming};
 use tokio::runtime::Handle;
@@ -173,8 +174,8 @@ struct Shared {
     numbers: AtomicU64,
     /// The open connections, so that they can be closed when their key is removed.
     live: Mutex<BTreeMap<u64, (Credentials, LiveConnection)>>,
-    /// When a refused certificate was last logged as a warning.
-    warned: Mutex<Option<Instant>>,
+    /// Limits how often a refused certificate is logged as a warning.
+    warnings: Mutex<Throttle<Instant>>,
 }
 
 /// A handle for closing a connection whose key is no longer allowed.
@@ -225,11 +226,10 @@ impl Shared {
     fn log_failure(&self, remote: SocketAddr, close: &Close) {
         let remote = bind::unmapped(remote);
         let reason = &close.text;
-        let mut warned = self.warned.lock().expect("no holder of this lock panics");
-        let is_due = warned.is_none_or(|at| at.elapsed() >= self.limits.refused_interval);
-        if close.is_about_certificate() && is_due {
-            *warned = Some(Instant::now());
-            drop(warned);
+        let mut warnings = self.warnings.lock().expect("no holder of this lock panics");
+        let interval = self.limits.refused_interval;
+        if close.is_about_certificate() && warnings.admit(Instant::now(), interval) {
+            drop(warnings);
             if close.by_peer {
                 tracing::warn!(%remote, reason, "a client refused this node's certificate");
             } else {
@@ -295,9 +295,9 @@ impl QuicListener {
         let numbers = AtomicU64::new(0);
 
         let live = Mutex::default();
-        let warned = Mutex::default();
+        let warnings = Mutex::default();
         let shared =
-            Arc::new(Shared { clients, members, limits, endpoints, numbers, live, warned });
+            Arc::new(Shared { clients, members, limits, endpoints, numbers, live, warnings });
         let context = AcceptContext {
             shared: Arc::clone(&shared),
             connections: Arc::clone(&connections.0),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use paxos_core::pacing::Throttle;
 use tokio::time::timeout;
 
 use crate::close::Close;
@@ -34,7 +35,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
         } else if !shared.is_predecessor(peer.id) {
             if peer.take_shut_down() {
                 // A peer that announced its shutdown is expected to be away for a while.
-                failures = Failures(Some(Instant::now()));
+                failures = Failures(Throttle::started_at(Instant::now()));
             }
 
             peer.set_dialling(true);

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use paxos_core::pacing::Throttle;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
@@ -74,7 +75,7 @@ impl Runtime for SendErrors {
             local: socket.local_addr()?,
             io: UdpSocket::from_std(socket)?,
             errors: self.clone(),
-            logged: Mutex::default(),
+            warnings: Mutex::default(),
         }))
     }
 
@@ -89,7 +90,7 @@ struct Socket {
     state: UdpSocketState,
     local: SocketAddr,
     errors: SendErrors,
-    logged: Mutex<Option<Instant>>,
+    warnings: Mutex<Throttle<Instant>>,
 }
 
 impl Socket {
@@ -99,9 +100,8 @@ impl Socket {
         // The send fails only if no task is dialling, and then the error is not needed.
         let _ =
             self.errors.0.send((remote, format!("this machine cannot send from {local}: {error}")));
-        let mut logged = self.logged.lock().expect("no holder of this lock panics");
-        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged = Some(Instant::now());
+        let mut warnings = self.warnings.lock().expect("no holder of this lock panics");
+        if warnings.admit(Instant::now(), LOG_INTERVAL) {
             tracing::warn!(%local, %remote, %error, "the kernel refused to send a packet");
         }
     }

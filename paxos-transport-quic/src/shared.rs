@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use paxos_core::ids::{ClusterId, Incarnation, ReplicaId};
 use paxos_core::membership::KeyPin;
+use paxos_core::pacing::Throttle;
 use paxos_core::port::TransportCounters;
 use quinn::Endpoint;
 use tokio::runtime::Handle;
@@ -55,7 +56,7 @@ pub(crate) struct Shared {
     /// Needed because the membership may be changed from outside the runtime.
     pub(crate) runtime: Handle,
     numbers: AtomicU64,
-    reported: Mutex<BTreeMap<Reported, Instant>>,
+    reported: Mutex<BTreeMap<Reported, Throttle<Instant>>>,
     /// The first and the latest of each peer's recent refusals of an unknown key.
     unknown_keys: Mutex<BTreeMap<Option<ReplicaId>, (Instant, Instant)>>,
     /// Limits concurrent removal notices.
@@ -277,13 +278,9 @@ impl Shared {
 
         {
             let mut reported = self.reported.lock().expect("no holder of this lock panics");
-            let due = reported
-                .get(&kind)
-                .is_none_or(|last| now.duration_since(*last) >= self.limits.refused_interval);
-            if !due {
+            if !reported.entry(kind).or_default().admit(now, self.limits.refused_interval) {
                 return;
             }
-            reported.insert(kind, now);
         }
 
         let what = match code {

@@ -110,7 +110,7 @@ impl Target for Handler {
     }
 
     fn metrics(&self) -> String {
-        prometheus::text(self.identity, &self.shared)
+        prometheus::node_page(self.identity, &self.shared).to_string()
     }
 
     fn run_long(self: Arc<Self>, request: Request, _: Progress) -> BoxFuture<'static, Answer> {

@@ -48,6 +48,8 @@ pub(crate) use handler::{Forward, GroupAdmin, Handler, Target};
 pub use health::HealthReport;
 pub use options::{AdminError, AdminOptions};
 pub use probes::{ProbeResponse, Probes};
+#[cfg(feature = "service")]
+pub(crate) use prometheus::node_page;
 pub use report::{
     ChangeReport, ClockReport, ConflictReport, DisagreementReport, ExportReport, FlowReport,
     GovernsReport, JoiningReport, LeadershipReport, LevelReport, MemberReport, MembersReport,

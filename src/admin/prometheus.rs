@@ -6,11 +6,10 @@
 //! - A name ends in `_total` if and only if the metric is a counter.
 //! - Each metric is described once, before its samples.
 
-use core::fmt::{Display, Write as _};
 use core::time::Duration;
 use std::sync::Arc;
 
-use paxos_core::ids::Time;
+use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::message::Connectivity;
 use paxos_core::output::{Counters, Role};
 use paxos_core::port::{DiskSpace, TransportCounters};
@@ -18,7 +17,9 @@ use paxos_core::port::{DiskSpace, TransportCounters};
 use crate::admin::report::StatusReport;
 use crate::host::Host;
 use crate::machine::StateMachine;
-use crate::metrics::{Counted, Distribution, Histogram, Meters, Metrics, protocol_counters};
+use crate::metrics::{
+    Counted, Distribution, Histogram, Meters, MetricKind, Metrics, Page, protocol_counters,
+};
 use crate::node::{Node, NodeIdentity};
 use crate::shared::Shared;
 use crate::status::Leadership;
@@ -31,7 +32,7 @@ impl<M: StateMachine> Node<M> {
     ///
     /// It does not wait for the node, and also works after the node has stopped.
     pub fn prometheus(&self) -> String {
-        text(self.identity, &self.shared())
+        node_page(self.identity, &self.shared()).to_string()
     }
 }
 
@@ -40,7 +41,11 @@ impl Host {
     /// same names as a node's, and cover all groups, including those that were retired since the host
     /// started. No sample names a group, so the size does not depend on their number.
     pub fn prometheus(&self) -> String {
-        let mut page = Page { text: String::new(), replica: self.id().number() };
+        self.page().to_string()
+    }
+
+    pub(crate) fn page(&self) -> Page {
+        let mut page = empty_page(self.id());
         let (groups, mut counts) = self.groups_and_retired_counts();
         host_gauges(&mut page, self, &groups);
 
@@ -63,26 +68,26 @@ impl Host {
         let names =
             names.chain(protocol_counters(&metrics.core).map(|(name, help, _)| (name, help)));
         for ((name, help), value) in names.zip(counts.0) {
-            page.counter(name, help, value);
+            page.counter(&format!("{name}_total"), help, value);
         }
         for (name, value, help) in gauges {
             page.gauge(name, help.trim(), value);
         }
 
         for (name, help, value) in transport(&metrics.transport) {
-            page.counter(&format!("transport_{name}"), help, value);
+            page.counter(&format!("transport_{name}_total"), help, value);
         }
 
         distributions(&mut page, &metrics, meters);
-        page.text
+        page
     }
 }
 
 fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
-    page.describe("host_info", "gauge", "Always 1. The labels identify the host.");
-    let labels =
-        format!("cluster=\"{}\",release=\"{}\"", host.cluster(), env!("CARGO_PKG_VERSION"));
-    page.value("host_info", &labels, 1);
+    let cluster = host.cluster().to_string();
+    let labels = [("cluster", cluster.as_str()), ("release", env!("CARGO_PKG_VERSION"))];
+    let help = "Always 1. The labels identify the host.";
+    page.metric("host_info", MetricKind::Gauge, help).sample(&labels, 1);
 
     let uptime = host.resources().clock.now().since(Time::ZERO).as_nanos();
     let uptime = seconds(u64::try_from(uptime).unwrap_or(u64::MAX));
@@ -112,39 +117,39 @@ fn host_gauges(page: &mut Page, host: &Host, groups: &[Arc<Shared>]) {
 }
 
 /// Renders all metrics of one node.
-pub(crate) fn text(identity: NodeIdentity, shared: &Shared) -> String {
+pub(crate) fn node_page(identity: NodeIdentity, shared: &Shared) -> Page {
     let at = shared.published_at();
     let status = shared.status();
     let membership = shared.membership();
     let status = &StatusReport::of(identity, &status, &membership, at, shared.clock.now());
     let metrics = shared.metrics();
-    let mut page = Page { text: String::new(), replica: status.replica.number() };
+    let mut page = empty_page(status.replica);
     status_gauges(&mut page, status);
     flows(&mut page, status);
 
     for (name, value, help) in metrics.counters() {
-        page.counter(name, help.trim(), value);
+        page.counter(&format!("{name}_total"), help.trim(), value);
     }
     for (name, value, help) in metrics.gauges() {
         page.gauge(name, help.trim(), value);
     }
     for (name, help, value) in protocol_counters(&metrics.core) {
-        page.counter(name, help, value);
+        page.counter(&format!("{name}_total"), help, value);
     }
 
     for (name, help, value) in transport(&metrics.transport) {
-        page.counter(&format!("transport_{name}"), help, value);
+        page.counter(&format!("transport_{name}_total"), help, value);
     }
 
     distributions(&mut page, &metrics, &shared.meters);
-    page.text
+    page
 }
 
 /// Renders each distribution twice: as a summary since startup, and as a histogram.
 fn distributions(page: &mut Page, metrics: &Metrics, meters: &Meters) {
     let mut both = |names: [&str; 2], help, (counted, live): (&Distribution, &Histogram), unit| {
-        page.summary(names[0], help, counted, unit);
-        page.histogram(names[1], help, live, counted.sum, unit);
+        summary(page, names[0], help, counted, unit);
+        histogram(page, names[1], help, live, counted.sum, unit);
     };
     both(
         ["sync_seconds", "sync_duration_seconds"],
@@ -183,15 +188,16 @@ fn distributions(page: &mut Page, metrics: &Metrics, meters: &Meters) {
 }
 
 fn status_gauges(page: &mut Page, status: &StatusReport) {
-    page.describe("info", "gauge", "Always 1. The labels identify this incarnation of the node.");
-    let labels = format!(
-        "cluster=\"{}\",group=\"{}\",life=\"{}\",release=\"{}\"",
-        status.cluster,
-        status.group.number(),
-        status.life,
-        status.release
+    let help = "Always 1. The labels identify this incarnation of the node.";
+    page.metric("info", MetricKind::Gauge, help).sample(
+        &[
+            ("cluster", &status.cluster.to_string()),
+            ("group", &status.group.number().to_string()),
+            ("life", &status.life.to_string()),
+            ("release", &status.release),
+        ],
+        1,
     );
-    page.value("info", &labels, 1);
 
     let time = |time: Duration| seconds(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     page.gauge("uptime_seconds", "Time since the node started.", time(status.uptime));
@@ -203,7 +209,7 @@ fn status_gauges(page: &mut Page, status: &StatusReport) {
 
     let leads = u64::from(status.role == Role::Leader && status.stopped.is_none());
     page.gauge("leads", "1 while the node leads.", leads);
-    let leader = status.leader.map_or(0, paxos_core::ids::ReplicaId::number);
+    let leader = status.leader.map_or(0, ReplicaId::number);
     page.gauge("leader_replica", "The leader's replica id, or 0 if unknown.", leader);
 
     let round = status.ballot.map_or(0, paxos_core::ballot::Ballot::round);
@@ -259,9 +265,9 @@ fn flows(page: &mut Page, status: &StatusReport) {
     ];
 
     for (name, help, of) in all {
-        page.describe(name, "gauge", help);
+        let metric = page.metric(name, MetricKind::Gauge, help);
         for flow in &status.flows {
-            page.value(name, &format!("peer=\"{}\"", flow.peer.number()), of(flow));
+            metric.sample(&[("peer", &flow.peer.number().to_string())], of(flow));
         }
     }
 }
@@ -314,59 +320,22 @@ fn seconds(nanos: u64) -> String {
     format!("{}.{:09}", nanos / NANOS, nanos % NANOS)
 }
 
-/// The output buffer.
-struct Page {
-    text: String,
-    replica: u16,
+fn empty_page(replica: ReplicaId) -> Page {
+    Page::with_prefix("paxos_").with_label("replica", &replica.number().to_string())
 }
 
-impl Page {
-    fn line(&mut self, line: core::fmt::Arguments<'_>) {
-        writeln!(self.text, "{line}").expect("writing to a string does not fail");
+fn summary(page: &mut Page, name: &str, help: &str, counted: &Distribution, unit: Unit) {
+    let metric = page.metric(name, MetricKind::Summary, help);
+    for (quantile, value) in [("0.5", counted.p50), ("0.99", counted.p99), ("1", counted.max)] {
+        metric.sample(&[("quantile", quantile)], unit.show(value));
     }
+    metric.totals(&[], unit.show(counted.sum), counted.count);
+}
 
-    fn describe(&mut self, name: &str, kind: &str, help: &str) {
-        self.line(format_args!("# HELP paxos_{name} {help}\n# TYPE paxos_{name} {kind}"));
-    }
-
-    fn value(&mut self, name: &str, labels: &str, value: impl Display) {
-        let replica = self.replica;
-        let comma = if labels.is_empty() { "" } else { "," };
-        self.line(format_args!("paxos_{name}{{replica=\"{replica}\"{comma}{labels}}} {value}"));
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.describe(name, "gauge", help);
-        self.value(name, "", value);
-    }
-
-    fn counter(&mut self, name: &str, help: &str, value: u64) {
-        let name = format!("{name}_total");
-        self.describe(&name, "counter", help);
-        self.value(&name, "", value);
-    }
-
-    fn summary(&mut self, name: &str, help: &str, counted: &Distribution, unit: Unit) {
-        self.describe(name, "summary", help);
-        for (quantile, value) in [("0.5", counted.p50), ("0.99", counted.p99), ("1", counted.max)] {
-            self.value(name, &format!("quantile=\"{quantile}\""), unit.show(value));
-        }
-        self.value(&format!("{name}_sum"), "", unit.show(counted.sum));
-        self.value(&format!("{name}_count"), "", counted.count);
-    }
-
-    fn histogram(&mut self, name: &str, help: &str, live: &Histogram, sum: u64, unit: Unit) {
-        self.describe(name, "histogram", help);
-        let mut total = 0;
-        for (bound, count) in live.cumulative() {
-            let bound = bound.map_or_else(|| "+Inf".to_owned(), |bound| unit.label(bound));
-            self.value(&format!("{name}_bucket"), &format!("le=\"{bound}\""), count);
-            total = count;
-        }
-
-        self.value(&format!("{name}_sum"), "", unit.show(sum));
-        self.value(&format!("{name}_count"), "", total);
-    }
+fn histogram(page: &mut Page, name: &str, help: &str, live: &Histogram, sum: u64, unit: Unit) {
+    let label = |bound| unit.label(bound);
+    let buckets = live.cumulative().into_iter().map(|(bound, count)| (bound.map(label), count));
+    page.metric(name, MetricKind::Histogram, help).histogram(&[], buckets, unit.show(sum));
 }
 
 #[cfg(test)]

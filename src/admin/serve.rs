@@ -10,6 +10,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use paxos_core::pacing::Throttle;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
@@ -96,7 +97,7 @@ async fn accept_connections(
     options: AdminOptions,
 ) {
     let mut connections = JoinSet::new();
-    let mut warned: Option<Instant> = None;
+    let mut warnings = Throttle::default();
     loop {
         let accepted = tokio::select! {
             // Reap finished connections first, so that they do not count against the limit.
@@ -121,8 +122,7 @@ async fn accept_connections(
             }
             Ok((stream, _)) => refuse(&stream),
             Err(error) => {
-                if warned.is_none_or(|at| at.elapsed() >= ACCEPT_WARNING_INTERVAL) {
-                    warned = Some(Instant::now());
+                if warnings.admit(Instant::now(), ACCEPT_WARNING_INTERVAL) {
                     let socket = &options.socket;
                     tracing::warn!(?socket, %error, "cannot accept an admin connection; retrying");
                 }

@@ -1,7 +1,7 @@
 //! The files that a replica keeps under `audit/GROUP/` in its data directory.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use paxos_core::ids::GroupId;
@@ -34,29 +34,17 @@ impl AuditDir {
         durability: Durability,
     ) -> io::Result<()> {
         let path = self.0.join(name);
-        let temporary = path.with_extension("tmp");
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-
         let write = || {
             self.create()?;
-            let mut file = options.open(&temporary)?;
-            parts.iter().try_for_each(|part| file.write_all(part))?;
-            if durability != Durability::Unknown {
-                file.sync_all()?;
-            }
-
-            fs::rename(&temporary, &path)?;
+            replace(&path, parts, durability)?;
             if durability == Durability::New {
-                self.0.ancestors().take(3).try_for_each(|dir| File::open(dir)?.sync_all())?;
+                // `create` may just have added an entry to each.
+                let mut parents = self.0.ancestors().skip(1).take(2);
+                parents.try_for_each(|dir| File::open(dir)?.sync_all())?;
             }
             Ok(())
         };
         write().map_err(|error: io::Error| {
-            // A partial file would keep a full disk full.
-            let _ = fs::remove_file(&temporary);
             io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
         })
     }
@@ -72,4 +60,22 @@ impl AuditDir {
         }
         Ok(())
     }
+}
+
+#[cfg(feature = "wal")]
+fn replace(path: &Path, parts: &[&[u8]], durability: Durability) -> io::Result<()> {
+    use paxos_storage::atomic::{Access, Fsync, write_atomically};
+
+    let fsync = match durability {
+        Durability::New => Fsync::FileAndDirectory,
+        Durability::OldOrNew => Fsync::File,
+        Durability::Unknown => Fsync::Nothing,
+    };
+    write_atomically(path, &path.with_extension("tmp"), parts, Access::Mode(0o600), fsync)
+}
+
+/// Only apps are audited, and their feature `service` includes `wal`.
+#[cfg(not(feature = "wal"))]
+fn replace(_path: &Path, _parts: &[&[u8]], _durability: Durability) -> io::Result<()> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "audits need the feature `wal`"))
 }

@@ -26,7 +26,8 @@ use crate::backup::info::{
 use crate::backup::sink::Sink;
 use crate::snapshot::status::SnapshotInfo;
 
-const MAGIC: [u8; 8] = *b"PAXBAKUP";
+/// The first bytes of a backup file.
+pub const MAGIC: [u8; 8] = *b"PAXBAKUP";
 const HEAD_LEN: usize = 64;
 const PIECE_HEAD_LEN: usize = 32;
 /// The header of a value: its kind, padded with zeros.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, ReplicaId, Time};
+use paxos_core::pacing::Throttle;
 use paxos_core::port::Lane;
 use paxos_core::replica::Replica;
 
@@ -28,9 +29,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 pub(crate) struct ClockWatch {
     pub(crate) time: LogTime,
     sent: BTreeMap<ReplicaId, Time>,
-    /// The times of the last warnings about wall clock skew and about log time being ahead.
-    warned_skew: Option<Time>,
-    warned_ahead: Option<Time>,
+    /// The throttles of the warnings about wall clock skew and about log time being ahead.
+    skew_warnings: Throttle<Duration>,
+    ahead_warnings: Throttle<Duration>,
     /// Whether the last line logged was a warning.
     is_alarmed: bool,
 }
@@ -40,8 +41,8 @@ impl ClockWatch {
         Self {
             time: LogTime::new(replica.log_clock(), now),
             sent: BTreeMap::new(),
-            warned_skew: None,
-            warned_ahead: None,
+            skew_warnings: Throttle::default(),
+            ahead_warnings: Throttle::default(),
             is_alarmed: false,
         }
     }
@@ -54,10 +55,9 @@ impl ClockWatch {
             return;
         };
 
-        let warned =
-            if status.is_skewed() { &mut self.warned_skew } else { &mut self.warned_ahead };
-        if warned.is_none_or(|at| now.since(at) >= WARNING_INTERVAL) {
-            *warned = Some(now);
+        let warnings =
+            if status.is_skewed() { &mut self.skew_warnings } else { &mut self.ahead_warnings };
+        if warnings.admit(now.since(Time::ZERO), WARNING_INTERVAL) {
             self.is_alarmed = true;
             tracing::warn!(%replica, "{alarm}");
         }

@@ -15,6 +15,7 @@ use paxos_core::ballot::Ballot;
 use paxos_core::codec::BATCH_HEADER_LEN;
 use paxos_core::ids::{Incarnation, LogClock, ReplicaId, Slot, Time};
 use paxos_core::output::NotProposed;
+use paxos_core::pacing::Backoff;
 use paxos_core::port::{Channel, DiskSpace, Frame, Lane, Sent};
 use paxos_core::trace::Event;
 use paxos_core::value::Batch;
@@ -487,8 +488,8 @@ impl<W: Waiter> Driver<W> {
 
     /// Returns an exponential backoff, with jitter in its upper half.
     pub(super) fn backoff(&mut self, attempts: u32) -> Duration {
-        let doubled = self.options.backoff_min * (1 << attempts.min(10));
-        let delay = doubled.min(self.options.backoff_max);
+        let backoff = Backoff::new(self.options.backoff_min, self.options.backoff_max);
+        let delay = backoff.pause_after(attempts.min(10));
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;

@@ -10,6 +10,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::pacing::Backoff;
 use paxos_core::port::{DiskSpace, Lane};
 
 use crate::driver::Driver;
@@ -62,7 +63,8 @@ struct Pause {
 
 impl Pause {
     fn begin(&mut self, first: Duration, doublings_max: u32, now: Time) {
-        self.until = now.after(first * (1 << self.count.min(doublings_max)));
+        let backoff = Backoff::with_doublings(first, doublings_max);
+        self.until = now.after(backoff.pause_after(self.count));
         self.count = self.count.saturating_add(1);
     }
 }
@@ -138,8 +140,9 @@ impl Handover {
             hold_down.begin(pause, HOLD_DOUBLINGS_MAX, now);
             self.attempts = Pause::default();
         } else if current < earlier {
-            let doublings = hold_down.count.clamp(PAUSE_DOUBLINGS_MAX, HOLD_DOUBLINGS_MAX);
-            if hold_down.until.after(pause * (1 << doublings)) <= now {
+            let backoff = Backoff::with_doublings(pause, HOLD_DOUBLINGS_MAX);
+            let doublings = hold_down.count.max(PAUSE_DOUBLINGS_MAX);
+            if hold_down.until.after(backoff.pause_after(doublings)) <= now {
                 *hold_down = Pause::default();
             }
         }

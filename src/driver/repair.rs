@@ -9,6 +9,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
+use paxos_core::pacing::Backoff;
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::audit::Action;
@@ -108,7 +109,8 @@ impl<W: Waiter> Driver<W> {
             snapshot_tx,
             began: now,
             ask_at: now,
-            peer_timeout: peer_timeout * (1 << self.repair.abandoned),
+            peer_timeout: Backoff::with_doublings(peer_timeout, DOUBLINGS_MAX)
+                .pause_after(self.repair.abandoned),
             held_bytes: 0,
             progressed_at: now,
         }));
@@ -164,7 +166,7 @@ impl<W: Waiter> Driver<W> {
             tracing::warn!(replica = %self.id, %source, "cannot fetch the snapshot for a repair");
             self.snapshots.deferred = None;
             self.repair.fetch = None;
-            self.repair.abandoned = (self.repair.abandoned + 1).min(DOUBLINGS_MAX);
+            self.repair.abandoned = self.repair.abandoned.saturating_add(1);
         } else if fetch.ask_at <= now {
             fetch.ask_at = now.after(ASK_INTERVAL);
             self.snapshots.fetch(source, fetch.above, now);

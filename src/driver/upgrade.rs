@@ -7,10 +7,10 @@
 //! - A silent peer is treated as an old release and asked again with exponential backoff.
 //! - An optional frame is sent only to peers that announced its feature.
 
-use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use paxos_core::ids::{Incarnation, ReplicaId, Time};
+use paxos_core::pacing::Backoff;
 use paxos_core::port::Lane;
 use paxos_core::value::Level;
 
@@ -53,7 +53,14 @@ struct Announcement {
 #[derive(Clone, Copy, Debug)]
 struct Retry {
     at: Time,
-    backoff: Duration,
+    backoff: Backoff,
+}
+
+impl Retry {
+    fn new(mut backoff: Backoff, now: Time) -> Self {
+        let at = now.after(backoff.next_pause());
+        Self { at, backoff }
+    }
 }
 
 /// The announcements of the peers' current incarnations.
@@ -108,12 +115,11 @@ impl Releases {
     }
 
     /// Returns the peers to ask again now, and doubles their backoff.
-    fn due(&mut self, now: Time, backoff_max: Duration) -> Vec<ReplicaId> {
+    fn due(&mut self, now: Time) -> Vec<ReplicaId> {
         let mut due = Vec::new();
         for (peer, retry) in &mut self.retries {
             if retry.at <= now {
-                retry.backoff = (retry.backoff * 2).min(backoff_max);
-                retry.at = now.after(retry.backoff);
+                retry.at = now.after(retry.backoff.next_pause());
                 self.silent.insert(*peer);
                 due.push(*peer);
             }
@@ -134,8 +140,9 @@ impl Releases {
 impl<W: Waiter> Driver<W> {
     /// Starts the negotiation with a newly connected peer.
     pub(super) fn begin_negotiation(&mut self, peer: ReplicaId, now: Time) {
-        let backoff = self.config.election_timeout;
-        self.releases.on_connected(peer, Retry { at: now.after(backoff), backoff });
+        let timeout = self.config.election_timeout;
+        let backoff = Backoff::new(timeout, timeout * BACKOFF_MAX);
+        self.releases.on_connected(peer, Retry::new(backoff, now));
         self.peer_configs.on_connected(peer);
         self.history.forget(peer);
         self.handover.forget(peer);
@@ -149,7 +156,7 @@ impl<W: Waiter> Driver<W> {
             return;
         }
 
-        for peer in self.releases.due(now, self.config.election_timeout * BACKOFF_MAX) {
+        for peer in self.releases.due(now) {
             if self.hosted.as_ref().is_some_and(|hosted| hosted.is_host(peer)) {
                 // It has not started this group yet.
                 self.releases.silent.remove(&peer);
@@ -202,6 +209,8 @@ impl<W: Waiter> Driver<W> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+    use core::time::Duration;
+
     use super::*;
 
     const PEER: ReplicaId = ReplicaId::new(2);
@@ -216,7 +225,7 @@ mod tests {
     fn u5_announcement_lasts_for_peer_incarnation() {
         let mut releases = Releases::default();
         let second = Duration::from_secs(1);
-        let retry = || Retry { at: Time::ZERO.after(second), backoff: second };
+        let retry = || Retry::new(Backoff::new(second, second), Time::ZERO);
         let announcement = Announcement { features: DIGESTS, known: level(0, 3) };
         releases.on_connected(PEER, retry());
         assert!(!releases.knows(PEER, DIGESTS));
@@ -237,12 +246,12 @@ mod tests {
         let mut releases = Releases::default();
         let second = Duration::from_secs(1);
         let most = Duration::from_secs(64);
-        releases.on_connected(PEER, Retry { at: Time::ZERO.after(second), backoff: second });
+        releases.on_connected(PEER, Retry::new(Backoff::new(second, most), Time::ZERO));
 
         let mut asked = Vec::new();
         for now in 0..400 {
             let now_at = Time::ZERO.after(Duration::from_secs(now));
-            if releases.due(now_at, most) == [PEER] {
+            if releases.due(now_at) == [PEER] {
                 asked.push(now);
             }
         }

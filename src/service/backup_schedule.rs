@@ -5,17 +5,18 @@
 //! continues if its node stops leading: two at once cost only a duplicate.
 
 use core::convert::Infallible;
-use core::fmt::Write as _;
 use core::time::Duration;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use paxos_core::ids::ClusterId;
+use paxos_core::pacing::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::archive::{BackupOptions, Destination, ListedBackup};
 use crate::backup::Progress;
+use crate::metrics::{MetricKind, Page};
 use crate::problem::Problem;
 use crate::service::backups;
 use crate::service::running::Running;
@@ -39,10 +40,10 @@ pub(super) struct BackupMeters {
 }
 
 impl BackupMeters {
-    pub(super) fn prometheus(&self) -> String {
-        let mut text = String::new();
+    pub(super) fn metrics(&self) -> Page {
+        let mut page = Page::with_prefix("paxos_backup_");
         if self.interval_seconds.load(Ordering::Relaxed) == 0 {
-            return text;
+            return page;
         }
 
         for (name, help, value) in [
@@ -55,13 +56,11 @@ impl BackupMeters {
             ("last_size_bytes", "The size of the newest known backup.", &self.bytes),
             ("failures_total", "Failures to list, take or delete backups.", &self.failures),
         ] {
-            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-            let name = format!("paxos_backup_{name}");
-            let value = value.load(Ordering::Relaxed);
-            writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
-                .expect("writing to a string does not fail");
+            let kind =
+                if name.ends_with("_total") { MetricKind::Counter } else { MetricKind::Gauge };
+            page.metric(name, kind, help).sample(&[], value.load(Ordering::Relaxed));
         }
-        text
+        page
     }
 
     fn record(&self, newest: Option<&ListedBackup>) {
@@ -115,7 +114,7 @@ impl Schedule<'_> {
         let longest_pause = self.interval.clamp(PAUSE_MIN, PAUSE_MAX);
         let slow_after = self.interval.max(PAUSE_MAX);
         let mut leadership = self.node.leadership();
-        let mut retry_pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, longest_pause);
         // A node that never becomes ready, as on a full disk, should still try.
         let _ready = timeout(PAUSE_MAX, state.ready()).await;
 
@@ -130,12 +129,11 @@ impl Schedule<'_> {
 
             if outcome.is_err() {
                 state.backup_meters.failures.fetch_add(1, Ordering::Relaxed);
-                sleep(retry_pause).await;
-                retry_pause = (retry_pause * 2).min(longest_pause);
+                sleep(backoff.next_pause()).await;
                 continue;
             }
 
-            retry_pause = PAUSE_MIN;
+            backoff.reset();
             if is_leader {
                 sleep(self.due.duration_since(Instant::now()).min(longest_pause)).await;
             } else {

@@ -7,6 +7,7 @@ use paxos_transport_quic::{ClusterCredentials, Identity};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::metrics::Page;
 use crate::problem::{Problem, Problems};
 use crate::service::credentials;
 use crate::service::directory::SavedCredentials;
@@ -100,15 +101,14 @@ fn expiry_problem(identity: &Identity) -> Option<Problem> {
     Some(Problem::warning(EXPIRY, cause, "renew `tls.certificate`, which needs no restart"))
 }
 
-/// Renders the certificate's expiry as Prometheus text. It is empty for a secret.
-pub(super) fn metrics(credentials: &ClusterCredentials) -> String {
-    const NAME: &str = "paxos_certificate_expiry_timestamp_seconds";
-
+/// Reports the certificate's expiry. The page is empty for a secret.
+pub(super) fn metrics(credentials: &ClusterCredentials) -> Page {
+    let mut page = Page::default();
     let expiry = credentials.identity().expires_at().filter(|_| credentials.derived().is_none());
-    let Some(expiry) = expiry else { return String::new() };
+    let Some(expiry) = expiry else { return page };
+
     let seconds = expiry.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-    format!(
-        "# HELP {NAME} When the first certificate of the node's chain expires.\n\
-         # TYPE {NAME} gauge\n{NAME} {seconds}\n"
-    )
+    let help = "When the first certificate of the node's chain expires.";
+    page.gauge("paxos_certificate_expiry_timestamp_seconds", help, seconds);
+    page
 }

@@ -25,6 +25,7 @@ use std::time::{Duration, SystemTime};
 
 use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
+use paxos_storage::atomic::{self, Access, Fsync};
 use paxos_storage::{Wal, WalOptions, private};
 use paxos_transport_quic::Identity;
 use serde::de::DeserializeOwned;
@@ -490,14 +491,15 @@ pub(super) fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io:
 }
 
 pub(super) fn write_atomically(dir: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
-    let temporary = dir.join(name).with_extension("tmp");
-    // A leftover of an interrupted write. If it cannot be removed, creating it fails too.
-    let _ = fs::remove_file(&temporary);
-    let mut file = private::create_file(&temporary)?;
-    file.write_all(contents)?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
-    sync_dir(dir)
+    let path = dir.join(name);
+    let temporary = path.with_extension("tmp");
+    atomic::write_atomically(
+        &path,
+        &temporary,
+        &[contents],
+        Access::Private,
+        Fsync::FileAndDirectory,
+    )
 }
 
 /// Creates a directory and its missing parents, each durably.

@@ -1,12 +1,13 @@
 //! The health of a node, for probes.
 
-use core::fmt::{self, Write as _};
+use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
 use tokio::time::{Instant, sleep};
 
-use crate::admin::{Diagnosis, HealthReport};
+use crate::admin::{Diagnosis, HealthReport, node_page};
+use crate::metrics::{MetricKind, Page};
 use crate::problem::Problem;
 use crate::service::catch_up::POLL_PAUSE;
 use crate::service::certificates;
@@ -177,52 +178,42 @@ impl State {
     }
 
     pub(super) fn prometheus(&self) -> String {
-        let mut metrics = self.catalog_groups().map(|groups| groups.metrics()).unwrap_or_default();
+        let mut page = gauges(&self.report());
+        page.merge(certificates::metrics(self.endpoint.credentials()));
+
+        // A host's totals come first, so that they replace the main group's metrics of the same name.
+        if let Some(groups) = self.catalog_groups() {
+            page.merge(groups.metrics());
+        }
         if let Some(main) = self.node().filter(|_| !self.is_host) {
-            add_missing_metrics(&mut metrics, &main.prometheus());
+            page.merge(node_page(main.identity, &main.shared()));
         }
 
         if self.node().is_some() {
-            metrics += &self.supervisor.prometheus();
+            page.merge(self.supervisor.metrics());
         }
-        metrics += &self.backup_meters.prometheus();
-        metrics += &self.application_metrics.borrow();
-        gauges(&self.report()) + &certificates::metrics(self.endpoint.credentials()) + &metrics
-    }
-}
-
-/// Appends the metrics of `other` whose names `page` lacks.
-fn add_missing_metrics(page: &mut String, other: &str) {
-    for metric in other.split("# HELP ") {
-        if let Some((name, _)) = metric.split_once(' ')
-            && !page.contains(&format!("# HELP {name} "))
-        {
-            page.push_str("# HELP ");
-            page.push_str(metric);
-        }
+        page.merge(self.backup_meters.metrics());
+        page.to_string() + self.application_metrics.borrow().as_str()
     }
 }
 
 /// Renders the gauges of the report. They have no `replica` label, which an empty node lacks.
-fn gauges(report: &HealthReport) -> String {
-    let mut text = String::new();
+fn gauges(report: &HealthReport) -> Page {
+    let mut page = Page::default();
     let problems: BTreeSet<_> =
         report.problems.iter().map(|problem| (&problem.name, problem.severity)).collect();
     if !problems.is_empty() {
-        text += "# HELP paxos_problem 1 for each current problem.\n# TYPE paxos_problem gauge\n";
-    }
-    for (name, severity) in problems {
-        let name = name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        writeln!(text, "paxos_problem{{name=\"{name}\",severity=\"{severity}\"}} 1")
-            .expect("writing to a string does not fail");
+        let metric = page.metric("paxos_problem", MetricKind::Gauge, "1 for each current problem.");
+        for (name, severity) in problems {
+            metric.sample(&[("name", name), ("severity", &severity.to_string())], 1);
+        }
     }
 
     for (name, help, value) in [
         ("paxos_can_stop", "Whether the other voters are a quorum.", report.can_stop),
         ("paxos_ready", "Whether the node serves requests.", report.ready),
     ] {
-        writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {}", u8::from(value))
-            .expect("writing to a string does not fail");
+        page.gauge(name, help, u8::from(value));
     }
-    text
+    page
 }

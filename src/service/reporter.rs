@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use paxos_core::pacing::Throttle;
 use tokio::time::Instant;
 
 /// The shortest time between two different warnings.
@@ -11,17 +12,16 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
-    last: Option<(String, Instant)>,
+    last_reason: String,
+    throttle: Throttle<Instant>,
 }
 
 impl Reporter {
     pub(super) fn warn(&mut self, reason: &str) {
-        let is_due = self.last.as_ref().is_none_or(|(last, at)| {
-            at.elapsed() >= if last == reason { REPEAT_INTERVAL } else { CHANGE_INTERVAL }
-        });
-        if is_due {
+        let interval = if self.last_reason == reason { REPEAT_INTERVAL } else { CHANGE_INTERVAL };
+        if self.throttle.admit(Instant::now(), interval) {
             tracing::warn!("{reason}");
-            self.last = Some((reason.to_owned(), Instant::now()));
+            reason.clone_into(&mut self.last_reason);
         }
     }
 }

@@ -35,8 +35,6 @@ trait AnyHandles: Any + Send + Sync {
 
     fn stopped(&self) -> BoxFuture<'_, StopReason>;
 
-    fn prometheus(&self) -> String;
-
     fn admin_handler(&self, forward: Box<dyn Forward>) -> Handler;
 }
 
@@ -47,10 +45,6 @@ impl<M: StateMachine> AnyHandles for Handles<M> {
 
     fn stopped(&self) -> BoxFuture<'_, StopReason> {
         self.node.stopped().boxed()
-    }
-
-    fn prometheus(&self) -> String {
-        self.node.prometheus()
     }
 
     fn admin_handler(&self, forward: Box<dyn Forward>) -> Handler {
@@ -103,10 +97,6 @@ impl Running {
 
     pub(super) async fn stopped(&self) -> StopReason {
         self.handles.stopped().await
-    }
-
-    pub(super) fn prometheus(&self) -> String {
-        self.handles.prometheus()
     }
 
     pub(super) fn admin_handler(&self, forward: Box<dyn Forward>) -> Handler {

@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use paxos_core::ids::Time;
+use paxos_core::pacing::Backoff;
 
 /// Caps the delay at 64 times the initial delay.
 const DOUBLINGS_MAX: u32 = 6;
@@ -12,8 +13,7 @@ const DOUBLINGS_MAX: u32 = 6;
 /// On a full disk every attempt costs a lot of I/O and temporarily takes space that the log needs.
 #[derive(Debug)]
 pub(crate) struct Retry {
-    first: Duration,
-    failures: u32,
+    backoff: Backoff,
     at: Time,
     urgent_at: Time,
 }
@@ -21,13 +21,13 @@ pub(crate) struct Retry {
 impl Retry {
     /// Creates a backoff whose initial delay is `first`.
     pub(crate) fn new(first: Duration) -> Self {
-        Self { first, failures: 0, at: Time::ZERO, urgent_at: Time::ZERO }
+        let backoff = Backoff::with_doublings(first, DOUBLINGS_MAX);
+        Self { backoff, at: Time::ZERO, urgent_at: Time::ZERO }
     }
 
     /// Records a failure and returns the delay before the next attempt.
     pub(crate) fn failed(&mut self, now: Time) -> Duration {
-        let wait = self.first * (1 << self.failures.min(DOUBLINGS_MAX));
-        self.failures = self.failures.saturating_add(1);
+        let wait = self.backoff.next_pause();
         self.at = now.after(wait);
         self.urgent_at = now.after(wait / 10);
         wait
@@ -35,7 +35,7 @@ impl Retry {
 
     /// Resets the backoff.
     pub(crate) fn succeeded(&mut self) {
-        self.failures = 0;
+        self.backoff.reset();
         self.at = Time::ZERO;
         self.urgent_at = Time::ZERO;
     }

@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use paxos_core::ids::{ReplicaId, Slot, Time};
+use paxos_core::pacing::Backoff;
 use paxos_core::port::{Frame, Lane, Sent, Transport};
 
 use crate::metrics::Meters;
@@ -45,7 +46,7 @@ pub(crate) struct Outgoing<'a> {
 struct Held {
     frames: VecDeque<(Frame, Option<Slot>)>,
     bytes: usize,
-    wait: Duration,
+    backoff: Backoff,
     retry_at: Time,
 }
 
@@ -100,7 +101,7 @@ impl Backlog {
         let held = self.lanes.entry(key).or_insert_with(|| Held {
             frames: VecDeque::new(),
             bytes: 0,
-            wait: RETRY_MIN,
+            backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
             retry_at: self.now.after(RETRY_MIN),
         });
 
@@ -153,17 +154,17 @@ impl Backlog {
                 return true;
             }
 
-            held.wait = (held.wait * 2).min(RETRY_MAX);
+            held.backoff.double();
             while let Some((frame, _)) = held.frames.front() {
                 let sent = transport.send(*to, frame.clone());
                 if sent == Sent::Full {
-                    held.retry_at = now.after(held.wait);
+                    held.retry_at = now.after(held.backoff.pause());
                     return true;
                 }
                 count(sent, meters);
                 held.bytes -= frame.len();
                 held.frames.pop_front();
-                held.wait = RETRY_MIN;
+                held.backoff.reset();
             }
             false
         });

@@ -5,6 +5,7 @@
 mod architecture;
 mod coverage;
 mod floors;
+mod homes;
 mod layers;
 mod links;
 mod manual;

@@ -14,6 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use paxos::Service;
+use paxos::core::pacing::Throttle;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
@@ -51,7 +52,7 @@ pub(crate) struct Listener {
 
 struct Handshakes {
     tls: Tls,
-    warned: Mutex<Option<Instant>>,
+    warnings: Mutex<Throttle<Instant>>,
 }
 
 /// The server behind a port.
@@ -91,7 +92,7 @@ impl Port {
         let listener = listener.map_err(|error| cannot_listen(&self.url, &error))?;
         let handshakes = self.url.is_https.then(|| {
             let tls = tls.expect("an https URL is accepted only with a certificate").clone();
-            Arc::new(Handshakes { tls, warned: Mutex::default() })
+            Arc::new(Handshakes { tls, warnings: Mutex::default() })
         });
         Ok(Listener { acceptor: Acceptor::new(listener, slots), handshakes })
     }
@@ -179,9 +180,8 @@ impl Handshakes {
     }
 
     fn warn(&self, remote: Option<&str>, error: &str) {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *warned = Some(Instant::now());
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        if warnings.admit(Instant::now(), WARNING_INTERVAL) {
             tracing::warn!(remote, %error, "a client's TLS handshake failed");
         }
     }

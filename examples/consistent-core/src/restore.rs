@@ -33,7 +33,6 @@ use crate::{backup, deployment, replica};
 const REPLICA: ReplicaId = ReplicaId::new(1);
 /// The library's backup, while it is being turned into a member.
 const STAGED: &str = "restore.backup";
-const EXPORT_MAGIC: &[u8] = b"PAXBAKUP";
 /// The magic number of etcd's database files, and its offset in them.
 const BOLT_MAGIC: (usize, [u8; 4]) = (16, 0xED0C_DAED_u32.to_le_bytes());
 /// Leaves room for any number of later writes in a revision's 63 bits.
@@ -119,7 +118,7 @@ async fn load(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {
     let head = file.fill_buf().map_err(|error| error.to_string())?;
     if head.starts_with(&backup::MAGIC) {
         backup::read(file).map_err(|error| error.to_string())
-    } else if head.starts_with(EXPORT_MAGIC) {
+    } else if head.starts_with(&paxos::backup::MAGIC) {
         load_export(path, order).await
     } else if head.get(BOLT_MAGIC.0..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC.1)) {
         Err("it is a snapshot of etcd. Restore it with etcd's tools, start etcd on the result, and \

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use paxos::core::pacing::Throttle;
 use paxos::{Client, ClusterId, Membership, ReplicaId};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -219,10 +220,9 @@ pub(crate) async fn publish(member: Member) {
         Ok::<_, Status>(())
     };
 
-    let mut warned = Instant::now();
+    let mut warnings = Throttle::started_at(Instant::now());
     while let Err(error) = attempt().await {
-        if warned.elapsed() >= WARNING_INTERVAL {
-            warned = Instant::now();
+        if warnings.admit(Instant::now(), WARNING_INTERVAL) {
             tracing::warn!("cannot publish this member's name yet: {}", error.message());
         }
         sleep(RETRY_PAUSE).await;

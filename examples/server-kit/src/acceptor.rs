@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use paxos_core::pacing;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::timeout;
@@ -129,21 +130,17 @@ impl Acceptor {
     }
 }
 
-/// Rate-limits one kind of warning.
+/// Counts and rate-limits one kind of warning.
 #[derive(Debug, Default)]
 pub struct Throttle {
     total: u64,
-    warned: Option<Instant>,
+    warnings: pacing::Throttle<Instant>,
 }
 
 impl Throttle {
     /// Counts an occurrence. Returns the total so far if a warning is due.
     pub fn count(&mut self) -> Option<u64> {
         self.total += 1;
-        if self.warned.is_some_and(|warned| warned.elapsed() < WARNING_INTERVAL) {
-            return None;
-        }
-        self.warned = Some(Instant::now());
-        Some(self.total)
+        self.warnings.admit(Instant::now(), WARNING_INTERVAL).then_some(self.total)
     }
 }

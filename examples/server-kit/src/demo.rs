@@ -1,12 +1,11 @@
 //! The directory and the loopback ports of three hosts that run in one process.
 
 use std::fmt::Display;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::{fs, io};
 
+use paxos_storage::atomic::{Access, Fsync, write_atomically};
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::listen::bind;
@@ -146,12 +145,8 @@ fn keep(data: &Path, name: &str, initial: &str) -> Result<String, String> {
 
     let create = || {
         fs::create_dir_all(data)?;
-        let mut options = OpenOptions::new();
-        let mut new = options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-        writeln!(new, "{initial}")?;
-        new.sync_all()?;
-        fs::rename(&partial, &file)?;
-        File::open(data)?.sync_all()
+        let line = [initial, "\n"].map(str::as_bytes);
+        write_atomically(&file, &partial, &line, Access::Mode(0o600), Fsync::FileAndDirectory)
     };
     create().map_err(|error| format!("cannot create {}: {error}", file.display()))?;
     Ok(initial.to_owned())

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
+use paxos_storage::atomic::{Access, Fsync, write_atomically};
 use tokio::net::TcpListener;
 
 /// The file that lists the flags which protected the client port, one on each line.
@@ -71,7 +72,9 @@ fn keep_protections(dir: &Path, protections: &Protections) -> Result<(), String>
     if text == remembered {
         return Ok(());
     }
-    fs::write(&file, text)
-        .and_then(|()| fs::File::open(&file)?.sync_all())
+
+    let temporary = file.with_extension("tmp");
+    let parts = [text.as_bytes()];
+    write_atomically(&file, &temporary, &parts, Access::Unchanged, Fsync::FileAndDirectory)
         .map_err(|error| format!("cannot write {}: {error}", file.display()))
 }

@@ -22,6 +22,7 @@ use std::time::Instant;
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
+use paxos_core::pacing::Throttle;
 use paxos_core::port::ClientLink;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig};
 use quinn::{ClientConfig, Connection, Endpoint, VarInt};
@@ -89,8 +90,8 @@ pub(crate) struct Admission {
     /// Permits for the connections of clients, and of nodes.
     connections: [Arc<Semaphore>; 2],
     streams: mpsc::Sender<ControlStream>,
-    /// When a refusal was last logged as a warning.
-    warned: Mutex<Option<Instant>>,
+    /// Limits how often a refusal is logged as a warning.
+    warnings: Mutex<Throttle<Instant>>,
 }
 
 /// The streams that other processes open to a [`ControlEndpoint`].
@@ -231,7 +232,7 @@ impl ControlEndpoint {
             port: Arc::new(port),
             connections,
             streams,
-            warned: Mutex::default(),
+            warnings: Mutex::default(),
         };
         let shared = Shared {
             admission: Arc::new(admission),
@@ -464,14 +465,11 @@ impl Admission {
     fn log_failure(&self, remote: SocketAddr, close: &Close) {
         let remote = bind::unmapped(remote);
         let reason = &close.text;
-        let mut warned = lock(&self.warned);
-        let is_due = warned.is_none_or(|at| at.elapsed() >= self.limits.refused_interval);
-        if close.code != Some(Code::Key) || !is_due {
+        let is_due = || lock(&self.warnings).admit(Instant::now(), self.limits.refused_interval);
+        if close.code != Some(Code::Key) || !is_due() {
             return tracing::debug!(%remote, reason, "a control connection failed");
         }
 
-        *warned = Some(Instant::now());
-        drop(warned);
         if close.by_peer {
             tracing::warn!(%remote, reason, "a process refused this node's credentials");
         } else {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use paxos_core::ids::ReplicaId;
+use paxos_core::pacing::{Backoff, Throttle};
 use paxos_core::port::{ClientConnector, ClientLink};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, sleep_until};
@@ -29,7 +30,7 @@ use crate::remote::{LinkIo, READ_BYTES, after, poll_link};
 /// How often to drop expired and abandoned calls from the queues.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// The initial and the maximum delay after all nodes have failed.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// The link lifetime that resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// The least time between two warnings that no node can be reached.
@@ -69,8 +70,8 @@ impl Reconnector {
         let mut redirect = None;
         // The node that just failed. Redirects to it are ignored.
         let mut avoided = None;
-        let mut pause = BACKOFF.0;
-        let mut warned_at: Option<Instant> = None;
+        let mut backoff = BACKOFF;
+        let mut warnings = Throttle::default();
 
         loop {
             // A connector may follow membership changes.
@@ -104,7 +105,7 @@ impl Reconnector {
             let served = self.greeted_at.is_some_and(|begin| begin.elapsed() >= STABLE_AFTER);
             avoided = (!served).then_some(replica);
             if served {
-                pause = BACKOFF.0;
+                backoff.reset();
                 failures.clear();
             }
 
@@ -121,16 +122,14 @@ impl Reconnector {
                 return;
             }
 
-            if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                warned_at = Some(Instant::now());
+            if warnings.admit(Instant::now(), WARNING_INTERVAL) {
                 let error = ConnectError::Unreachable(failures);
                 tracing::warn!(%error, "the client has lost its cluster, and keeps trying");
             }
 
-            if self.while_queuing(sleep(with_jitter(pause))).await.is_none() {
+            if self.while_queuing(sleep(with_jitter(backoff.next_pause()))).await.is_none() {
                 return;
             }
-            pause = (pause * 2).min(BACKOFF.1);
         }
     }
 

@@ -16,6 +16,7 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use paxos_core::ids::{GroupId, SessionTtl};
+use paxos_core::pacing::Backoff;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout_at};
 
@@ -206,7 +207,7 @@ impl RoutedChannel {
     pub(crate) async fn send(&self, operation: Operation, deadline: Instant) -> Outcome {
         let is_repeatable = !matches!(operation, Operation::Command(None, _) | Operation::Open(..));
         let mut uncertainty = None;
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let timeout = if is_repeatable { left.min(self.timeouts.attempt) } else { left };
@@ -233,12 +234,11 @@ impl RoutedChannel {
                 }
                 (outcome, _) => return outcome,
             };
-            if !may_retry || Instant::now() + pause >= deadline {
+            if !may_retry || Instant::now() + backoff.pause() >= deadline {
                 return Err(error);
             }
 
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 }

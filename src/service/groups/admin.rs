@@ -1,6 +1,5 @@
 //! A host's answers to the admin requests about its groups.
 
-use core::fmt::Write as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -15,6 +14,7 @@ use crate::admin::{
     RetireReport,
 };
 use crate::host::Host;
+use crate::metrics::Page;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::replicas::Started;
 use crate::service::groups::{Command, GroupError, Groups, Placement};
@@ -151,15 +151,14 @@ impl Groups {
         hosts.into_iter().map(report).collect()
     }
 
-    pub(in crate::service) fn metrics(&self) -> String {
+    pub(in crate::service) fn metrics(&self) -> Page {
         let is_failed = |(_, node): &(_, _)| matches!(node, Some(Err(GroupError::Failed { .. })));
         let failed = self.replicas().into_iter().filter(is_failed).count();
         let count = |holds: fn(&Entry) -> bool| {
             self.catalog().entries().filter(|(_, entry)| holds(entry)).count()
         };
         let survey = self.survey();
-        let mut text = self.host.prometheus();
-        let replica = self.host.id().number();
+        let mut page = self.host.page();
 
         for (name, help, value) in [
             ("catalog_groups", "Groups in the cluster, on any host.", count(|_| true)),
@@ -185,13 +184,8 @@ impl Groups {
             ),
             ("groups_failed", "Groups that could not start on this host.", failed),
         ] {
-            writeln!(
-                text,
-                "# HELP paxos_{name} {help}\n# TYPE paxos_{name} gauge\n\
-                 paxos_{name}{{replica=\"{replica}\"}} {value}"
-            )
-            .expect("writing to a string does not fail");
+            page.gauge(name, help, value);
         }
-        text
+        page
     }
 }

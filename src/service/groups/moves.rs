@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::{Change, Member, Membership};
+use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::node::control::{reconfigure_from, transfer};
@@ -80,7 +81,7 @@ impl Groups {
             if failures == DOUBLINGS {
                 tracing::warn!(error, "cannot move the replicas of {group} yet; retrying");
             }
-            sleep(RETRY_PAUSE * (1 << failures.min(DOUBLINGS))).await;
+            sleep(Backoff::with_doublings(RETRY_PAUSE, DOUBLINGS).pause_after(failures)).await;
             failures += 1;
         }
     }

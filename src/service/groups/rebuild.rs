@@ -16,6 +16,7 @@ use bytes::{Buf as _, Bytes};
 use futures::future::join_all;
 use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Change;
+use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::node::control::reconfigure_from;
@@ -60,15 +61,14 @@ impl Groups {
         let limit = self.settings.node.request_timeout;
         let request = [&group.number().to_le_bytes()[..], &replica.number().to_le_bytes()].concat();
         let request = Bytes::from(request);
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         loop {
             let hosts = self.catalog().entry(group).map(Entry::voters).unwrap_or_default();
             let ask = |host| calls::call(switch, host, calls::REBUILD, request.clone(), limit);
             // The outcome shows in the catalog.
             join_all(hosts.into_iter().map(ask)).await;
 
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 

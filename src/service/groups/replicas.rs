@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use futures::FutureExt as _;
 use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_core::pacing::Backoff;
 use paxos_core::port::StorageError;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
@@ -438,7 +439,7 @@ impl Groups {
             }
         }
 
-        let mut pause = CREATE_PAUSE_MIN;
+        let mut backoff = Backoff::new(CREATE_PAUSE_MIN, CREATE_PAUSE_MAX);
         loop {
             let membership = self.catalog().entry(group)?.chosen_membership().clone();
             if !membership.contains(replica.id) {
@@ -462,8 +463,7 @@ impl Groups {
             }
 
             // A changed entry ends the pause, because the replica may no longer be wanted.
-            let _ = timeout(pause, replica.entry_changed.notified()).await;
-            pause = (pause * 2).min(CREATE_PAUSE_MAX);
+            let _ = timeout(backoff.next_pause(), replica.entry_changed.notified()).await;
         }
     }
 

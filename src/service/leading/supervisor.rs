@@ -10,9 +10,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::GroupId;
+use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::error::panic_message;
+use crate::metrics::Page;
 use crate::problem::{Problem, Problems, Severity};
 
 const PROBLEM: &str = "leader_task_panicked";
@@ -65,10 +67,11 @@ impl Supervisor {
         }
     }
 
-    pub(in crate::service) fn prometheus(&self) -> String {
-        let name = "paxos_leader_task_panics_total";
+    pub(in crate::service) fn metrics(&self) -> Page {
+        let mut page = Page::default();
         let panics = self.panics.load(Ordering::Relaxed);
-        format!("# HELP {name} Panics of leaders' tasks.\n# TYPE {name} counter\n{name} {panics}\n")
+        page.counter("paxos_leader_task_panics_total", "Panics of leaders' tasks.", panics);
+        page
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<u64, Problem>> {
@@ -77,7 +80,7 @@ impl Supervisor {
 }
 
 fn pause_after(panics: u32) -> Duration {
-    PAUSE_MIN.saturating_mul(2_u32.saturating_pow(panics - 1)).min(PAUSE_MAX)
+    Backoff::new(PAUSE_MIN, PAUSE_MAX).pause_after(panics - 1)
 }
 
 /// One run of a task. A panic in its destructors must not end the supervision of later leaderships.

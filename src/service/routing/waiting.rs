@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::ready;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use paxos_core::pacing::Backoff;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
@@ -136,7 +137,7 @@ impl Cursor {
 async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
     mut read: impl FnMut() -> F,
 ) -> Result<T, ClientError> {
-    let mut pause = PAUSE_MIN;
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     let mut has_stopped = false;
     loop {
         match read().await {
@@ -146,8 +147,7 @@ async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
             outcome => return outcome,
         }
 
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        sleep(backoff.next_pause()).await;
     }
 }
 

@@ -7,11 +7,12 @@ use std::time::Instant;
 
 use http::{HeaderMap, Response};
 use http_body_util::BodyExt;
+use paxos::metrics::{MetricKind, Page};
 use tonic::Code;
 use tonic::body::Body;
 
 use crate::api::methods::{Kind, METHODS, Method};
-use crate::metrics::exposition::{Histogram, Text};
+use crate::metrics::exposition::Histogram;
 
 /// The status codes in numeric order, as Go spells them.
 const CODES: [&str; 17] = [
@@ -62,40 +63,42 @@ impl Calls {
 
     /// Renders the methods that have been called. Each has all codes, because `rate` misses the
     /// first increase of a series that did not start at zero.
-    pub(super) fn render(&self, text: &mut Text) {
+    pub(super) fn render(&self, page: &mut Page) {
         let used = METHODS.iter().zip(&self.0).filter(|(_, one)| one.started.load(Relaxed) > 0);
         let used: Vec<_> = used.map(|(method, counters)| (labels(method), counters)).collect();
         let name = "grpc_server_started_total";
-        text.describe(name, "counter", "Calls started.");
+        let metric = page.metric(name, MetricKind::Counter, "Calls started.");
 
         for (labels, counters) in &used {
-            text.sample(name, labels, counters.started.load(Relaxed));
+            metric.sample(labels, counters.started.load(Relaxed));
         }
 
         let name = "grpc_server_handled_total";
-        text.describe(name, "counter", "Calls completed, by status code.");
+        let metric = page.metric(name, MetricKind::Counter, "Calls completed, by status code.");
         for (labels, counters) in &used {
             for (code, count) in CODES.iter().zip(&counters.handled) {
-                text.sample(name, &format!("grpc_code=\"{code}\",{labels}"), count.load(Relaxed));
+                let mut labels = labels.to_vec();
+                labels.insert(0, ("grpc_code", *code));
+                metric.sample(&labels, count.load(Relaxed));
             }
         }
 
         let name = "grpc_server_handling_seconds";
-        text.describe(name, "histogram", "Duration of completed calls.");
+        let metric = page.metric(name, MetricKind::Histogram, "Duration of completed calls.");
         for (labels, counters) in &used {
-            text.histogram(name, labels, &counters.durations);
+            counters.durations.render(metric, labels);
         }
     }
 }
 
-fn labels(method: &Method) -> String {
+fn labels(method: &Method) -> [(&str, &str); 3] {
     let (service, name) = method.grpc[1..].split_once('/').expect("a gRPC path has two parts");
     let kind = match method.kind {
         Kind::Unary => "unary",
         Kind::ServerStream => "server_stream",
         Kind::BidiStream => "bidi_stream",
     };
-    format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"")
+    [("grpc_method", name), ("grpc_service", service), ("grpc_type", kind)]
 }
 
 /// A call in progress. It is counted when dropped: as cancelled, unless it has a status by then.

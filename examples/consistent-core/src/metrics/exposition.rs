@@ -1,9 +1,10 @@
-//! The Prometheus text format, and a histogram of durations.
+//! A histogram of durations, and its Prometheus samples.
 
-use std::fmt::{Display, Write as _};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+
+use paxos::metrics::Metric;
 
 /// The upper bounds of a histogram's buckets, in milliseconds.
 const BOUNDS: [u64; 13] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
@@ -21,46 +22,16 @@ impl Histogram {
         self.buckets[BOUNDS.partition_point(|bound| bound * 1000 < micros)].fetch_add(1, Relaxed);
         self.sum_micros.fetch_add(micros, Relaxed);
     }
-}
 
-/// A page of metrics. Label values must not need escaping.
-#[derive(Debug, Default)]
-pub(super) struct Text(pub(super) String);
-
-impl Text {
-    pub(super) fn describe(&mut self, name: &str, kind: &str, help: &str) {
-        writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}")
-            .expect("writing to a string does not fail");
-    }
-
-    pub(super) fn sample(&mut self, name: &str, labels: &str, value: impl Display) {
-        let (open, close) = if labels.is_empty() { ("", "") } else { ("{", "}") };
-        writeln!(self.0, "{name}{open}{labels}{close} {value}")
-            .expect("writing to a string does not fail");
-    }
-
-    pub(super) fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.describe(name, "gauge", help);
-        self.sample(name, "", value);
-    }
-
-    pub(super) fn counter(&mut self, name: &str, help: &str, value: impl Display) {
-        self.describe(name, "counter", help);
-        self.sample(name, "", value);
-    }
-
-    /// Writes the samples of a histogram with at least one label.
-    pub(super) fn histogram(&mut self, name: &str, labels: &str, histogram: &Histogram) {
+    pub(super) fn render(&self, metric: &mut Metric, labels: &[(&str, &str)]) {
+        let seconds = |bound: &u64| Duration::from_millis(*bound).as_secs_f64();
         let mut total = 0;
-        for (index, count) in histogram.buckets.iter().enumerate() {
+        let buckets = self.buckets.iter().enumerate().map(|(index, count)| {
             total += count.load(Relaxed);
-            let seconds = |bound: &u64| Duration::from_millis(*bound).as_secs_f64().to_string();
-            let bound = BOUNDS.get(index).map_or_else(|| "+Inf".to_owned(), seconds);
-            self.sample(&format!("{name}_bucket"), &format!("{labels},le=\"{bound}\""), total);
-        }
+            (BOUNDS.get(index).map(seconds), total)
+        });
 
-        let sum = Duration::from_micros(histogram.sum_micros.load(Relaxed));
-        self.sample(&format!("{name}_sum"), labels, sum.as_secs_f64());
-        self.sample(&format!("{name}_count"), labels, total);
+        let sum = Duration::from_micros(self.sum_micros.load(Relaxed));
+        metric.histogram(labels, buckets, sum.as_secs_f64());
     }
 }

@@ -2,17 +2,18 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use paxos::metrics::{MetricKind, Page};
+
 use crate::api::cluster::ETCD_VERSION;
 use crate::member::Member;
-use crate::metrics::exposition::Text;
 use crate::metrics::process;
 
 pub(crate) fn render(member: &Member) -> String {
-    let mut text = Text::default();
-    state(member, &mut text);
-    counters(member, &mut text);
-    identity(member, &mut text);
-    member.metrics.calls.render(&mut text);
+    let mut page = Page::default();
+    state(member, &mut page);
+    counters(member, &mut page);
+    identity(member, &mut page);
+    member.metrics.calls.render(&mut page);
 
     for (name, help, value) in [
         ("process_resident_memory_bytes", "Resident memory size.", process::resident_bytes()),
@@ -20,24 +21,23 @@ pub(crate) fn render(member: &Member) -> String {
         ("process_max_fds", "The limit on open file descriptors.", process::open_files_max()),
     ] {
         if let Some(value) = value {
-            text.gauge(name, help, value);
+            page.gauge(name, help, value);
         }
     }
 
     let node = member.node.probes().get("/metrics").body;
-    fsync_durations(&node, &mut text);
-    text.0 + &node
+    format!("{page}{}{node}", fsync_durations(&node))
 }
 
 /// Renders the gauges of the store and the log, many of them under two names.
-fn state(member: &Member, text: &mut Text) {
+fn state(member: &Member, page: &mut Page) {
     let summary = *member.summary.borrow();
     let status = member.node.status();
     let leader = member.leader().map(paxos::Ballot::leader);
     let applied = summary.applied.number();
     let mut gauge = |names: &[&str], help, value: u64| {
         for name in names {
-            text.gauge(name, help, value);
+            page.gauge(name, help, value);
         }
     };
 
@@ -81,7 +81,7 @@ fn state(member: &Member, text: &mut Text) {
     gauge(&["etcd_server_proposals_pending"], "Client writes in progress.", pending);
 }
 
-fn counters(member: &Member, text: &mut Text) {
+fn counters(member: &Member, page: &mut Page) {
     let own = &member.metrics;
     for (name, help, counter) in [
         ("etcd_server_leader_changes_seen_total", "New leaders seen.", &own.leader_changes),
@@ -89,34 +89,33 @@ fn counters(member: &Member, text: &mut Text) {
         ("etcd_server_health_success", "Successful requests for /health.", &own.health_successes),
         ("etcd_server_health_failures", "Failed requests for /health.", &own.health_failures),
     ] {
-        text.counter(name, help, counter.load(Relaxed));
+        page.counter(name, help, counter.load(Relaxed));
     }
 
     let node = member.node.metrics();
     let link = &node.transport;
-    text.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", link.bytes_sent);
+    page.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", link.bytes_sent);
 
     let name = "etcd_network_peer_received_bytes_total";
-    text.counter(name, "Bytes received from peers.", link.bytes_received);
+    page.counter(name, "Bytes received from peers.", link.bytes_received);
     let name = "etcd_network_peer_sent_failures_total";
-    text.counter(name, "Messages dropped because a peer was not connected.", node.dropped_down);
+    page.counter(name, "Messages dropped because a peer was not connected.", node.dropped_down);
 }
 
-fn identity(member: &Member, text: &mut Text) {
+fn identity(member: &Member, page: &mut Page) {
     let id = format!("{:x}", member.header_now().member_id);
     for (name, label, value) in [
         ("etcd_server_id", "server_id", id.as_str()),
         ("etcd_server_version", "server_version", ETCD_VERSION),
     ] {
-        text.describe(name, "gauge", "Always 1. The label has the value.");
-        text.sample(name, &format!("{label}=\"{value}\""), 1);
+        let metric = page.metric(name, MetricKind::Gauge, "Always 1. The label has the value.");
+        metric.sample(&[(label, value)], 1);
     }
 }
 
 /// Repeats the node's histogram of log writes under etcd's name.
-fn fsync_durations(node: &str, text: &mut Text) {
+fn fsync_durations(node: &str) -> String {
     const OWN: &str = "paxos_sync_duration_seconds";
-    for line in node.split_inclusive('\n').filter(|line| line.contains(OWN)) {
-        text.0.push_str(&line.replace(OWN, "etcd_disk_wal_fsync_duration_seconds"));
-    }
+    let lines: String = node.split_inclusive('\n').filter(|line| line.contains(OWN)).collect();
+    lines.replace(OWN, "etcd_disk_wal_fsync_duration_seconds")
 }

@@ -25,6 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::{Either, select};
 use paxos::GroupId;
+use paxos::core::pacing;
 use paxos::placement::{ShardMap, Span};
 use paxos::time::{Interval, Timestamp};
 
@@ -132,14 +133,14 @@ impl Setback {
 /// The pauses between tries, and their end.
 #[derive(Clone, Copy, Debug)]
 struct Backoff {
-    pause: Duration,
+    pauses: u32,
     until: Duration,
     is_retry: bool,
 }
 
 impl Backoff {
     fn new(env: &impl Environment) -> Self {
-        Self { pause: PAUSE_MIN, until: env.elapsed() + RETRY_TIMEOUT, is_retry: false }
+        Self { pauses: 0, until: env.elapsed() + RETRY_TIMEOUT, is_retry: false }
     }
 
     /// Pauses for a fraction of a wait that began at `began`, so that its end is noticed soon.
@@ -151,8 +152,8 @@ impl Backoff {
 
     /// Pauses, and returns whether there is time for another try.
     async fn pause(&mut self, env: &impl Environment) -> bool {
-        env.sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        env.sleep(pacing::Backoff::new(PAUSE_MIN, PAUSE_MAX).pause_after(self.pauses)).await;
+        self.pauses += 1;
         self.is_retry = true;
         env.elapsed() < self.until
     }
@@ -325,7 +326,7 @@ impl<E: Environment> Store<E> {
     {
         let env = &self.0.env;
         loop {
-            let reason = match once(Backoff { pause: PAUSE_MIN, ..backoff }).await {
+            let reason = match once(Backoff { pauses: 0, ..backoff }).await {
                 Ok(result) => return Ok(result),
                 Err(Setback::Fail(error)) => return Err(error),
                 Err(Setback::Retry(reason)) => reason,

@@ -1,7 +1,8 @@
 //! The metrics that a broker adds to those of its host.
 
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use paxos::metrics::{MetricKind, Page};
 
 use super::Broker;
 
@@ -25,7 +26,7 @@ impl Broker {
         let traffic = self.traffic();
         let load = |counter: &AtomicUsize| counter.load(Ordering::Relaxed);
 
-        let mut text = String::new();
+        let mut page = Page::with_prefix("topics_");
         for (name, help, value) in [
             ("topics", "Topics in the cluster", topics.iter().len()),
             ("partitions", "Partitions in the cluster", leaders.len()),
@@ -42,11 +43,10 @@ impl Broker {
             ("received_bytes_total", "Bytes of requests", load(&traffic.received_bytes)),
             ("sent_bytes_total", "Bytes of responses", load(&traffic.sent_bytes)),
         ] {
-            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-            let name = format!("topics_{name}");
-            writeln!(text, "# HELP {name} {help}.\n# TYPE {name} {kind}\n{name} {value}")
-                .expect("writing to a string does not fail");
+            let kind =
+                if name.ends_with("_total") { MetricKind::Counter } else { MetricKind::Gauge };
+            page.metric(name, kind, &format!("{help}.")).sample(&[], value);
         }
-        text
+        page.to_string()
     }
 }

@@ -3,11 +3,12 @@
 //! Every byte and every file name is durable before a manifest refers to it.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
+use paxos::storage::atomic::{Access, Fsync, write_atomically};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -69,14 +70,10 @@ impl Manifest {
     }
 
     fn replace(&self, directory: &Directory) -> io::Result<()> {
+        let path = directory.path.join(NAME);
         let temporary = directory.path.join(TEMPORARY_NAME);
-        let mut file = File::create(&temporary)?;
-        file.write_all(&encode(self))?;
-        file.sync_data()?;
-        drop(file);
-
-        fs::rename(temporary, directory.path.join(NAME))?;
-        directory.sync()
+        let bytes = encode(self);
+        write_atomically(&path, &temporary, &[&bytes], Access::Mode(0o666), Fsync::FileAndDirectory)
     }
 }
 

@@ -345,11 +345,12 @@ pub(crate) fn log_repair(
     before: Option<(Slot, Slot)>,
     now: Option<(Slot, Slot)>,
 ) {
+    let replica = replica.number();
     match (before, now) {
         (None, Some((first, last))) => {
-            tracing::warn!(%replica, "the log is damaged: repairing {first} to {last}");
+            tracing::warn!(replica, "the log is damaged: repairing {first} to {last}");
         }
-        (Some(_), None) => tracing::info!(%replica, "repaired: the log is complete again"),
+        (Some(_), None) => tracing::info!(replica, "repaired: the log is complete again"),
         (None, None) | (Some(_), Some(_)) => {}
     }
 }

@@ -78,7 +78,11 @@ pub(crate) fn reachable(address: &str, replica: ReplicaId, members: &Addresses) 
         return address.to_owned();
     }
 
-    tracing::info!(%replica, address, "own host name resolves to loopback; listening on all interfaces");
+    tracing::info!(
+        replica = replica.number(),
+        address,
+        "own host name resolves to loopback; listening on all interfaces"
+    );
     all_interfaces
 }
 

@@ -111,7 +111,7 @@ pub(crate) async fn send(shared: Arc<Shared>, peer: Arc<Peer>, link_number: u64)
                         shared.refused(Some(peer.id), &close);
                         failures.log(&close, |reason| {
                             tracing::warn!(
-                                replica = %shared.replica,
+                                replica = shared.replica.number(),
                                 peer = %peer.id,
                                 reason,
                                 "peer cannot be dialled: it cannot receive snapshots or bulk \

@@ -46,9 +46,9 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
                 Err(close) => {
                     shared.refused(Some(peer.id), &close);
                     failures.log(&close, |reason| {
-                        let replica = shared.replica;
+                        let replica = shared.replica.number();
                         let peer = peer.id;
-                        tracing::warn!(%replica, %peer, reason, "peer not reached");
+                        tracing::warn!(replica, %peer, reason, "peer not reached");
                     });
                 }
             }

@@ -311,7 +311,7 @@ impl Transport for QuicTransport {
             Ok(roster) => apply_roster(&self.shared, roster),
             // The membership is already in the log and cannot be refused here.
             Err(error) => tracing::error!(
-                replica = %self.shared.replica,
+                replica = self.shared.replica.number(),
                 %error,
                 "cannot apply the membership, keeping the current links: change the membership \
                  again"

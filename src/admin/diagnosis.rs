@@ -120,7 +120,7 @@ fn add_disk_problems(published: &Published, problems: &mut Vec<Problem>) {
     if let Some((first, last)) = published.status.repairing {
         problems.push(Problem::unready(
             "log_repair",
-            format!("slots {first} to {last} of the log are damaged"),
+            format!("slots {} to {} of the log are damaged", first.number(), last.number()),
             "keep the other members running until they are repaired, and check the disk",
         ));
     }
@@ -137,9 +137,7 @@ fn delay(
     if shared.call_started().is_some_and(&is_overdue) {
         Some(Problem::unready(
             "apply_stuck",
-            format!(
-                "a call of the state machine after slot {applied} has exceeded `request_timeout`"
-            ),
+            format!("a call of the state machine after {applied} has exceeded `request_timeout`"),
             "look for blocking work in a command, query or snapshot, and restart this node if it lasts",
         ))
     } else if !published.is_quiescent && is_overdue(published.at) {
@@ -151,7 +149,7 @@ fn delay(
     } else if progress.pace == Pace::Behind && progress.leaderless_since.is_none() {
         Some(Problem::unready(
             "behind",
-            format!("the state, at slot {applied}, is more than `request_timeout` behind the log"),
+            format!("the state, at {applied}, is more than `request_timeout` behind the log"),
             "if it does not catch up, check this node's disk, network and CPU",
         ))
     } else {

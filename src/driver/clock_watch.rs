@@ -49,7 +49,7 @@ impl ClockWatch {
     fn report(&mut self, replica: ReplicaId, status: ClockStatus, now: Time) {
         let Some(alarm) = status.alarm() else {
             if core::mem::take(&mut self.is_alarmed) {
-                tracing::info!(%replica, "the clocks agree again");
+                tracing::info!(replica = replica.number(), "the clocks agree again");
             }
             return;
         };
@@ -59,7 +59,7 @@ impl ClockWatch {
         if warned.is_none_or(|at| now.since(at) >= WARNING_INTERVAL) {
             *warned = Some(now);
             self.is_alarmed = true;
-            tracing::warn!(%replica, "{alarm}");
+            tracing::warn!(replica = replica.number(), "{alarm}");
         }
     }
 }

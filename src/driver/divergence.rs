@@ -210,7 +210,7 @@ impl<W: Waiter> Driver<W> {
             self.shared.meters.digests_differing.add(1);
             self.timer.published = None;
             tracing::error!(
-                replica = %self.id, %slot, %own, %peer, %theirs,
+                replica = self.id.number(), slot = slot.number(), %own, %peer, %theirs,
                 "the state of {peer} differs after {slot}: one of the two replicas has diverged"
             );
         }
@@ -225,7 +225,7 @@ impl<W: Waiter> Driver<W> {
                 };
                 if let Some(peer) = reporter.filter(differs) {
                     tracing::error!(
-                        replica = %self.id, %slot, %peer,
+                        replica = self.id.number(), slot = slot.number(), %peer,
                         "{peer} has diverged: a majority has this replica's state"
                     );
                 }

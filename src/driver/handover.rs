@@ -209,7 +209,12 @@ impl<W: Waiter> Driver<W> {
         if let Some(to) = self.choose_successor(impairment)
             && self.replica.transfer(to, now).is_ok()
         {
-            tracing::warn!(replica = %self.id, %to, "transferring leadership: {}", impairment.cause());
+            tracing::warn!(
+                replica = self.id.number(),
+                %to,
+                "transferring leadership: {}",
+                impairment.cause()
+            );
             let pause = self.config.election_timeout * PAUSE_TIMEOUTS;
             self.handover.attempts.begin(pause, PAUSE_DOUBLINGS_MAX, now);
         }

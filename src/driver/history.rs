@@ -91,7 +91,7 @@ impl<W: Waiter> Driver<W> {
             self.shared.meters.digests_differing.add(1);
             self.timer.published = None;
             tracing::error!(
-                replica = %self.id, %peer, %slot,
+                replica = self.id.number(), %peer, slot = slot.number(),
                 "{peer} committed different values than this replica at or before {slot}: a data \
                  directory was probably restored from an old copy; start all members, and the \
                  replica that disagrees with the majority will stop and must be replaced"

@@ -97,6 +97,7 @@ impl<W: Waiter> Driver<W> {
         }
 
         let mut events = core::mem::take(&mut self.intake.events);
+        let replica = self.id.number();
         for event in events.drain(..) {
             match event {
                 TransportEvent::Frame { from, channel, bytes } => match channel {
@@ -119,7 +120,7 @@ impl<W: Waiter> Driver<W> {
                             self.note_activity(from, message, now);
                         }
                         Err(error) => {
-                            tracing::debug!(replica = %self.id, %from, %error, "dropped a frame");
+                            tracing::debug!(replica, %from, %error, "dropped a frame");
                             self.shared.meters.dropped_undecodable.add(1);
                         }
                     },
@@ -130,7 +131,7 @@ impl<W: Waiter> Driver<W> {
                 TransportEvent::Up { peer, incarnation } => {
                     // A host logs its links once for all groups.
                     if !self.shares_transport() {
-                        tracing::info!(replica = %self.id, %peer, life = %incarnation, "link up");
+                        tracing::info!(replica, %peer, life = %incarnation, "link up");
                     }
                     self.heartbeats.forget(peer);
                     if self.incarnations.insert(peer, incarnation) != Some(incarnation) {
@@ -141,7 +142,7 @@ impl<W: Waiter> Driver<W> {
                 }
                 TransportEvent::Down { peer, reason } => {
                     if !self.shares_transport() {
-                        tracing::info!(replica = %self.id, %peer, reason, "link down");
+                        tracing::info!(replica, %peer, reason, "link down");
                     }
                     self.incarnations.remove(&peer);
                     self.releases.on_down(peer);
@@ -150,7 +151,7 @@ impl<W: Waiter> Driver<W> {
                 }
                 TransportEvent::Refused { peer, reason } => {
                     let peer = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
-                    tracing::warn!(replica = %self.id, peer, reason, "link refused");
+                    tracing::warn!(replica, peer, reason, "link refused");
                 }
                 TransportEvent::Drained { peer, lane } => self.backlog.on_drained(peer, lane),
             }
@@ -169,7 +170,11 @@ impl<W: Waiter> Driver<W> {
                 WorkerEvent::Durable(proofs, disk_space) => {
                     self.on_disk_space(disk_space);
                     if let Some(waited) = self.disk.on_durable(proofs.len(), now) {
-                        tracing::info!(replica = %self.id, ?waited, "storage has recovered from a stall");
+                        tracing::info!(
+                            replica = self.id.number(),
+                            ?waited,
+                            "storage has recovered from a stall"
+                        );
                     }
                     for proof in proofs {
                         let through = proof.through();
@@ -255,10 +260,13 @@ impl<W: Waiter> Driver<W> {
         if disk_space != core::mem::replace(&mut self.disk_space, disk_space) {
             match disk_space {
                 DiskSpace::Full => {
-                    tracing::warn!(replica = %self.id, "storage full: commands are refused");
+                    tracing::warn!(
+                        replica = self.id.number(),
+                        "storage full: commands are refused"
+                    );
                 }
                 DiskSpace::Ample => {
-                    tracing::info!(replica = %self.id, "storage has space again");
+                    tracing::info!(replica = self.id.number(), "storage has space again");
                 }
             }
             self.timer.published = None;

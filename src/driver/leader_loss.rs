@@ -16,11 +16,20 @@ impl<W: Waiter> Driver<W> {
     pub(super) fn log_leader(&mut self, leader: Option<Ballot>, leads: bool, now: Time) {
         let replica = self.id;
         match leader {
-            Some(ballot) if leads => tracing::info!(%replica, %ballot, "became leader"),
+            Some(ballot) if leads => tracing::info!(
+                replica = replica.number(),
+                %ballot,
+                "became leader"
+            ),
             Some(ballot) => {
-                tracing::info!(%replica, leader = %ballot.leader(), %ballot, "following a leader");
+                tracing::info!(
+                    replica = replica.number(),
+                    leader = %ballot.leader(),
+                    %ballot,
+                    "following a leader"
+                );
             }
-            None => tracing::info!(%replica, "no leader is known"),
+            None => tracing::info!(replica = replica.number(), "no leader is known"),
         }
 
         let former = self.leader.filter(|_| leader.is_none()).map(Ballot::leader);
@@ -41,7 +50,7 @@ impl<W: Waiter> Driver<W> {
         let is_due = self.timer.warn_leaderless.take_if(|at| *at <= now).is_some();
         if is_due && self.shared.closing() == Closing::No {
             tracing::warn!(
-                replica = %self.id,
+                replica = self.id.number(),
                 "lost its leader: until a majority is up and connected nothing is served"
             );
         }

@@ -57,7 +57,7 @@ impl<W: Waiter> Driver<W> {
             }
             snapshots.pending_trim = None;
             if let Err(error) = self.trim_on_request(Some(through)) {
-                tracing::warn!(replica = %self.id, %through, %error, "cannot trim the log");
+                tracing::warn!(replica = self.id.number(), %through, %error, "cannot trim the log");
             }
         } else if !snapshots.routine_maker().retry.is_due_if_urgent(now) {
             snapshots.pending_trim = None;

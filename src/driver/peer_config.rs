@@ -121,7 +121,11 @@ impl<W: Waiter> Driver<W> {
         }
 
         for mismatch in self.peer_configs.record(from, peer_config) {
-            tracing::warn!(replica = %self.id, peer = %from, "settings conflict with {from}: {mismatch}");
+            tracing::warn!(
+                replica = self.id.number(),
+                peer = %from,
+                "settings conflict with {from}: {mismatch}"
+            );
             self.timer.published = None;
         }
         self.queue.limit_runs(self.peer_configs.lowest_batch_bytes().unwrap_or(usize::MAX));

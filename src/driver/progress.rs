@@ -94,8 +94,8 @@ impl ProgressTracker {
         let was_current = self.own.pace == Pace::Current;
         self.own.observe(applied, committed, now, limit);
         if was_current && self.own.pace == Pace::Behind {
-            let replica = status.replica;
-            tracing::warn!(%replica, %applied, %committed, "more than {limit:?} behind the log");
+            let replica = status.replica.number();
+            tracing::warn!(replica, %applied, %committed, "more than {limit:?} behind the log");
         }
     }
 }

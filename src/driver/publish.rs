@@ -61,7 +61,11 @@ impl<W: Waiter> Driver<W> {
 
         for (peer, disagreement) in disagreeing {
             if !previous.disagreeing.contains(&(peer, disagreement)) {
-                tracing::warn!(%replica, %peer, "ignoring {peer}: it {disagreement}");
+                tracing::warn!(
+                    replica = replica.number(),
+                    %peer,
+                    "ignoring {peer}: it {disagreement}"
+                );
             }
         }
 

@@ -122,7 +122,12 @@ impl<W: Waiter> Driver<W> {
         match proposed {
             Ok((proposed, Some(membership))) => {
                 let epoch = membership.epoch();
-                tracing::info!(replica = %self.id, %epoch, slot = %proposed.slot, "proposed a membership change");
+                tracing::info!(
+                    replica = self.id.number(),
+                    epoch = epoch.number(),
+                    slot = proposed.slot.number(),
+                    "proposed a membership change"
+                );
                 let slot = proposed.slot;
                 self.changes.proposed.push(ProposedChange { membership, slot, from: None, answer });
             }
@@ -246,7 +251,13 @@ impl<W: Waiter> Driver<W> {
             // The previous membership stays in force until the change completes.
             let (in_force, epoch) = epochs;
             let members = members.len();
-            tracing::info!(replica = %self.id, %in_force, %epoch, members, "the members changed");
+            tracing::info!(
+                replica = self.id.number(),
+                %in_force,
+                epoch = epoch.number(),
+                members,
+                "the members changed"
+            );
         }
 
         self.transport.set_members(&members);

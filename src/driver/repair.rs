@@ -161,7 +161,11 @@ impl<W: Waiter> Driver<W> {
             || !self.replica.hears(source);
         let is_stalled = now.since(fetch.progressed_at) >= fetch.peer_timeout;
         if (is_gone || is_stalled) && self.snapshots.receiver.cancel() {
-            tracing::warn!(replica = %self.id, %source, "cannot fetch the snapshot for a repair");
+            tracing::warn!(
+                replica = self.id.number(),
+                %source,
+                "cannot fetch the snapshot for a repair"
+            );
             self.snapshots.deferred = None;
             self.repair.fetch = None;
             self.repair.abandoned = (self.repair.abandoned + 1).min(DOUBLINGS_MAX);

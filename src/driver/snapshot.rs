@@ -126,7 +126,12 @@ impl<W: Waiter> Driver<W> {
                 is_restorable
             }
             Err(error) => {
-                tracing::debug!(%from, slot = %meta.slot, %error, "ignored a snapshot offer");
+                tracing::debug!(
+                    %from,
+                    slot = meta.slot.number(),
+                    %error,
+                    "ignored a snapshot offer"
+                );
                 false
             }
         };
@@ -159,7 +164,7 @@ impl<W: Waiter> Driver<W> {
             self.snapshots.fetch(from, above, now);
         } else {
             tracing::warn!(
-                replica = %self.id, %above,
+                replica = self.id.number(), %above,
                 "cannot catch up: no peer has the missing slots, and the state machine has no snapshots"
             );
         }
@@ -221,6 +226,7 @@ impl<W: Waiter> Driver<W> {
 
     /// Handles a result from the snapshot thread.
     pub(super) fn on_snapshot_event(&mut self, event: SnapshotEvent, now: Time) {
+        let replica = self.id.number();
         match event {
             SnapshotEvent::Made(Ok(meta)) => {
                 let info = SnapshotInfo::of(&meta);
@@ -237,7 +243,12 @@ impl<W: Waiter> Driver<W> {
             SnapshotEvent::Began(name, held) => self.snapshots.receiver.began(name, held, now),
             SnapshotEvent::Written(name, held) => self.snapshots.receiver.written(name, held, now),
             SnapshotEvent::Failed(name, error) => {
-                tracing::warn!(replica = %self.id, slot = %name.slot, %error, "cannot receive a snapshot");
+                tracing::warn!(
+                    replica,
+                    slot = name.slot.number(),
+                    %error,
+                    "cannot receive a snapshot"
+                );
                 if name.slot > self.replica.committed() {
                     self.report_image(Some(error.to_string()), now);
                 }
@@ -247,8 +258,8 @@ impl<W: Waiter> Driver<W> {
             SnapshotEvent::HasSpace => self.snapshots.download.short_since = None,
             SnapshotEvent::Finished(meta, result) => {
                 if let Err(error) = &result {
-                    let slot = meta.slot;
-                    tracing::warn!(replica = %self.id, %slot, %error, "cannot receive a snapshot");
+                    let slot = meta.slot.number();
+                    tracing::warn!(replica, slot, %error, "cannot receive a snapshot");
                 }
 
                 let name = Name::of(&meta);
@@ -263,8 +274,13 @@ impl<W: Waiter> Driver<W> {
             }
             SnapshotEvent::Read(request, read) => {
                 if let Err(error) = &read {
-                    let slot = request.meta.slot;
-                    tracing::warn!(replica = %self.id, %slot, %error, "cannot read a snapshot; making a new one");
+                    let slot = request.meta.slot.number();
+                    tracing::warn!(
+                        replica,
+                        slot,
+                        %error,
+                        "cannot read a snapshot; making a new one"
+                    );
                     self.snapshots.mark_damaged(&request.meta, now);
                 }
                 self.snapshots.senders.was_read(&request, read.ok().flatten());
@@ -274,7 +290,7 @@ impl<W: Waiter> Driver<W> {
                 self.snapshots.replace_known(known);
             }
             SnapshotEvent::Removed(Err(error)) => {
-                tracing::warn!(replica = %self.id, %error, "cannot remove old snapshots");
+                tracing::warn!(replica, %error, "cannot remove old snapshots");
             }
         }
     }
@@ -296,8 +312,13 @@ impl<W: Waiter> Driver<W> {
             Ok(Install::Neither) => self.snapshots.receiver.restored(),
             Ok(Install::Done) => self.on_restored(&meta, now),
             Err(error) => {
-                let slot = meta.slot;
-                tracing::warn!(replica = %self.id, %slot, %error, "a snapshot cannot be read");
+                let slot = meta.slot.number();
+                tracing::warn!(
+                    replica = self.id.number(),
+                    slot,
+                    %error,
+                    "a snapshot cannot be read"
+                );
                 self.snapshots.receiver.restored();
             }
         }
@@ -308,7 +329,11 @@ impl<W: Waiter> Driver<W> {
         match self.replica.install(meta, now) {
             Ok(()) => {
                 let slot = meta.slot;
-                tracing::info!(replica = %self.id, %slot, "installed a snapshot");
+                tracing::info!(
+                    replica = self.id.number(),
+                    slot = slot.number(),
+                    "installed a snapshot"
+                );
                 self.shared.meters.snapshots_restored.add(1);
                 self.trace(now, || Event::Installed { slot });
                 self.history.on_installed(meta);
@@ -317,7 +342,11 @@ impl<W: Waiter> Driver<W> {
                 self.end_rounds(slot, now);
             }
             Err(InstallError::Old { .. } | InstallError::Halted) => {}
-            Err(error) => tracing::warn!(replica = %self.id, %error, "cannot install a snapshot"),
+            Err(error) => tracing::warn!(
+                replica = self.id.number(),
+                %error,
+                "cannot install a snapshot"
+            ),
         }
 
         self.snapshots.receiver.restored();
@@ -453,7 +482,11 @@ impl<W: Waiter> Driver<W> {
         if asked > self.snapshots.trimmed {
             // A host asks a group whose state is on disk every few seconds.
             if self.snapshots.on_disk.is_none() {
-                tracing::info!(replica = %self.id, through = %asked, "trimmed the log on request");
+                tracing::info!(
+                    replica = self.id.number(),
+                    through = %asked,
+                    "trimmed the log on request"
+                );
             }
             self.snapshots.trimmed = asked;
             self.snapshots.log.forget(asked);
@@ -550,12 +583,12 @@ impl<W: Waiter> Driver<W> {
 
         match self.replica.trim(through) {
             Ok(()) => {
-                tracing::debug!(replica = %self.id, %through, "trimmed the log");
+                tracing::debug!(replica = self.id.number(), %through, "trimmed the log");
                 self.snapshots.trimmed = through;
                 self.snapshots.log.forget(through);
             }
             Err(error) => {
-                tracing::warn!(replica = %self.id, %through, %error, "cannot trim the log");
+                tracing::warn!(replica = self.id.number(), %through, %error, "cannot trim the log");
             }
         }
     }

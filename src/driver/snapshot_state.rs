@@ -81,13 +81,14 @@ impl Maker {
         meters: &Meters,
         now: Time,
     ) {
+        let replica = replica.number();
         let took = now.since(self.since.take().unwrap_or(now));
         self.failed = result.as_ref().err().map(ToString::to_string);
         let SnapshotInfo { slot, bytes, is_shallow, .. } = match result {
             Ok(info) => *info,
             Err(error) => {
                 let again_in = self.retry.failed(now);
-                return tracing::warn!(%replica, %error, ?again_in, "cannot make a snapshot");
+                return tracing::warn!(replica, %error, ?again_in, "cannot make a snapshot");
             }
         };
 
@@ -99,10 +100,10 @@ impl Maker {
         meters.snapshots_made.add(1);
         if is_shallow {
             meters.shallow_snapshots_made.add(1);
-            tracing::debug!(%replica, %slot, bytes, ?took, "made a shallow snapshot");
+            tracing::debug!(replica, slot = slot.number(), bytes, ?took, "made a shallow snapshot");
         } else {
             meters.full_images_made.add(1);
-            tracing::info!(%replica, %slot, bytes, ?took, "made a snapshot");
+            tracing::info!(replica, slot = slot.number(), bytes, ?took, "made a snapshot");
         }
     }
 

@@ -111,11 +111,15 @@ impl Supervisor {
         // A host that closes its transport logs the cause once, for all its groups.
         let is_host_stopping = self.is_hosted && matches!(reason, StopReason::Transport);
         if matches!(reason, StopReason::Shutdown) || is_host_stopping {
-            tracing::info!(%replica, %reason, "stopping");
+            tracing::info!(replica = replica.number(), %reason, "stopping");
         } else if self.is_hosted && matches!(reason, StopReason::Halt(Halt::Removed { .. })) {
-            tracing::info!(%replica, reason = "this host has left the group", "stopping");
+            tracing::info!(
+                replica = replica.number(),
+                reason = "this host has left the group",
+                "stopping"
+            );
         } else {
-            tracing::error!(%replica, %reason, "stopping");
+            tracing::error!(replica = replica.number(), %reason, "stopping");
         }
 
         self.reason = Some(reason);
@@ -123,7 +127,11 @@ impl Supervisor {
 
         let threads = self.threads.iter_mut().map(|(thread, ended_rx)| async move {
             if timeout(END_TIMEOUT, ended_rx).await.is_err() {
-                tracing::warn!(%replica, thread, "a thread is stuck in a storage call");
+                tracing::warn!(
+                    replica = replica.number(),
+                    thread,
+                    "a thread is stuck in a storage call"
+                );
             }
         });
         futures::join!(
@@ -136,10 +144,10 @@ impl Supervisor {
         if let Some(recorder) = self.recorder.clone()
             && timeout(RECORD_TIMEOUT, recorder.finish()).await.is_err()
         {
-            tracing::warn!(%replica, "the state was not recorded in time");
+            tracing::warn!(replica = replica.number(), "the state was not recorded in time");
         }
         self.recorder = None;
-        tracing::info!(%replica, "stopped");
+        tracing::info!(replica = replica.number(), "stopped");
     }
 
     /// Refuses further requests, and reports that the node neither leads nor follows.
@@ -195,7 +203,7 @@ impl Drop for Supervisor {
                 return StopReason::Shutdown;
             }
             let reason = StopReason::RuntimeDropped;
-            tracing::warn!(replica = %self.replica, %reason, "stopped");
+            tracing::warn!(replica = self.replica.number(), %reason, "stopped");
             reason
         });
 
@@ -213,13 +221,16 @@ async fn end_transport(replica: ReplicaId, released: Option<Released>) {
     if let Some(released) = released
         && timeout(END_TIMEOUT, released).await.is_err()
     {
-        tracing::warn!(%replica, "the transport has not released its sockets");
+        tracing::warn!(replica = replica.number(), "the transport has not released its sockets");
     }
 }
 
 async fn end_applier(replica: ReplicaId, mut applier: JoinHandle<()>) {
     if timeout(END_TIMEOUT, &mut applier).await.is_err() {
-        tracing::warn!(%replica, "aborted the state machine, which did not finish in time");
+        tracing::warn!(
+            replica = replica.number(),
+            "aborted the state machine, which did not finish in time"
+        );
         applier.abort();
         // The state machine may hold its own files and locks.
         let _ = timeout(ABORT_TIMEOUT, applier).await;

@@ -39,7 +39,11 @@ impl<W: Waiter> Driver<W> {
         self.timer.swept_at = now;
         self.expire(now);
         if let Some(waited) = self.disk.overdue(now, self.config.disk_stall) {
-            tracing::warn!(replica = %self.id, ?waited, "slow storage: a write has not returned");
+            tracing::warn!(
+                replica = self.id.number(),
+                ?waited,
+                "slow storage: a write has not returned"
+            );
         }
 
         if self.disk_space == DiskSpace::Full && self.stop.is_none() {

@@ -68,7 +68,7 @@ impl<W: Waiter> Driver<W> {
         let ballot = self.replica.leader();
         match (self.replica.transfer(to, now), ballot) {
             (Ok(()), Some(ballot)) => {
-                tracing::info!(replica = %self.id, %to, %ballot, "transferring leadership");
+                tracing::info!(replica = self.id.number(), %to, %ballot, "transferring leadership");
                 let deadline = now.after(self.config.election_timeout * 3);
                 if let Some(previous) = self.transfers.pending.take() {
                     // A new transfer can start only after the previous one was aborted.
@@ -104,7 +104,11 @@ impl<W: Waiter> Driver<W> {
         } else if let Some(to) = self.best_successor(now)
             && self.replica.transfer(to, now).is_ok()
         {
-            tracing::info!(replica = %self.id, %to, "transferring leadership before shutdown");
+            tracing::info!(
+                replica = self.id.number(),
+                %to,
+                "transferring leadership before shutdown"
+            );
             wait = self.config.election_timeout;
         }
         self.transfers.close_by = Some(now.after(wait));

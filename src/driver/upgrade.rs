@@ -183,7 +183,13 @@ impl<W: Waiter> Driver<W> {
         }
 
         if self.releases.record(from, Announcement { features, known }) {
-            tracing::debug!(replica = %self.id, %from, features, %known, "peer announced its features");
+            tracing::debug!(
+                replica = self.id.number(),
+                %from,
+                features,
+                %known,
+                "peer announced its features"
+            );
             self.timer.published = None;
         }
 

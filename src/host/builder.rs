@@ -111,7 +111,12 @@ impl HostBuilder {
             return Err(error.into());
         }
 
-        tracing::info!(%replica, life = %incarnation, groups = store.groups().len(), "opened a host");
+        tracing::info!(
+            replica = replica.number(),
+            life = %incarnation,
+            groups = store.groups().len(),
+            "opened a host"
+        );
         let time = Arc::clone(&clock);
         let switch = Switch::new(transport, incarnation, time, options.for_switch(&config));
         let scheduler = Scheduler::start(&switch, &store, &config, &options)?;

@@ -232,7 +232,10 @@ impl Store {
         snapshots.close();
         let ended = futures::future::join(journal.ended(), snapshots.ended());
         if timeout(END_TIMEOUT, ended).await.is_err() {
-            tracing::warn!(replica = %self.identity().1, "a thread is stuck in a storage call");
+            tracing::warn!(
+                replica = self.identity().1.number(),
+                "a thread is stuck in a storage call"
+            );
         }
     }
 }

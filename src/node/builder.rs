@@ -246,7 +246,7 @@ pub(crate) async fn prepare<M: StateMachine>(
         ));
     } else {
         tracing::info!(
-            replica = %recovered.format.replica,
+            replica = recovered.format.replica.number(),
             "no snapshots: the state machine makes none, or the storage keeps none; \
              the log is never trimmed"
         );
@@ -296,7 +296,8 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     };
     let Some(mut store) = store else { return Ok(restored) };
 
-    let Format { group, replica, .. } = recovered.format;
+    let group = recovered.format.group;
+    let replica = recovered.format.replica.number();
     let stored = store.list(group).map_err(StartError::Storage)?;
     let trimmed = recovered.trimmed;
     let mut included = machine.applied();
@@ -318,14 +319,15 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
                 return Err(StartError::StateBehind { applied: included, synced: slot });
             }
 
-            tracing::warn!(%replica, %slot, "the state lacks slots that it had synced; rebuilding");
+            let slot = slot.number();
+            tracing::warn!(replica, slot, "the state lacks slots that it had synced; rebuilding");
             recovered.snapshot = older.cloned();
             continue;
         }
 
         match restore(store.as_mut(), &meta, machine, included, bounds, read_mode).await? {
             Ok(session_state) => {
-                tracing::info!(%replica, %slot, "restored a snapshot");
+                tracing::info!(replica, slot = slot.number(), "restored a snapshot");
                 restored.session_state = session_state;
                 restored.snapshot_init.shallow = is_shallow.then(|| meta.clone());
                 recovered.snapshot = Some(meta);
@@ -336,8 +338,7 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
                 return Err(StartError::Restore { slot, trimmed, why: error });
             }
             Err(error) => {
-                tracing::error!(%replica, %slot, %error, "a snapshot cannot be restored");
-                restored.snapshot_init.unrestorable.push(Name::of(&meta));
+                restored.note_unrestorable(replica, Name::of(&meta), &error);
 
                 let (newest, error) = first_failure.take().unwrap_or((slot, error));
                 // The failed attempt may have changed the state, so the older snapshot must replace
@@ -365,6 +366,13 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
 }
 
 impl Restored {
+    /// Logs and records a snapshot that cannot be restored.
+    fn note_unrestorable(&mut self, replica: u16, name: Name, error: &SnapshotError) {
+        let slot = name.slot.number();
+        tracing::error!(replica, slot, %error, "a snapshot cannot be restored");
+        self.snapshot_init.unrestorable.push(name);
+    }
+
     /// Finds out which kinds of snapshot the restored state machine and the store support.
     async fn adopt_store(
         &mut self,
@@ -372,7 +380,7 @@ impl Restored {
         recovered: &Recovered,
         machine: &mut impl StateMachine,
     ) -> Result<(), StartError> {
-        let Format { group, replica, .. } = recovered.format;
+        let group = recovered.format.group;
         let init = &mut self.snapshot_init;
         let restored = recovered.snapshot.as_ref().map_or(Slot::ZERO, |meta| meta.slot);
         init.known = snapshot::list_full(store.as_mut(), group).map_err(StartError::Storage)?;
@@ -413,7 +421,7 @@ async fn supports_snapshots(
     let supported = !matches!(image, Err(SnapshotError::NotSupported));
     if supported && !can_restore {
         tracing::warn!(
-            %replica,
+            replica = replica.number(),
             "the state machine implements `snapshot` but not `restore`: snapshots are disabled and \
              the log grows without bound; implement `StateMachine::restore`"
         );
@@ -567,7 +575,7 @@ fn trace_start(options: &NodeOptions, replica: &Replica, snapshot_slot: Slot, no
 
 /// Logs the start, and warns about an even number of voters.
 fn log_start(format: &Format, incarnation: Incarnation, includes: Slot) {
-    tracing::info!(replica = %format.replica, life = %incarnation, %includes, "starting");
+    tracing::info!(replica = format.replica.number(), life = %incarnation, %includes, "starting");
     let voters = format.membership.voters().len();
     let rule = format.membership.quorums().rule();
     if voters.is_multiple_of(2) && *rule == QuorumRule::Majority {

@@ -164,15 +164,15 @@ impl State {
     }
 
     fn on_event(&mut self, event: TransportEvent) {
-        let replica = self.replica;
+        let replica = self.replica.number();
         match event {
             TransportEvent::Frame { from, channel, bytes } => self.on_frame(from, channel, bytes),
             TransportEvent::Up { peer, incarnation } => {
-                tracing::info!(%replica, %peer, life = %incarnation, "link up");
+                tracing::info!(replica, %peer, life = %incarnation, "link up");
                 self.on_up(peer, incarnation);
             }
             TransportEvent::Down { peer: id, reason } => {
-                tracing::info!(%replica, peer = %id, reason, "link down");
+                tracing::info!(replica, peer = %id, reason, "link down");
                 self.calls.on_down(id);
                 if let Some(peer) = self.peers.get_mut(&id) {
                     peer.link = None;
@@ -185,7 +185,7 @@ impl State {
             }
             TransportEvent::Refused { peer, reason } => {
                 let peer = peer.map_or("unknown".to_owned(), |peer| peer.to_string());
-                tracing::warn!(%replica, peer, reason, "link refused");
+                tracing::warn!(replica, peer, reason, "link refused");
             }
             TransportEvent::Drained { peer, .. } => self.flush(peer),
         }
@@ -293,12 +293,12 @@ impl State {
             return;
         }
 
-        let replica = self.replica;
+        let replica = self.replica.number();
         if epoch.is_none() {
-            tracing::warn!(%replica, peer = %id, "a host has stopped answering heartbeats");
+            tracing::warn!(replica, peer = %id, "a host has stopped answering heartbeats");
             self.calls.fail(id);
         } else if before.is_none() {
-            tracing::info!(%replica, peer = %id, "a host answers heartbeats");
+            tracing::info!(replica, peer = %id, "a host answers heartbeats");
         }
         self.notify_groups(Some(id));
     }

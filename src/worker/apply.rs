@@ -256,7 +256,7 @@ impl<M: StateMachine> Applier<M> {
                 StopReason::Apply { slot, what }
             })?;
             self.inbox.shared.set_level(level);
-            tracing::info!(%slot, %level, "the log was raised");
+            tracing::info!(slot = slot.number(), %level, "the log was raised");
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 
 mod architecture;
 mod coverage;
+mod doubled_words;
 mod floors;
 mod layers;
 mod links;

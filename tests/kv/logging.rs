@@ -39,7 +39,7 @@ fn demo_log_lines_name_their_replica() {
     let lines: Vec<_> = output.lines().filter(|line| line.contains("Z INFO ")).collect();
     assert!(!lines.is_empty(), "{output}");
     for line in lines {
-        assert!(line.contains(" replica=replica "), "{line}");
+        assert!((1..=3).any(|id| line.contains(&format!(" replica={id}"))), "{line}");
     }
 }
 

@@ -253,7 +253,7 @@ impl Added<'_> {
     fn check_durably_committed(&self, epoch: Epoch) -> Result<(), String> {
         let spans = self.spans()?;
         let Some((from, membership)) = spans.of_epoch(epoch) else {
-            return Err(format!("M1: the membership of epoch {epoch} is not in effect"));
+            return Err(format!("M1: the membership of {epoch} is not in effect"));
         };
         let held = |place| {
             let id: NodeId = self.world.nodes[place];
@@ -263,7 +263,7 @@ impl Added<'_> {
             Ok(())
         } else {
             Err(format!(
-                "M6: no accept quorum of epoch {epoch} has durably committed the slots before \
+                "M6: no accept quorum of {epoch} has durably committed the slots before \
                  {from}"
             ))
         }

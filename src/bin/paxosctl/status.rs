@@ -322,7 +322,8 @@ fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
         notes.push(format!(
             "! {id} is repairing slots {} to {}, which its disk lost: keep a majority of the \
              other replicas running, and check the disk",
-            lost.first, lost.last
+            lost.first.number(),
+            lost.last.number()
         ));
     }
 

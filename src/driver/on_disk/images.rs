@@ -182,7 +182,10 @@ impl<W: Waiter> Driver<W> {
         let maker = &mut self.snapshots.maker;
         let building = on_disk.building.take();
         if result.is_err() && building.is_some_and(|own| own.is_cancelled.load(Ordering::Relaxed)) {
-            tracing::info!(replica = %self.id, "abandoned an image that is no longer needed");
+            tracing::info!(
+                replica = self.id.number(),
+                "abandoned an image that is no longer needed"
+            );
             maker.since = None;
             on_disk.maker.next.append(&mut maker.requests);
             return;

@@ -48,7 +48,8 @@ impl<W: Waiter> Driver<W> {
                 >= on_disk.pinned_bytes_max(&self.options)
         {
             tracing::warn!(
-                replica = %self.id, %slot,
+                replica = self.id.number(),
+                slot = slot.number(),
                 "cannot keep more log for a replica that catches up, so it will need another \
                  image; raise the snapshot rates, lower the load or enlarge the volume"
             );

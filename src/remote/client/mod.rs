@@ -239,7 +239,11 @@ impl<M: StateMachine> RemoteClient<M> {
         match self.decode_response(&payload) {
             Ok(reply) => Ok(Applied { slot, reply }),
             Err(error) => {
-                tracing::warn!(%slot, %error, "a command was applied, but its reply is unreadable");
+                tracing::warn!(
+                    slot = slot.number(),
+                    %error,
+                    "a command was applied, but its reply is unreadable"
+                );
                 Err(ClientError::ReplyNotKept { slot })
             }
         }

@@ -99,7 +99,7 @@ impl Reconnector {
                 }
                 End::Failed(reason) => reason,
             };
-            tracing::debug!(%replica, %reason, "link to a node failed");
+            tracing::debug!(replica = replica.number(), %reason, "link to a node failed");
 
             let served = self.greeted_at.is_some_and(|begin| begin.elapsed() >= STABLE_AFTER);
             avoided = (!served).then_some(replica);

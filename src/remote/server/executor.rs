@@ -146,7 +146,11 @@ impl<M: StateMachine> NodeExecutor<M> {
         match reply {
             Ok(payload) => Ok(Done { slot, payload }),
             Err(error) => {
-                tracing::warn!(%slot, %error, "applied a command, but cannot send its reply");
+                tracing::warn!(
+                    slot = slot.number(),
+                    %error,
+                    "applied a command, but cannot send its reply"
+                );
                 Err(ClientError::ReplyNotKept { slot })
             }
         }

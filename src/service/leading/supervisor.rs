@@ -60,7 +60,12 @@ impl Supervisor {
 
             record.add_panic(group, &message);
             let pause = pause_after(record.panics);
-            tracing::error!(%group, panic = message, ?pause, "a leader's task panicked");
+            tracing::error!(
+                group = group.number(),
+                panic = message,
+                ?pause,
+                "a leader's task panicked"
+            );
             sleep(pause).await;
         }
     }

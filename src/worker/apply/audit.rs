@@ -328,7 +328,11 @@ impl<M: StateMachine> Applier<M> {
             self.restore(meta, image).await?;
         }
 
-        tracing::info!(%slot, %source, "rebuilt the state from a snapshot of {source}");
+        tracing::info!(
+            slot = slot.number(),
+            %source,
+            "rebuilt the state from a snapshot of {source}"
+        );
         self.inbox.shared.meters.states_repaired.add(1);
         self.resume_serving().await;
         Ok(())

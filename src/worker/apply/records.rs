@@ -92,7 +92,11 @@ impl<M: StateMachine> Applier<M> {
             Ok(None) if records.vouches => auditee.standing.set_replay(Replay::Unchanged(slot)),
             Ok(None) => auditee.standing.set_replay(Replay::Unchecked),
             Ok(Some(field)) if records.accepts_change => {
-                tracing::warn!(%slot, field, "accepted a replay that changed the state");
+                tracing::warn!(
+                    slot = slot.number(),
+                    field,
+                    "accepted a replay that changed the state"
+                );
                 records.recorder.discard();
                 auditee.standing.set_replay(Replay::Unchanged(slot));
             }

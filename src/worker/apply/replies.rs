@@ -218,7 +218,11 @@ impl<M: StateMachine> Applier<M> {
             let answered = answered.map_err(|what| {
                 // A query changes no state, so the node keeps running. Otherwise a client that
                 // retried on each node would stop them all.
-                tracing::error!(%slot, %what, "the state machine panicked in a query");
+                tracing::error!(
+                    slot = slot.number(),
+                    %what,
+                    "the state machine panicked in a query"
+                );
                 ClientError::Rejected(Rejection::Answer(format!(
                     "the state machine panicked: {what}"
                 )))

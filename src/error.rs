@@ -427,15 +427,6 @@ pub enum StartError {
     Thread(#[source] std::io::Error),
 }
 
-/// The core calls a removed replica's directory unneeded, but other groups may share it.
-fn halt_message(halt: &Halt) -> String {
-    let Halt::Removed { epoch, from } = halt else { return halt.to_string() };
-    format!(
-        "this replica was removed from the cluster: {epoch}, in effect from {from}, does not \
-         include it"
-    )
-}
-
 fn restore_failure(slot: Slot, trimmed: Slot, why: &SnapshotError) -> String {
     if trimmed == Slot::ZERO {
         format!(
@@ -466,7 +457,7 @@ pub enum StopReason {
     #[error("the node was shut down")]
     Shutdown,
     /// The protocol halted the replica.
-    #[error("{}", halt_message(.0))]
+    #[error("{0}")]
     Halt(Halt),
     /// The storage failed. Nothing was acknowledged after the failure.
     #[error("storage failed: {0}")]

@@ -379,3 +379,18 @@ fn paxosctl_snapshots_trims_and_exports() {
     let words = complaint(&ask("log inspect", cluster.scratch(), &[]), 1);
     assert!(words.contains("was never formatted"), "{words}");
 }
+
+#[test]
+fn recover_tells_a_missing_directory_from_an_empty_one() {
+    let scratch = tempfile::tempdir().unwrap();
+    let missing = scratch.path().join("mistyped");
+
+    for options in [&[][..], &[YES]] {
+        let message = complaint(&ask("recover", &missing, options), 1);
+        assert!(message.contains("mistyped does not exist"), "{message}");
+        assert!(!missing.exists());
+    }
+
+    let message = complaint(&ask("recover", scratch.path(), &[]), 1);
+    assert!(message.contains("was never formatted"), "{message}");
+}

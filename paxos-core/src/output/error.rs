@@ -84,7 +84,7 @@ pub enum Halt {
         /// The slot in which that membership was chosen.
         slot: Slot,
     },
-    /// This replica was removed from the membership, and its data is no longer needed.
+    /// This replica was removed from the membership. Other groups may still need its directory.
     Removed {
         /// The epoch of the membership in effect.
         epoch: Epoch,
@@ -133,7 +133,7 @@ impl fmt::Display for Halt {
             Self::Removed { epoch, from } => write!(
                 f,
                 "this replica was removed from the cluster: {epoch}, in effect from {from}, does \
-                 not include it; its data directory is no longer needed"
+                 not include it"
             ),
             Self::LogLost { slot } => write!(
                 f,

@@ -3,7 +3,8 @@
 //! It changes nothing unless the confirmation flag is given.
 
 use clap::Args;
-use paxos::backup::{self, Recovery, RecoveryError, Survey};
+use paxos::StorageError;
+use paxos::backup::{self, BackupError, Recovery, RecoveryError, Survey};
 use paxos::storage::WalOptions;
 use paxos::storage::report::directory;
 use serde_json::{Value, json};
@@ -33,6 +34,16 @@ pub(crate) fn options() -> WalOptions {
 }
 
 pub(crate) fn failed(error: &RecoveryError) -> Failure {
+    // Not checked beforehand: an interrupted recovery also leaves the directory missing.
+    if let RecoveryError::Backup(BackupError::Storage(StorageError::NotFormatted { path })) = error
+        && matches!(path.try_exists(), Ok(false))
+    {
+        return Failure::Failed(format!(
+            "the directory {} does not exist: check the path, and that its disk is mounted",
+            path.display()
+        ));
+    }
+
     let unfinished = matches!(error, RecoveryError::Unfinished { .. });
     let action = if unfinished { format!(": run this again with {YES}") } else { String::new() };
     Failure::Failed(format!("{error}{action}"))

@@ -56,7 +56,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             .app("counter", |_| Counter::default())
             .queries::<Counter, Value>()
             .app("guests", |_| Guests::default());
-        let host = paxos::open_host(settings, kinds).await?;
+        let host = paxos::Opener::new(settings).kinds(kinds).host().await?;
         host.serve_clients();
         hosts.push(host);
     }

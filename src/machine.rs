@@ -276,7 +276,7 @@ impl fmt::Display for SnapshotError {
             {
                 f.write_str(
                     "the cluster has created groups; start a release that passes their kinds to \
-                     `paxos::open_with`",
+                     `paxos::Opener::kinds`",
                 )
             }
             Self::Level { needed, known } => write!(

@@ -33,7 +33,7 @@ async fn node() -> Outcome<()> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
     let mut terminate = signal(SignalKind::terminate())?;
 
-    let node = paxos::open_on_disk(Settings::from_env()?, Ledger::open).await?;
+    let node = paxos::Opener::new(Settings::from_env()?).on_disk(Ledger::open).await?;
     node.serve_clients();
     tokio::select! {
         error = node.stopped() => Err(error.into()),

@@ -8,7 +8,7 @@ use kv_server::command::InfoSection;
 use kv_server::handler;
 use kv_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use kv_server::store::{Command, Op, Query, Read};
-use paxos::service::{self, Service};
+use paxos::service::{Opener, Service};
 use paxos::settings::Codec;
 use paxos::{Consistency, Settings};
 use resp_server::budget::Budget;
@@ -40,7 +40,7 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     };
 
     let published = Published::default();
-    let node = service::open_machine(settings, Machine::new(published.clone())).await;
+    let node = Opener::new(settings).machine(Machine::new(published.clone())).await;
     let node = node.map_err(|error| error.to_string())?;
     let (listener, clients) = listen(&dir, options.clients, &options.run.access).await?;
     say(format_args!("clients on {clients}, data in {}", dir.display()));

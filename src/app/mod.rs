@@ -145,7 +145,7 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
 
     /// Returns a digest that replaces the automatic comparison of states. Most apps need none.
     ///
-    /// With `None`, the default, nodes of [`crate::open`] and [`crate::open_host`] compare their
+    /// With `None`, the default, nodes of [`crate::open`] and [`crate::Opener`] compare their
     /// states field by field, also during an upgrade, and rebuild a replica that differs. See
     /// docs/releases.md.
     ///

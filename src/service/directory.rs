@@ -73,7 +73,7 @@ pub(super) struct Record {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) transport: Vec<String>,
     pub(super) credentials: Option<SavedCredentials>,
-    /// Whether [`super::open_host`] created the directory.
+    /// Whether [`crate::Opener::host`] created the directory.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub(super) is_host: bool,
     #[serde(default)]

@@ -24,7 +24,7 @@ use crate::service::runner::AbortOnDrop;
 use crate::service::state::State;
 use crate::status::{Changed, NodeStatus};
 
-/// A node started by [`super::open_machine`], or behind an [`super::AppNode`]. Cheap to clone.
+/// A node started by [`crate::Opener::machine`], or behind an [`super::AppNode`]. Cheap to clone.
 ///
 /// It exists before its replica does, so probes work while the node waits for its peers. Dropping
 /// the last clone stops the node immediately, like a crash; prefer [`Service::shutdown`].
@@ -103,7 +103,7 @@ impl<M: StateMachine> Service<M> {
     }
 
     /// Returns this node as a host, which creates and finds the groups of the kinds that were given
-    /// to [`super::open_with`]. It counts as a clone of this handle.
+    /// to [`crate::Opener::kinds`]. It counts as a clone of this handle.
     pub fn host(&self) -> HostService {
         HostService { state: Arc::clone(&self.state), _runner: Arc::clone(&self.runner) }
     }

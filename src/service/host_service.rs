@@ -69,7 +69,8 @@ pub async fn open_host(settings: Settings, kinds: Kinds) -> Result<HostService, 
     Ok(HostService { state, _runner: Arc::new(runner) })
 }
 
-/// A node with all its groups, from [`super::Service::host`] or [`open_host`]. Cheap to clone.
+/// A node with all its groups, from [`super::Service::host`] or [`crate::Opener::host`]. Cheap to
+/// clone.
 ///
 /// Dropping the last clone stops all its groups immediately, like a crash; prefer
 /// [`HostService::shutdown`].
@@ -129,7 +130,7 @@ impl HostService {
     ///
     /// Fails if the id is 0, is retired or has another kind, or if this host lacks the kind.
     /// The first group beside a main one is [unavailable](GroupError::Unavailable) until every member
-    /// runs [`super::open_with`].
+    /// passes kinds to [`crate::Opener::kinds`].
     ///
     /// # Cancel safety
     ///

@@ -169,11 +169,14 @@ fn check_groups(
     has_catalog: bool,
 ) -> Result<(), ServiceError> {
     let reason = if is_host && !record.is_host {
-        "it holds a main group; start it with `paxos::open`, or with `paxos::open_with` to add groups"
+        "it holds a main group; start it with `paxos::open`, or add groups with \
+         `paxos::Opener::new(settings).kinds(kinds).app(state)`"
     } else if record.is_host && !is_host {
-        "its cluster has no main group; start it with `paxos::open_host`, or choose an empty directory"
+        "its cluster has no main group; start it with `paxos::Opener::host`, or choose an empty \
+         directory"
     } else if directory.has_grown() && !has_catalog {
-        "its cluster has created groups; start a release that passes their kinds to `paxos::open_with`"
+        "its cluster has created groups; start a release that passes their kinds to \
+         `paxos::Opener::kinds`"
     } else {
         return Ok(());
     };

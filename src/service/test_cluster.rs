@@ -149,7 +149,7 @@ impl TestCluster {
     }
 
     /// Like [`TestCluster::start`], for nodes that `open` starts from their settings, for example
-    /// with [`super::open_on_disk`].
+    /// with [`crate::Opener::on_disk`].
     pub async fn start_with<M: StateMachine, F>(
         &self,
         open: impl Fn(Settings) -> F,

@@ -138,7 +138,7 @@ pub struct Settings {
     pub backup: BackupOptions,
     /// The limits for remote clients.
     pub remote: ServeOptions,
-    /// The budgets that the groups of [`crate::open_host`] share.
+    /// The budgets that the groups of [`crate::Opener::host`] share.
     pub host: HostOptions,
     /// The number of voters of a group that this host creates, if there are enough hosts. Default 3.
     pub group_replicas: usize,

@@ -14,7 +14,7 @@
 
 #[cfg_attr(
     not(feature = "service"),
-    allow(dead_code, unreachable_pub, reason = "only `open_host` calls")
+    allow(dead_code, unreachable_pub, reason = "only the service makes calls")
 )]
 mod calls;
 mod duplicates;

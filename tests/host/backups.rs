@@ -37,7 +37,14 @@ async fn ready(host: &HostService) {
 async fn start_with_main(settings: &[Settings]) -> Vec<HostService> {
     let mut hosts = Vec::new();
     for settings in settings {
-        hosts.push(paxos::open_with(settings.clone(), Counter(0), kinds()).await.unwrap().host());
+        hosts.push(
+            paxos::Opener::new(settings.clone())
+                .kinds(kinds())
+                .app(Counter(0))
+                .await
+                .unwrap()
+                .host(),
+        );
     }
     join_all(hosts.iter().map(ready)).await;
     hosts
@@ -125,11 +132,11 @@ async fn wiped_hosts_get_back_every_group_and_create_none_empty() {
 
     let mut other = settings[0].clone();
     other.application = Some("other".to_owned());
-    let error = paxos::open_host(other, kinds()).await.unwrap_err().to_string();
+    let error = paxos::Opener::new(other).kinds(kinds()).host().await.unwrap_err().to_string();
     assert!(error.contains("a backup of the application \"tally\""), "{error}");
 
     // Alone, it waits for the others. The application creates its groups at each start.
-    let first = paxos::open_host(settings[0].clone(), kinds()).await.unwrap();
+    let first = paxos::Opener::new(settings[0].clone()).kinds(kinds()).host().await.unwrap();
     let printed = async || {
         let health = first.health().to_string();
         Some(health.split_once("`paxosctl ")?.1.split_once('`')?.0.to_owned())
@@ -289,7 +296,9 @@ async fn no_host_is_ready_until_the_applications_dump_is_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let operator = Operator(dir.path());
     let settings = settings(dir.path(), 2, 1);
-    let open = async || paxos::open_host(settings[0].clone(), kinds().dumped()).await.unwrap();
+    let open = async || {
+        paxos::Opener::new(settings[0].clone()).kinds(kinds().dumped()).host().await.unwrap()
+    };
     let host = open().await;
     create(&host, 1..=2, "counter").await;
     let saved = add(&host, 1, 41).await;
@@ -303,7 +312,8 @@ async fn no_host_is_ready_until_the_applications_dump_is_loaded() {
 
     let host = open().await;
     eventually("the reason", async || host.health().to_string().find("serve_dumps")).await;
-    let joiner = paxos::open_host(settings[1].clone(), kinds().dumped()).await.unwrap();
+    let joiner =
+        paxos::Opener::new(settings[1].clone()).kinds(kinds().dumped()).host().await.unwrap();
     eventually("the join", async || joiner.health().to_string().find("being restored")).await;
     assert!(!host.is_restored() && !joiner.is_restored());
     operator.refuses("backup 1 saved", "being restored").await;

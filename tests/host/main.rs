@@ -52,7 +52,8 @@ fn settings(dir: &Path, count: usize, founders: usize) -> Vec<Settings> {
 
 async fn start(settings: &[Settings]) -> Vec<HostService> {
     let kinds = || Kinds::new().app("counter", |_| Counter(0)).app("spare", |_| Counter(0));
-    let opening = settings.iter().map(|settings| paxos::open_host(settings.clone(), kinds()));
+    let opening =
+        settings.iter().map(|settings| paxos::Opener::new(settings.clone()).kinds(kinds()).host());
     let hosts = try_join_all(opening).await.unwrap();
     let are_ready = async || hosts.iter().all(|host| host.health().is_ready()).then_some(());
     eventually("the hosts", are_ready).await;

@@ -8,7 +8,7 @@ use std::{fs, future};
 
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use paxos::service::{Machine, open_on_disk_with};
+use paxos::service::{Machine, Opener};
 use paxos::{
     Batch, GroupId, Kinds, Service, ServiceError, Settings, Slot, SnapshotError, SnapshotStream,
     StateDigest, StateDir, StateMachine, TestCluster, async_trait,
@@ -94,7 +94,7 @@ async fn open(settings: Settings) -> Result<Node, ServiceError> {
         |_, dir| DiskSum::open(dir),
         |builder| builder.adjust_options(|options| options.digest_slots = 4),
     );
-    open_on_disk_with(settings, DiskSum::open, kinds).await
+    Opener::new(settings).kinds(kinds).on_disk(DiskSum::open).await
 }
 
 /// Returns the sum and the directory of the node's own replica, once that is current.
@@ -461,8 +461,9 @@ async fn sync_that_fails_from_damage_rebuilds_the_replica() {
 async fn faulty_release_does_not_cost_the_original_files() {
     let mut site = Site::new(&[MAIN]).await;
     let dir = site.dir(2, MAIN).await;
-    let never_opens =
-        |settings| paxos::open_on_disk::<DiskSum>(settings, |_| Err(ErrorKind::NotFound.into()));
+    let never_opens = |settings| {
+        paxos::Opener::new(settings).on_disk::<DiskSum>(|_| Err(ErrorKind::NotFound.into()))
+    };
     let error = site.cluster.open_with(2, never_opens).await.unwrap_err().to_string();
     assert!(error.contains("an empty directory fails too"), "{error}");
     assert!(dir.join(FILE).exists());
@@ -473,7 +474,7 @@ async fn faulty_release_does_not_cost_the_original_files() {
     let original = site.cluster.dir(2).join("replaced-replica").join(relative);
     for _ in 0..2 {
         let starting =
-            site.cluster.restart_with(2, |settings| paxos::open_on_disk(settings, is_ahead));
+            site.cluster.restart_with(2, |settings| paxos::Opener::new(settings).on_disk(is_ahead));
         starting.await.unwrap_err();
         assert!(original.join(FILE).exists());
     }

@@ -79,7 +79,9 @@ async fn group_serves_again_with_a_release_that_handles_the_command() {
     assert!(show(&dir, "--slot 1").await.unwrap_err().contains("--group"));
     assert!(show(&dir, "--group 8 --slot 1").await.unwrap_err().contains("no replica"));
 
-    let open = |settings| paxos::open_host(settings, Kinds::new().app("counter", |_| Fixed(0)));
+    let open = |settings| {
+        paxos::Opener::new(settings).kinds(Kinds::new().app("counter", |_| Fixed(0))).host()
+    };
     let hosts = try_join_all(settings.into_iter().map(open)).await.unwrap();
     let read = async || hosts[0].app::<Fixed>(id).await.ok()?.read(|sum| sum.0).await.ok();
     assert_eq!(eventually("a read", read).await, before);

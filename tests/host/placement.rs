@@ -139,7 +139,8 @@ async fn losing_one_of_three_zones_stops_no_group_beside_a_main_one() {
     }
     let open = async |settings: &Settings| {
         let kinds = || Kinds::new().app("counter", |_| Counter(0));
-        let attempt = async || paxos::open_with(settings.clone(), Counter(0), kinds()).await.ok();
+        let attempt =
+            async || paxos::Opener::new(settings.clone()).kinds(kinds()).app(Counter(0)).await.ok();
         let node = eventually("the directory", attempt).await;
         eventually("the host", async || node.health().is_ready().then_some(())).await;
         node.host()

@@ -50,7 +50,7 @@ pub(super) async fn sparse_hosts(cluster: &mut TestCluster) -> Vec<HostService> 
     cluster.settings_mut().group_replicas = 1;
     let open = |settings| async {
         let kinds = Kinds::new().app("counter", |_| Counter(0)).queries::<Counter, Total>();
-        let node = paxos::open_with(settings, Counter(0), kinds).await?;
+        let node = paxos::Opener::new(settings).kinds(kinds).app(Counter(0)).await?;
         node.serve_queries::<Total>();
         Ok(paxos::Service::clone(&node))
     };

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{self, try_join_all};
-use paxos::service::{self, Service};
+use paxos::service::{Opener, Service};
 use paxos::settings::Codec;
 use paxos::{Epoch, Health, Settings, SettingsError, Slot};
 use tokio::sync::Semaphore;
@@ -153,7 +153,7 @@ impl Opened {
     async fn open(deployment: &Deployment) -> Result<Self, String> {
         let was_empty = !deployment::holds_member(deployment.dir());
         let (views, machine) = Views::with_machine();
-        let service = service::open_machine(deployment.settings.clone(), machine).await;
+        let service = Opener::new(deployment.settings.clone()).machine(machine).await;
         let service = service.map_err(|error| error.to_string())?;
         service.screen_joins(roster::screen);
         peers::serve(&service, views.clone());

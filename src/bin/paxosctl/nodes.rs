@@ -47,7 +47,7 @@ pub(crate) fn one(verb: &str, node: &str) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Returns whether `paxos::open_host` created this directory. See docs/formats/control.md.
+/// Returns whether `paxos::Opener::host` created this directory. See docs/formats/control.md.
 pub(crate) fn is_host_directory(node: &str) -> bool {
     record(node)["is_host"] == true
 }

@@ -146,7 +146,9 @@ impl Restoring {
     async fn begin(&self, running: &Running) -> Result<(), String> {
         let layout = &self.plan.layout;
         if !self.groups.has_catalog() {
-            return Err("start a program that passes their kinds to `paxos::open_with`".to_owned());
+            return Err(
+                "start a program that passes their kinds to `paxos::Opener::kinds`".to_owned()
+            );
         }
         if layout.has_dump && !self.groups.kinds.is_dumped {
             return Err("the backup is a dump, and this program loads none".to_owned());

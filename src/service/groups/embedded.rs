@@ -123,7 +123,7 @@ fn check_members(shared: &Shared) -> Result<(), GroupError> {
     let lacking: Vec<_> = lacking.into_iter().map(|(member, _)| member).collect();
     Err(GroupError::Unavailable(format!(
         "the first group can be created only once every member runs a release that calls \
-         `paxos::open_with`; upgrade, start or remove these members: {}",
+         `paxos::Opener::kinds`; upgrade, start or remove these members: {}",
         numbers(&lacking)
     )))
 }

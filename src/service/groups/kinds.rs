@@ -92,7 +92,7 @@ fn executor<M: StateMachine>(kinds: &Kinds, node: &dyn AnyNode) -> Box<dyn Execu
 /// replica of it, also after a restart, and must return the same initial state for the same id.
 /// Registering a name again replaces its function.
 #[derive(Default)]
-#[must_use = "pass it to `open_host`"]
+#[must_use = "pass it to `Opener::kinds`"]
 pub struct Kinds {
     by_name: BTreeMap<String, Kind>,
     pub(in crate::service) level: u32,
@@ -115,9 +115,9 @@ impl Kinds {
         Self::default()
     }
 
-    /// Sets the highest level that this release of a program of [`crate::open_host`] supports, for
-    /// changes that need every host upgraded. See [`crate::HostService::level`]. A program with a
-    /// main group declares it in [`App::level`] instead.
+    /// Sets the highest level that this release of a program of [`crate::Opener::host`] supports,
+    /// for changes that need every host upgraded. See [`crate::HostService::level`]. A program with
+    /// a main group declares it in [`App::level`] instead.
     pub fn level(self, level: u32) -> Self {
         Self { level, ..self }
     }

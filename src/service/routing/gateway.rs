@@ -52,8 +52,8 @@ impl<M: StateMachine<Query: DeserializeOwned, Answer: Serialize>> Service<M> {
 
 impl HostService {
     /// Lets the clients of [`crate::connect_host`] use every created group that is not
-    /// [internal](crate::Kinds::internal). Call it on every host, right after [`crate::open_host`].
-    /// Further calls do nothing.
+    /// [internal](crate::Kinds::internal). Call it on every host, right after
+    /// [`crate::Opener::host`]. Further calls do nothing.
     pub fn serve_clients(&self) {
         start(&self.state);
     }

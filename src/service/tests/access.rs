@@ -15,7 +15,7 @@ use super::groups::kinds;
 use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, waits_because};
 use crate::service::credentials::resolve;
 use crate::service::message::{Request, call, describe, failure};
-use crate::service::{AppClient, AppNode, connect, network, open, open_host};
+use crate::service::{AppClient, AppNode, Opener, connect, network, open};
 use crate::settings::{Secret, Settings};
 
 /// Starts a cluster whose only member is at the first address.
@@ -223,7 +223,7 @@ async fn misread_value_is_refused_for_a_new_directory_and_reported_for_an_existi
     for (settings, expected) in [(&unexpanded, "not expanded"), (&quoted, "quotes")] {
         let error = open(settings.clone(), Words::default()).await.unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
-        let error = open_host(settings.clone(), kinds()).await.unwrap_err();
+        let error = Opener::new(settings.clone()).kinds(kinds()).host().await.unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
     assert!(!site.dir(0).exists());

@@ -22,7 +22,7 @@ use super::access::{alone, connected};
 use super::groups::{add, create, kinds};
 use super::*;
 use crate::memory::{MemoryNetwork, MemoryTransport};
-use crate::service::{open_host, open_with};
+use crate::service::Opener;
 
 /// Has only the required methods and `set_members`, and sends every frame twice.
 struct Doubling {
@@ -169,7 +169,8 @@ async fn storage_that_is_empty_foreign_or_an_old_copy_is_refused() {
         is_refused(settings("empty"), "may have forgotten votes").await;
     }
     is_refused(stored_at(path("log"), site.listing(1, &[1])), "does not hold").await;
-    let error = open_with(settings("log"), Words::default(), kinds()).await.unwrap_err();
+    let error =
+        Opener::new(settings("log")).kinds(kinds()).app(Words::default()).await.unwrap_err();
     assert!(error.to_string().contains("needs an adapter with `create_groups`"), "{error}");
     run(2).await;
 
@@ -187,7 +188,7 @@ async fn hosts_on_both_adapters_run_groups_and_each_call_once() {
         let options = settings.wal.clone();
         let settings = settings
             .storage_adapter(move |dir, format| Wal::open_or_format(dir, format, options.clone()));
-        let host = open_host(settings, kinds()).await.unwrap();
+        let host = Opener::new(settings).kinds(kinds()).host().await.unwrap();
         timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
         host
     };

@@ -13,7 +13,7 @@ use crate::codec::cbor;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::machine::StateDigest;
 use crate::request::SessionRequest;
-use crate::service::{HostService, Kinds, TestCluster, connect, open_host};
+use crate::service::{HostService, Kinds, Opener, TestCluster, connect};
 use crate::shared::Shared;
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -328,7 +328,7 @@ async fn h9_replayed_checks_are_skipped() {
 async fn group_of_a_host_is_repaired_and_becomes_quiescent() {
     let site = Site::new().await;
     let kinds = || Kinds::new().app("ledger", |_| Ledger::default());
-    let open = async |host| open_host(site.settings(host), kinds()).await.unwrap();
+    let open = async |host| Opener::new(site.settings(host)).kinds(kinds()).host().await.unwrap();
     let hosts = join_all([0, 1, 2].map(open)).await;
     timeout(PATIENCE, join_all(hosts.iter().map(HostService::ready))).await.unwrap();
     create(&hosts[0], [1], "ledger").await;

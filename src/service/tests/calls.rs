@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::sync::{Notify, watch};
 
 use super::*;
-use crate::service::{HostService, Kinds, open_host};
+use crate::service::{HostService, Opener};
 use crate::{CALL_BYTES_MAX, CallError};
 
 /// Repeats a call while a loaded machine makes the hosts miss heartbeats.
@@ -26,7 +26,7 @@ async fn two_hosts(site: &Site) -> (HostService, HostService) {
         settings.peers.truncate(2);
         // An unoptimized build on a loaded machine takes seconds to encrypt the large calls.
         settings.config.election_timeout = Duration::from_secs(4);
-        let host = open_host(settings, Kinds::new()).await.unwrap();
+        let host = Opener::new(settings).host().await.unwrap();
         timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
         host
     };
@@ -86,7 +86,7 @@ async fn running_calls_are_limited_by_size_and_by_number() {
     let mut settings = site.settings(0);
     settings.peers.truncate(1);
 
-    let host = open_host(settings, Kinds::new()).await.unwrap();
+    let host = Opener::new(settings).host().await.unwrap();
     timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
 
     let id = host.id().unwrap();

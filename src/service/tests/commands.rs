@@ -6,7 +6,7 @@ use paxos_core::ids::{GroupId, RequestNumber};
 use super::*;
 use crate::error::{ClientError, Rejection};
 use crate::request::SessionRequest;
-use crate::service::{HostService, Kinds, TestCluster, connect, open_host};
+use crate::service::{HostService, Kinds, Opener, TestCluster, connect};
 
 #[derive(Clone, Deserialize, Serialize)]
 enum Plain {
@@ -271,7 +271,7 @@ async fn host<A: App + Default>(
     be_patient(&mut settings);
     let kinds =
         Kinds::new().app("ledger", |_| A::default()).app("levels", |_| FeeLedger::<1>::default());
-    let host = open_host(settings, kinds).await?;
+    let host = Opener::new(settings).kinds(kinds).host().await?;
     timeout(PATIENCE, host.ready()).await.unwrap().map(|()| host)
 }
 

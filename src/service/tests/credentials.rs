@@ -15,7 +15,7 @@ use super::groups::{add, create, kinds, total};
 use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, say, waits_because};
 use crate::service::credentials::resolve;
 use crate::service::message::{Request, call, failure};
-use crate::service::{HostService, connect, open, open_host};
+use crate::service::{HostService, Opener, connect, open};
 use crate::settings::{Credentials, Secret, Settings};
 
 pub(super) fn with_secret(settings: Settings, secret: &Secret) -> Settings {
@@ -164,7 +164,7 @@ async fn hosts_move_to_new_addresses_with_certificates_for_those_alone() {
             let mut settings = pki.issue(&site, host, name, ExtendedKeyUsagePurpose::ServerAuth);
             settings.peers = addresses[..seeds].to_vec();
             let listen = addresses[host].replace(name, "127.0.0.1");
-            open_host(settings.listen(&listen).advertise(&addresses[host]), kinds())
+            Opener::new(settings.listen(&listen).advertise(&addresses[host])).kinds(kinds()).host()
         });
 
         let hosts = try_join_all(hosts).await.unwrap();

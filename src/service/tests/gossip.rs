@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use super::groups::{add, create, group, kinds, total};
 use super::*;
 use crate::LOAD_BYTES_MAX;
-use crate::service::{HostService, open_host};
+use crate::service::{HostService, Opener};
 
 async fn sees(host: &HostService, of: &HostService, load: &str, is_reachable: bool) {
     let look = async || {
@@ -64,7 +64,9 @@ async fn gossip_writes_nothing_to_disk_on_a_drained_host() {
 }
 
 async fn open_all(settings: impl Fn(usize) -> Settings) -> Vec<HostService> {
-    let hosts = try_join_all((0..5).map(|host| open_host(settings(host), kinds()))).await.unwrap();
+    let hosts = try_join_all((0..5).map(|host| Opener::new(settings(host)).kinds(kinds()).host()))
+        .await
+        .unwrap();
     for host in &hosts {
         let outcome = timeout(PATIENCE, host.ready()).await;
         outcome.unwrap_or_else(|_| panic!("not ready: {}", host.health())).unwrap();
@@ -113,7 +115,7 @@ async fn five_hosts_restarted_on_new_addresses_with_one_seed_serve_again() {
     // A wiped host can replace its predecessor only if the membership has its new address.
     hosts[4].shutdown().await.unwrap();
     std::fs::remove_dir_all(site.dir(4)).unwrap();
-    let joiner = open_host(moved(4), kinds()).await.unwrap();
+    let joiner = Opener::new(moved(4)).kinds(kinds()).host().await.unwrap();
     timeout(PATIENCE, joiner.ready()).await.unwrap().unwrap();
     assert!(!joiner.hosts().unwrap().contains(hosts[4].id().unwrap()));
 }

@@ -9,7 +9,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use super::*;
 use crate::app::Replicated;
 use crate::service::groups::Command;
-use crate::service::{AppGroup, GroupError, HostService, Kinds, OperationError, open_host};
+use crate::service::{AppGroup, GroupError, HostService, Kinds, Opener, OperationError};
 
 /// A second type of state, which starts at its group's id.
 #[derive(Deserialize, Serialize)]
@@ -38,7 +38,7 @@ pub(super) fn group(number: u64) -> GroupId {
 
 impl Site {
     pub(super) async fn host(&self, host: usize) -> HostService {
-        open_host(self.settings(host), kinds()).await.unwrap()
+        Opener::new(self.settings(host)).kinds(kinds()).host().await.unwrap()
     }
 
     pub(super) async fn ready_hosts<const N: usize>(&self, hosts: [usize; N]) -> [HostService; N] {
@@ -261,7 +261,7 @@ async fn nodes_and_hosts_refuse_each_others_directories_and_clusters() {
         settings
     };
     let node = open(alone(0), Words::default()).await.unwrap();
-    let host = open_host(alone(1), kinds()).await.unwrap();
+    let host = Opener::new(alone(1)).kinds(kinds()).host().await.unwrap();
     ready(&node).await;
     timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
 
@@ -273,10 +273,10 @@ async fn nodes_and_hosts_refuse_each_others_directories_and_clusters() {
     node.shutdown().await.unwrap();
     host.shutdown().await.unwrap();
 
-    let error = open_host(alone(0), kinds()).await.unwrap_err().to_string();
+    let error = Opener::new(alone(0)).kinds(kinds()).host().await.unwrap_err().to_string();
     assert!(error.contains("holds a main group; start it with `paxos::open`"), "{error}");
     let error = open(alone(1), Words::default()).await.unwrap_err().to_string();
-    assert!(error.contains("start it with `paxos::open_host`"), "{error}");
+    assert!(error.contains("start it with `paxos::Opener::host`"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -287,7 +287,7 @@ async fn rebalancing_gives_a_new_host_its_share() {
     assert_eq!(a.rebalance().await, Ok(0));
 
     let settings = site.settings(3).advertise(&site.addresses[3]);
-    let d = open_host(settings, kinds()).await.unwrap();
+    let d = Opener::new(settings).kinds(kinds()).host().await.unwrap();
     let mut moves = 0;
     let step = async || {
         moves += a.rebalance().await.unwrap_or_default();

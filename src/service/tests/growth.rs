@@ -8,10 +8,10 @@ use super::*;
 use crate::backup::{self, Backup};
 use crate::error::{ClientError, Rejection};
 use crate::request::SessionRequest;
-use crate::service::{open_host, open_with, restore};
+use crate::service::{Opener, restore};
 
 async fn start_with_kinds(settings: Settings) -> AppNode<Words> {
-    let node = open_with(settings, Words::default(), kinds()).await.unwrap();
+    let node = Opener::new(settings).kinds(kinds()).app(Words::default()).await.unwrap();
     ready(&node).await;
     node
 }
@@ -126,7 +126,7 @@ async fn level_rises_by_itself_after_the_last_host_is_upgraded() {
 
         hosts[index].shutdown().await.unwrap();
         let settings = Settings { auto_raise: true, ..site.settings(index) };
-        hosts[index] = open_host(settings, kinds().level(1)).await.unwrap();
+        hosts[index] = Opener::new(settings).kinds(kinds().level(1)).host().await.unwrap();
         timeout(PATIENCE, hosts[index].ready()).await.unwrap().unwrap();
     }
 

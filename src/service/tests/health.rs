@@ -117,7 +117,7 @@ async fn host_whose_groups_have_all_panicked_is_not_ready() {
     let site = Site::new().await;
     let mut settings = site.settings(0);
     settings.peers.truncate(1);
-    let host = crate::service::open_host(settings, groups::kinds()).await.unwrap();
+    let host = crate::service::Opener::new(settings).kinds(groups::kinds()).host().await.unwrap();
     create(&host, 1..=2, "sum").await;
 
     for (number, severity) in [(1, Severity::Warning), (2, Severity::Unready)] {

@@ -6,7 +6,7 @@ use paxos_core::membership::Change;
 use super::groups::{add, all_moved_to, create, group, kinds, settled, total};
 use super::*;
 use crate::node::control::reconfigure;
-use crate::service::{HostService, Kinds, open_host};
+use crate::service::{HostService, Opener};
 
 /// Changes group 0 on whichever host leads it, and waits until the first one knows the result.
 async fn change_hosts(hosts: &[HostService], change: Change) {
@@ -66,7 +66,7 @@ async fn host_without_its_volume_is_not_replaced_while_a_group_lacks_a_live_quor
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_replica_on_a_running_host_does_not_count_toward_a_quorum() {
     let site = Site::new().await;
-    let without_kinds = open_host(site.settings(2), Kinds::new()).await.unwrap();
+    let without_kinds = Opener::new(site.settings(2)).host().await.unwrap();
     let [a, b] = site.ready_hosts([0, 1]).await;
     timeout(PATIENCE, without_kinds.ready()).await.unwrap().unwrap();
     create(&a, [1], "sum").await;
@@ -128,7 +128,7 @@ async fn single_replica_is_not_placed_on_a_host_whose_removal_has_been_checked()
     let site = Site::new().await;
     let mut settings = site.settings(0);
     settings.group_replicas = 1;
-    let a = open_host(settings, kinds()).await.unwrap();
+    let a = Opener::new(settings).kinds(kinds()).host().await.unwrap();
     let [b, c] = site.ready_hosts([1, 2]).await;
     timeout(PATIENCE, a.ready()).await.unwrap().unwrap();
 

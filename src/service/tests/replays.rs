@@ -9,7 +9,7 @@ use super::groups::{Sum, add, create, group, settled, sum_of};
 use super::*;
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateDigest;
-use crate::service::{Kinds, ServiceError, TestCluster, open_host};
+use crate::service::{Kinds, Opener, ServiceError, TestCluster};
 
 #[derive(Default, Deserialize, Serialize)]
 struct Till<const PRICE: u64> {
@@ -243,7 +243,7 @@ async fn created_group_refuses_a_changed_replay_and_its_record_goes_with_it() {
     let site = Site::new().await;
     let start = async |initial| {
         let kinds = Kinds::new().app("sum", move |_| Sum(initial));
-        open_host(site.listing(0, &[0]), kinds).await.unwrap()
+        Opener::new(site.listing(0, &[0])).kinds(kinds).host().await.unwrap()
     };
     let host = start(0).await;
     create(&host, [1], "sum").await;

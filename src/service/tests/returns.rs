@@ -16,14 +16,14 @@ use super::*;
 use crate::error::ClientError;
 use crate::machine::{Batch, StateMachine};
 use crate::memory::MemoryNetwork;
-use crate::service::{HostService, Kinds, open_host, open_with};
+use crate::service::{HostService, Kinds, Opener};
 
 fn rounds(default: u64) -> u64 {
     std::env::var("RETURN_ROUNDS").map_or(default, |rounds| rounds.parse().unwrap())
 }
 
 async fn ready_host(settings: Settings) -> HostService {
-    let host = open_host(settings, kinds()).await.unwrap();
+    let host = Opener::new(settings).kinds(kinds()).host().await.unwrap();
     timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
     host
 }
@@ -179,7 +179,7 @@ async fn offline_host_sees_departure_and_return_together_and_is_called_by_either
     let start = async |host| {
         let mut settings = site.settings(host);
         settings.host.balance_leaders = false;
-        let node = open_with(settings, Words::default(), kinds()).await.unwrap();
+        let node = Opener::new(settings).kinds(kinds()).app(Words::default()).await.unwrap();
         ready(&node).await;
         node.host().clone()
     };
@@ -255,7 +255,7 @@ async fn durable_state_machine_continues_from_the_state_of_the_earlier_replica()
     let start = async |host| {
         let machine = Lasting::default();
         let kinds = Kinds::new().machine("lasting", move |_| machine.clone());
-        let host = open_host(site.settings(host), kinds).await.unwrap();
+        let host = Opener::new(site.settings(host)).kinds(kinds).host().await.unwrap();
         timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
         host
     };

@@ -4,7 +4,7 @@ use futures::future::join_all;
 
 use super::groups::{add, create, kinds, total};
 use super::*;
-use crate::service::open_host;
+use crate::service::Opener;
 use crate::standby::is_standby;
 
 fn self_managed(settings: Settings) -> Settings {
@@ -33,7 +33,8 @@ async fn machines_are_replaced_at_new_addresses_without_an_operator() {
 async fn hosts_are_replaced_at_new_addresses_without_losing_a_group() {
     let site = Site::new().await;
     let start = async |host| {
-        let host = open_host(self_managed(site.settings(host)), kinds()).await.unwrap();
+        let host =
+            Opener::new(self_managed(site.settings(host))).kinds(kinds()).host().await.unwrap();
         let outcome = timeout(PATIENCE, host.ready()).await;
         outcome.unwrap_or_else(|_| panic!("not ready: {}", host.health())).unwrap();
         host

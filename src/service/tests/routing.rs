@@ -16,7 +16,7 @@ use crate::remote::wire::Operation;
 use crate::request::{Consistency, SessionRequest};
 use crate::service::connector::{self, Wanted};
 use crate::service::{
-    Group, GroupError, HostService, Kinds, Machine, connect, connect_host, open_host, open_with,
+    Group, GroupError, HostService, Kinds, Machine, Opener, connect, connect_host,
 };
 use crate::switch::CALL_BYTES_MAX;
 use crate::wire::payload::Payload;
@@ -70,7 +70,8 @@ impl Site {
         let start = async |index| {
             let mut settings = Settings { group_replicas: 1, ..self.settings(index) };
             settings.remote.sessions_per_minute_max = 10;
-            let node = open_with(settings, Words::default(), routed_kinds()).await.unwrap();
+            let node =
+                Opener::new(settings).kinds(routed_kinds()).app(Words::default()).await.unwrap();
             ready(&node).await;
             node
         };
@@ -80,7 +81,7 @@ impl Site {
     async fn serving_host(&self, index: usize) -> HostService {
         let settings = self.listing(index, &[0, 1, 2, 3, 4]);
         // A killed host takes a moment to release its directory and its port.
-        let open = async || open_host(settings.clone(), routed_kinds()).await.ok();
+        let open = async || Opener::new(settings.clone()).kinds(routed_kinds()).host().await.ok();
         let host = eventually("the directory", open).await;
         host.serve_clients();
         timeout(PATIENCE, host.ready()).await.unwrap().unwrap();

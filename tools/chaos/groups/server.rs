@@ -1,4 +1,4 @@
-//! The host process: `paxos::open_host` behind a line protocol, with its settings in `PAXOS_*`.
+//! The host process: `paxos::Opener::host` behind a line protocol, with its settings in `PAXOS_*`.
 //!
 //! | Request | Reply |
 //! |---|---|
@@ -49,7 +49,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Box<dyn Error>> {
     settings.dir = Some(dir.into());
     tokio::runtime::Runtime::new()?.block_on(async {
         let kinds = Kinds::new().app(KIND, |_: GroupId| Lists::default());
-        let host = paxos::open_host(settings, kinds).await?;
+        let host = paxos::Opener::new(settings).kinds(kinds).host().await?;
         let listener = TcpListener::bind(clients).await?;
         loop {
             tokio::select! {

@@ -93,7 +93,7 @@ impl Hosted {
             .internal(SHARD_KIND);
 
         let dir = settings.dir.clone();
-        let service = paxos::open_host(settings, kinds).await?;
+        let service = paxos::Opener::new(settings).kinds(kinds).host().await?;
         service.gossip_leaders();
         let store = Store::new(Network::new(service.clone(), Clock::new(&options), machines));
         let server = store.clone();

@@ -69,7 +69,7 @@ impl Broker {
 
         let partitions = Partitions::new(options.partitions);
         let kinds = coordinator::register(partitions.register(Kinds::new()));
-        let metadata = paxos::open_with(settings, Metadata::default(), kinds).await?;
+        let metadata = paxos::Opener::new(settings).kinds(kinds).app(Metadata::default()).await?;
         let host = metadata.host();
         host.gossip_leaders();
 

@@ -42,8 +42,9 @@ use crate::settings::{Codec, Settings};
 const MAIN_GROUP: GroupId = GroupId::new(0);
 /// The kind of the main group, for [`HostClient::group_of_kind`].
 pub(super) const MAIN_KIND: &str = "main";
-pub(super) const NO_MAIN_GROUP: &str = "the cluster was started with `Opener::host` and has no main \
-                                        group; ask a host or `connect_host` for a group from 1 up";
+pub(super) const NO_MAIN_GROUP: &str = "the cluster was started with `Opener::host` and has no \
+                                        main group; ask a host or `connect_host` for a group from \
+                                        1 up";
 /// The number of groups for which a host remembers where to send requests.
 const HINTS_MAX: usize = 1 << 16;
 

@@ -4,10 +4,10 @@
 
 mod architecture;
 mod coverage;
-mod floors;
 mod layers;
 mod links;
 mod manual;
+mod minimum_versions;
 mod patterns;
 mod protocol;
 mod readme;

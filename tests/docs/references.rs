@@ -115,7 +115,7 @@ fn accepts_only_references_that_resolve() {
         "tests/docs/main.rs::compile_fail",
         "paxos-core/tests/scripts/absent.txt::p07",
         "paxos-core/tests/scripts/p07_r10_figure_8.txt::p08",
-        "paxos-core/tests/golden/athens.txt::p07",
+        "paxos-core/tests/golden/walkthrough.txt::p07",
     ] {
         assert!(broken(reference).is_some(), "{reference}");
     }

@@ -8,7 +8,7 @@ use paxos::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::remote_link::Pipes;
+use crate::support::remote_link::Pipes;
 use crate::support::{PATIENCE, config, id, soon, storage};
 
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]

@@ -12,7 +12,6 @@ mod machine_checks;
 mod multi_group;
 mod node;
 mod released_data;
-mod remote_link;
 mod remote_ports;
 mod remote_sessions;
 mod shutdown;

@@ -7,7 +7,7 @@ use paxos::{
     Serving, SessionId, SessionRequest,
 };
 
-use crate::remote_link::Pipes;
+use crate::support::remote_link::Pipes;
 use crate::support::{Cluster, Marks, Op, PATIENCE, id, marked, soon};
 
 const TTL: Duration = Duration::from_secs(600);

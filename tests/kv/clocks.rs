@@ -9,8 +9,8 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::Value;
 use testkit::{Process, wait_for};
 
-use crate::client::Answer;
-use crate::cluster::{Cluster, binary};
+use crate::support::client::Answer;
+use crate::support::cluster::{Cluster, binary};
 
 const DECADE_MILLIS: u64 = 315_360_000_000;
 

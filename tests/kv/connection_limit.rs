@@ -2,8 +2,8 @@
 
 use testkit::{PATIENCE, Process, wait_for};
 
-use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, binary};
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::{Cluster, binary};
 
 /// Runs `kv` after a shell line that sets its limits.
 fn start_after(setup: &str, arguments: &[&str]) -> Process {

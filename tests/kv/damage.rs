@@ -9,9 +9,9 @@ use paxos::storage::inspect::Inspection;
 use paxos::storage::report::verify;
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::Cluster;
 use crate::paxosctl::{ask, everybody};
+use crate::support::client::Answer;
+use crate::support::cluster::Cluster;
 
 /// Returns the next pseudo-random number.
 fn scatter(state: &mut u64) -> u64 {

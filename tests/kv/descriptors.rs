@@ -6,8 +6,8 @@ use std::os::unix::net::UnixStream;
 use paxos::admin::Request;
 use testkit::{PATIENCE, wait_for};
 
-use crate::client::{Answer, Client};
-use crate::cluster::Cluster;
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::Cluster;
 
 const WAITING: &str = "out of file descriptors, waiting";
 

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use testkit::wait_for;
 
-use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, binary, copy_dir, start_kv};
 use crate::paxosctl::{PAXOSCTL, ask, complaint, done, everybody, json, paxosctl, settled, text};
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::{Cluster, binary, copy_dir, start_kv};
 
 const YES: &str = "--yes-lose-what-only-others-have";
 
@@ -116,7 +116,7 @@ fn documented_commands_recover_from_losing_a_majority() {
     cluster.process(1).signal("TERM");
     assert_eq!(cluster.process(1).wait(), 0);
     let within = cluster.scratch().to_owned();
-    let old = crate::cluster::setting(&cluster.home(1), "cluster", 0);
+    let old = crate::support::cluster::setting(&cluster.home(1), "cluster", 0);
 
     let commands = documented("Recovering from a lost majority");
     let [look, recover, adopt, serve] = commands.as_slice() else { panic!("{commands:?}") };
@@ -137,7 +137,7 @@ fn documented_commands_recover_from_losing_a_majority() {
     assert!(early.contains("belongs to cluster") && early.contains(&old), "{early}");
     let adopted = run(adopt, &within);
     assert_eq!(adopted.status.code(), Some(0), "{adopted:?}");
-    let new = crate::cluster::setting(&cluster.home(1), "cluster", 0);
+    let new = crate::support::cluster::setting(&cluster.home(1), "cluster", 0);
     assert_ne!(new, old);
     assert_eq!(serve, &["kv", "serve", "c/1"].map(str::to_owned));
     cluster.start(1);
@@ -225,7 +225,7 @@ fn a_recovery_can_be_killed_at_any_moment_and_run_again() {
     done("snapshot", &cluster.home(1), &[]);
     cluster.process(1).signal("TERM");
     assert_eq!(cluster.process(1).wait(), 0);
-    let old = crate::cluster::setting(&cluster.home(1), "cluster", 0);
+    let old = crate::support::cluster::setting(&cluster.home(1), "cluster", 0);
     let mut ended = [0; 2];
     let mut pause = Duration::from_millis(2);
     for round in 0..40 {
@@ -373,7 +373,7 @@ fn paxosctl_snapshots_trims_and_exports() {
     fs::File::create(other).unwrap().write_all(&bytes).unwrap();
     let new = cluster.scratch().join("new");
     let arguments = ["init", new.to_str().unwrap(), "--replicas", "1", "--from", other];
-    let words = complaint_of_kv(&crate::cluster::run(&arguments));
+    let words = complaint_of_kv(&crate::support::cluster::run(&arguments));
     assert!(words.contains("does not match its checksum"), "{words}");
     assert!(!new.exists());
     let words = complaint(&ask("log inspect", cluster.scratch(), &[]), 1);

@@ -6,8 +6,8 @@ use kv_server::image::Reader;
 use kv_server::store::{Command, Moment, Op, Outcome, Query, Read, Refusal, Store, Turn};
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::Cluster;
+use crate::support::client::Answer;
+use crate::support::cluster::Cluster;
 
 fn op(line: &str) -> Op {
     let mut words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
+use crate::support::cluster::Cluster;
 
 /// The longest wait before a follower campaigns: 1.5 times `kv`'s election timeout.
 const LONGEST: Duration = Duration::from_millis(750);

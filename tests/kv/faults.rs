@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use testkit::{PATIENCE, wait_for};
 
-use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, copy_dir};
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::{Cluster, copy_dir};
 
 /// Writes keys through any replica that answers, and records the acknowledged ones.
 pub(crate) struct Writer {
@@ -240,7 +240,7 @@ fn pause_a_leader() -> (Duration, Duration) {
 fn demo_cluster_keeps_its_data_across_restarts() {
     let scratch = tempfile::tempdir().unwrap();
     let data = scratch.path().join("data");
-    let port = crate::cluster::free_base_port();
+    let port = crate::support::cluster::free_base_port();
     let base = port.to_string();
     let arguments = ["--data", data.to_str().unwrap(), "--base-port", &base];
     let connect =
@@ -248,7 +248,7 @@ fn demo_cluster_keeps_its_data_across_restarts() {
     let (mut last, mut unknown) = (0, 0);
     for (round, links) in (1..).zip(["quic", "memory", "tcp", "tcp-plain"]) {
         let arguments = [&arguments[..], &["--transport", links]].concat();
-        let mut process = crate::cluster::start_kv(&arguments);
+        let mut process = crate::support::cluster::start_kv(&arguments);
         let mut client = connect(round % 3 + 1);
         let answer = wait_for("an answer", || match client.say("INCR starts").unwrap() {
             Answer::Integer(n) => Some(n),

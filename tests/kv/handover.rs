@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use testkit::wait_for;
 
-use crate::cluster::Cluster;
 use crate::paxosctl::{done, everybody, settled};
+use crate::support::cluster::Cluster;
 
 /// Longer than an election timeout, and than a handshake that gets no answer.
 const AFTERMATH: Duration = Duration::from_secs(3);

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::Cluster;
-use crate::source::{PATTERNS, TRAITOR, attack};
+use crate::support::attacker::{PATTERNS, TRAITOR, attack};
+use crate::support::client::Answer;
+use crate::support::cluster::Cluster;
 
 /// Number of requests in flight per client.
 const PIPELINE: usize = 32;

@@ -1,6 +1,6 @@
 //! Host names and addresses as `kv` accepts and writes them.
 
-use crate::cluster::{Cluster, edit, run, setting};
+use crate::support::cluster::{Cluster, edit, run, setting};
 
 #[test]
 fn names_listen_dual_stack_and_explicit_addresses_stay() {

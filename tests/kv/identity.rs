@@ -9,8 +9,8 @@ use std::path::Path;
 
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::{Cluster, copy_dir, edit, free_base_port, run, setting, start_kv};
+use crate::support::client::Answer;
+use crate::support::cluster::{Cluster, copy_dir, edit, free_base_port, run, setting, start_kv};
 
 /// The remedies that a rejection must mention.
 const REMEDIES: [&str; 2] =

@@ -2,8 +2,8 @@
 
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::{Cluster, edit, free_base_port, setting};
+use crate::support::client::Answer;
+use crate::support::cluster::{Cluster, edit, free_base_port, setting};
 
 /// Runs `paxosctl` until the leader accepts the change, or refuses it for a reason that lasts.
 fn change(cluster: &Cluster, order: &str) -> Result<(), String> {

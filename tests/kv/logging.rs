@@ -2,9 +2,9 @@
 
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::{Cluster, free_base_port, start_kv};
 use crate::paxosctl::settled;
+use crate::support::client::Answer;
+use crate::support::cluster::{Cluster, free_base_port, start_kv};
 
 #[test]
 fn times_are_utc_to_the_millisecond() {

@@ -4,8 +4,8 @@ use std::fs;
 
 use testkit::{PATIENCE, wait_for};
 
-use crate::client::{Answer, Client};
-use crate::cluster::{free_base_port, run, start_kv};
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::{free_base_port, run, start_kv};
 
 /// Follows docs/low-level-operations.md: create the directories in one place, move them, and start each
 /// replica.

@@ -11,19 +11,16 @@
     allow(dead_code, reason = "some helpers serve tests for Linux")
 )]
 
-mod client;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod clocks;
-mod cluster;
 mod commands;
 mod connection_limit;
 mod damage;
 #[cfg(target_os = "linux")]
-mod deaf;
-#[cfg(target_os = "linux")]
 mod descriptors;
 mod disaster;
 mod expiry;
+mod failover;
 mod faults;
 mod glob;
 mod handover;
@@ -48,10 +45,8 @@ mod rollback;
 mod run;
 mod scheduled_backups;
 mod snapshots;
-#[cfg(target_os = "linux")]
-mod source;
 mod stalled_output;
-mod succession;
+mod support;
 mod sustained;
 mod transactions;
 mod transports;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use testkit::wait_for;
 
-use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, run, start_kv};
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::{Cluster, run, start_kv};
 
 const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
 /// Time after which a client tries another replica.
@@ -332,7 +332,7 @@ fn moved_member_is_reached_on_its_new_port() {
     let (from, to) = (cluster.port(moved) + 100, cluster.port(9) + 100);
     let config = cluster.home(moved).join("config.toml");
     let listen = |port: u16| format!("listen = \"127.0.0.1:{port}\"");
-    crate::cluster::edit(&config, &listen(from), &listen(to));
+    crate::support::cluster::edit(&config, &listen(from), &listen(to));
     change(&cluster, &format!("move --replica {moved} --address 127.0.0.1:{to}"));
     cluster.start(moved);
     wait_for("both peers", || (cluster.info(moved, "connected_peers")? == "2").then_some(()));
@@ -349,7 +349,7 @@ fn invalid_membership_commands_fail_and_change_nothing() {
     leader(&cluster);
     let c = place(&cluster);
     let key = "ab".repeat(32);
-    let in_use = crate::cluster::setting(&cluster.home(3), "pin", 2);
+    let in_use = crate::support::cluster::setting(&cluster.home(3), "pin", 2);
     for (line, code, words) in [
         (format!("add --replica 4 {c}"), 2, "not provided: --address <HOST:PORT>"),
         (format!("remove {c}"), 2, "not provided: --replica <N>"),

@@ -7,7 +7,7 @@ use std::process::Output;
 
 use testkit::wait_for;
 
-use crate::cluster::{Cluster, free_base_port, run, start_kv};
+use crate::support::cluster::{Cluster, free_base_port, run, start_kv};
 
 /// Returns the single error line of a failed run.
 fn line_of(output: &Output) -> String {
@@ -113,7 +113,7 @@ fn config_error_names_the_file_and_line() {
         1 + text.lines().position(|line| line.starts_with(start)).unwrap()
     };
     let clients = format!("clients = \"127.0.0.1:{}\"", cluster.port(1));
-    let pin = crate::cluster::setting(&cluster.home(1), "pin", 0);
+    let pin = crate::support::cluster::setting(&cluster.home(1), "pin", 0);
     let mistakes = [
         (clients.as_str(), "clients = \"nowhere\"", "clients", "HOST:PORT"),
         (clients.as_str(), "clients = 5", "clients", "expected a string"),
@@ -227,7 +227,10 @@ fn second_process_on_a_directory_fails_and_the_first_continues() {
     cluster.leader();
     let line = serve(&cluster, 1);
     assert!(line.contains("in use by another"), "{line}");
-    assert_eq!(cluster.client(1).say("INCR n").unwrap(), crate::client::Answer::Integer(1));
+    assert_eq!(
+        cluster.client(1).say("INCR n").unwrap(),
+        crate::support::client::Answer::Integer(1)
+    );
     cluster.process(1).signal("INT");
     assert_eq!(cluster.process(1).wait(), 0);
 }
@@ -237,7 +240,7 @@ fn another_replicas_log_is_refused() {
     let cluster = Cluster::laid_out(2);
     let (one, two) = (cluster.home(1), cluster.home(2));
     fs::remove_dir_all(one.join("data")).unwrap();
-    crate::cluster::copy_dir(&two.join("data"), &one.join("data"));
+    crate::support::cluster::copy_dir(&two.join("data"), &one.join("data"));
     let line = serve(&cluster, 1);
     assert!(line.contains("replica 2"), "{line}");
 }
@@ -252,7 +255,7 @@ fn banner_shows_the_replica_and_its_memory_limit() {
     }
     let resident = wait_for("memory figures", || {
         let mut client = cluster.client(1);
-        let crate::client::Answer::Bulk(text) = client.say("INFO memory").ok()? else {
+        let crate::support::client::Answer::Bulk(text) = client.say("INFO memory").ok()? else {
             return None;
         };
         let text = String::from_utf8(text).unwrap();

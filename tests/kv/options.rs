@@ -7,8 +7,8 @@ use paxos::Consistency;
 use paxos::quic::Carrier;
 use resp_server::access::AccessOptions;
 
-use crate::client::Answer;
-use crate::cluster::Cluster;
+use crate::support::client::Answer;
+use crate::support::cluster::Cluster;
 
 fn parsed(line: &str) -> Result<Invocation, String> {
     parse(line.split_whitespace().map(str::to_owned))

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use testkit::{PATIENCE, wait_for};
 
-use crate::cluster::{Cluster, start_kv};
+use crate::support::cluster::{Cluster, start_kv};
 
 pub(crate) const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
 

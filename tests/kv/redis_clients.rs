@@ -5,7 +5,7 @@ use std::process::Command;
 use testkit::recordings::{IOREDIS, NODE_REDIS, REDIS_PY, Recording};
 use testkit::{free_ports, wait_for};
 
-use crate::cluster::{Cluster, binary};
+use crate::support::cluster::{Cluster, binary};
 
 fn replay(recording: &Recording) {
     let cluster = Cluster::started(1);

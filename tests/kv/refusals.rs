@@ -4,7 +4,7 @@ use std::fs;
 
 use testkit::wait_for;
 
-use crate::cluster::{Cluster, copy_dir, edit, setting};
+use crate::support::cluster::{Cluster, copy_dir, edit, setting};
 
 /// Waits until both replicas log the reason, and checks that they are not connected.
 fn assert_refused_on_both_sides(cluster: &mut Cluster, ids: [u16; 2], why: &str) {

@@ -8,9 +8,9 @@ use serde_json::json;
 use tempfile::TempDir;
 use testkit::{PATIENCE, Process, wait_for};
 
-use crate::client::{Answer, Client};
-use crate::cluster::{edit, free_base_port, run, start_kv};
 use crate::paxosctl::{done, json, text};
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::{edit, free_base_port, run, start_kv};
 
 /// The base port in the fixture's configs and memberships. The tests never use it.
 const FIXTURE_PORT: u16 = 28_900;

@@ -2,7 +2,7 @@
 
 use kv_server::limits::BUFFERS_BYTES_MAX;
 
-use crate::client::Answer;
+use crate::support::client::Answer;
 use crate::wire::Server;
 
 #[test]

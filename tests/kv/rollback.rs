@@ -4,9 +4,9 @@ use std::fs;
 
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::{Cluster, copy_dir};
 use crate::paxosctl::{ask, done, text};
+use crate::support::client::Answer;
+use crate::support::cluster::{Cluster, copy_dir};
 
 fn set(cluster: &Cluster, id: u16, value: u32) {
     wait_for("a write", || {

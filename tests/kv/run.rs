@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use testkit::{PATIENCE, Process, wait_for};
 
-use crate::client::{Answer, Client};
-use crate::cluster::{binary, free_base_port};
 use crate::faults::Writer;
 use crate::paxosctl::{ask, complaint, done, json, text};
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::{binary, free_base_port};
 
 pub(crate) const SECRET: &str = "5f1c0e9a7b3d48c2a6e0f49d1b7c83e52d90a4f6c1b8e37d05a9f2c64e8b1d73";
 const OTHER_SECRET: &str = "c41e7a0b9d2f6385e1a7c90b4d6f28e3b5a1d7094c8e2f63a0b7d5194e6c8f2a";

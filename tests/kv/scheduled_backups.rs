@@ -5,9 +5,9 @@ use std::process::Output;
 
 use testkit::{Minio, PATIENCE, Process, wait_for_within};
 
-use crate::client::Answer;
 use crate::paxosctl::ask;
 use crate::run::{SECRET, Site};
+use crate::support::client::Answer;
 
 const LAST_SUCCESS: &str = "paxos_backup_last_success_timestamp_seconds ";
 

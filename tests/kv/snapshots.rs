@@ -12,8 +12,8 @@ use kv_server::map::Map;
 use kv_server::store::{Condition, Op, Store, Write};
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::Cluster;
+use crate::support::client::Answer;
+use crate::support::cluster::Cluster;
 
 fn key(number: u64) -> Bytes {
     Bytes::from(format!("key {number}"))

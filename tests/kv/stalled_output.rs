@@ -9,8 +9,8 @@ use std::os::unix::net::UnixStream;
 use resp_server::console::Queue;
 use testkit::{PATIENCE, Process, wait_for};
 
-use crate::client::Answer;
-use crate::cluster::{Cluster, binary, start_kv};
+use crate::support::client::Answer;
+use crate::support::cluster::{Cluster, binary, start_kv};
 
 /// Starts `kv` with standard output and standard error on `stream`.
 fn start_writing_to<A: AsRef<OsStr>>(arguments: &[A], stream: &OwnedFd) -> Process {

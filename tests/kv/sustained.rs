@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::client::{Answer, Client};
-use crate::cluster::Cluster;
 use crate::snapshots::disk_bytes;
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::Cluster;
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: u64 = 1024;

@@ -4,7 +4,7 @@ use kv_server::backend::Failure;
 use kv_server::limits::{BUFFERS_BYTES_MAX, VALUE_BYTES_MAX};
 use paxos::core::sim::Rng;
 
-use crate::client::{Answer, Client};
+use crate::support::client::{Answer, Client};
 use crate::wire::Server;
 
 /// Sends the lines as a transaction, and returns the reply to `EXEC`.

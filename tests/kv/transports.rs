@@ -2,9 +2,9 @@
 
 use testkit::wait_for;
 
-use crate::client::Answer;
-use crate::cluster::Cluster;
 use crate::faults::Writer;
+use crate::support::client::Answer;
+use crate::support::cluster::Cluster;
 
 /// Starts all replicas with this transport.
 fn over(transport: &str) -> Cluster {

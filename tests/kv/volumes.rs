@@ -10,8 +10,8 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 use testkit::{PATIENCE, Process, wait_for};
 
-use crate::client::{Answer, Client};
-use crate::cluster::{Cluster, binary, free_base_port, start_kv};
+use crate::support::client::{Answer, Client};
+use crate::support::cluster::{Cluster, binary, free_base_port, start_kv};
 
 const PAXOSCTL: &str = env!("CARGO_BIN_EXE_paxosctl");
 const YES: &str = "--yes-lose-what-only-others-have";
@@ -157,7 +157,7 @@ fn recovery_in_a_closed_parent_works_in_place_and_resumes_after_every_step() {
     succeeds(&host.as_service(&format!("kv init srv/c --replicas 1 --base-port {port}")));
     let (home, data) = (host.path("srv/c/1"), host.path("srv/c/1/data"));
     assert_eq!(increment(&home, port), count(1));
-    let old = crate::cluster::setting(&home, "cluster", 0);
+    let old = crate::support::cluster::setting(&home, "cluster", 0);
     set_mode(&home, 0o500);
     let recover = format!("paxosctl recover srv/c/1 {YES}");
     succeeds(&host.as_service(&recover));
@@ -181,7 +181,7 @@ fn recovery_in_a_closed_parent_works_in_place_and_resumes_after_every_step() {
     }
     set_mode(&home, 0o700);
     succeeds(&host.as_service("kv adopt srv/c/1"));
-    assert_ne!(crate::cluster::setting(&home, "cluster", 0), old);
+    assert_ne!(crate::support::cluster::setting(&home, "cluster", 0), old);
     assert_eq!(increment(&home, port), count(2));
 }
 

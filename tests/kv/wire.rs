@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::client::{Answer, Client, encode};
+use crate::support::client::{Answer, Client, encode};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

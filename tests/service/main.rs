@@ -1,70 +1,13 @@
-//! Hosts of many groups as an operator sees them. A binary of its own, because one test counts the
-//! threads and sockets of the process.
+//! Tests of the service layer's public API, with real directories and sockets on loopback.
+//!
+//! The tests share a process. One that measures it must call `testkit::in_child_process`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod backups;
-mod destinations;
-#[cfg(target_os = "linux")]
-mod footprint;
-mod leader_tasks;
-mod on_disk;
-mod panics;
-mod paxosctl;
-mod placement;
-mod tokens;
-mod waiting;
-
-use std::ops::RangeInclusive;
-use std::path::Path;
-
-use futures::future::try_join_all;
-use paxos::{App, Context, GroupId, HostService, Kinds, Secret, Settings};
-use serde::{Deserialize, Serialize};
-use testkit::{eventually, free_ports};
-
-#[derive(Default, Deserialize, Serialize)]
-struct Counter(u64);
-
-impl App for Counter {
-    type Command = u64;
-    type Reply = u64;
-
-    fn apply(&mut self, _: &Context, amount: u64) -> u64 {
-        self.0 = self.0.checked_add(amount).expect("the counter overflows");
-        self.0
-    }
-}
-
-/// Returns settings for `count` hosts in `dir/1` and up, of which the first `founders` are the peers.
-fn settings(dir: &Path, count: usize, founders: usize) -> Vec<Settings> {
-    let ports = (free_ports(count as u16)..).take(count);
-    let addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
-    let secret = Secret::generate();
-    let of = |(address, number): (&String, u32)| {
-        let dir = dir.join(number.to_string());
-        let mut settings =
-            Settings::new(dir, &addresses[..founders], secret.clone()).listen(address);
-        settings.wal.segment_bytes = 256 << 10;
-        settings
-    };
-    addresses.iter().zip(1..).map(of).collect()
-}
-
-async fn start(settings: &[Settings]) -> Vec<HostService> {
-    let kinds = || Kinds::new().app("counter", |_| Counter(0)).app("spare", |_| Counter(0));
-    let opening = settings.iter().map(|settings| paxos::open_host(settings.clone(), kinds()));
-    let hosts = try_join_all(opening).await.unwrap();
-    let are_ready = async || hosts.iter().all(|host| host.health().is_ready()).then_some(());
-    eventually("the hosts", are_ready).await;
-    hosts
-}
-
-/// Creates groups, and writes to each.
-async fn create(host: &HostService, groups: RangeInclusive<u64>, kind: &str) {
-    let write = async |group| {
-        host.create(group, kind).await.ok()?;
-        host.app::<Counter>(group).await.ok()?.execute(1).await.ok()
-    };
-    let create = |group| eventually("a write", async move || write(group).await);
-    futures::future::join_all(groups.map(GroupId::new).map(create)).await;
-}
+mod clients;
+mod cluster;
+mod hosts;
+mod leaders;
+mod operations;
+mod support;
+mod upgrades;

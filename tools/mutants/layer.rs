@@ -167,16 +167,16 @@ const BYTES: [&str; 3] = ["codec::", "golden::", "fuzz::"];
 const NO_RULES: [&str; 9] = [
     "sim::",
     SEEDS_OF_CORE,
-    "portfolio::",
+    "directed_scenarios::",
     "regressions::seeds",
-    "linear::",
+    "linearizability::",
     "traces::",
     "codec::",
     "golden::",
     "fuzz::",
 ];
 const PROPERTIES: [&str; 7] = [
-    "accounts::",
+    "reference_model::",
     "quorum::weights_intersect",
     "quorum::counts_intersect",
     "quorum::sets_intersect",
@@ -195,7 +195,7 @@ const SLOW: [&str; 11] = [
     "leases::leases_do_not_overlap",
     "changes::r46_cluster_grows_and_shrinks",
     "changes::r47_random_membership_changes",
-    "history::n10_quorums_intersect",
+    "teaching_code_bugs::n10_quorums_intersect",
     "agreement::digest_distinguishes",
 ];
 

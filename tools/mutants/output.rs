@@ -26,7 +26,7 @@ pub(crate) fn failure(output: &str) -> Option<String> {
     }
     let mut failed = failed_tests(output);
     // Tests that quote a rule are the most informative.
-    failed.sort_unstable_by_key(|name| (!name.starts_with("paper::"), *name));
+    failed.sort_unstable_by_key(|name| (!name.starts_with("protocol_rules::"), *name));
     if let Some(first) = failed.first() {
         let first = first.split(" (line").next().unwrap_or(first);
         let more = failed.len() - 1;

@@ -3,10 +3,10 @@
 //! No acknowledged command may be lost, no read may be stale, and every change must complete once
 //! the faults stop. Half of the clusters use leases, with the maximum clock drift that these allow.
 //!
-//! An independent checker (`Judge`) uses only the disks' contents and each slot's membership to
+//! An independent checker uses only the disks' contents and each slot's membership to
 //! verify agreement, that proposals are safe, and that no replica stops too early.
 
-mod judge;
+mod checker;
 mod world;
 
 use std::time::Duration;
@@ -44,16 +44,16 @@ fn run_seed(seed: u64) -> Met {
         world.trouble();
     }
     settle(&mut world, seed, "a change");
-    let before = world.judge.prefix;
+    let before = world.checker.prefix;
     for _ in 0..400 {
         world.run(MOMENT);
-        if world.judge.prefix > before {
+        if world.checker.prefix > before {
             break;
         }
         // A leadership transfer can drop the proposal, so retry.
         world.leader().map(|leader| world.propose(leader));
     }
-    assert!(world.judge.prefix > before, "seed {seed}: no command is chosen\n{}", world.status());
+    assert!(world.checker.prefix > before, "seed {seed}: no command is chosen\n{}", world.status());
     settle(&mut world, seed, "a command");
     world.audit();
     world.met

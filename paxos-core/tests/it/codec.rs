@@ -14,7 +14,7 @@ use proptest::prelude::{ProptestConfig, any, proptest};
 use proptest::{prop_assert, prop_assert_eq};
 
 use crate::golden;
-use crate::samples;
+use crate::support::samples;
 
 fn joined(message: &Message) -> Bytes {
     codec::encode(message).concat().into()

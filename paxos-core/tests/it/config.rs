@@ -13,8 +13,8 @@ use paxos_core::message::{
 use paxos_core::quorum::VOTERS_MAX;
 use paxos_core::value::{Batch, Command, Value};
 
-use crate::bed::{ballot, command, id, slot};
-use crate::samples;
+use crate::support::harness::{ballot, command, id, slot};
+use crate::support::samples;
 
 /// The table in the module documentation lists every duration in which the profiles differ.
 #[test]

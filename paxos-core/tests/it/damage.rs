@@ -11,10 +11,10 @@ use paxos_core::output::{Recipients, Role};
 use paxos_core::port::{Loaded, Recovered};
 use paxos_core::replica::Replica;
 
-use crate::bed::{
-    Bed, accept, ballot, id, members, promise, remembered, slot, snapshot, text, value,
-};
 use crate::members::{accept_from, change, leader, set};
+use crate::support::harness::{
+    Harness, accept, ballot, id, members, promise, remembered, slot, snapshot, text, value,
+};
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
@@ -34,13 +34,13 @@ fn damaged(slots: u64, committed: u64, lost: &[u64]) -> Recovered {
 }
 
 /// Sends a Prepare with a higher ballot from replica 2 and returns the entries of the promise.
-fn told(bed: &mut Bed) -> Vec<(u64, SlotState)> {
-    let round = bed.replica.status().promised.map_or(1, |promised| promised.round() + 1);
-    bed.receive(id(2), Prepare { ballot: ballot(round, 2), from: slot(1) });
-    bed.sync();
+fn told(harness: &mut Harness) -> Vec<(u64, SlotState)> {
+    let round = harness.replica.status().promised.map_or(1, |promised| promised.round() + 1);
+    harness.receive(id(2), Prepare { ballot: ballot(round, 2), from: slot(1) });
+    harness.sync();
     let promises =
-        bed.sent_of(|body| if let Body::Promise(p) = body { Some(p.clone()) } else { None });
-    bed.take_sent();
+        harness.sent_of(|body| if let Body::Promise(p) = body { Some(p.clone()) } else { None });
+    harness.take_sent();
     let entries = promises.into_iter().flat_map(|promise| promise.entries);
     entries.map(|PromiseEntry { slot, state }| (slot.number(), state)).collect()
 }
@@ -55,21 +55,21 @@ fn told(bed: &mut Bed) -> Vec<(u64, SlotState)> {
 fn a7_acceptor_does_not_vote_against_a_chosen_value() {
     let chosen = Write::Chosen { slot: slot(2), value: value("b") };
     let writes = [Write::Promised(ballot(1, 2)), chosen];
-    let mut bed = Bed::start(remembered(1, &members(3, 8), &writes), Config::default());
-    let votes = |bed: &Bed| {
+    let mut harness = Harness::start(remembered(1, &members(3, 8), &writes), Config::default());
+    let votes = |harness: &Harness| {
         let vote = |write: &Write| {
             let Write::Accepted { slot, value, .. } = write else { return None };
             Some((slot.number(), text(value)))
         };
-        bed.disk.iter().filter_map(vote).collect::<Vec<_>>()
+        harness.disk.iter().filter_map(vote).collect::<Vec<_>>()
     };
-    bed.receive(id(2), accept(ballot(1, 2), 2, &["c", "d"], 0));
-    bed.sync();
-    assert_eq!(votes(&bed), [(3, "d".to_owned())], "other proposals are accepted");
-    assert_eq!(bed.replica.counters().dropped_stale, 1);
-    bed.receive(id(3), accept(ballot(2, 3), 2, &["b"], 0));
-    bed.sync();
-    assert_eq!(votes(&bed), [(3, "d".to_owned()), (2, "b".to_owned())]);
+    harness.receive(id(2), accept(ballot(1, 2), 2, &["c", "d"], 0));
+    harness.sync();
+    assert_eq!(votes(&harness), [(3, "d".to_owned())], "other proposals are accepted");
+    assert_eq!(harness.replica.counters().dropped_stale, 1);
+    harness.receive(id(3), accept(ballot(2, 3), 2, &["b"], 0));
+    harness.sync();
+    assert_eq!(votes(&harness), [(3, "d".to_owned()), (2, "b".to_owned())]);
 }
 
 /// **X2** An acceptor reports a lost slot above its recorded prefix as Unknown, up to the ballot
@@ -77,38 +77,41 @@ fn a7_acceptor_does_not_vote_against_a_chosen_value() {
 /// value.
 #[test]
 fn x2_lost_vote_is_unknown_until_the_next_one() {
-    let mut bed = Bed::start(damaged(4, 1, &[2, 3]), Config::default());
+    let mut harness = Harness::start(damaged(4, 1, &[2, 3]), Config::default());
     let old = |round| SlotState::Accepted(ballot(round, 2), value("old"));
     let unknown = || SlotState::Unknown(ballot(4, 3));
-    assert_eq!(told(&mut bed), [(2, unknown()), (3, unknown()), (4, old(1))]);
-    assert_eq!(bed.replica.status().repairing, Some((slot(2), slot(3))));
-    bed.receive(id(2), accept(ballot(5, 2), 3, &["new"], 1));
-    bed.sync();
+    assert_eq!(told(&mut harness), [(2, unknown()), (3, unknown()), (4, old(1))]);
+    assert_eq!(harness.replica.status().repairing, Some((slot(2), slot(3))));
+    harness.receive(id(2), accept(ballot(5, 2), 3, &["new"], 1));
+    harness.sync();
     let new = SlotState::Accepted(ballot(5, 2), value("new"));
-    assert_eq!(told(&mut bed), [(2, unknown()), (3, new), (4, old(1))]);
+    assert_eq!(told(&mut harness), [(2, unknown()), (3, new), (4, old(1))]);
     let values = vec![value("chosen"), value("new")];
-    bed.receive(id(3), Fetched { first: slot(2), values, committed: slot(3), trimmed: Slot::ZERO });
-    assert_eq!(told(&mut bed), [(4, old(1))]);
-    assert_eq!(bed.replica.status().repairing, None);
+    harness.receive(
+        id(3),
+        Fetched { first: slot(2), values, committed: slot(3), trimmed: Slot::ZERO },
+    );
+    assert_eq!(told(&mut harness), [(4, old(1))]);
+    assert_eq!(harness.replica.status().repairing, None);
 }
 
 /// A candidate treats its own lost votes like those of any other acceptor (P5).
 #[test]
 fn x2_candidate_accounts_for_its_own_lost_vote() {
-    let mut bed = Bed::start(damaged(3, 1, &[3]), Config::default());
-    let own = bed.campaign(&[2, 3]);
-    bed.sync();
-    bed.receive(id(2), promise(own, 2, slot(1), Vec::new()));
+    let mut harness = Harness::start(damaged(3, 1, &[3]), Config::default());
+    let own = harness.campaign(&[2, 3]);
+    harness.sync();
+    harness.receive(id(2), promise(own, 2, slot(1), Vec::new()));
     assert_eq!(
-        bed.role(),
+        harness.role(),
         Role::Candidate,
         "two promised, and one of them may have forgotten slot 3"
     );
     let third =
         PromiseEntry { slot: slot(3), state: SlotState::Accepted(ballot(2, 2), value("theirs")) };
-    bed.receive(id(3), promise(own, 2, slot(1), vec![third]));
-    assert_eq!(bed.role(), Role::Leader);
-    let proposed: Vec<_> = bed.accepts().into_iter().flat_map(|accept| accept.values).collect();
+    harness.receive(id(3), promise(own, 2, slot(1), vec![third]));
+    assert_eq!(harness.role(), Role::Leader);
+    let proposed: Vec<_> = harness.accepts().into_iter().flat_map(|accept| accept.values).collect();
     assert_eq!(proposed.iter().map(text).collect::<Vec<_>>(), ["old", "theirs"]);
 }
 
@@ -117,15 +120,15 @@ fn x2_candidate_accounts_for_its_own_lost_vote() {
 #[test]
 fn p5_known_vote_at_or_above_its_ballot_overrides_a_lost_vote() {
     for (named, role) in [(2, Role::Candidate), (3, Role::Leader)] {
-        let mut bed = Bed::new(1, 5);
-        let own = bed.campaign(&[2, 3, 4, 5]);
-        bed.sync();
+        let mut harness = Harness::new(1, 5);
+        let own = harness.campaign(&[2, 3, 4, 5]);
+        harness.sync();
         let lost = vec![PromiseEntry { slot: slot(1), state: SlotState::Unknown(ballot(3, 2)) }];
-        bed.receive(id(2), promise(own, 1, Slot::ZERO, lost));
+        harness.receive(id(2), promise(own, 1, Slot::ZERO, lost));
         let vote = SlotState::Accepted(ballot(named, 2), value("kept"));
         let vote = vec![PromiseEntry { slot: slot(1), state: vote }];
-        bed.receive(id(3), promise(own, 1, Slot::ZERO, vote));
-        assert_eq!(bed.role(), role, "reported vote at round {named}");
+        harness.receive(id(3), promise(own, 1, Slot::ZERO, vote));
+        assert_eq!(harness.role(), role, "reported vote at round {named}");
     }
 }
 
@@ -134,29 +137,32 @@ fn p5_known_vote_at_or_above_its_ballot_overrides_a_lost_vote() {
 /// ignored later promises, and never proposed in that slot.
 #[test]
 fn p5_leader_asks_more_voters_when_a_new_voter_lost_a_vote() {
-    let (mut bed, own) = leader();
-    change(&mut bed, set(&[1, 4, 5], &[2, 3])).unwrap();
-    accept_from(&mut bed, own, &[2], 1, 1);
-    accept_from(&mut bed, own, &[2], 2, 8);
+    let (mut harness, own) = leader();
+    change(&mut harness, set(&[1, 4, 5], &[2, 3])).unwrap();
+    accept_from(&mut harness, own, &[2], 1, 1);
+    accept_from(&mut harness, own, &[2], 2, 8);
     let lost = vec![PromiseEntry { slot: slot(9), state: SlotState::Unknown(ballot(0, 5)) }];
-    bed.receive(id(4), promise(own, 9, slot(8), lost));
-    bed.take_sent();
-    let asked = |bed: &Bed| {
-        bed.sent.iter().any(|(to, body)| {
+    harness.receive(id(4), promise(own, 9, slot(8), lost));
+    harness.take_sent();
+    let asked = |harness: &Harness| {
+        harness.sent.iter().any(|(to, body)| {
         matches!((to, body), (Recipients::One(to), Body::Prepare(_)) if *to == id(5))
     })
     };
     for _ in 0..20 {
-        bed.pass(HEARTBEAT);
-        bed.sync();
-        bed.hear(&[2, 3, 4], |_, heartbeat| heartbeat.promised = Some(own));
-        bed.hear(&[5], |_, _| {});
+        harness.pass(HEARTBEAT);
+        harness.sync();
+        harness.hear(&[2, 3, 4], |_, heartbeat| heartbeat.promised = Some(own));
+        harness.hear(&[5], |_, _| {});
     }
-    assert!(asked(&bed), "replica 4's report is not enough");
-    assert_eq!((bed.role(), bed.has_sent("Accept")), (Role::Leader, false));
+    assert!(asked(&harness), "replica 4's report is not enough");
+    assert_eq!((harness.role(), harness.has_sent("Accept")), (Role::Leader, false));
     let kept = SlotState::Accepted(ballot(0, 5), value("kept"));
-    bed.receive(id(5), promise(own, 9, slot(8), vec![PromiseEntry { slot: slot(9), state: kept }]));
-    let proposed = bed.accepts().into_iter().next().map(|accept| (accept.first, accept.values));
+    harness.receive(
+        id(5),
+        promise(own, 9, slot(8), vec![PromiseEntry { slot: slot(9), state: kept }]),
+    );
+    let proposed = harness.accepts().into_iter().next().map(|accept| (accept.first, accept.values));
     assert_eq!(proposed, Some((slot(9), vec![value("kept")])));
 }
 
@@ -165,59 +171,65 @@ fn p5_leader_asks_more_voters_when_a_new_voter_lost_a_vote() {
 /// and votes in no slot of the prefix.
 #[test]
 fn x3_lost_value_is_fetched_before_anything_is_promised() {
-    let mut bed = Bed::start(damaged(7, 6, &[3, 4]), Config::default());
-    assert_eq!(bed.committed(), slot(2));
-    assert_eq!(told(&mut bed), [], "nothing is promised");
-    assert_eq!(bed.replica.counters().prepares_withheld, 1);
-    bed.receive(id(2), accept(ballot(5, 2), 5, &["old"], 0));
-    bed.sync();
-    assert!(!bed.disk.iter().any(|write| matches!(write, Write::Accepted { .. })));
+    let mut harness = Harness::start(damaged(7, 6, &[3, 4]), Config::default());
+    assert_eq!(harness.committed(), slot(2));
+    assert_eq!(told(&mut harness), [], "nothing is promised");
+    assert_eq!(harness.replica.counters().prepares_withheld, 1);
+    harness.receive(id(2), accept(ballot(5, 2), 5, &["old"], 0));
+    harness.sync();
+    assert!(!harness.disk.iter().any(|write| matches!(write, Write::Accepted { .. })));
     // A quorum read must wait for every slot in which this replica may have voted.
-    bed.receive(id(3), Survey { round: 1 });
-    let named = bed.sent_of(|body| if let Body::Surveyed(s) = body { Some(*s) } else { None });
+    harness.receive(id(3), Survey { round: 1 });
+    let named = harness.sent_of(|body| if let Body::Surveyed(s) = body { Some(*s) } else { None });
     assert_eq!(named[0].highest, slot(7));
     assert_eq!(named[0].committed, slot(2));
 
     // The two lost slots are fetched, and the rest is loaded from the log.
     for _ in 0..3 {
-        bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(6));
-        bed.pass(HEARTBEAT);
+        harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(6));
+        harness.pass(HEARTBEAT);
     }
-    assert!(bed.replica.role() == Role::Follower);
-    let asked = bed.sent_of(|body| if let Body::Fetch(f) = body { Some(*f) } else { None });
+    assert!(harness.replica.role() == Role::Follower);
+    let asked = harness.sent_of(|body| if let Body::Fetch(f) = body { Some(*f) } else { None });
     assert_eq!(asked[0], Fetch { from: slot(3), through: slot(4) });
-    bed.loads.clear();
+    harness.loads.clear();
     let values = vec![value("c"), value("d")];
-    bed.receive(id(2), Fetched { first: slot(3), values, committed: slot(6), trimmed: Slot::ZERO });
-    bed.sync();
-    assert_eq!(bed.committed(), slot(4));
-    assert!(bed.disk.contains(&Write::Chosen { slot: slot(3), value: value("c") }));
-    let read = bed.loads.iter().find(|(_, range)| range.from == slot(5)).copied();
+    harness.receive(
+        id(2),
+        Fetched { first: slot(3), values, committed: slot(6), trimmed: Slot::ZERO },
+    );
+    harness.sync();
+    assert_eq!(harness.committed(), slot(4));
+    assert!(harness.disk.contains(&Write::Chosen { slot: slot(3), value: value("c") }));
+    let read = harness.loads.iter().find(|(_, range)| range.from == slot(5)).copied();
     let (ticket, range) = read.expect("slot 5 is in the log");
     assert_eq!(range.through, slot(6));
     let values = vec![value("e"), value("f")];
-    bed.replica.handle_loaded(ticket, Loaded { values, trimmed: Slot::ZERO }, bed.now);
-    bed.drain();
-    assert_eq!(bed.committed(), slot(6));
-    assert_eq!(told(&mut bed).len(), 1, "it promises again");
+    harness.replica.handle_loaded(ticket, Loaded { values, trimmed: Slot::ZERO }, harness.now);
+    harness.drain();
+    assert_eq!(harness.committed(), slot(6));
+    assert_eq!(told(&mut harness).len(), 1, "it promises again");
 }
 
 /// Departing members rely on the durable committed prefix (M6), so a refetched value counts towards
 /// it only once it is durable again.
 #[test]
 fn m6_refetched_value_counts_only_once_durable() {
-    let mut bed = Bed::start(damaged(4, 4, &[2]), Config::default());
-    assert_eq!(bed.replica.durable_committed(), slot(1));
+    let mut harness = Harness::start(damaged(4, 4, &[2]), Config::default());
+    assert_eq!(harness.replica.durable_committed(), slot(1));
     let values = vec![value("b")];
-    bed.receive(id(2), Fetched { first: slot(2), values, committed: slot(4), trimmed: Slot::ZERO });
-    assert_eq!((bed.committed(), bed.replica.durable_committed()), (slot(2), slot(1)));
-    bed.sync();
-    assert_eq!(bed.replica.durable_committed(), slot(2));
-    let (ticket, _) = bed.loads.pop().expect("the rest is in the log");
+    harness.receive(
+        id(2),
+        Fetched { first: slot(2), values, committed: slot(4), trimmed: Slot::ZERO },
+    );
+    assert_eq!((harness.committed(), harness.replica.durable_committed()), (slot(2), slot(1)));
+    harness.sync();
+    assert_eq!(harness.replica.durable_committed(), slot(2));
+    let (ticket, _) = harness.loads.pop().expect("the rest is in the log");
     let values = vec![value("old"), value("old")];
-    bed.replica.handle_loaded(ticket, Loaded { values, trimmed: Slot::ZERO }, bed.now);
+    harness.replica.handle_loaded(ticket, Loaded { values, trimmed: Slot::ZERO }, harness.now);
     assert_eq!(
-        (bed.committed(), bed.replica.durable_committed()),
+        (harness.committed(), harness.replica.durable_committed()),
         (slot(4), slot(4)),
         "it was never lost"
     );
@@ -238,21 +250,24 @@ fn x3_lost_value_that_was_applied_needs_no_repair() {
 /// them from peers. Otherwise it would retry the load forever.
 #[test]
 fn x3_value_missing_from_a_load_is_fetched() {
-    let mut bed = Bed::start(damaged(4, 4, &[1]), Config::default());
+    let mut harness = Harness::start(damaged(4, 4, &[1]), Config::default());
     let values = vec![value("a")];
-    bed.receive(id(2), Fetched { first: slot(1), values, committed: slot(4), trimmed: Slot::ZERO });
-    let (ticket, range) = bed.loads.pop().expect("the rest is in the log");
+    harness.receive(
+        id(2),
+        Fetched { first: slot(1), values, committed: slot(4), trimmed: Slot::ZERO },
+    );
+    let (ticket, range) = harness.loads.pop().expect("the rest is in the log");
     assert_eq!((range.from, range.through), (slot(2), slot(4)));
     let nothing = Loaded { values: Vec::new(), trimmed: Slot::ZERO };
-    bed.replica.handle_loaded(ticket, nothing, bed.now);
-    bed.drain();
-    assert_eq!(bed.loads, [], "the read is not retried");
-    bed.take_sent();
+    harness.replica.handle_loaded(ticket, nothing, harness.now);
+    harness.drain();
+    assert_eq!(harness.loads, [], "the read is not retried");
+    harness.take_sent();
     for _ in 0..3 {
-        bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(4));
-        bed.pass(HEARTBEAT);
+        harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(4));
+        harness.pass(HEARTBEAT);
     }
-    let asked = bed.sent_of(|body| if let Body::Fetch(f) = body { Some(*f) } else { None });
+    let asked = harness.sent_of(|body| if let Body::Fetch(f) = body { Some(*f) } else { None });
     assert_eq!(asked.first(), Some(&Fetch { from: slot(2), through: slot(2) }));
 }
 
@@ -260,23 +275,23 @@ fn x3_value_missing_from_a_load_is_fetched() {
 /// that promised at this point would omit the recorded slots above the snapshot.
 #[test]
 fn x3_snapshot_below_recorded_prefix_does_not_allow_promises() {
-    let mut bed = Bed::start(damaged(8, 8, &[3]), Config::default());
-    bed.replica.install(&snapshot(5, &members(3, 8)), bed.now).unwrap();
-    bed.drain();
-    bed.sync();
-    assert_eq!(bed.committed(), slot(5));
-    assert_eq!(told(&mut bed), []);
-    assert_eq!(bed.replica.counters().prepares_withheld, 1);
+    let mut harness = Harness::start(damaged(8, 8, &[3]), Config::default());
+    harness.replica.install(&snapshot(5, &members(3, 8)), harness.now).unwrap();
+    harness.drain();
+    harness.sync();
+    assert_eq!(harness.committed(), slot(5));
+    assert_eq!(told(&mut harness), []);
+    assert_eq!(harness.replica.counters().prepares_withheld, 1);
 }
 
 /// The first heartbeat reports at least what the previous incarnation reported (D7), despite the
 /// damage.
 #[test]
 fn d7_damaged_replica_reports_its_previous_durable_state() {
-    let mut bed = Bed::start(damaged(6, 3, &[2, 6]), Config::default());
-    bed.pass(HEARTBEAT);
+    let mut harness = Harness::start(damaged(6, 3, &[2, 6]), Config::default());
+    harness.pass(HEARTBEAT);
     let told =
-        bed.sent_of(|body| if let Body::Heartbeat(h) = body { Some(h.clone()) } else { None });
+        harness.sent_of(|body| if let Body::Heartbeat(h) = body { Some(h.clone()) } else { None });
     assert_eq!((told[0].committed, told[0].durable), (slot(1), slot(6)));
     assert_eq!(told[0].promised, Some(ballot(4, 3)));
     // Departing members rely on this value (M6).

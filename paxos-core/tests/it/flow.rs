@@ -10,13 +10,13 @@ use paxos_core::output::{NotProposed, PeerFlow, Recipients};
 use paxos_core::sim::{LinkQuality, Options, Script, Shape};
 use paxos_core::value::Command;
 
-use crate::bed::{Bed, accepted, blank, command, id, members, slot, value};
+use crate::support::harness::{Harness, accepted, blank, command, id, members, slot, value};
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
 /// Takes the Accepts sent since the last call, as (recipients, first slot, number of values).
-fn sent(bed: &mut Bed) -> Vec<(Recipients, u64, usize)> {
-    let sent = bed.take_sent().into_iter();
+fn sent(harness: &mut Harness) -> Vec<(Recipients, u64, usize)> {
+    let sent = harness.take_sent().into_iter();
     sent.filter_map(|(to, body)| {
         let Body::Accept(accept) = body else {
             return None;
@@ -26,20 +26,20 @@ fn sent(bed: &mut Bed) -> Vec<(Recipients, u64, usize)> {
     .collect()
 }
 
-fn flow(bed: &Bed, peer: u16) -> PeerFlow {
-    let flows = bed.replica.status().flows;
+fn flow(harness: &Harness, peer: u16) -> PeerFlow {
+    let flows = harness.replica.status().flows;
     *flows.iter().find(|flow| flow.peer == id(peer)).unwrap()
 }
 
 /// Starts a leader of three voters with a window of two slots and both peers connected.
-fn leading(config: Config) -> (Bed, paxos_core::ballot::Ballot) {
-    let mut bed = Bed::start(blank(1, &members(3, 2)), config);
-    let own = bed.campaign(&[2, 3]);
-    bed.sync();
-    bed.receive(id(2), crate::bed::promise(own, 1, slot(0), Vec::new()));
-    bed.sync();
-    bed.take_sent();
-    (bed, own)
+fn leading(config: Config) -> (Harness, paxos_core::ballot::Ballot) {
+    let mut harness = Harness::start(blank(1, &members(3, 2)), config);
+    let own = harness.campaign(&[2, 3]);
+    harness.sync();
+    harness.receive(id(2), crate::support::harness::promise(own, 1, slot(0), Vec::new()));
+    harness.sync();
+    harness.take_sent();
+    (harness, own)
 }
 
 /// **F1** If a new proposal would put a peer's outstanding data above twice the window in slots, or
@@ -47,44 +47,48 @@ fn leading(config: Config) -> (Bed, paxos_core::ballot::Ballot) {
 /// then on.
 #[test]
 fn f1_a_peer_that_does_not_keep_up_is_held_back() {
-    let (mut bed, own) = leading(Config::default());
+    let (mut harness, own) = leading(Config::default());
     for number in 1..=4 {
-        bed.propose("a");
-        assert_eq!(sent(&mut bed), [(Recipients::AllPeers, number, 1)]);
-        bed.receive(id(2), accepted(own, number, number));
-        bed.sync();
+        harness.propose("a");
+        assert_eq!(sent(&mut harness), [(Recipients::AllPeers, number, 1)]);
+        harness.receive(id(2), accepted(own, number, number));
+        harness.sync();
     }
-    assert_eq!((flow(&bed, 2).slots, flow(&bed, 3).slots), (0, 4), "twice the window of two");
-    bed.propose("b");
-    assert_eq!(sent(&mut bed), [(Recipients::One(id(2)), 5, 1)]);
-    assert!(flow(&bed, 3).probed && !flow(&bed, 2).probed);
-    assert_eq!(bed.replica.counters().proposals_held_back, 1);
+    assert_eq!(
+        (flow(&harness, 2).slots, flow(&harness, 3).slots),
+        (0, 4),
+        "twice the window of two"
+    );
+    harness.propose("b");
+    assert_eq!(sent(&mut harness), [(Recipients::One(id(2)), 5, 1)]);
+    assert!(flow(&harness, 3).probed && !flow(&harness, 2).probed);
+    assert_eq!(harness.replica.counters().proposals_held_back, 1);
 
     // The byte limit applies too, but a peer with nothing in flight is sent a message of any size.
     let value = value("a").encoded_len();
     let config =
         Config { window_bytes_max: 2 * value, batch_bytes_max: value, ..Config::default() };
-    let (mut bed, own) = leading(config);
+    let (mut harness, own) = leading(config);
     for number in 1..=2 {
-        bed.propose("a");
-        bed.receive(id(2), accepted(own, number, number));
-        bed.sync();
+        harness.propose("a");
+        harness.receive(id(2), accepted(own, number, number));
+        harness.sync();
     }
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).bytes), (2, 2 * value));
-    bed.take_sent();
-    bed.propose("a");
-    assert_eq!(sent(&mut bed), [(Recipients::One(id(2)), 3, 1)]);
-    assert_eq!(flow(&bed, 3).bytes, 2 * value);
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).bytes), (2, 2 * value));
+    harness.take_sent();
+    harness.propose("a");
+    assert_eq!(sent(&mut harness), [(Recipients::One(id(2)), 3, 1)]);
+    assert_eq!(flow(&harness, 3).bytes, 2 * value);
 }
 
 /// The limits on batch size and in-flight bytes are exact.
 #[test]
 fn batch_and_window_byte_limits_are_exact() {
-    let propose = |bed: &mut Bed, commands: &[&str]| {
+    let propose = |harness: &mut Harness, commands: &[&str]| {
         let commands = commands.iter().map(|text| command(text)).collect();
-        let proposed = bed.replica.propose(commands, LogClock::default(), bed.now);
-        bed.drain();
-        bed.sync();
+        let proposed = harness.replica.propose(commands, LogClock::default(), harness.now);
+        harness.drain();
+        harness.sync();
         proposed.map(|proposed| proposed.slot).map_err(|refused| refused.reason)
     };
     let bytes = value("a").encoded_len();
@@ -92,12 +96,12 @@ fn batch_and_window_byte_limits_are_exact() {
         [(2 * bytes, Ok(slot(2))), (2 * bytes - 1, Err(NotProposed::Busy))]
     {
         let config = Config { window_bytes_max, batch_bytes_max: bytes, ..Config::default() };
-        let (mut bed, _) = leading(config);
+        let (mut harness, _) = leading(config);
         let too_large = NotProposed::TooLarge { bytes: bytes + 1, bytes_max: bytes };
-        assert_eq!(propose(&mut bed, &["ab"]), Err(too_large));
-        assert_eq!(propose(&mut bed, &[]), Err(NotProposed::Empty));
-        assert_eq!(propose(&mut bed, &["a"]), Ok(slot(1)));
-        assert_eq!(propose(&mut bed, &["b"]), second);
+        assert_eq!(propose(&mut harness, &["ab"]), Err(too_large));
+        assert_eq!(propose(&mut harness, &[]), Err(NotProposed::Empty));
+        assert_eq!(propose(&mut harness, &["a"]), Ok(slot(1)));
+        assert_eq!(propose(&mut harness, &["b"]), second);
     }
 }
 
@@ -105,20 +109,20 @@ fn batch_and_window_byte_limits_are_exact() {
 /// outstanding for it.
 #[test]
 fn f2_a_silent_peer_is_sent_one_message() {
-    let (mut bed, own) = leading(Config::default());
+    let (mut harness, own) = leading(Config::default());
     for _ in 0..8 {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[2], |_, _| {});
+        harness.pass(HEARTBEAT);
+        harness.hear(&[2], |_, _| {});
     }
-    bed.take_sent();
-    bed.propose("a");
-    assert_eq!(sent(&mut bed), [(Recipients::AllPeers, 1, 1)]);
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (1, false));
-    bed.propose("b");
-    assert_eq!(sent(&mut bed), [(Recipients::One(id(2)), 2, 1)]);
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (1, true));
-    bed.receive(id(2), accepted(own, 1, 2));
-    assert_eq!((flow(&bed, 2).slots, flow(&bed, 3).slots), (0, 1), "counted per peer");
+    harness.take_sent();
+    harness.propose("a");
+    assert_eq!(sent(&mut harness), [(Recipients::AllPeers, 1, 1)]);
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).probed), (1, false));
+    harness.propose("b");
+    assert_eq!(sent(&mut harness), [(Recipients::One(id(2)), 2, 1)]);
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).probed), (1, true));
+    harness.receive(id(2), accepted(own, 1, 2));
+    assert_eq!((flow(&harness, 2).slots, flow(&harness, 3).slots), (0, 1), "counted per peer");
 }
 
 /// **F3** A probed peer is sent a new proposal only when nothing is outstanding for it. Probing
@@ -126,85 +130,92 @@ fn f2_a_silent_peer_is_sent_one_message() {
 /// rest of the leader's prefix: the proposals in flight then follow what it requested.
 #[test]
 fn f3_probing_ends_once_the_peer_accepts() {
-    let (mut bed, own) = leading(Config::default());
-    let settle = |bed: &mut Bed, number| {
-        bed.receive(id(2), accepted(own, number, number));
-        bed.sync();
-        sent(bed)
+    let (mut harness, own) = leading(Config::default());
+    let settle = |harness: &mut Harness, number| {
+        harness.receive(id(2), accepted(own, number, number));
+        harness.sync();
+        sent(harness)
     };
     for number in 1..=5 {
-        bed.propose("a");
-        settle(&mut bed, number);
+        harness.propose("a");
+        settle(&mut harness, number);
     }
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (4, true));
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).probed), (4, true));
     // A partial acknowledgement does not end probing.
-    bed.receive(id(3), accepted(own, 1, 3));
-    bed.propose("b");
-    assert_eq!(settle(&mut bed, 6), [(Recipients::One(id(2)), 6, 1)]);
+    harness.receive(id(3), accepted(own, 1, 3));
+    harness.propose("b");
+    assert_eq!(settle(&mut harness, 6), [(Recipients::One(id(2)), 6, 1)]);
     // The peer fetched the rest but may have fallen behind again, so it is sent a single probe.
-    bed.hear(&[2], |_, _| {});
-    bed.hear(&[3], |_, heartbeat| heartbeat.committed = slot(5));
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (0, true));
-    bed.propose("c");
-    assert_eq!(settle(&mut bed, 7), [(Recipients::AllPeers, 7, 1)]);
-    bed.propose("d");
-    assert_eq!(settle(&mut bed, 8), [(Recipients::One(id(2)), 8, 1)]);
+    harness.hear(&[2], |_, _| {});
+    harness.hear(&[3], |_, heartbeat| heartbeat.committed = slot(5));
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).probed), (0, true));
+    harness.propose("c");
+    assert_eq!(settle(&mut harness, 7), [(Recipients::AllPeers, 7, 1)]);
+    harness.propose("d");
+    assert_eq!(settle(&mut harness, 8), [(Recipients::One(id(2)), 8, 1)]);
     // The reply to the probe ends probing, even though some slots were skipped.
-    bed.receive(id(3), accepted(own, 7, 7));
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (0, false));
+    harness.receive(id(3), accepted(own, 7, 7));
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).probed), (0, false));
     for number in 9..=10 {
-        bed.propose("e");
-        assert_eq!(settle(&mut bed, number), [(Recipients::AllPeers, number, 1)]);
+        harness.propose("e");
+        assert_eq!(settle(&mut harness, number), [(Recipients::AllPeers, number, 1)]);
     }
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (2, false));
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).probed), (2, false));
     for number in 11..=13 {
-        bed.propose("f");
-        settle(&mut bed, number);
+        harness.propose("f");
+        settle(&mut harness, number);
     }
-    bed.propose("g");
-    assert_eq!(sent(&mut bed), [(Recipients::One(id(2)), 14, 1)]);
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (4, true));
+    harness.propose("g");
+    assert_eq!(sent(&mut harness), [(Recipients::One(id(2)), 14, 1)]);
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).probed), (4, true));
     // Fetching part of the committed prefix does not end probing. Fetching the rest does, and the
     // in-flight values are then sent.
-    bed.receive(id(3), Fetch { from: slot(11), through: slot(12) });
-    assert_eq!((sent(&mut bed), flow(&bed, 3).probed), (Vec::new(), true));
-    bed.receive(id(3), Fetch { from: slot(11), through: slot(13) });
-    assert_eq!(sent(&mut bed), [(Recipients::One(id(3)), 14, 1)]);
-    assert_eq!((flow(&bed, 3).slots, flow(&bed, 3).probed), (3, false));
-    assert_eq!(bed.replica.status().flows.len(), 2);
+    harness.receive(id(3), Fetch { from: slot(11), through: slot(12) });
+    assert_eq!((sent(&mut harness), flow(&harness, 3).probed), (Vec::new(), true));
+    harness.receive(id(3), Fetch { from: slot(11), through: slot(13) });
+    assert_eq!(sent(&mut harness), [(Recipients::One(id(3)), 14, 1)]);
+    assert_eq!((flow(&harness, 3).slots, flow(&harness, 3).probed), (3, false));
+    assert_eq!(harness.replica.status().flows.len(), 2);
     // Stepping down clears the flow state.
-    bed.receive(id(2), crate::bed::accept(crate::bed::ballot(99, 2), 15, &["x"], 13));
-    assert_eq!(bed.replica.status().flows, []);
+    harness.receive(
+        id(2),
+        crate::support::harness::accept(crate::support::harness::ballot(99, 2), 15, &["x"], 13),
+    );
+    assert_eq!(harness.replica.status().flows, []);
     // After re-election, only what the new leadership sends is counted.
-    bed.sync();
-    bed.lead(&[2]);
-    assert_eq!((flow(&bed, 2).slots, flow(&bed, 3).slots), (2, 2), "slots 14 and 15 were adopted");
+    harness.sync();
+    harness.lead(&[2]);
+    assert_eq!(
+        (flow(&harness, 2).slots, flow(&harness, 3).slots),
+        (2, 2),
+        "slots 14 and 15 were adopted"
+    );
 }
 
 /// **F4** A voter that has not answered a retransmitted page is sent a single value the next time.
 #[test]
 fn f4_an_unanswered_page_shrinks_to_a_value() {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.lead(&[2]);
+    let mut harness = Harness::new(1, 3);
+    let own = harness.lead(&[2]);
     for text in ["a", "b", "c"] {
-        bed.propose(text);
+        harness.propose(text);
     }
-    bed.sync();
-    let repeated = |bed: &mut Bed| {
-        bed.take_sent();
-        bed.pass(HEARTBEAT);
-        bed.hear(&[2], |_, _| {});
-        let sent = sent(bed).into_iter();
+    harness.sync();
+    let repeated = |harness: &mut Harness| {
+        harness.take_sent();
+        harness.pass(HEARTBEAT);
+        harness.hear(&[2], |_, _| {});
+        let sent = sent(harness).into_iter();
         sent.filter(|(to, ..)| *to == Recipients::One(id(2))).map(|(_, at, n)| (at, n)).collect()
     };
-    let pages: Vec<Vec<(u64, usize)>> = (0..4).map(|_| repeated(&mut bed)).collect();
+    let pages: Vec<Vec<(u64, usize)>> = (0..4).map(|_| repeated(&mut harness)).collect();
     let first = pages.iter().position(|page| !page.is_empty()).unwrap();
     assert_eq!(pages[first], [(1, 3)], "a whole page at first");
     assert_eq!(pages[first + 1], [(1, 1)], "then a single value");
     // A reply triggers the next page immediately.
-    bed.take_sent();
-    bed.receive(id(2), accepted(own, 1, 1));
-    assert_eq!(sent(&mut bed), [(Recipients::One(id(2)), 2, 2)]);
+    harness.take_sent();
+    harness.receive(id(2), accepted(own, 1, 1));
+    assert_eq!(sent(&mut harness), [(Recipients::One(id(2)), 2, 2)]);
 }
 
 // --- a slow follower
@@ -361,26 +372,26 @@ fn l10_goodput_holds_at_three_times_link_capacity() {
 /// catches up.
 #[test]
 fn fetching_pauses_for_the_disk_and_resumes_without_a_timer() {
-    let mut bed = Bed::new(1, 3);
-    bed.pass(HEARTBEAT);
-    bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(2000));
-    let asked = |bed: &mut Bed| {
-        let sent = bed.take_sent().into_iter();
+    let mut harness = Harness::new(1, 3);
+    harness.pass(HEARTBEAT);
+    harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(2000));
+    let asked = |harness: &mut Harness| {
+        let sent = harness.take_sent().into_iter();
         let fetches = sent
             .filter_map(|(_, body)| if let Body::Fetch(f) = body { Some(f.from) } else { None });
         fetches.collect::<Vec<_>>()
     };
     let mut first = slot(1);
-    while asked(&mut bed) == [first] {
+    while asked(&mut harness) == [first] {
         let (values, committed, trimmed) = (vec![value("a")], slot(2000), Slot::ZERO);
-        bed.receive(id(2), Fetched { first, values, committed, trimmed });
+        harness.receive(id(2), Fetched { first, values, committed, trimmed });
         first = first.next();
     }
-    assert_eq!(bed.pending.len(), 6, "pending writes are at the limit");
+    assert_eq!(harness.pending.len(), 6, "pending writes are at the limit");
     for expected in [vec![], vec![first]] {
-        let write = bed.pending.remove(0);
-        bed.replica.handle_durable(write.into_durable(), bed.now);
-        bed.drain();
-        assert_eq!(asked(&mut bed), expected);
+        let write = harness.pending.remove(0);
+        harness.replica.handle_durable(write.into_durable(), harness.now);
+        harness.drain();
+        assert_eq!(asked(&mut harness), expected);
     }
 }

@@ -16,8 +16,8 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::{Batch, Command, CommandKind, Value};
 use std::sync::Arc;
 
-use crate::bed::{
-    Bed, ballot, blank, id, members, promise, remembered, slot, snapshot, text, value,
+use crate::support::harness::{
+    Harness, ballot, blank, id, members, promise, remembered, slot, snapshot, text, value,
 };
 
 const OLD: SessionId = SessionId::new(7);
@@ -104,20 +104,24 @@ fn b1_bootstrap_inherits_only_slots_from_the_old_cluster() {
     }
 
     // A member of the old cluster gets no reply, however high its ballot.
-    let mut bed = Bed::start(recovered, Config::default());
+    let mut harness = Harness::start(recovered, Config::default());
     let prepare = Prepare { ballot: ballot(99, 2), from: slot(1) };
-    let origin = bed.origin_of(id(2));
+    let origin = harness.origin_of(id(2));
     let cluster = ClusterId::new(0xDEAD);
     let stranger = paxos_core::message::Origin { cluster, ..origin };
-    bed.replica.handle_message(id(2), Message { origin: stranger, body: prepare.into() }, bed.now);
-    bed.drain();
-    bed.sync();
-    assert!(bed.take_sent().is_empty(), "it is not answered");
-    assert!(bed.replica.status().promised < Some(ballot(99, 2)));
-    bed.replica.handle_message(id(2), Message { origin, body: prepare.into() }, bed.now);
-    bed.drain();
-    bed.sync();
-    assert!(bed.has_sent("Promise"), "a peer of the same cluster is answered");
+    harness.replica.handle_message(
+        id(2),
+        Message { origin: stranger, body: prepare.into() },
+        harness.now,
+    );
+    harness.drain();
+    harness.sync();
+    assert!(harness.take_sent().is_empty(), "it is not answered");
+    assert!(harness.replica.status().promised < Some(ballot(99, 2)));
+    harness.replica.handle_message(id(2), Message { origin, body: prepare.into() }, harness.now);
+    harness.drain();
+    harness.sync();
+    assert!(harness.has_sent("Promise"), "a peer of the same cluster is answered");
 }
 
 /// **B2** Every replica of its first membership starts with the same slots, from slot 1 on, all
@@ -130,16 +134,20 @@ fn b2_every_replica_begins_with_the_same_slots() {
     for own in 2..=3 {
         assert_eq!(writes(own, &values).1, first);
     }
-    let mut bed = Bed::start(started(1, &values), Config::default());
-    assert_eq!((bed.committed(), bed.replica.status().trimmed), (slot(8), slot(4)));
+    let mut harness = Harness::start(started(1, &values), Config::default());
+    assert_eq!((harness.committed(), harness.replica.status().trimmed), (slot(8), slot(4)));
     // Nothing is proposed in the bootstrapped slots, and the next command gets the slot after them.
-    let led = bed.campaign(&[2, 3]);
-    bed.receive(id(2), promise(led, 9, slot(8), Vec::new()));
-    bed.sync();
-    assert_eq!(bed.role(), Role::Leader);
-    assert_eq!(bed.propose("next").slot, slot(9));
-    bed.drain();
-    assert!(bed.accepts().iter().all(|accept| accept.first == slot(9)), "{:?}", bed.accepts());
+    let led = harness.campaign(&[2, 3]);
+    harness.receive(id(2), promise(led, 9, slot(8), Vec::new()));
+    harness.sync();
+    assert_eq!(harness.role(), Role::Leader);
+    assert_eq!(harness.propose("next").slot, slot(9));
+    harness.drain();
+    assert!(
+        harness.accepts().iter().all(|accept| accept.first == slot(9)),
+        "{:?}",
+        harness.accepts()
+    );
 }
 
 /// **B3** A membership in one of these initial slots is replaced by a no-op and has no effect. The
@@ -300,13 +308,16 @@ fn salvage_matches_what_a_leader_would_adopt() {
     let alone = members(1, 8);
     let survivor = remembered(1, &alone, &history);
     let kept: Vec<_> = salvage(&survivor).into_iter().map(|kept| (kept.slot, kept.value)).collect();
-    let mut bed = Bed::start(survivor, Config::default());
-    bed.lead(&[]);
+    let mut harness = Harness::start(survivor, Config::default());
+    harness.lead(&[]);
     for _ in 0..8 {
-        bed.sync();
+        harness.sync();
     }
-    assert_eq!(kept, bed.applied);
-    assert!(!matches!(bed.sent.first(), Some((_, Body::Prepare(_)))), "there are no peers to ask");
+    assert_eq!(kept, harness.applied);
+    assert!(
+        !matches!(harness.sent.first(), Some((_, Body::Prepare(_)))),
+        "there are no peers to ask"
+    );
 }
 
 #[test]

@@ -13,7 +13,7 @@ use paxos_core::codec::{self, DecodeError, HEADER_LEN};
 use paxos_core::message::{Body, SlotState};
 use paxos_core::value::Value;
 
-use crate::samples;
+use crate::support::samples;
 
 fn path() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/codec.txt")

@@ -16,9 +16,9 @@ use paxos_core::port::Loaded;
 use paxos_core::quorum::QuorumRule;
 use paxos_core::replica::LogPage;
 
-use crate::bed::{
-    Bed, accept, accepted, ballot, blank, id, members, promise, remembered, slot, snapshot, text,
-    value,
+use crate::support::harness::{
+    Harness, accept, accepted, ballot, blank, id, members, promise, remembered, slot, snapshot,
+    text, value,
 };
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
@@ -31,18 +31,18 @@ fn voted(at: u64, round: u64, leader: u16, text: &str) -> PromiseEntry {
 #[test]
 fn full_promise_page_does_not_claim_later_slots() {
     let config = Config { page_bytes_max: 100, ..Config::default() };
-    let mut bed = Bed::start(blank(1, &members(3, 8)), config);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
-    bed.receive(id(2), accept(ballot(1, 2), 5, &["e"], 0));
+    let mut harness = Harness::start(blank(1, &members(3, 8)), config);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
+    harness.receive(id(2), accept(ballot(1, 2), 5, &["e"], 0));
     let expected = [
         (1, slot(1), voted(1, 1, 2, "a")),
         (2, slot(4), voted(2, 1, 2, "b")),
         (5, Slot::MAX, voted(5, 1, 2, "e")),
     ];
     for (from, through, entry) in expected {
-        bed.receive(id(3), Prepare { ballot: ballot(2, 3), from: slot(from) });
-        bed.sync();
-        let page = bed.promises().pop().unwrap();
+        harness.receive(id(3), Prepare { ballot: ballot(2, 3), from: slot(from) });
+        harness.sync();
+        let page = harness.promises().pop().unwrap();
         assert_eq!((page.from, page.through, page.entries), (slot(from), through, vec![entry]));
     }
 }
@@ -55,70 +55,70 @@ fn promise_reports_values_chosen_beyond_a_gap() {
         |at, text| Write::Accepted { slot: slot(at), ballot: ballot(1, 2), value: value(text) };
     let chosen = |at, text| Write::Chosen { slot: slot(at), value: value(text) };
     let writes = [vote(2, "b"), vote(3, "other"), chosen(3, "c"), chosen(5, "e")];
-    let mut bed = Bed::start(remembered(1, &members(3, 8), &writes), Config::default());
-    bed.receive(id(3), Prepare { ballot: ballot(2, 3), from: slot(1) });
-    bed.sync();
+    let mut harness = Harness::start(remembered(1, &members(3, 8), &writes), Config::default());
+    harness.receive(id(3), Prepare { ballot: ballot(2, 3), from: slot(1) });
+    harness.sync();
     let named = |at, text| PromiseEntry { slot: slot(at), state: SlotState::Chosen(value(text)) };
     let expected = [voted(2, 1, 2, "b"), named(3, "c"), named(5, "e")];
-    assert_eq!(bed.promises().pop().unwrap().entries, expected);
+    assert_eq!(harness.promises().pop().unwrap().entries, expected);
 }
 
 /// Mutants `prepare-under-a-foreign-ballot` and `accept-under-a-foreign-ballot`: only the replica
 /// named in a ballot may send Prepare or Accept with it.
 #[test]
 fn drops_prepare_and_accept_with_another_replicas_ballot() {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), Prepare { ballot: ballot(1, 3), from: slot(1) });
-    bed.receive(id(2), accept(ballot(1, 3), 1, &["a"], 0));
-    bed.sync();
-    assert_eq!(bed.replica.status().promised, None);
-    assert_eq!(bed.replica.counters().dropped_absurd, 2);
-    assert!(!bed.has_sent("Promise") && !bed.has_sent("Accepted"));
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), Prepare { ballot: ballot(1, 3), from: slot(1) });
+    harness.receive(id(2), accept(ballot(1, 3), 1, &["a"], 0));
+    harness.sync();
+    assert_eq!(harness.replica.status().promised, None);
+    assert_eq!(harness.replica.counters().dropped_absurd, 2);
+    assert!(!harness.has_sent("Promise") && !harness.has_sent("Accepted"));
 }
 
 /// Mutant `accepted-beats-chosen`: an older vote would replace the chosen value.
 #[test]
 fn chosen_value_overrides_votes_in_any_arrival_order() {
     for chosen_first in [true, false] {
-        let mut bed = Bed::new(1, 5);
-        let own = bed.campaign(&[2, 3]);
-        bed.sync();
+        let mut harness = Harness::new(1, 5);
+        let own = harness.campaign(&[2, 3]);
+        harness.sync();
         let chosen = PromiseEntry { slot: slot(1), state: SlotState::Chosen(value("chosen")) };
         let mut answers = [chosen, voted(1, 1, 5, "voted")];
         if !chosen_first {
             answers.reverse();
         }
         for (peer, entry) in [2, 3].into_iter().zip(answers) {
-            bed.receive(id(peer), promise(own, 1, Slot::ZERO, vec![entry]));
+            harness.receive(id(peer), promise(own, 1, Slot::ZERO, vec![entry]));
         }
-        assert_eq!(bed.role(), Role::Leader);
-        assert_eq!(text(&bed.accepts()[0].values[0]), "chosen", "chosen first: {chosen_first}");
+        assert_eq!(harness.role(), Role::Leader);
+        assert_eq!(text(&harness.accepts()[0].values[0]), "chosen", "chosen first: {chosen_first}");
     }
 }
 
 /// Mutant `promise-of-another-ballot`.
 #[test]
 fn promise_for_another_ballot_is_not_counted() {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.campaign(&[2]);
-    bed.sync();
-    bed.receive(id(2), promise(ballot(own.round() + 1, 1), 1, Slot::ZERO, Vec::new()));
-    assert_eq!(bed.role(), Role::Candidate);
-    bed.receive(id(2), promise(own, 1, Slot::ZERO, Vec::new()));
-    assert_eq!(bed.role(), Role::Leader);
+    let mut harness = Harness::new(1, 3);
+    let own = harness.campaign(&[2]);
+    harness.sync();
+    harness.receive(id(2), promise(ballot(own.round() + 1, 1), 1, Slot::ZERO, Vec::new()));
+    assert_eq!(harness.role(), Role::Candidate);
+    harness.receive(id(2), promise(own, 1, Slot::ZERO, Vec::new()));
+    assert_eq!(harness.role(), Role::Leader);
 }
 
 /// Mutant `absurd-vote-far-away`: no acceptor votes more than two windows above its committed
 /// prefix, so a faulty peer cannot make a candidate fill an arbitrarily long gap.
 #[test]
 fn drops_promise_with_vote_beyond_twice_the_window() {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.campaign(&[2]);
-    bed.sync();
-    bed.receive(id(2), promise(own, 1, slot(3), vec![voted(20, 1, 2, "too far")]));
-    assert_eq!((bed.role(), bed.replica.counters().dropped_absurd), (Role::Candidate, 1));
-    bed.receive(id(2), promise(own, 1, slot(3), vec![voted(19, 1, 2, "just near")]));
-    assert_eq!(bed.role(), Role::Leader);
+    let mut harness = Harness::new(1, 3);
+    let own = harness.campaign(&[2]);
+    harness.sync();
+    harness.receive(id(2), promise(own, 1, slot(3), vec![voted(20, 1, 2, "too far")]));
+    assert_eq!((harness.role(), harness.replica.counters().dropped_absurd), (Role::Candidate, 1));
+    harness.receive(id(2), promise(own, 1, slot(3), vec![voted(19, 1, 2, "just near")]));
+    assert_eq!(harness.role(), Role::Leader);
 }
 
 /// Mutant `observer-counts-as-a-voter`.
@@ -128,25 +128,25 @@ fn observer_promises_and_votes_are_not_counted() {
     let observers = vec![Member::new(id(4))];
     let majority = QuorumRule::Majority;
     let membership = Membership::new(Epoch::FIRST, voters, observers, majority, 8).unwrap();
-    let mut bed = Bed::start(blank(1, &membership), Config::default());
-    let own = bed.campaign(&[2]);
-    bed.sync();
-    bed.receive(id(4), promise(own, 1, Slot::ZERO, Vec::new()));
-    assert_eq!(bed.role(), Role::Candidate);
-    bed.receive(id(2), promise(own, 1, Slot::ZERO, Vec::new()));
-    bed.propose("a");
-    bed.sync();
-    bed.receive(id(4), accepted(own, 1, 1));
-    assert_eq!(bed.committed(), Slot::ZERO);
-    bed.receive(id(2), accepted(own, 1, 1));
-    assert_eq!(bed.committed(), slot(1));
+    let mut harness = Harness::start(blank(1, &membership), Config::default());
+    let own = harness.campaign(&[2]);
+    harness.sync();
+    harness.receive(id(4), promise(own, 1, Slot::ZERO, Vec::new()));
+    assert_eq!(harness.role(), Role::Candidate);
+    harness.receive(id(2), promise(own, 1, Slot::ZERO, Vec::new()));
+    harness.propose("a");
+    harness.sync();
+    harness.receive(id(4), accepted(own, 1, 1));
+    assert_eq!(harness.committed(), Slot::ZERO);
+    harness.receive(id(2), accepted(own, 1, 1));
+    assert_eq!(harness.committed(), slot(1));
 }
 
 /// Mutants `foreign-cluster-heard`, `foreign-group-heard`, `sender-taken-at-its-word`.
 #[test]
 fn drops_message_with_wrong_cluster_group_or_sender() {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.origin_of(id(2));
+    let mut harness = Harness::new(1, 3);
+    let own = harness.origin_of(id(2));
     let strangers = [
         Origin { cluster: ClusterId::new(0xC2), ..own },
         Origin { group: GroupId::new(7), ..own },
@@ -154,57 +154,62 @@ fn drops_message_with_wrong_cluster_group_or_sender() {
     ];
     for origin in strangers {
         let body = Prepare { ballot: ballot(1, 2), from: slot(1) }.into();
-        bed.replica.handle_message(id(2), Message { origin, body }, bed.now);
+        harness.replica.handle_message(id(2), Message { origin, body }, harness.now);
     }
     let body = Prepare { ballot: ballot(1, 9), from: slot(1) }.into();
     let origin = Origin { replica: id(9), ..own };
-    bed.replica.handle_message(id(9), Message { origin, body }, bed.now);
-    bed.drain();
-    bed.sync();
-    assert_eq!(bed.replica.counters().dropped_foreign, 4);
-    assert_eq!(bed.replica.status().promised, None);
+    harness.replica.handle_message(id(9), Message { origin, body }, harness.now);
+    harness.drain();
+    harness.sync();
+    assert_eq!(harness.replica.counters().dropped_foreign, 4);
+    assert_eq!(harness.replica.status().promised, None);
 }
 
 /// Mutant `vouches-for-one-who-denies-it`: replica 3 still reports replica 2 as leader, but replica
 /// 2 itself does not.
 #[test]
 fn campaigns_when_reported_leader_denies_leading() {
-    let mut bed = Bed::new(1, 3);
+    let mut harness = Harness::new(1, 3);
     for _ in 0..40 {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[2, 3], |peer, heartbeat| {
+        harness.pass(HEARTBEAT);
+        harness.hear(&[2, 3], |peer, heartbeat| {
             heartbeat.connectivity = Connectivity::Quorum;
             heartbeat.leader = (peer == 3).then_some(ballot(1, 2));
         });
     }
-    assert!(bed.replica.counters().campaigns > 0);
+    assert!(harness.replica.counters().campaigns > 0);
 }
 
 /// Mutant `prepare-sent-once`.
 #[test]
 fn prepare_is_retransmitted_to_voters_that_have_not_replied() {
-    let mut bed = Bed::new(1, 5);
-    let own = bed.campaign(&[2, 3, 4, 5]);
-    bed.sync();
-    bed.receive(id(2), promise(own, 1, Slot::ZERO, Vec::new()));
-    bed.take_sent();
-    bed.pass(HEARTBEAT);
+    let mut harness = Harness::new(1, 5);
+    let own = harness.campaign(&[2, 3, 4, 5]);
+    harness.sync();
+    harness.receive(id(2), promise(own, 1, Slot::ZERO, Vec::new()));
+    harness.take_sent();
+    harness.pass(HEARTBEAT);
     let again = Body::Prepare(Prepare { ballot: own, from: slot(1) });
-    let asked: Vec<_> =
-        bed.take_sent().into_iter().filter(|(_, body)| *body == again).map(|(to, _)| to).collect();
+    let asked: Vec<_> = harness
+        .take_sent()
+        .into_iter()
+        .filter(|(_, body)| *body == again)
+        .map(|(to, _)| to)
+        .collect();
     assert_eq!(asked, [3, 4, 5].map(|peer| Recipients::One(id(peer))));
 }
 
 /// Mutant `asks-the-same-peer-for-ever`.
 #[test]
 fn a_fetch_that_is_not_answered_goes_to_another_peer() {
-    let mut bed = Bed::new(1, 3);
+    let mut harness = Harness::new(1, 3);
     let mut asked = Vec::new();
     for _ in 0..12 {
-        bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(4));
-        bed.pass(HEARTBEAT);
+        harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(4));
+        harness.pass(HEARTBEAT);
         let fetch = Body::Fetch(Fetch { from: slot(1), through: slot(4) });
-        asked.extend(bed.take_sent().into_iter().filter(|(_, b)| *b == fetch).map(|(to, _)| to));
+        asked
+            .extend(harness.take_sent().into_iter().filter(|(_, b)| *b == fetch).map(|(to, _)| to));
     }
     let turns: Vec<_> = asked.windows(2).map(|pair| pair[0] != pair[1]).collect();
     assert!(turns.len() >= 2 && turns.iter().all(|turned| *turned), "{asked:?}");
@@ -215,15 +220,15 @@ fn a_fetch_that_is_not_answered_goes_to_another_peer() {
 /// eight jitters.
 #[test]
 fn candidates_that_outbid_each_other_wait_longer_each_time() {
-    let mut bed = Bed::new(1, 3);
+    let mut harness = Harness::new(1, 3);
     let mut waits = Vec::new();
     for _ in 0..40 {
-        let begin = bed.now;
-        let own = bed.campaign(&[2, 3]);
-        bed.sync();
-        waits.push(bed.now.since(begin));
-        bed.receive(id(3), Reject { refused: own, promised: ballot(own.round() + 1, 3) });
-        assert_eq!(bed.role(), Role::Follower);
+        let begin = harness.now;
+        let own = harness.campaign(&[2, 3]);
+        harness.sync();
+        waits.push(harness.now.since(begin));
+        harness.receive(id(3), Reject { refused: own, promised: ballot(own.round() + 1, 3) });
+        assert_eq!(harness.role(), Role::Follower);
     }
     let longest = waits[1..].iter().max().unwrap();
     assert!(*longest >= Duration::from_millis(600), "{waits:?}");
@@ -235,9 +240,9 @@ fn candidates_that_outbid_each_other_wait_longer_each_time() {
 /// `Committed` record must follow the votes that it covers.
 #[test]
 fn committed_record_is_written_after_its_votes() {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 2));
-    let writes: Vec<_> = bed.pending.iter().flat_map(WriteBatch::writes).collect();
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 2));
+    let writes: Vec<_> = harness.pending.iter().flat_map(WriteBatch::writes).collect();
     let recorded = writes.iter().position(|write| **write == Write::Committed(slot(2))).unwrap();
     let votes = writes.iter().filter(|write| matches!(write, Write::Accepted { .. }));
     let last = writes.iter().rposition(|write| matches!(write, Write::Accepted { .. })).unwrap();
@@ -248,11 +253,11 @@ fn committed_record_is_written_after_its_votes() {
 /// A vote is kept in memory until its slot is committed.
 #[test]
 fn votes_stay_in_memory_until_committed() {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 1));
-    assert_eq!(bed.replica.status().votes_held, 2);
-    bed.receive(id(2), accept(ballot(1, 2), 4, &["d"], 3));
-    assert_eq!(bed.replica.status().votes_held, 1);
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 1));
+    assert_eq!(harness.replica.status().votes_held, 2);
+    harness.receive(id(2), accept(ballot(1, 2), 4, &["d"], 3));
+    assert_eq!(harness.replica.status().votes_held, 1);
 }
 
 /// Mutant `log-read-before-it-is-written`: a load of evicted values is issued only after the write
@@ -260,22 +265,22 @@ fn votes_stay_in_memory_until_committed() {
 #[test]
 fn load_is_issued_after_the_write_it_reads() {
     let config = Config { tail_bytes_max: 1, ..Config::default() };
-    let mut bed = Bed::start(blank(1, &members(3, 8)), config);
+    let mut harness = Harness::start(blank(1, &members(3, 8)), config);
     let messages: [Body; 3] = [
         accept(ballot(1, 2), 1, &["a", "b", "c"], 0).into(),
         Commit { ballot: ballot(1, 2), committed: slot(3) }.into(),
         Fetch { from: slot(1), through: slot(2) }.into(),
     ];
     for body in messages {
-        let message = Message { origin: bed.origin_of(id(2)), body };
-        bed.replica.handle_message(id(2), message, bed.now);
+        let message = Message { origin: harness.origin_of(id(2)), body };
+        harness.replica.handle_message(id(2), message, harness.now);
     }
     let mut written = false;
     loop {
-        match bed.replica.poll_output() {
+        match harness.replica.poll_output() {
             Output::Persist(batch) => {
                 written = true;
-                bed.pending.push(batch);
+                harness.pending.push(batch);
             }
             Output::Load { .. } => break assert!(written, "the log is read before it is written"),
             Output::Idle { .. } => panic!("expected a load of slots 1 and 2"),
@@ -296,15 +301,15 @@ fn load_is_issued_after_the_write_it_reads() {
 #[test]
 fn evicted_values_are_loaded_only_once_durable() {
     let config = Config { tail_bytes_max: 1, ..Config::default() };
-    let mut bed = Bed::start(blank(1, &members(3, 8)), config);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
-    bed.receive(id(2), accept(ballot(1, 2), 4, &["d", "e", "f"], 6));
-    assert_eq!((bed.committed(), bed.pending.len()), (slot(6), 2));
-    assert!(bed.loads.is_empty(), "nothing is durable yet: {:?}", bed.loads);
-    let first = bed.pending.remove(0);
-    bed.replica.handle_durable(first.into_durable(), bed.now);
-    bed.drain();
-    let (_, range) = bed.loads.pop().unwrap();
+    let mut harness = Harness::start(blank(1, &members(3, 8)), config);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
+    harness.receive(id(2), accept(ballot(1, 2), 4, &["d", "e", "f"], 6));
+    assert_eq!((harness.committed(), harness.pending.len()), (slot(6), 2));
+    assert!(harness.loads.is_empty(), "nothing is durable yet: {:?}", harness.loads);
+    let first = harness.pending.remove(0);
+    harness.replica.handle_durable(first.into_durable(), harness.now);
+    harness.drain();
+    let (_, range) = harness.loads.pop().unwrap();
     assert_eq!((range.from, range.through), (slot(1), slot(3)));
 }
 
@@ -314,76 +319,83 @@ fn evicted_values_are_loaded_only_once_durable() {
 fn read_log_returns_only_delivered_slots() {
     // The last value stays in memory regardless of the limit.
     let config = Config { tail_bytes_max: 1, ..Config::default() };
-    let mut bed = Bed::start(blank(1, &members(3, 8)), config);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
-    bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
-    assert_eq!(bed.replica.read_log(slot(1), slot(9)), LogPage::NotYet, "it is not durable yet");
-    bed.sync();
-    let (ticket, range) = bed.loads.pop().expect("evicted slots are loaded for apply");
+    let mut harness = Harness::start(blank(1, &members(3, 8)), config);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
+    harness.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
+    assert_eq!(
+        harness.replica.read_log(slot(1), slot(9)),
+        LogPage::NotYet,
+        "it is not durable yet"
+    );
+    harness.sync();
+    let (ticket, range) = harness.loads.pop().expect("evicted slots are loaded for apply");
     let values = ["a", "b"].map(value).to_vec();
-    bed.replica.handle_loaded(ticket, Loaded { values, trimmed: slot(0) }, bed.now);
-    bed.drain();
-    assert_eq!(bed.applied.len(), 3);
-    let LogPage::Load(own, page) = bed.replica.read_log(slot(1), slot(9)) else {
+    harness.replica.handle_loaded(ticket, Loaded { values, trimmed: slot(0) }, harness.now);
+    harness.drain();
+    assert_eq!(harness.applied.len(), 3);
+    let LogPage::Load(own, page) = harness.replica.read_log(slot(1), slot(9)) else {
         panic!("the first two have left memory")
     };
     assert_eq!((page.from, page.through), (range.from, slot(2)));
     let values = vec![value("a")];
-    bed.replica.handle_loaded(own, Loaded { values, trimmed: slot(0) }, bed.now);
-    bed.drain();
-    assert_eq!(bed.applied.len(), 3, "the replica did not ask for it");
-    assert_eq!(bed.replica.read_log(slot(3), slot(9)), LogPage::Values(vec![value("c")]));
-    assert_eq!(bed.replica.read_log(slot(4), slot(9)), LogPage::NotYet);
-    assert_eq!(bed.replica.read_log(slot(3), slot(2)), LogPage::NotYet, "the range is empty");
-    bed.replica.handle_snapshot(&snapshot(2, &members(3, 8)));
-    bed.replica.trim(slot(2)).unwrap();
+    harness.replica.handle_loaded(own, Loaded { values, trimmed: slot(0) }, harness.now);
+    harness.drain();
+    assert_eq!(harness.applied.len(), 3, "the replica did not ask for it");
+    assert_eq!(harness.replica.read_log(slot(3), slot(9)), LogPage::Values(vec![value("c")]));
+    assert_eq!(harness.replica.read_log(slot(4), slot(9)), LogPage::NotYet);
+    assert_eq!(harness.replica.read_log(slot(3), slot(2)), LogPage::NotYet, "the range is empty");
+    harness.replica.handle_snapshot(&snapshot(2, &members(3, 8)));
+    harness.replica.trim(slot(2)).unwrap();
     let begin = LogPage::Trimmed { first: slot(3) };
-    assert_eq!(bed.replica.read_log(slot(2), slot(9)), begin);
+    assert_eq!(harness.replica.read_log(slot(2), slot(9)), begin);
 }
 
 /// Mutant `new-life-answered-at-once`: every message from a new incarnation waits until that
 /// incarnation is durably recorded, even if the reply does not depend on the disk.
 #[test]
 fn new_incarnation_gets_no_reply_until_it_is_recorded() {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(3), Prepare { ballot: ballot(5, 3), from: slot(1) });
-    bed.sync();
-    bed.take_sent();
-    let origin = Origin { incarnation: Incarnation::new(2, 0), ..bed.origin_of(id(2)) };
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(3), Prepare { ballot: ballot(5, 3), from: slot(1) });
+    harness.sync();
+    harness.take_sent();
+    let origin = Origin { incarnation: Incarnation::new(2, 0), ..harness.origin_of(id(2)) };
     for _ in 0..2 {
         let body = Prepare { ballot: ballot(1, 2), from: slot(1) }.into();
-        bed.replica.handle_message(id(2), Message { origin, body }, bed.now);
-        bed.drain();
+        harness.replica.handle_message(id(2), Message { origin, body }, harness.now);
+        harness.drain();
     }
-    assert_eq!(bed.take_sent(), []);
-    bed.sync();
+    assert_eq!(harness.take_sent(), []);
+    harness.sync();
     let reject = Reject { refused: ballot(1, 2), promised: ballot(5, 3) };
-    assert_eq!(bed.take_sent(), [(); 2].map(|()| (Recipients::One(id(2)), reject.into())));
+    assert_eq!(harness.take_sent(), [(); 2].map(|()| (Recipients::One(id(2)), reject.into())));
 }
 
 /// A retransmitted Prepare is answered again without a second write.
 #[test]
 fn retransmitted_prepare_causes_no_write() {
-    let mut bed = Bed::new(1, 3);
+    let mut harness = Harness::new(1, 3);
     for _ in 0..2 {
-        bed.receive(id(3), Prepare { ballot: ballot(1, 3), from: slot(1) });
-        bed.sync();
+        harness.receive(id(3), Prepare { ballot: ballot(1, 3), from: slot(1) });
+        harness.sync();
     }
-    assert_eq!(bed.promises().len(), 2);
-    assert_eq!(bed.disk.iter().filter(|w| **w == Write::Promised(ballot(1, 3))).count(), 1);
+    assert_eq!(harness.promises().len(), 2);
+    assert_eq!(harness.disk.iter().filter(|w| **w == Write::Promised(ballot(1, 3))).count(), 1);
 }
 
 /// Mutant `two-chosen-values-kept-quiet`: a peer with a different chosen value proves that a safety
 /// assumption was violated.
 #[test]
 fn two_values_chosen_in_one_slot_halt_the_replica() {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 1));
-    bed.sync();
-    assert_eq!(bed.committed(), slot(1));
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a"], 1));
+    harness.sync();
+    assert_eq!(harness.committed(), slot(1));
     let values = vec![value("b")];
-    bed.receive(id(3), Fetched { first: slot(1), values, committed: slot(1), trimmed: Slot::ZERO });
-    assert_eq!(bed.halted, Some(Halt::AgreementBroken { slot: slot(1) }));
+    harness.receive(
+        id(3),
+        Fetched { first: slot(1), values, committed: slot(1), trimmed: Slot::ZERO },
+    );
+    assert_eq!(harness.halted, Some(Halt::AgreementBroken { slot: slot(1) }));
 }
 
 /// Mutant `watermark-from-whoever-vouches`: a follower's committed prefix may have been chosen
@@ -391,54 +403,54 @@ fn two_values_chosen_in_one_slot_halt_the_replica() {
 /// votes.
 #[test]
 fn followers_committed_prefix_does_not_commit_local_votes() {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
-    bed.sync();
-    bed.hear(&[3], |_, heartbeat| {
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
+    harness.sync();
+    harness.hear(&[3], |_, heartbeat| {
         heartbeat.leader = Some(ballot(1, 2));
         heartbeat.committed = slot(1);
     });
-    assert_eq!(bed.committed(), Slot::ZERO);
-    bed.pass(HEARTBEAT);
-    assert!(bed.has_sent("Fetch"));
-    bed.hear(&[2], |_, heartbeat| {
+    assert_eq!(harness.committed(), Slot::ZERO);
+    harness.pass(HEARTBEAT);
+    assert!(harness.has_sent("Fetch"));
+    harness.hear(&[2], |_, heartbeat| {
         heartbeat.leader = Some(ballot(1, 2));
         heartbeat.committed = slot(1);
     });
-    assert_eq!(bed.committed(), slot(1), "the leader's own heartbeat commits it");
+    assert_eq!(harness.committed(), slot(1), "the leader's own heartbeat commits it");
 }
 
 /// Mutant `unasked-page-leaves-a-gap`: fetched values beyond a gap are dropped, so a peer cannot
 /// make the replica buffer values without limit.
 #[test]
 fn a_page_that_leaves_a_gap_is_dropped() {
-    let mut bed = Bed::new(1, 3);
+    let mut harness = Harness::new(1, 3);
     let page = |first, text| Fetched {
         first: slot(first),
         values: vec![value(text)],
         committed: slot(3),
         trimmed: Slot::ZERO,
     };
-    bed.receive(id(2), page(3, "c"));
-    assert_eq!(bed.replica.counters().dropped_stale, 1);
+    harness.receive(id(2), page(3, "c"));
+    assert_eq!(harness.replica.counters().dropped_stale, 1);
     for (first, text) in [(1, "a"), (2, "b")] {
-        bed.receive(id(2), page(first, text));
+        harness.receive(id(2), page(first, text));
     }
-    assert_eq!(bed.committed(), slot(2), "slot 3 is asked for again");
+    assert_eq!(harness.committed(), slot(2), "slot 3 is asked for again");
 }
 
 /// Host timers fire up to a millisecond late. If each heartbeat were scheduled from the previous
 /// send time, the delays would accumulate and peers would see every heartbeat as late.
 #[test]
 fn late_timers_do_not_shift_the_heartbeat_schedule() {
-    let mut bed = Bed::new(1, 3);
-    bed.pass(Duration::ZERO);
+    let mut harness = Harness::new(1, 3);
+    harness.pass(Duration::ZERO);
     // Every other timer fires a millisecond late.
     let steps = [(99, false), (2, true), (97, false), (2, true)];
     for (millis, is_due) in steps.into_iter().cycle().take(40) {
-        bed.take_sent();
-        bed.pass(Duration::from_millis(millis));
-        assert_eq!(bed.has_sent("Heartbeat"), is_due);
+        harness.take_sent();
+        harness.pass(Duration::from_millis(millis));
+        assert_eq!(harness.has_sent("Heartbeat"), is_due);
     }
 }
 
@@ -460,8 +472,8 @@ fn drops_message_with_any_implausible_number() {
     let surveyed =
         Surveyed { asker: Incarnation::new(1, 0), round: 1, committed: slot(1), highest: slot(1) };
     let transfer = Transfer { ballot: own, committed: slot(0), released: 0 };
-    let mut bed = Bed::new(1, 3);
-    let beat = bed.pulse_of_a_peer();
+    let mut harness = Harness::new(1, 3);
+    let beat = harness.pulse_of_a_peer();
     let bodies: Vec<Body> = vec![
         Prepare { ballot: own, from: far }.into(),
         Promise { committed: far, ..page.clone() }.into(),
@@ -493,8 +505,8 @@ fn drops_message_with_any_implausible_number() {
     ];
     for (before, body) in (0..).zip(bodies) {
         let text = format!("{body:?}");
-        bed.receive(id(2), body);
-        assert_eq!(bed.replica.counters().dropped_absurd, before + 1, "{text}");
+        harness.receive(id(2), body);
+        assert_eq!(harness.replica.counters().dropped_absurd, before + 1, "{text}");
     }
 }
 
@@ -502,15 +514,15 @@ fn drops_message_with_any_implausible_number() {
 /// compare with.
 #[test]
 fn leader_unable_to_fetch_reported_prefix_steps_down_within_one_timeout() {
-    let (mut bed, config) = (Bed::new(1, 3), Config::default());
-    let own = bed.campaign(&[2, 3]);
-    bed.sync();
-    bed.receive(id(2), promise(own, 1, slot(9), Vec::new()));
-    assert_eq!(bed.role(), Role::Leader);
-    let end = bed.now.after(config.election_timeout + config.election_jitter);
-    while bed.now < end {
-        bed.pass(config.heartbeat_interval);
-        bed.hear(&[3], |_, _| {});
+    let (mut harness, config) = (Harness::new(1, 3), Config::default());
+    let own = harness.campaign(&[2, 3]);
+    harness.sync();
+    harness.receive(id(2), promise(own, 1, slot(9), Vec::new()));
+    assert_eq!(harness.role(), Role::Leader);
+    let end = harness.now.after(config.election_timeout + config.election_jitter);
+    while harness.now < end {
+        harness.pass(config.heartbeat_interval);
+        harness.hear(&[3], |_, _| {});
     }
-    assert_ne!(bed.role(), Role::Leader);
+    assert_ne!(harness.role(), Role::Leader);
 }

@@ -7,24 +7,28 @@ use paxos_core::message::{Body, Commit, Refused};
 use paxos_core::output::{Halt, Output};
 use paxos_core::replica::Replica;
 
-use crate::bed::{Bed, accept, accepted, ballot, id, members, remembered, slot, snapshot};
+use crate::support::harness::{
+    Harness, accept, accepted, ballot, id, members, remembered, slot, snapshot,
+};
 
 /// Rule D7, sender side: with an intact disk, a new incarnation reports at least what the previous
 /// one did.
 #[test]
 fn d7_first_heartbeat_after_restart_reports_previous_durable_state() {
     let membership = members(3, 8);
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 1));
-    bed.sync();
-    bed.pass(Config::default().heartbeat_interval);
-    let heartbeats = |bed: &Bed| {
-        bed.sent_of(|body| if let Body::Heartbeat(sent) = body { Some(sent.clone()) } else { None })
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 1));
+    harness.sync();
+    harness.pass(Config::default().heartbeat_interval);
+    let heartbeats = |harness: &Harness| {
+        harness.sent_of(
+            |body| if let Body::Heartbeat(sent) = body { Some(sent.clone()) } else { None },
+        )
     };
-    let last = heartbeats(&bed).pop().unwrap();
+    let last = heartbeats(&harness).pop().unwrap();
     assert_eq!(last.durable, slot(3));
     for snapshot_at in [None, Some(5)] {
-        let mut recovered = remembered(1, &membership, &bed.disk);
+        let mut recovered = remembered(1, &membership, &harness.disk);
         recovered.snapshot = snapshot_at.map(|at| snapshot(at, &membership));
         let mut replica =
             Replica::recover(Config::default(), recovered, Slot::ZERO, 3, Time::ZERO).unwrap();
@@ -46,57 +50,57 @@ fn d7_first_heartbeat_after_restart_reports_previous_durable_state() {
 /// wiped replica.
 #[test]
 fn d7_refused_later_incarnation_halts() {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.replica.incarnation();
+    let mut harness = Harness::new(1, 3);
+    let own = harness.replica.incarnation();
     let remembered = Incarnation::from_bits(own.bits() - (1 << 32));
     assert!(own.succeeds(remembered), "it is the same directory");
-    bed.receive(id(2), Refused { refused: own, remembered });
-    bed.sync();
-    assert_eq!(bed.halted, Some(Halt::Refused { by: id(2), remembered, own }));
+    harness.receive(id(2), Refused { refused: own, remembered });
+    harness.sync();
+    assert_eq!(harness.halted, Some(Halt::Refused { by: id(2), remembered, own }));
 }
 
 /// The committed prefix is written with the next write or the next heartbeat, so that it survives a
 /// restart.
 #[test]
 fn idle_replica_persists_committed_prefix_at_next_heartbeat() {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.lead(&[2]);
-    bed.propose("a");
-    bed.sync();
-    bed.receive(id(2), accepted(own, 1, 1));
-    bed.sync();
-    let is_recorded = |bed: &Bed| bed.disk.contains(&Write::Committed(slot(1)));
-    assert!(bed.committed() == slot(1) && !is_recorded(&bed));
-    bed.pass(Config::default().heartbeat_interval);
-    bed.sync();
-    assert!(is_recorded(&bed));
+    let mut harness = Harness::new(1, 3);
+    let own = harness.lead(&[2]);
+    harness.propose("a");
+    harness.sync();
+    harness.receive(id(2), accepted(own, 1, 1));
+    harness.sync();
+    let is_recorded = |harness: &Harness| harness.disk.contains(&Write::Committed(slot(1)));
+    assert!(harness.committed() == slot(1) && !is_recorded(&harness));
+    harness.pass(Config::default().heartbeat_interval);
+    harness.sync();
+    assert!(is_recorded(&harness));
 }
 
 /// A refusal addressed to another incarnation does not affect this one.
 #[test]
 fn refusal_of_another_incarnation_is_ignored() {
-    let mut bed = Bed::new(1, 3);
+    let mut harness = Harness::new(1, 3);
     let (refused, remembered) = (Incarnation::new(7, 1), Incarnation::new(9, 1));
-    bed.receive(id(2), Refused { refused, remembered });
-    bed.sync();
-    assert_eq!(bed.halted, None);
+    harness.receive(id(2), Refused { refused, remembered });
+    harness.sync();
+    assert_eq!(harness.halted, None);
 }
 
 /// A host requests this write before shutting down.
 #[test]
 fn committed_prefix_is_persisted_on_request() {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
-    bed.sync();
-    bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(2) });
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
+    harness.sync();
+    harness.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(2) });
     assert_eq!(
-        (bed.replica.durable_committed(), bed.replica.persist_committed()),
+        (harness.replica.durable_committed(), harness.replica.persist_committed()),
         (Slot::ZERO, slot(2))
     );
-    bed.drain();
-    bed.sync();
+    harness.drain();
+    harness.sync();
     assert_eq!(
-        (bed.replica.durable_committed(), bed.disk.last()),
+        (harness.replica.durable_committed(), harness.disk.last()),
         (slot(2), Some(&Write::Committed(slot(2))))
     );
 }

@@ -17,7 +17,9 @@ use paxos_core::quorum::QuorumRule;
 use paxos_core::sim::{Invariant, Options, Script, Shape};
 use paxos_core::value::Value;
 
-use crate::bed::{Bed, accepted, ballot, blank, id, promise, remembered, slot, value};
+use crate::support::harness::{
+    Harness, accepted, ballot, blank, id, promise, remembered, slot, value,
+};
 
 /// Isolates a lease-holding leader, sets its clock to `rate` (in millionths) and keeps reading from
 /// it while the others elect a new leader. Returns the number of lease reads and the invariant
@@ -99,20 +101,20 @@ fn first() -> Membership {
 
 /// Starts replica 1 as leader of `first` and commits `change` in slot 1, so that it takes effect at
 /// slot 9.
-fn leader_before(first: &Membership, change: Change) -> (Bed, Ballot) {
-    let mut bed = Bed::start(blank(1, first), Config::default());
-    let own = bed.lead(&[2]);
-    bed.hear(&[2, 3, 4, 5], |_, _| {});
-    bed.replica.reconfigure(change, bed.now).unwrap();
-    bed.drain();
-    bed.sync();
-    bed.receive(id(2), accepted(own, 1, 1));
-    bed.sync();
-    (bed, own)
+fn leader_before(first: &Membership, change: Change) -> (Harness, Ballot) {
+    let mut harness = Harness::start(blank(1, first), Config::default());
+    let own = harness.lead(&[2]);
+    harness.hear(&[2, 3, 4, 5], |_, _| {});
+    harness.replica.reconfigure(change, harness.now).unwrap();
+    harness.drain();
+    harness.sync();
+    harness.receive(id(2), accepted(own, 1, 1));
+    harness.sync();
+    (harness, own)
 }
 
 /// Like `leader_before`, with leases and a change to voters 1, 4 and 5.
-fn leader_before_others() -> (Bed, Ballot) {
+fn leader_before_others() -> (Harness, Ballot) {
     let (voters, observers) = (members(&[1, 4, 5]), members(&[2, 3]));
     let others = Change::Set { voters, observers, rule: QuorumRule::Majority };
     leader_before(&first().with_lease(terms(400)), others)
@@ -120,17 +122,17 @@ fn leader_before_others() -> (Bed, Ballot) {
 
 /// Delivers heartbeats that report `held` as every peer's durable committed prefix, then lets the
 /// leader start another round.
-fn beat(bed: &mut Bed, held: u64) {
-    bed.hear(&[2, 3, 4, 5], |_, heartbeat| heartbeat.held = slot(held));
-    bed.pass(Config::default().heartbeat_interval);
-    bed.sync();
+fn beat(harness: &mut Harness, held: u64) {
+    harness.hear(&[2, 3, 4, 5], |_, heartbeat| heartbeat.held = slot(held));
+    harness.pass(Config::default().heartbeat_interval);
+    harness.sync();
 }
 
 /// Delivers confirmations of the latest round from the replicas in `by`.
-fn confirm(bed: &mut Bed, own: Ballot, by: &[u16]) {
-    let round = bed.replica.counters().read_rounds;
+fn confirm(harness: &mut Harness, own: Ballot, by: &[u16]) {
+    let round = harness.replica.counters().read_rounds;
     for peer in by {
-        bed.receive(id(*peer), Confirmed { ballot: own, round });
+        harness.receive(id(*peer), Confirmed { ballot: own, round });
     }
 }
 
@@ -138,66 +140,66 @@ fn confirm(bed: &mut Bed, own: Ballot, by: &[u16]) {
 /// leader.
 #[test]
 fn r7_lease_requires_the_voters_of_the_next_slot() {
-    let (mut bed, own) = leader_before_others();
-    bed.receive(id(4), promise(own, 2, slot(1), Vec::new()));
-    confirm(&mut bed, own, &[4, 5]);
-    assert_eq!(bed.replica.status().lease_until, None, "those voters are not in effect yet");
-    confirm(&mut bed, own, &[2]);
-    assert!(bed.replica.status().lease_until.is_some());
-    bed.replica.read(bed.now).unwrap();
-    bed.drain();
-    assert_eq!(bed.replica.counters().lease_reads, 1);
+    let (mut harness, own) = leader_before_others();
+    harness.receive(id(4), promise(own, 2, slot(1), Vec::new()));
+    confirm(&mut harness, own, &[4, 5]);
+    assert_eq!(harness.replica.status().lease_until, None, "those voters are not in effect yet");
+    confirm(&mut harness, own, &[2]);
+    assert!(harness.replica.status().lease_until.is_some());
+    harness.replica.read(harness.now).unwrap();
+    harness.drain();
+    assert_eq!(harness.replica.counters().lease_reads, 1);
     // The last slot of the old voters is chosen.
-    bed.receive(id(2), accepted(own, 2, 8));
-    assert_eq!((bed.committed(), bed.replica.status().lease_until), (slot(8), None));
-    let (rounds, answered) = (bed.replica.counters().read_rounds, bed.reads_ready.len());
-    let waits = bed.replica.read(bed.now).unwrap();
-    bed.drain();
-    assert_eq!(bed.replica.counters().read_rounds, rounds + 1);
-    confirm(&mut bed, own, &[2, 3]);
-    assert_eq!(bed.reads_ready.len(), answered);
-    confirm(&mut bed, own, &[5]);
-    assert_eq!(bed.reads_ready.last(), Some(&(waits, slot(8))));
-    assert_eq!(bed.replica.status().lease_until, None, "5 has not acknowledged the terms");
-    beat(&mut bed, 1);
-    confirm(&mut bed, own, &[5]);
-    assert!(bed.replica.status().lease_until.is_some());
-    bed.replica.read(bed.now).unwrap();
-    bed.drain();
-    assert_eq!(bed.replica.counters().lease_reads, 2);
+    harness.receive(id(2), accepted(own, 2, 8));
+    assert_eq!((harness.committed(), harness.replica.status().lease_until), (slot(8), None));
+    let (rounds, answered) = (harness.replica.counters().read_rounds, harness.reads_ready.len());
+    let waits = harness.replica.read(harness.now).unwrap();
+    harness.drain();
+    assert_eq!(harness.replica.counters().read_rounds, rounds + 1);
+    confirm(&mut harness, own, &[2, 3]);
+    assert_eq!(harness.reads_ready.len(), answered);
+    confirm(&mut harness, own, &[5]);
+    assert_eq!(harness.reads_ready.last(), Some(&(waits, slot(8))));
+    assert_eq!(harness.replica.status().lease_until, None, "5 has not acknowledged the terms");
+    beat(&mut harness, 1);
+    confirm(&mut harness, own, &[5]);
+    assert!(harness.replica.status().lease_until.is_some());
+    harness.replica.read(harness.now).unwrap();
+    harness.drain();
+    assert_eq!(harness.replica.counters().lease_reads, 2);
 }
 
 /// The old voters may stop once the new ones have their slots, so a round that waits for them could
 /// hang.
 #[test]
 fn pending_read_round_moves_to_the_new_voters() {
-    let (mut bed, own) = leader_before_others();
-    bed.receive(id(4), promise(own, 2, slot(1), Vec::new()));
-    let waits = bed.replica.read(bed.now).unwrap();
-    bed.receive(id(2), accepted(own, 2, 8));
-    beat(&mut bed, 8);
-    confirm(&mut bed, own, &[4]);
-    assert_eq!(bed.reads_ready, [(waits, slot(8))]);
+    let (mut harness, own) = leader_before_others();
+    harness.receive(id(4), promise(own, 2, slot(1), Vec::new()));
+    let waits = harness.replica.read(harness.now).unwrap();
+    harness.receive(id(2), accepted(own, 2, 8));
+    beat(&mut harness, 8);
+    confirm(&mut harness, own, &[4]);
+    assert_eq!(harness.reads_ready, [(waits, slot(8))]);
 }
 
 /// Rule R1 applies even with a lease: a value reported by the new voters may already be chosen and
 /// acknowledged.
 #[test]
 fn r1_lease_read_waits_for_values_reported_by_new_voters() {
-    let (mut bed, own) = leader_before_others();
-    confirm(&mut bed, own, &[2]);
-    assert!(bed.replica.status().lease_until.is_some());
+    let (mut harness, own) = leader_before_others();
+    confirm(&mut harness, own, &[2]);
+    assert!(harness.replica.status().lease_until.is_some());
     let state = SlotState::Accepted(ballot(0, 5), value("a"));
-    bed.receive(id(4), promise(own, 2, slot(1), vec![PromiseEntry { slot: slot(9), state }]));
-    bed.sync();
-    let waits = bed.replica.read(bed.now).unwrap();
-    bed.drain();
-    assert_eq!((&bed.reads_ready[..], bed.replica.counters().lease_reads), (&[][..], 0));
-    bed.receive(id(2), accepted(own, 2, 8));
-    bed.receive(id(4), accepted(own, 9, 9));
-    assert_eq!(bed.committed(), slot(9));
-    confirm(&mut bed, own, &[4]);
-    assert_eq!(bed.reads_ready, [(waits, slot(9))]);
+    harness.receive(id(4), promise(own, 2, slot(1), vec![PromiseEntry { slot: slot(9), state }]));
+    harness.sync();
+    let waits = harness.replica.read(harness.now).unwrap();
+    harness.drain();
+    assert_eq!((&harness.reads_ready[..], harness.replica.counters().lease_reads), (&[][..], 0));
+    harness.receive(id(2), accepted(own, 2, 8));
+    harness.receive(id(4), accepted(own, 9, 9));
+    assert_eq!(harness.committed(), slot(9));
+    confirm(&mut harness, own, &[4]);
+    assert_eq!(harness.reads_ready, [(waits, slot(9))]);
 }
 
 /// Voters that granted a lease to another leader ignore Prepare, so a leader waiting for them
@@ -206,27 +208,30 @@ fn r1_lease_read_waits_for_values_reported_by_new_voters() {
 #[test]
 fn leader_steps_down_if_new_voters_are_leased_to_another() {
     for one_answered in [false, true] {
-        let (mut bed, own) = leader_before_others();
-        bed.receive(id(2), accepted(own, 2, 8));
+        let (mut harness, own) = leader_before_others();
+        harness.receive(id(2), accepted(own, 2, 8));
         if one_answered {
             let state = SlotState::Unknown(ballot(0, 5));
             let lost = vec![PromiseEntry { slot: slot(9), state }];
-            bed.receive(id(4), promise(own, 9, slot(8), lost));
+            harness.receive(id(4), promise(own, 9, slot(8), lost));
         }
-        let (waits_since, config) = (bed.now, Config::default());
-        while bed.role() == Role::Leader {
-            bed.pass(config.heartbeat_interval);
-            bed.sync();
-            bed.hear(if one_answered { &[2, 3, 5] } else { &[2, 3, 4, 5] }, |_, _| {});
+        let (waits_since, config) = (harness.now, Config::default());
+        while harness.role() == Role::Leader {
+            harness.pass(config.heartbeat_interval);
+            harness.sync();
+            harness.hear(if one_answered { &[2, 3, 5] } else { &[2, 3, 4, 5] }, |_, _| {});
             assert!(
-                bed.now < waits_since.after(config.election_timeout * 4),
+                harness.now < waits_since.after(config.election_timeout * 4),
                 "the leader never stepped down"
             );
         }
         let noticed = config.retransmit_interval + config.heartbeat_interval;
         let longest = config.election_timeout + config.election_jitter + noticed;
-        assert!(bed.now <= waits_since.after(longest), "the wait is not extended");
-        assert!(bed.now >= waits_since.after(config.election_timeout), "they had time to answer");
+        assert!(harness.now <= waits_since.after(longest), "the wait is not extended");
+        assert!(
+            harness.now >= waits_since.after(config.election_timeout),
+            "they had time to answer"
+        );
     }
 }
 
@@ -238,15 +243,15 @@ fn leader_stays_if_no_lease_can_block_its_prepare() {
     let others = Change::Set { voters, observers, rule: QuorumRule::Majority };
     let (mut waits, own) = leader_before(&first(), others);
     waits.receive(id(2), accepted(own, 2, 8));
-    let mut idle = Bed::start(blank(1, &first().with_lease(terms(400))), Config::default());
+    let mut idle = Harness::start(blank(1, &first().with_lease(terms(400))), Config::default());
     idle.lead(&[2]);
-    for mut bed in [waits, idle] {
+    for mut harness in [waits, idle] {
         for _ in 0..30 {
-            bed.hear(&[2, 3, 4, 5], |_, _| {});
-            bed.pass(Config::default().heartbeat_interval);
-            bed.sync();
+            harness.hear(&[2, 3, 4, 5], |_, _| {});
+            harness.pass(Config::default().heartbeat_interval);
+            harness.sync();
         }
-        assert_eq!(bed.role(), Role::Leader);
+        assert_eq!(harness.role(), Role::Leader);
     }
 }
 
@@ -254,21 +259,21 @@ fn leader_stays_if_no_lease_can_block_its_prepare() {
 /// leader repeatedly stepped down and abandoned each campaign before the promise was durable.
 #[test]
 fn leader_stays_while_new_voters_have_slow_disks() {
-    let (mut bed, own) = leader_before_others();
-    bed.receive(id(2), accepted(own, 2, 8));
+    let (mut harness, own) = leader_before_others();
+    harness.receive(id(2), accepted(own, 2, 8));
     let config = Config::default();
-    let waits_since = bed.now;
-    while bed.now < waits_since.after(config.election_timeout * 10) {
-        bed.pass(config.heartbeat_interval);
-        bed.sync();
+    let waits_since = harness.now;
+    while harness.now < waits_since.after(config.election_timeout * 10) {
+        harness.pass(config.heartbeat_interval);
+        harness.sync();
         // Replica 5 still follows another leader, but is not needed for the quorum.
-        bed.hear(&[2, 3, 4, 5], |peer, heartbeat| {
+        harness.hear(&[2, 3, 4, 5], |peer, heartbeat| {
             heartbeat.promised = (peer != 5).then_some(own);
         });
-        assert_eq!(bed.role(), Role::Leader);
+        assert_eq!(harness.role(), Role::Leader);
     }
-    bed.receive(id(4), promise(own, 9, slot(8), Vec::new()));
-    assert_eq!(bed.propose("a").slot, slot(9));
+    harness.receive(id(4), promise(own, 9, slot(8), Vec::new()));
+    assert_eq!(harness.propose("a").slot, slot(9));
 }
 
 /// **R13** Lease terms belong to a membership and change with it. A leader uses the terms of the
@@ -278,53 +283,53 @@ fn leader_stays_while_new_voters_have_slow_disks() {
 /// discarded.
 #[test]
 fn r13_lease_starts_once_new_terms_are_in_effect_and_durable() {
-    let (mut bed, own) = leader_before(&first(), Change::Leases(Some(terms(400))));
-    bed.pass(Config::default().heartbeat_interval);
-    assert_eq!(bed.replica.counters().read_rounds, 0, "there are no leases yet");
-    bed.receive(id(2), accepted(own, 2, 8));
-    assert_eq!(bed.replica.counters().read_rounds, 1);
-    let waits = bed.replica.read(bed.now).unwrap();
-    confirm(&mut bed, own, &[2, 3]);
-    confirm(&mut bed, own, &[2, 3]);
-    assert_eq!(bed.reads_ready.last(), Some(&(waits, slot(8))));
-    assert_eq!(bed.replica.status().lease_until, None, "a restarted voter might not wait");
-    beat(&mut bed, 1);
-    confirm(&mut bed, own, &[3]);
-    assert!(bed.replica.status().lease_until.is_some());
+    let (mut harness, own) = leader_before(&first(), Change::Leases(Some(terms(400))));
+    harness.pass(Config::default().heartbeat_interval);
+    assert_eq!(harness.replica.counters().read_rounds, 0, "there are no leases yet");
+    harness.receive(id(2), accepted(own, 2, 8));
+    assert_eq!(harness.replica.counters().read_rounds, 1);
+    let waits = harness.replica.read(harness.now).unwrap();
+    confirm(&mut harness, own, &[2, 3]);
+    confirm(&mut harness, own, &[2, 3]);
+    assert_eq!(harness.reads_ready.last(), Some(&(waits, slot(8))));
+    assert_eq!(harness.replica.status().lease_until, None, "a restarted voter might not wait");
+    beat(&mut harness, 1);
+    confirm(&mut harness, own, &[3]);
+    assert!(harness.replica.status().lease_until.is_some());
 }
 
 #[test]
 fn r13_grantor_waits_for_the_longest_known_lease() {
     let before = first().with_lease(terms(400));
     let after = Arc::new(before.changed(Change::Leases(None)).unwrap());
-    let promises = |bed: &mut Bed, ms: u64| {
-        bed.now = Time::ZERO.after(Duration::from_millis(ms));
-        bed.receive(id(3), Prepare { ballot: ballot(9, 3), from: slot(1) });
-        bed.sync();
-        bed.has_sent("Promise")
+    let promises = |harness: &mut Harness, ms: u64| {
+        harness.now = Time::ZERO.after(Duration::from_millis(ms));
+        harness.receive(id(3), Prepare { ballot: ballot(9, 3), from: slot(1) });
+        harness.sync();
+        harness.has_sent("Promise")
     };
-    let mut bed = Bed::start(blank(2, &before), Config::default());
-    bed.now = Time::ZERO.after(Duration::from_millis(400));
+    let mut harness = Harness::start(blank(2, &before), Config::default());
+    harness.now = Time::ZERO.after(Duration::from_millis(400));
     let (own, values) = (ballot(1, 1), vec![Value::Membership(after.clone())]);
-    bed.receive(id(1), Accept { ballot: own, committed: slot(1), first: slot(1), values });
-    bed.sync();
-    assert_eq!(bed.replica.membership().lease(), None);
-    bed.receive(id(1), Confirm { ballot: own, round: 1 });
-    assert!(!promises(&mut bed, 799), "the old terms apply up to slot 8");
-    assert!(promises(&mut bed, 800));
+    harness.receive(id(1), Accept { ballot: own, committed: slot(1), first: slot(1), values });
+    harness.sync();
+    assert_eq!(harness.replica.membership().lease(), None);
+    harness.receive(id(1), Confirm { ballot: own, round: 1 });
+    assert!(!promises(&mut harness, 799), "the old terms apply up to slot 8");
+    assert!(promises(&mut harness, 800));
     // The same applies after a restart.
-    let mut bed = Bed::start(remembered(2, &before, &bed.disk), Config::default());
-    assert_eq!(bed.replica.membership().lease(), None);
-    assert!(!promises(&mut bed, 399));
-    assert!(promises(&mut bed, 400));
+    let mut harness = Harness::start(remembered(2, &before, &harness.disk), Config::default());
+    assert_eq!(harness.replica.membership().lease(), None);
+    assert!(!promises(&mut harness, 399));
+    assert!(promises(&mut harness, 400));
 }
 
 #[test]
 fn leases_that_outlast_an_election_timeout_are_not_proposed() {
-    let mut bed = Bed::start(blank(1, &first()), Config::default());
-    bed.lead(&[2]);
-    bed.hear(&[2, 3, 4, 5], |_, _| {});
-    let refused = bed.replica.reconfigure(Change::Leases(Some(terms(501))), bed.now);
+    let mut harness = Harness::start(blank(1, &first()), Config::default());
+    harness.lead(&[2]);
+    harness.hear(&[2, 3, 4, 5], |_, _| {});
+    let refused = harness.replica.reconfigure(Change::Leases(Some(terms(501))), harness.now);
     assert!(matches!(refused, Err(ReconfigureError::Config(_))), "{refused:?}");
-    assert!(bed.replica.reconfigure(Change::Leases(Some(terms(500))), bed.now).is_ok());
+    assert!(harness.replica.reconfigure(Change::Leases(Some(terms(500))), harness.now).is_ok());
 }

@@ -13,11 +13,13 @@ use paxos_core::quorum::QuorumRule;
 use paxos_core::replica::Replica;
 use paxos_core::value::Value;
 
-use crate::bed::{Bed, ballot, blank, id, members, remembered, slot, value, voters_under};
+use crate::support::harness::{
+    Harness, ballot, blank, id, members, remembered, slot, value, voters_under,
+};
 
 /// Takes the Survey messages sent since the last call, as (peer, round).
-fn rounds(bed: &mut Bed) -> Vec<(u16, u64)> {
-    let sent = bed.take_sent().into_iter();
+fn rounds(harness: &mut Harness) -> Vec<(u16, u64)> {
+    let sent = harness.take_sent().into_iter();
     sent.filter_map(|(to, body)| match (to, body) {
         (Recipients::One(peer), Body::Survey(Survey { round })) => Some((peer.number(), round)),
         _ => None,
@@ -26,29 +28,29 @@ fn rounds(bed: &mut Bed) -> Vec<(u16, u64)> {
 }
 
 /// Starts a quorum read on the replica.
-fn read(bed: &mut Bed) -> ReadTicket {
-    let ticket = bed.replica.read_quorum(bed.now).unwrap();
-    bed.drain();
+fn read(harness: &mut Harness) -> ReadTicket {
+    let ticket = harness.replica.read_quorum(harness.now).unwrap();
+    harness.drain();
     ticket
 }
 
 /// Returns a reply addressed to the replica's current incarnation.
-fn surveyed(bed: &Bed, round: u64, committed: u64, highest: u64) -> Surveyed {
-    let asker = bed.replica.incarnation();
+fn surveyed(harness: &Harness, round: u64, committed: u64, highest: u64) -> Surveyed {
+    let asker = harness.replica.incarnation();
     Surveyed { asker, round, committed: slot(committed), highest: slot(highest) }
 }
 
-fn answer(bed: &mut Bed, from: u16, round: u64, committed: u64, highest: u64) {
-    let answer = surveyed(bed, round, committed, highest);
-    bed.receive(id(from), answer);
+fn answer(harness: &mut Harness, from: u16, round: u64, committed: u64, highest: u64) {
+    let answer = surveyed(harness, round, committed, highest);
+    harness.receive(id(from), answer);
 }
 
 /// Sends a Survey from replica 2 and returns the committed prefix and highest slot in the reply.
-fn named(bed: &mut Bed) -> (Slot, Slot) {
-    bed.take_sent();
-    bed.receive(id(2), Survey { round: 5 });
+fn named(harness: &mut Harness) -> (Slot, Slot) {
+    harness.take_sent();
+    harness.receive(id(2), Survey { round: 5 });
     let to = Recipients::One(id(2));
-    let answers = bed.take_sent().into_iter().filter(|(at, _)| *at == to);
+    let answers = harness.take_sent().into_iter().filter(|(at, _)| *at == to);
     let mut answers =
         answers.filter_map(
             |(_, body)| {
@@ -66,11 +68,11 @@ fn accept(round: u64, committed: u64, first: u64, texts: &[&str]) -> Accept {
 }
 
 /// Delivers `texts` from peer `from` as the chosen values of the first slots.
-fn catch_up(bed: &mut Bed, from: u16, texts: &[&str]) {
+fn catch_up(harness: &mut Harness, from: u16, texts: &[&str]) {
     let values = texts.iter().map(|text| value(text)).collect();
     let committed = slot(texts.len() as u64);
-    bed.receive(id(from), Fetched { first: slot(1), values, committed, trimmed: slot(0) });
-    bed.sync();
+    harness.receive(id(from), Fetched { first: slot(1), values, committed, trimmed: slot(0) });
+    harness.sync();
 }
 
 /// **R10** A quorum read's index is the highest slot reported, in reply to one Survey round, by a
@@ -79,54 +81,58 @@ fn catch_up(bed: &mut Bed, from: u16, texts: &[&str]) {
 /// that were requested before it started.
 #[test]
 fn r10_read_index_is_highest_slot_reported_by_a_prepare_quorum() {
-    let mut bed = Bed::new(1, 5);
-    let first = bed.replica.read_quorum(bed.now).unwrap();
-    let second = read(&mut bed);
-    assert_eq!(rounds(&mut bed), [(2, 1), (3, 1), (4, 1), (5, 1)], "one round for both");
-    let late = read(&mut bed);
-    assert_eq!(rounds(&mut bed), []);
-    answer(&mut bed, 2, 1, 0, 2);
-    answer(&mut bed, 2, 1, 0, 2);
-    catch_up(&mut bed, 5, &["a", "b"]);
-    assert_eq!(bed.quorum_reads_ready, [], "a duplicate answer counts once");
-    answer(&mut bed, 4, 1, 0, 1);
-    assert_eq!(bed.quorum_reads_ready, [(second, slot(2))]);
+    let mut harness = Harness::new(1, 5);
+    let first = harness.replica.read_quorum(harness.now).unwrap();
+    let second = read(&mut harness);
+    assert_eq!(rounds(&mut harness), [(2, 1), (3, 1), (4, 1), (5, 1)], "one round for both");
+    let late = read(&mut harness);
+    assert_eq!(rounds(&mut harness), []);
+    answer(&mut harness, 2, 1, 0, 2);
+    answer(&mut harness, 2, 1, 0, 2);
+    catch_up(&mut harness, 5, &["a", "b"]);
+    assert_eq!(harness.quorum_reads_ready, [], "a duplicate answer counts once");
+    answer(&mut harness, 4, 1, 0, 1);
+    assert_eq!(harness.quorum_reads_ready, [(second, slot(2))]);
     assert!(first < second && second < late);
-    assert_eq!(bed.role(), Role::Follower, "no leader is needed");
+    assert_eq!(harness.role(), Role::Follower, "no leader is needed");
     assert_eq!(
-        rounds(&mut bed),
+        rounds(&mut harness),
         [(2, 2), (3, 2), (4, 2), (5, 2)],
         "the late read gets the next round"
     );
-    assert_eq!(bed.replica.status().quorum_reads_waiting, 1);
-    answer(&mut bed, 3, 1, 0, 1);
-    answer(&mut bed, 5, 2, 0, 1);
-    assert_eq!(bed.quorum_reads_ready.len(), 1, "a stale answer does not count");
-    answer(&mut bed, 3, 2, 0, 1);
-    assert_eq!(bed.quorum_reads_ready.last(), Some(&(late, slot(2))), "the local vote counts too");
-    assert_eq!(bed.replica.status().quorum_reads_waiting, 0);
-    let counters = bed.replica.counters();
+    assert_eq!(harness.replica.status().quorum_reads_waiting, 1);
+    answer(&mut harness, 3, 1, 0, 1);
+    answer(&mut harness, 5, 2, 0, 1);
+    assert_eq!(harness.quorum_reads_ready.len(), 1, "a stale answer does not count");
+    answer(&mut harness, 3, 2, 0, 1);
+    assert_eq!(
+        harness.quorum_reads_ready.last(),
+        Some(&(late, slot(2))),
+        "the local vote counts too"
+    );
+    assert_eq!(harness.replica.status().quorum_reads_waiting, 0);
+    let counters = harness.replica.counters();
     assert_eq!((counters.surveys, counters.quorum_reads_asked), (2, 3));
 }
 
 /// R10: a read completes only once its read index is committed locally.
 #[test]
 fn r10_read_waits_until_its_index_is_committed() {
-    let mut bed = Bed::new(1, 3);
-    let ticket = read(&mut bed);
-    answer(&mut bed, 2, 1, 1, 2);
-    assert_eq!(bed.quorum_reads_ready, [], "a peer's vote may be chosen");
-    bed.take_sent();
-    bed.pass(Config::default().heartbeat_interval);
+    let mut harness = Harness::new(1, 3);
+    let ticket = read(&mut harness);
+    answer(&mut harness, 2, 1, 1, 2);
+    assert_eq!(harness.quorum_reads_ready, [], "a peer's vote may be chosen");
+    harness.take_sent();
+    harness.pass(Config::default().heartbeat_interval);
     let fetches = |(to, body): &(Recipients, Body)| {
         *to == Recipients::One(id(2)) && matches!(body, Body::Fetch(Fetch { .. }))
     };
-    assert!(bed.take_sent().iter().any(fetches), "the reported prefix is fetched");
-    catch_up(&mut bed, 2, &["a"]);
-    assert_eq!(bed.quorum_reads_ready, []);
-    catch_up(&mut bed, 2, &["a", "b"]);
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(2))]);
-    assert_eq!(bed.replica.status().applied, slot(2));
+    assert!(harness.take_sent().iter().any(fetches), "the reported prefix is fetched");
+    catch_up(&mut harness, 2, &["a"]);
+    assert_eq!(harness.quorum_reads_ready, []);
+    catch_up(&mut harness, 2, &["a", "b"]);
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(2))]);
+    assert_eq!(harness.replica.status().applied, slot(2));
 }
 
 /// R10: the responders must intersect every accept quorum, which any prepare quorum does regardless
@@ -135,45 +141,45 @@ fn r10_read_waits_until_its_index_is_committed() {
 fn r10_round_completes_with_a_prepare_quorum_of_any_size() {
     for (prepare, accept) in [(2, 4), (4, 2)] {
         let membership = voters_under(5, QuorumRule::Counts { prepare, accept });
-        let mut bed = Bed::start(blank(1, &membership), Config::default());
-        let ticket = read(&mut bed);
+        let mut harness = Harness::start(blank(1, &membership), Config::default());
+        let ticket = read(&mut harness);
         for peer in 2..=prepare {
-            assert_eq!(bed.quorum_reads_ready, [], "{peer} of {prepare}");
-            answer(&mut bed, peer, 1, 0, 0);
+            assert_eq!(harness.quorum_reads_ready, [], "{peer} of {prepare}");
+            answer(&mut harness, peer, 1, 0, 0);
         }
-        assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
+        assert_eq!(harness.quorum_reads_ready, [(ticket, slot(0))]);
     }
     // In a grid of two rows, a row completes the read and a column does not.
     let membership = voters_under(6, QuorumRule::grid(2, 3).unwrap());
-    let mut bed = Bed::start(blank(1, &membership), Config::default());
-    let ticket = read(&mut bed);
+    let mut harness = Harness::start(blank(1, &membership), Config::default());
+    let ticket = read(&mut harness);
     for peer in [4, 2, 5] {
-        answer(&mut bed, peer, 1, 0, 0);
-        assert_eq!(bed.quorum_reads_ready, [], "no row yet: {peer}");
+        answer(&mut harness, peer, 1, 0, 0);
+        assert_eq!(harness.quorum_reads_ready, [], "no row yet: {peer}");
     }
-    answer(&mut bed, 3, 1, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))], "1, 2 and 3 are a row");
+    answer(&mut harness, 3, 1, 0, 0);
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(0))], "1, 2 and 3 are a row");
     // One voter is a quorum by itself.
-    let mut bed = Bed::new(1, 1);
-    let ticket = read(&mut bed);
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
+    let mut harness = Harness::new(1, 1);
+    let ticket = read(&mut harness);
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(0))]);
 }
 
 /// **R11** The slot that a voter reports is not below its committed prefix, any slot in which it
 /// has accepted a value, durably or not, or any slot that it knows to be chosen.
 #[test]
 fn r11_voter_reports_its_highest_known_slot() {
-    let mut bed = Bed::new(1, 3);
-    assert_eq!(named(&mut bed), (slot(0), slot(0)));
-    bed.receive(id(2), accept(1, 0, 1, &["a", "b", "c"]));
-    assert_eq!(named(&mut bed), (slot(0), slot(3)), "a pending vote is reported too");
-    bed.sync();
-    assert_eq!(named(&mut bed), (slot(0), slot(3)));
-    bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
-    assert_eq!(named(&mut bed), (slot(3), slot(3)), "the prefix covers the votes");
+    let mut harness = Harness::new(1, 3);
+    assert_eq!(named(&mut harness), (slot(0), slot(0)));
+    harness.receive(id(2), accept(1, 0, 1, &["a", "b", "c"]));
+    assert_eq!(named(&mut harness), (slot(0), slot(3)), "a pending vote is reported too");
+    harness.sync();
+    assert_eq!(named(&mut harness), (slot(0), slot(3)));
+    harness.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
+    assert_eq!(named(&mut harness), (slot(3), slot(3)), "the prefix covers the votes");
     // A vote beyond a gap left by lost Accepts.
-    bed.receive(id(2), accept(1, 3, 7, &["g"]));
-    assert_eq!(named(&mut bed), (slot(3), slot(7)));
+    harness.receive(id(2), accept(1, 3, 7, &["g"]));
+    assert_eq!(named(&mut harness), (slot(3), slot(7)));
 }
 
 /// R11 holds after a restart, even if the recorded committed prefix lags or a value was recorded as
@@ -193,34 +199,34 @@ fn r11_highest_slot_survives_a_restart() {
         Write::Committed(slot(1)),
         Write::Chosen { slot: slot(5), value: value("e") },
     ];
-    let mut bed = Bed::start(remembered(1, &membership, &writes[..4]), Config::default());
-    assert_eq!(named(&mut bed), (slot(1), slot(3)));
-    let mut bed = Bed::start(remembered(1, &membership, &writes), Config::default());
-    assert_eq!(named(&mut bed), (slot(1), slot(5)));
+    let mut harness = Harness::start(remembered(1, &membership, &writes[..4]), Config::default());
+    assert_eq!(named(&mut harness), (slot(1), slot(3)));
+    let mut harness = Harness::start(remembered(1, &membership, &writes), Config::default());
+    assert_eq!(named(&mut harness), (slot(1), slot(5)));
 }
 
 /// R11: no quorum depends on an observer's vote, so an observer does not reply.
 #[test]
 fn r11_an_observer_asks_and_does_not_answer() {
-    let mut bed = observer(4);
-    bed.receive(id(2), Survey { round: 5 });
-    assert_eq!(rounds(&mut bed), []);
-    assert_eq!(bed.replica.counters().dropped_absurd, 1);
-    let ticket = read(&mut bed);
-    assert_eq!(rounds(&mut bed), [(1, 1), (2, 1), (3, 1)]);
-    answer(&mut bed, 2, 1, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, []);
-    answer(&mut bed, 3, 1, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
+    let mut harness = observer(4);
+    harness.receive(id(2), Survey { round: 5 });
+    assert_eq!(rounds(&mut harness), []);
+    assert_eq!(harness.replica.counters().dropped_absurd, 1);
+    let ticket = read(&mut harness);
+    assert_eq!(rounds(&mut harness), [(1, 1), (2, 1), (3, 1)]);
+    answer(&mut harness, 2, 1, 0, 0);
+    assert_eq!(harness.quorum_reads_ready, []);
+    answer(&mut harness, 3, 1, 0, 0);
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(0))]);
 }
 
 /// Starts replica `own` in a membership of voters 1 to 3 and observer 4.
-fn observer(own: u16) -> Bed {
+fn observer(own: u16) -> Harness {
     let voters = (1..=3).map(|number| Member::new(id(number))).collect();
     let observers = vec![Member::new(id(4))];
     let membership =
         Membership::new(Epoch::FIRST, voters, observers, QuorumRule::Majority, 8).unwrap();
-    Bed::start(blank(own, &membership), Config::default())
+    Harness::start(blank(own, &membership), Config::default())
 }
 
 /// **R12** A reply counts only for the round and the requester's incarnation that it names. Rounds
@@ -229,38 +235,38 @@ fn observer(own: u16) -> Bed {
 #[test]
 fn r12_reply_to_an_earlier_incarnation_is_ignored() {
     let membership = members(3, 8);
-    let mut bed = Bed::start(remembered(1, &membership, &[]), Config::default());
-    let ticket = read(&mut bed);
-    assert_eq!(rounds(&mut bed), [(2, 1), (3, 1)], "round numbers restart");
+    let mut harness = Harness::start(remembered(1, &membership, &[]), Config::default());
+    let ticket = read(&mut harness);
+    assert_eq!(rounds(&mut harness), [(2, 1), (3, 1)], "round numbers restart");
     let asker = Incarnation::new(1, 0);
-    assert_ne!(asker, bed.replica.incarnation());
+    assert_ne!(asker, harness.replica.incarnation());
     let (committed, highest) = (slot(0), slot(0));
-    bed.receive(id(2), Surveyed { asker, round: 1, committed, highest });
-    assert_eq!(bed.quorum_reads_ready, [], "the answer predates the read");
-    answer(&mut bed, 2, 2, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, [], "that round has not begun");
-    answer(&mut bed, 2, 1, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
+    harness.receive(id(2), Surveyed { asker, round: 1, committed, highest });
+    assert_eq!(harness.quorum_reads_ready, [], "the answer predates the read");
+    answer(&mut harness, 2, 2, 0, 0);
+    assert_eq!(harness.quorum_reads_ready, [], "that round has not begun");
+    answer(&mut harness, 2, 1, 0, 0);
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(0))]);
 }
 
 /// R12: a non-voter's reply does not count. A voter's reply counts even if it knows another
 /// membership.
 #[test]
 fn r12_only_replies_from_voters_count() {
-    let mut bed = observer(1);
-    let ticket = read(&mut bed);
-    let answer = surveyed(&bed, 1, 0, 0);
-    bed.receive(id(4), answer);
-    assert_eq!(bed.quorum_reads_ready, []);
+    let mut harness = observer(1);
+    let ticket = read(&mut harness);
+    let answer = surveyed(&harness, 1, 0, 0);
+    harness.receive(id(4), answer);
+    assert_eq!(harness.quorum_reads_ready, []);
     // Voters are asked again.
-    rounds(&mut bed);
-    bed.pass(Config::default().retransmit_interval);
-    assert_eq!(rounds(&mut bed), [(2, 1), (3, 1)]);
-    let mut origin = bed.origin_of(id(2));
+    rounds(&mut harness);
+    harness.pass(Config::default().retransmit_interval);
+    assert_eq!(rounds(&mut harness), [(2, 1), (3, 1)]);
+    let mut origin = harness.origin_of(id(2));
     origin.epoch = Epoch::new(9);
-    bed.replica.handle_message(id(2), Message { origin, body: answer.into() }, bed.now);
-    bed.drain();
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(0))]);
+    harness.replica.handle_message(id(2), Message { origin, body: answer.into() }, harness.now);
+    harness.drain();
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(0))]);
 }
 
 /// R12: a round with too few replies times out and reports the loss. The next round has a new
@@ -268,29 +274,31 @@ fn r12_only_replies_from_voters_count() {
 #[test]
 fn r12_read_times_out_without_a_quorum() {
     let config = Config::default();
-    let mut bed = Bed::new(1, 3);
-    let asked_at = bed.now;
-    let ticket = read(&mut bed);
-    bed.pass(config.retransmit_interval);
-    let late = read(&mut bed);
+    let mut harness = Harness::new(1, 3);
+    let asked_at = harness.now;
+    let ticket = read(&mut harness);
+    harness.pass(config.retransmit_interval);
+    let late = read(&mut harness);
     let mut asked = Vec::new();
-    while bed.quorum_reads_lost.is_empty() {
-        bed.pass(Duration::from_millis(10));
-        asked.extend(rounds(&mut bed));
+    while harness.quorum_reads_lost.is_empty() {
+        harness.pass(Duration::from_millis(10));
+        asked.extend(rounds(&mut harness));
     }
-    assert_eq!(bed.now, asked_at.after(config.quorum_read_timeout));
-    assert_eq!(bed.quorum_reads_lost, [(ticket, QuorumReadLoss::Unreached)]);
+    assert_eq!(harness.now, asked_at.after(config.quorum_read_timeout));
+    assert_eq!(harness.quorum_reads_lost, [(ticket, QuorumReadLoss::Unreached)]);
     assert!(asked.contains(&(2, 1)) && asked.contains(&(3, 1)), "asked again: {asked:?}");
-    answer(&mut bed, 2, 1, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, [], "no read is waiting");
+    answer(&mut harness, 2, 1, 0, 0);
+    assert_eq!(harness.quorum_reads_ready, [], "no read is waiting");
     assert!(asked.contains(&(2, 2)), "the late read gets a new round: {asked:?}");
-    while bed.quorum_reads_lost.len() < 2 {
-        bed.pass(Duration::from_millis(10));
+    while harness.quorum_reads_lost.len() < 2 {
+        harness.pass(Duration::from_millis(10));
     }
-    assert_eq!(bed.quorum_reads_lost[1], (late, QuorumReadLoss::Unreached));
-    assert!(bed.now <= asked_at.after(config.retransmit_interval + 2 * config.quorum_read_timeout));
-    let status = bed.replica.status();
-    assert_eq!((status.quorum_reads_waiting, bed.replica.counters().quorum_reads_lost), (0, 2));
+    assert_eq!(harness.quorum_reads_lost[1], (late, QuorumReadLoss::Unreached));
+    assert!(
+        harness.now <= asked_at.after(config.retransmit_interval + 2 * config.quorum_read_timeout)
+    );
+    let status = harness.replica.status();
+    assert_eq!((status.quorum_reads_waiting, harness.replica.counters().quorum_reads_lost), (0, 2));
 }
 
 /// R12: reads also time out if their read index is never committed. A later round may return a
@@ -298,45 +306,45 @@ fn r12_read_times_out_without_a_quorum() {
 #[test]
 fn r12_read_times_out_if_its_index_is_never_committed() {
     let config = Config::default();
-    let mut bed = Bed::new(1, 3);
-    let asked_at = bed.now;
-    let ticket = read(&mut bed);
-    answer(&mut bed, 2, 1, 0, 4);
-    rounds(&mut bed);
-    bed.pass(config.retransmit_interval);
-    assert_eq!(rounds(&mut bed), [(2, 2), (3, 2)], "the peers may have forgotten it");
-    answer(&mut bed, 3, 2, 0, 4);
-    while bed.quorum_reads_lost.is_empty() {
-        bed.pass(Duration::from_millis(10));
+    let mut harness = Harness::new(1, 3);
+    let asked_at = harness.now;
+    let ticket = read(&mut harness);
+    answer(&mut harness, 2, 1, 0, 4);
+    rounds(&mut harness);
+    harness.pass(config.retransmit_interval);
+    assert_eq!(rounds(&mut harness), [(2, 2), (3, 2)], "the peers may have forgotten it");
+    answer(&mut harness, 3, 2, 0, 4);
+    while harness.quorum_reads_lost.is_empty() {
+        harness.pass(Duration::from_millis(10));
     }
-    assert_eq!(bed.now, asked_at.after(config.quorum_read_timeout));
+    assert_eq!(harness.now, asked_at.after(config.quorum_read_timeout));
     let unsettled = QuorumReadLoss::Unsettled { point: slot(4) };
-    assert_eq!(bed.quorum_reads_lost, [(ticket, unsettled)]);
+    assert_eq!(harness.quorum_reads_lost, [(ticket, unsettled)]);
 
     // The vote was not durable and is lost in a power failure. A second read starts in the
     // meantime.
-    let mut bed = Bed::new(1, 3);
-    read(&mut bed);
-    answer(&mut bed, 2, 1, 0, 4);
-    let second = read(&mut bed);
-    assert_eq!(bed.quorum_reads_ready, []);
-    bed.pass(config.retransmit_interval);
-    answer(&mut bed, 2, 2, 0, 0);
-    assert_eq!(bed.quorum_reads_ready, [(second, slot(0))], "both report the lower index");
+    let mut harness = Harness::new(1, 3);
+    read(&mut harness);
+    answer(&mut harness, 2, 1, 0, 4);
+    let second = read(&mut harness);
+    assert_eq!(harness.quorum_reads_ready, []);
+    harness.pass(config.retransmit_interval);
+    answer(&mut harness, 2, 2, 0, 0);
+    assert_eq!(harness.quorum_reads_ready, [(second, slot(0))], "both report the lower index");
 }
 
 /// Leader reads and quorum reads have independent tickets. Also checks that a zero timeout is
 /// rejected and that a halted replica accepts no read.
 #[test]
 fn leader_and_quorum_read_tickets_are_independent() {
-    let mut bed = Bed::new(1, 3);
-    bed.lead(&[2]);
-    let led = bed.replica.read(bed.now).unwrap();
-    let quorum = read(&mut bed);
+    let mut harness = Harness::new(1, 3);
+    harness.lead(&[2]);
+    let led = harness.replica.read(harness.now).unwrap();
+    let quorum = read(&mut harness);
     assert_eq!((led, quorum), (ReadTicket::new(1), ReadTicket::new(1)));
-    answer(&mut bed, 2, 1, 0, 0);
-    assert_eq!((bed.quorum_reads_ready.len(), bed.reads_ready.len()), (1, 0));
-    let status = bed.replica.status();
+    answer(&mut harness, 2, 1, 0, 0);
+    assert_eq!((harness.quorum_reads_ready.len(), harness.reads_ready.len()), (1, 0));
+    let status = harness.replica.status();
     assert_eq!((status.reads_waiting, status.quorum_reads_waiting), (1, 0));
 
     let membership = members(3, 8);
@@ -345,10 +353,10 @@ fn leader_and_quorum_read_tickets_are_independent() {
     let error = refused.unwrap_err().to_string();
     assert!(error.contains("quorum_read_timeout must be above zero"), "{error}");
 
-    let mut bed = Bed::new(1, 3);
-    let (refused, remembered) = (bed.replica.incarnation(), Incarnation::new(9, 9));
-    bed.receive(id(2), paxos_core::message::Refused { refused, remembered });
-    assert_eq!(bed.replica.read_quorum(bed.now), Err(ReadError::Halted));
+    let mut harness = Harness::new(1, 3);
+    let (refused, remembered) = (harness.replica.incarnation(), Incarnation::new(9, 9));
+    harness.receive(id(2), paxos_core::message::Refused { refused, remembered });
+    assert_eq!(harness.replica.read_quorum(harness.now), Err(ReadError::Halted));
 }
 
 /// Returns the memberships before and after a change from voters 1 to 3 to voters 2, 5 and 6, with
@@ -376,7 +384,7 @@ fn log_of_handover(second: &Membership) -> Vec<Value> {
 #[test]
 fn r10_joiner_completes_no_read_before_it_knows_the_membership() {
     let (_, second) = handover();
-    let mut bed = Bed::start(blank(4, &second), Config::default());
+    let mut harness = Harness::start(blank(4, &second), Config::default());
     let log = log_of_handover(&second);
     let fetched = |first: usize, last: usize| Fetched {
         first: slot(first as u64),
@@ -384,23 +392,23 @@ fn r10_joiner_completes_no_read_before_it_knows_the_membership() {
         committed: slot(last as u64),
         trimmed: slot(0),
     };
-    bed.receive(id(2), fetched(1, 1));
-    let ticket = read(&mut bed);
-    let asked = rounds(&mut bed);
+    harness.receive(id(2), fetched(1, 1));
+    let ticket = read(&mut harness);
+    let asked = rounds(&mut harness);
     assert_eq!(asked, [(2, 1), (5, 1), (6, 1)]);
     for voter in [5, 6] {
-        answer(&mut bed, voter, 1, 1, 1);
+        answer(&mut harness, voter, 1, 1, 1);
     }
-    assert_eq!(bed.quorum_reads_ready, [], "1 and 3 may have chosen slot 2");
+    assert_eq!(harness.quorum_reads_ready, [], "1 and 3 may have chosen slot 2");
     // Once it knows the membership, it starts a new round.
-    bed.receive(id(2), fetched(2, 9));
-    bed.sync();
-    assert_eq!(bed.committed(), slot(9));
-    assert_eq!(rounds(&mut bed), [(2, 2), (5, 2), (6, 2)]);
+    harness.receive(id(2), fetched(2, 9));
+    harness.sync();
+    assert_eq!(harness.committed(), slot(9));
+    assert_eq!(rounds(&mut harness), [(2, 2), (5, 2), (6, 2)]);
     for voter in [5, 6] {
-        answer(&mut bed, voter, 2, 9, 9);
+        answer(&mut harness, voter, 2, 9, 9);
     }
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(9))]);
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(9))]);
 }
 
 /// The joiner was formatted with a change that lost to another one of the same epoch. The replicas
@@ -412,22 +420,22 @@ fn r10_joiner_restarts_round_if_another_membership_was_chosen() {
     let observers = vec![Member::new(id(7))];
     let change = Change::Set { voters, observers, rule: QuorumRule::Majority };
     let expected = first.changed(change).unwrap();
-    let mut bed = Bed::start(blank(7, &expected), Config::default());
-    let ticket = read(&mut bed);
-    assert_eq!(rounds(&mut bed), [(1, 1), (2, 1), (4, 1)]);
+    let mut harness = Harness::start(blank(7, &expected), Config::default());
+    let ticket = read(&mut harness);
+    assert_eq!(rounds(&mut harness), [(1, 1), (2, 1), (4, 1)]);
     for voter in [1, 4] {
-        answer(&mut bed, voter, 1, 9, 9);
+        answer(&mut harness, voter, 1, 9, 9);
     }
     let (values, trimmed) = (log_of_handover(&second), slot(0));
-    bed.receive(id(2), Fetched { first: slot(1), values, committed: slot(9), trimmed });
-    bed.sync();
-    assert_eq!((bed.committed(), &bed.quorum_reads_ready[..]), (slot(9), &[][..]));
-    assert_eq!(rounds(&mut bed), [(2, 2), (5, 2), (6, 2)]);
+    harness.receive(id(2), Fetched { first: slot(1), values, committed: slot(9), trimmed });
+    harness.sync();
+    assert_eq!((harness.committed(), &harness.quorum_reads_ready[..]), (slot(9), &[][..]));
+    assert_eq!(rounds(&mut harness), [(2, 2), (5, 2), (6, 2)]);
     for voter in [5, 6] {
-        answer(&mut bed, voter, 2, 9, 9);
+        answer(&mut harness, voter, 2, 9, 9);
     }
-    bed.sync();
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(9))]);
+    harness.sync();
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(9))]);
 }
 
 /// The current voters may lag and report slots of an earlier membership. It is enough that they
@@ -435,53 +443,56 @@ fn r10_joiner_restarts_round_if_another_membership_was_chosen() {
 #[test]
 fn r10_lagging_voters_do_not_lower_the_read_index() {
     let (first, second) = handover();
-    let mut bed = Bed::start(blank(7, &first), Config::default());
+    let mut harness = Harness::start(blank(7, &first), Config::default());
     let (values, trimmed) = (log_of_handover(&second), slot(0));
-    bed.receive(id(2), Fetched { first: slot(1), values, committed: slot(9), trimmed });
-    bed.sync();
-    let ticket = read(&mut bed);
-    assert_eq!(rounds(&mut bed), [(2, 1), (5, 1), (6, 1)]);
+    harness.receive(id(2), Fetched { first: slot(1), values, committed: slot(9), trimmed });
+    harness.sync();
+    let ticket = read(&mut harness);
+    assert_eq!(rounds(&mut harness), [(2, 1), (5, 1), (6, 1)]);
     for voter in [5, 6] {
-        answer(&mut bed, voter, 1, 3, 3);
+        answer(&mut harness, voter, 1, 3, 3);
     }
-    assert_eq!(bed.quorum_reads_ready, [(ticket, slot(9))]);
-    assert_eq!(rounds(&mut bed), [], "nothing is left to ask");
+    assert_eq!(harness.quorum_reads_ready, [(ticket, slot(9))]);
+    assert_eq!(rounds(&mut harness), [], "nothing is left to ask");
 }
 
 /// Restarting a round for a new membership does not extend the read's deadline.
 #[test]
 fn r12_restarted_round_keeps_its_deadline() {
     let (first, second) = handover();
-    let mut bed = Bed::start(blank(7, &first), Config::default());
-    let ticket = read(&mut bed);
-    assert_eq!(rounds(&mut bed), [(1, 1), (2, 1), (3, 1)]);
+    let mut harness = Harness::start(blank(7, &first), Config::default());
+    let ticket = read(&mut harness);
+    assert_eq!(rounds(&mut harness), [(1, 1), (2, 1), (3, 1)]);
     let patience = Config::default().quorum_read_timeout;
-    bed.pass(patience / 2);
+    harness.pass(patience / 2);
     for voter in [2, 3] {
-        answer(&mut bed, voter, 1, 9, 9);
+        answer(&mut harness, voter, 1, 9, 9);
     }
     let (values, trimmed) = (log_of_handover(&second), slot(0));
-    bed.receive(id(2), Fetched { first: slot(1), values, committed: slot(9), trimmed });
-    bed.sync();
-    assert!(rounds(&mut bed).contains(&(5, 2)), "the voters of slot 10 are asked");
-    bed.pass(patience / 2);
-    assert_eq!(bed.quorum_reads_lost, [(ticket, QuorumReadLoss::Unreached)]);
+    harness.receive(id(2), Fetched { first: slot(1), values, committed: slot(9), trimmed });
+    harness.sync();
+    assert!(rounds(&mut harness).contains(&(5, 2)), "the voters of slot 10 are asked");
+    harness.pass(patience / 2);
+    assert_eq!(harness.quorum_reads_lost, [(ticket, QuorumReadLoss::Unreached)]);
 }
 
 /// Only voters that have not replied are asked again, and a membership change does not by itself
 /// restart the round.
 #[test]
 fn survey_is_retransmitted_only_to_silent_voters() {
-    let mut bed = Bed::new(1, 5);
-    read(&mut bed);
-    assert_eq!(rounds(&mut bed).len(), 4);
-    answer(&mut bed, 3, 1, 0, 0);
-    bed.pass(Config::default().retransmit_interval);
-    assert_eq!(rounds(&mut bed), [(2, 1), (4, 1), (5, 1)]);
+    let mut harness = Harness::new(1, 5);
+    read(&mut harness);
+    assert_eq!(rounds(&mut harness).len(), 4);
+    answer(&mut harness, 3, 1, 0, 0);
+    harness.pass(Config::default().retransmit_interval);
+    assert_eq!(rounds(&mut harness), [(2, 1), (4, 1), (5, 1)]);
     let next = members(5, 8).changed(Change::AddObserver(Member::new(id(6)))).unwrap();
     let values = vec![Value::Membership(Arc::new(next))];
-    bed.receive(id(2), Accept { ballot: ballot(1, 2), committed: slot(1), first: slot(1), values });
-    bed.sync();
-    assert_eq!(bed.replica.membership().epoch(), Epoch::new(2));
-    assert_eq!(rounds(&mut bed), []);
+    harness.receive(
+        id(2),
+        Accept { ballot: ballot(1, 2), committed: slot(1), first: slot(1), values },
+    );
+    harness.sync();
+    assert_eq!(harness.replica.membership().epoch(), Epoch::new(2));
+    assert_eq!(rounds(&mut harness), []);
 }

@@ -7,7 +7,7 @@ use paxos_core::output::{Output, RecoverError, TrimError};
 use paxos_core::quorum::QuorumRule;
 use paxos_core::replica::Replica;
 
-use crate::bed::{blank, members, slot, snapshot, value};
+use crate::support::harness::{blank, members, slot, snapshot, value};
 
 fn recover(trimmed: u64, committed: u64, applied: u64) -> Result<Replica, RecoverError> {
     let mut recovered = blank(1, &members(3, 8));

@@ -16,8 +16,8 @@ use paxos_core::port::Loaded;
 use paxos_core::sim::Rng;
 use paxos_core::value::Value;
 
-use crate::bed::{
-    Bed, accept, accepted, ballot, blank, id, members, promise, remembered, slot, value,
+use crate::support::harness::{
+    Harness, accept, accepted, ballot, blank, id, members, promise, remembered, slot, value,
 };
 
 const CASES: u64 = 200;
@@ -28,56 +28,57 @@ fn grown(membership: &Membership) -> Membership {
 }
 
 /// Delivers `value` as chosen in slot `at`, with replica 2 as the leader.
-fn learn(bed: &mut Bed, at: Slot, value: Value) {
-    bed.receive(
+fn learn(harness: &mut Harness, at: Slot, value: Value) {
+    harness.receive(
         id(2),
         Accept { ballot: ballot(1, 2), committed: at, first: at, values: vec![value] },
     );
-    bed.sync();
-    assert_eq!(bed.committed(), at);
+    harness.sync();
+    assert_eq!(harness.committed(), at);
 }
 
 /// Rules A1, A2, A4 and A7, across restarts. Slot 1 stays a gap.
 #[test]
 fn acceptor_matches_reference_model_across_restarts() {
     let membership = members(5, 8);
-    let start = |disk: &[Write]| Bed::start(remembered(1, &membership, disk), Config::default());
+    let start =
+        |disk: &[Write]| Harness::start(remembered(1, &membership, disk), Config::default());
     for seed in 0..CASES {
         let mut rng = Rng::new(seed);
         let chosen: Vec<_> = (2..=6).filter(|_| rng.chance(300)).map(slot).collect();
         let record = |at: &Slot| Write::Chosen { slot: *at, value: value("a") };
         let mut disk: Vec<_> = chosen.iter().map(record).collect();
-        let mut bed = start(&disk);
+        let mut harness = start(&disk);
         let (mut promised, mut votes) = (None, BTreeMap::new());
         for step in 0..30 {
             let asks = ballot(1 + step / 4 + rng.below(3), rng.between(2, 3) as u16);
             let (at, is_heeded) = (rng.between(2, 6), promised <= Some(asks));
             if rng.chance(600) {
                 let text = if (asks.round() + at).is_multiple_of(2) { "a" } else { "b" };
-                bed.receive(asks.leader(), accept(asks, at, &[text], 0));
-                bed.sync();
+                harness.receive(asks.leader(), accept(asks, at, &[text], 0));
+                harness.sync();
                 let is_owed = is_heeded && (text == "a" || !chosen.contains(&slot(at)));
-                assert_eq!(bed.has_sent("Accepted"), is_owed, "seed {seed}, step {step}");
+                assert_eq!(harness.has_sent("Accepted"), is_owed, "seed {seed}, step {step}");
                 if is_owed {
                     promised = Some(asks);
                     votes.insert(slot(at), SlotState::Accepted(asks, value(text)));
                 }
             } else {
-                bed.receive(asks.leader(), Prepare { ballot: asks, from: slot(at) });
-                bed.sync();
+                harness.receive(asks.leader(), Prepare { ballot: asks, from: slot(at) });
+                harness.sync();
                 promised = promised.max(Some(asks));
                 let mut known = votes.clone();
                 known.extend(chosen.iter().map(|at| (*at, SlotState::Chosen(value("a")))));
-                let told = bed.promises().pop().map(|promise| {
+                let told = harness.promises().pop().map(|promise| {
                     promise.entries.into_iter().map(|entry| (entry.slot, entry.state)).collect()
                 });
                 let owed = is_heeded.then(|| known.split_off(&slot(at)));
                 assert_eq!(told, owed, "seed {seed}, step {step}");
             }
-            bed.take_sent();
+            harness.take_sent();
             if rng.chance(100) {
-                disk.append(&mut bed.disk);
-                bed = start(&disk);
+                disk.append(&mut harness.disk);
+                harness = start(&disk);
             }
         }
     }
@@ -90,30 +91,34 @@ fn nothing_is_read_back_or_applied_before_it_is_durable() {
     for seed in 0..CASES {
         let mut rng = Rng::new(seed);
         let config = Config { tail_bytes_max: rng.below(200) as usize, ..Config::default() };
-        let mut bed = Bed::start(blank(1, &members(3, 8)), config);
+        let mut harness = Harness::start(blank(1, &members(3, 8)), config);
         let (mut sent, mut durable) = (0, BTreeMap::new());
         for _ in 0..40 {
             if rng.chance(400) {
                 sent += 1;
-                bed.receive(id(2), accept(ballot(1, 2), sent, &[&sent.to_string()], sent));
-            } else if let Some((ticket, range)) = bed.loads.pop() {
+                harness.receive(id(2), accept(ballot(1, 2), sent, &[&sent.to_string()], sent));
+            } else if let Some((ticket, range)) = harness.loads.pop() {
                 assert!(durable.contains_key(&range.through), "seed {seed}: {range:?}");
                 let found = durable.range(range.from..=range.through);
                 let values = found.map(|(_, value)| Value::clone(value)).collect();
-                bed.replica.handle_loaded(ticket, Loaded { values, trimmed: Slot::ZERO }, bed.now);
+                harness.replica.handle_loaded(
+                    ticket,
+                    Loaded { values, trimmed: Slot::ZERO },
+                    harness.now,
+                );
                 loads += 1;
-            } else if !bed.pending.is_empty() {
-                let batch = bed.pending.remove(0);
+            } else if !harness.pending.is_empty() {
+                let batch = harness.pending.remove(0);
                 for write in batch.writes() {
                     if let Write::Accepted { slot, value, .. } = write {
                         durable.insert(*slot, value.clone());
                     }
                 }
-                bed.replica.handle_durable(batch.into_durable(), bed.now);
+                harness.replica.handle_durable(batch.into_durable(), harness.now);
             }
-            bed.drain();
-            let prefix: Vec<_> = durable.clone().into_iter().take(bed.applied.len()).collect();
-            assert_eq!(bed.applied, prefix, "seed {seed}");
+            harness.drain();
+            let prefix: Vec<_> = durable.clone().into_iter().take(harness.applied.len()).collect();
+            assert_eq!(harness.applied, prefix, "seed {seed}");
         }
     }
     assert!(loads > CASES, "{loads} loads");
@@ -125,23 +130,23 @@ fn a_read_is_ready_when_a_quorum_confirmed_its_round_at_its_ballot() {
     for seed in 0..CASES {
         let mut rng = Rng::new(seed);
         let before = [Write::Promised(ballot(4, 1))];
-        let mut bed = Bed::start(remembered(1, &members(5, 8), &before), Config::default());
-        let own = bed.lead(&[2, 3]);
+        let mut harness = Harness::start(remembered(1, &members(5, 8), &before), Config::default());
+        let own = harness.lead(&[2, 3]);
         for round in 1..=4 {
-            let ticket = bed.replica.read(bed.now).unwrap();
-            bed.drain();
+            let ticket = harness.replica.read(harness.now).unwrap();
+            harness.drain();
             let mut confirmed = BTreeSet::new();
             while confirmed.len() < 2 {
-                assert_eq!(bed.reads_ready, [], "seed {seed}: by {confirmed:?}");
+                assert_eq!(harness.reads_ready, [], "seed {seed}: by {confirmed:?}");
                 let (from, at) =
                     (id(rng.between(2, 5) as u16), ballot(own.round() - rng.below(2), 1));
                 let answer = Confirmed { ballot: at, round: round - 1 + rng.below(3) };
                 if answer == (Confirmed { ballot: own, round }) {
                     confirmed.insert(from);
                 }
-                bed.receive(from, answer);
+                harness.receive(from, answer);
             }
-            assert_eq!(bed.reads_ready.pop(), Some((ticket, Slot::ZERO)), "seed {seed}");
+            assert_eq!(harness.reads_ready.pop(), Some((ticket, Slot::ZERO)), "seed {seed}");
         }
     }
 }
@@ -151,17 +156,17 @@ fn a_read_is_ready_when_a_quorum_confirmed_its_round_at_its_ballot() {
 fn joiner_campaigns_once_its_membership_is_in_effect() {
     for (window, stands) in (1..=4).flat_map(|window| (1..=3).map(move |at| (window, at))) {
         let own = grown(&members(3, window));
-        let mut bed = Bed::start(blank(3, &own), Config::default());
+        let mut harness = Harness::start(blank(3, &own), Config::default());
         let governs = stands + u64::from(window);
         for at in 1..governs {
             let value =
                 if at == stands { Value::Membership(Arc::new(own.clone())) } else { Value::Noop };
-            learn(&mut bed, slot(at), value);
+            learn(&mut harness, slot(at), value);
             for _ in 0..40 {
-                bed.pass(Config::default().heartbeat_interval);
-                bed.hear(&[1, 2], |_, _| {});
+                harness.pass(Config::default().heartbeat_interval);
+                harness.hear(&[1, 2], |_, _| {});
             }
-            let campaigns = bed.replica.counters().campaigns > 0;
+            let campaigns = harness.replica.counters().campaigns > 0;
             assert_eq!(campaigns, at + 1 == governs, "after slot {at}; in effect from {governs}");
         }
     }
@@ -172,30 +177,32 @@ fn joiner_campaigns_once_its_membership_is_in_effect() {
 fn incarnation_is_refused_if_it_holds_less_than_previously_reported() {
     for seed in 0..CASES {
         let mut rng = Rng::new(seed);
-        let mut bed = Bed::new(1, 3);
-        bed.hear(&[2], |_, _| {});
+        let mut harness = Harness::new(1, 3);
+        harness.hear(&[2], |_, _| {});
         let (mut ballots, mut slots) = (Vec::new(), Vec::new());
         for _ in 0..rng.below(4) {
             let (under, at) = (ballot(rng.between(1, 4), 1), rng.between(1, 4));
             let (tells_ballot, tells_slot) = (rng.chance(700), rng.chance(700));
             match (tells_ballot, tells_slot) {
-                (true, true) => bed.receive(id(2), accepted(under, at, at)),
-                (true, false) => bed.receive(id(2), promise(under, 1, Slot::ZERO, Vec::new())),
-                (false, true) => bed.hear(&[2], |_, heartbeat| heartbeat.durable = slot(at)),
+                (true, true) => harness.receive(id(2), accepted(under, at, at)),
+                (true, false) => harness.receive(id(2), promise(under, 1, Slot::ZERO, Vec::new())),
+                (false, true) => harness.hear(&[2], |_, heartbeat| heartbeat.durable = slot(at)),
                 // The promise in a heartbeat is not necessarily durable.
-                (false, false) => bed.hear(&[2], |_, heartbeat| heartbeat.promised = Some(under)),
+                (false, false) => {
+                    harness.hear(&[2], |_, heartbeat| heartbeat.promised = Some(under))
+                }
             }
             ballots.extend(tells_ballot.then_some(under));
             slots.extend(tells_slot.then_some(slot(at)));
         }
         let (promised, durable) = (Some(ballot(rng.between(1, 4), 1)), slot(rng.between(1, 4)));
-        let origin = Origin { incarnation: Incarnation::new(2, 0), ..bed.origin_of(id(2)) };
-        let body = Heartbeat { promised, durable, ..bed.pulse_of_a_peer() }.into();
-        bed.replica.handle_message(id(2), Message { origin, body }, bed.now);
-        bed.drain();
+        let origin = Origin { incarnation: Incarnation::new(2, 0), ..harness.origin_of(id(2)) };
+        let body = Heartbeat { promised, durable, ..harness.pulse_of_a_peer() }.into();
+        harness.replica.handle_message(id(2), Message { origin, body }, harness.now);
+        harness.drain();
         let forgot =
             ballots.into_iter().max() > promised || slots.into_iter().max() > Some(durable);
-        assert_eq!(bed.has_sent("Refused"), forgot, "seed {seed}");
+        assert_eq!(harness.has_sent("Refused"), forgot, "seed {seed}");
     }
 }
 
@@ -211,12 +218,16 @@ fn bootstrap_log_never_changes_the_first_membership() {
             founding.fill(values[past / place % 3].clone());
         }
         let (last, batch) = founding.finish();
-        let mut bed = Bed::start(blank(1, &first), Config::default());
+        let mut harness = Harness::start(blank(1, &first), Config::default());
         for write in batch.iter().flat_map(WriteBatch::writes) {
             if let Write::Chosen { slot, value } = write {
-                learn(&mut bed, *slot, value.clone());
+                learn(&mut harness, *slot, value.clone());
             }
         }
-        assert_eq!((bed.committed(), bed.replica.membership()), (last, &first), "past {past}");
+        assert_eq!(
+            (harness.committed(), harness.replica.membership()),
+            (last, &first),
+            "past {past}"
+        );
     }
 }

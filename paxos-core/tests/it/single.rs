@@ -20,7 +20,7 @@ use paxos_core::single::{
     Remembered, Write,
 };
 
-use crate::bed::{ballot, id, voters_under};
+use crate::support::harness::{ballot, id, voters_under};
 
 fn three() -> Membership {
     Membership::voters_only([1, 2, 3].map(id)).unwrap()

@@ -14,8 +14,8 @@ use paxos_core::replica::Replica;
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::{Batch, Value};
 
-use crate::bed::{
-    Bed, accept, accepted, ballot, blank, command, id, members, promise, remembered, slot,
+use crate::support::harness::{
+    Harness, accept, accepted, ballot, blank, command, id, members, promise, remembered, slot,
     snapshot, text, value,
 };
 
@@ -24,22 +24,22 @@ fn meta(at: u64) -> SnapshotMeta {
 }
 
 /// Starts replica 1 of 3 with `texts` committed and applied in its first slots.
-fn holding(texts: &[&str]) -> Bed {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), accept(ballot(1, 2), 1, texts, 0));
+fn holding(texts: &[&str]) -> Harness {
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), accept(ballot(1, 2), 1, texts, 0));
     let committed = slot(texts.len() as u64);
-    bed.receive(id(2), Commit { ballot: ballot(1, 2), committed });
-    bed.sync();
-    assert_eq!(bed.replica.status().applied, committed);
-    bed.take_sent();
-    bed
+    harness.receive(id(2), Commit { ballot: ballot(1, 2), committed });
+    harness.sync();
+    assert_eq!(harness.replica.status().applied, committed);
+    harness.take_sent();
+    harness
 }
 
-fn install(bed: &mut Bed, meta: &SnapshotMeta) -> Result<(), InstallError> {
-    let accepts = bed.replica.accepts_snapshot(meta);
-    let result = bed.replica.install(meta, bed.now);
+fn install(harness: &mut Harness, meta: &SnapshotMeta) -> Result<(), InstallError> {
+    let accepts = harness.replica.accepts_snapshot(meta);
+    let result = harness.replica.install(meta, harness.now);
     assert_eq!(accepts, result, "the check must predict the install");
-    bed.drain();
+    harness.drain();
     result
 }
 
@@ -57,27 +57,27 @@ fn gone(first: u64, trimmed: u64, committed: u64) -> Fetched {
 /// (<https://github.com/haraldng/omnipaxos/issues/131>).
 #[test]
 fn n1_p24_r43_trim_requires_a_durable_snapshot_and_applied_slots() {
-    let mut bed = holding(&["a", "b", "c"]);
+    let mut harness = holding(&["a", "b", "c"]);
     let none = TrimError { applied: slot(3), snapshot: Slot::ZERO };
-    assert_eq!(bed.replica.trim(slot(1)), Err(none));
-    bed.replica.handle_snapshot(&meta(2));
+    assert_eq!(harness.replica.trim(slot(1)), Err(none));
+    harness.replica.handle_snapshot(&meta(2));
     // Neither another group's snapshot nor a late report of an older one allows more trimming.
-    bed.replica.handle_snapshot(&SnapshotMeta { group: GroupId::new(9), ..meta(3) });
-    bed.replica.handle_snapshot(&meta(1));
+    harness.replica.handle_snapshot(&SnapshotMeta { group: GroupId::new(9), ..meta(3) });
+    harness.replica.handle_snapshot(&meta(1));
     let newest = TrimError { applied: slot(3), snapshot: slot(2) };
-    assert_eq!(bed.replica.trim(slot(3)), Err(newest));
-    bed.replica.handle_snapshot(&meta(9));
+    assert_eq!(harness.replica.trim(slot(3)), Err(newest));
+    harness.replica.handle_snapshot(&meta(9));
     let applied = TrimError { applied: slot(3), snapshot: slot(9) };
-    assert_eq!(bed.replica.trim(slot(4)), Err(applied));
-    bed.drain();
-    bed.sync();
-    assert!(!bed.disk.iter().any(|write| matches!(write, Write::Trimmed(_))));
-    assert_eq!(bed.replica.trim(slot(2)), Ok(()));
-    bed.drain();
-    bed.sync();
-    assert_eq!(bed.disk.last(), Some(&Write::Trimmed(slot(2))));
-    assert_eq!(bed.replica.trim(slot(1)), Ok(()), "it is trimmed already");
-    assert_eq!(bed.replica.status().trimmed, slot(2));
+    assert_eq!(harness.replica.trim(slot(4)), Err(applied));
+    harness.drain();
+    harness.sync();
+    assert!(!harness.disk.iter().any(|write| matches!(write, Write::Trimmed(_))));
+    assert_eq!(harness.replica.trim(slot(2)), Ok(()));
+    harness.drain();
+    harness.sync();
+    assert_eq!(harness.disk.last(), Some(&Write::Trimmed(slot(2))));
+    assert_eq!(harness.replica.trim(slot(1)), Ok(()), "it is trimmed already");
+    assert_eq!(harness.replica.status().trimmed, slot(2));
 }
 
 /// **N2** A snapshot of a slot is taken from a state that has applied that slot and no later one.
@@ -87,14 +87,14 @@ fn n1_p24_r43_trim_requires_a_durable_snapshot_and_applied_slots() {
 /// for a slot on every replica.
 #[test]
 fn n2_replicas_agree_on_snapshot_contents_for_a_slot() {
-    let beds = [1, 3].map(|own| {
-        let mut bed = Bed::new(own, 3);
-        bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
-        bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(2) });
-        bed.sync();
-        bed
+    let harnesses = [1, 3].map(|own| {
+        let mut harness = Harness::new(own, 3);
+        harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b"], 0));
+        harness.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(2) });
+        harness.sync();
+        harness
     });
-    let [one, other] = beds;
+    let [one, other] = harnesses;
     assert_eq!(one.applied, other.applied);
     let governs = one.replica.memberships_above(slot(2)).unwrap();
     assert_eq!(Some(&governs), other.replica.memberships_above(slot(2)).as_ref());
@@ -120,23 +120,22 @@ fn n3_r33_t22_restart_resumes_from_a_snapshot_ahead_of_the_log() {
     ];
     let mut recovered = remembered(1, &members(3, 8), &writes);
     recovered.snapshot = Some(meta(6));
-    let mut bed = Bed::start(recovered, Config::default());
-    let status = bed.replica.status();
+    let mut harness = Harness::start(recovered, Config::default());
+    let status = harness.replica.status();
     assert_eq!((status.committed, status.applied, status.trimmed), (slot(6), slot(6), slot(6)));
     // The trim is written before the committed prefix.
-    assert_eq!(bed.disk[..2], [Write::Trimmed(slot(6)), Write::Committed(slot(6))]);
+    assert_eq!(harness.disk[..2], [Write::Trimmed(slot(6)), Write::Committed(slot(6))]);
     // Slots in the snapshot are not served, and the promise reports the prefix and the votes above
     // it.
-    bed.receive(id(3), Fetch { from: slot(5), through: slot(6) });
-    assert!(bed.loads.is_empty());
-    let answer =
-        bed.sent_of(
-            |body| if let Body::Fetched(fetched) = body { Some(fetched.clone()) } else { None },
-        );
+    harness.receive(id(3), Fetch { from: slot(5), through: slot(6) });
+    assert!(harness.loads.is_empty());
+    let answer = harness.sent_of(|body| {
+        if let Body::Fetched(fetched) = body { Some(fetched.clone()) } else { None }
+    });
     assert_eq!(answer, [gone(5, 6, 6)]);
-    bed.receive(id(3), Prepare { ballot: ballot(2, 3), from: slot(2) });
-    bed.sync();
-    let page = bed.promises().pop().unwrap();
+    harness.receive(id(3), Prepare { ballot: ballot(2, 3), from: slot(2) });
+    harness.sync();
+    let page = harness.promises().pop().unwrap();
     let named: Vec<_> = page.entries.iter().map(|entry| entry.slot).collect();
     assert_eq!((page.committed, named), (slot(6), vec![slot(7)]));
 }
@@ -172,16 +171,16 @@ fn n3_p26_r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
 /// The storage and the host pick that snapshot. The core treats it like any other.
 #[test]
 fn n8_older_snapshot_is_usable_if_the_log_continues_from_it() {
-    let mut bed = holding(&["a", "b", "c", "d"]);
+    let mut harness = holding(&["a", "b", "c", "d"]);
     for at in [2, 4] {
-        bed.replica.handle_snapshot(&meta(at));
+        harness.replica.handle_snapshot(&meta(at));
     }
-    bed.replica.trim(slot(2)).unwrap();
-    bed.drain();
-    bed.sync();
-    let mut recovered = remembered(1, &members(3, 8), &bed.disk);
+    harness.replica.trim(slot(2)).unwrap();
+    harness.drain();
+    harness.sync();
+    let mut recovered = remembered(1, &members(3, 8), &harness.disk);
     recovered.snapshot = Some(meta(2));
-    let mut again = Bed::start(recovered, Config::default());
+    let mut again = Harness::start(recovered, Config::default());
     let status = again.replica.status();
     assert_eq!((status.trimmed, status.applied), (slot(2), slot(2)));
     assert_eq!(status.committed, slot(4), "the log sets the committed prefix");
@@ -193,10 +192,10 @@ fn n8_older_snapshot_is_usable_if_the_log_continues_from_it() {
         Ok(()),
         "a peer's snapshot may replace it"
     );
-    bed.replica.trim(slot(3)).unwrap();
-    bed.drain();
-    bed.sync();
-    let mut recovered = remembered(1, &members(3, 8), &bed.disk);
+    harness.replica.trim(slot(3)).unwrap();
+    harness.drain();
+    harness.sync();
+    let mut recovered = remembered(1, &members(3, 8), &harness.disk);
     recovered.snapshot = Some(meta(2));
     let refused = Replica::recover(Config::default(), recovered, Slot::ZERO, 7, Time::ZERO).err();
     let expected = RecoverError::AppliedBelowTrim { applied: slot(2), trimmed: slot(3) };
@@ -212,16 +211,20 @@ fn p17_a_snapshot_that_names_other_voters_is_refused() {
         Replica::recover(Config::default(), recovered, Slot::ZERO, 7, Time::ZERO).err().unwrap();
     assert_eq!(refused, RecoverError::SnapshotMembership { slot: slot(4) });
     assert!(refused.to_string().contains("restore this directory's own snapshot files"));
-    let mut bed = Bed::new(1, 3);
+    let mut harness = Harness::new(1, 3);
     let others = snapshot(4, &members(3, 9));
-    assert_eq!(install(&mut bed, &others), Err(InstallError::Membership));
+    assert_eq!(install(&mut harness, &others), Err(InstallError::Membership));
     let mut late = meta(4);
     late.governs[0].from = slot(6);
-    assert_eq!(install(&mut bed, &late), Err(InstallError::Membership), "slot 5 has no membership");
+    assert_eq!(
+        install(&mut harness, &late),
+        Err(InstallError::Membership),
+        "slot 5 has no membership"
+    );
     let foreign = SnapshotMeta { group: GroupId::new(7), ..meta(4) };
-    let refused = install(&mut bed, &foreign);
+    let refused = install(&mut harness, &foreign);
     assert_eq!(refused, Err(InstallError::Foreign { group: GroupId::new(7) }));
-    assert_eq!(bed.committed(), Slot::ZERO);
+    assert_eq!(harness.committed(), Slot::ZERO);
 }
 
 /// **N4** A replica installs a snapshot only after it is durable locally, and only if it includes a
@@ -231,31 +234,32 @@ fn p17_a_snapshot_that_names_other_voters_is_refused() {
 /// r34: in openraft, a snapshot at an already committed position silently replaced the state.
 #[test]
 fn n4_r34_snapshot_is_installed_only_beyond_the_committed_prefix() {
-    let mut bed = holding(&["a", "b"]);
-    assert_eq!(install(&mut bed, &meta(2)), Err(InstallError::Old { committed: slot(2) }));
-    assert_eq!(bed.replica.status().trimmed, Slot::ZERO);
+    let mut harness = holding(&["a", "b"]);
+    assert_eq!(install(&mut harness, &meta(2)), Err(InstallError::Old { committed: slot(2) }));
+    assert_eq!(harness.replica.status().trimmed, Slot::ZERO);
     // Votes in slots 4 and 6, and slot 7 is known to be chosen.
-    bed.receive(id(2), accept(ballot(1, 2), 4, &["lost"], 2));
-    bed.receive(id(2), accept(ballot(1, 2), 6, &["f", "g"], 2));
-    bed.sync();
-    bed.applied.clear();
-    let written = bed.disk.len();
-    assert_eq!(install(&mut bed, &meta(5)), Ok(()));
-    let status = bed.replica.status();
+    harness.receive(id(2), accept(ballot(1, 2), 4, &["lost"], 2));
+    harness.receive(id(2), accept(ballot(1, 2), 6, &["f", "g"], 2));
+    harness.sync();
+    harness.applied.clear();
+    let written = harness.disk.len();
+    assert_eq!(install(&mut harness, &meta(5)), Ok(()));
+    let status = harness.replica.status();
     assert_eq!((status.committed, status.applied, status.trimmed), (slot(5), slot(5), slot(5)));
     assert_eq!(status.votes_held, 2);
-    bed.sync();
-    assert_eq!(bed.disk[written..], [Write::Trimmed(slot(5)), Write::Committed(slot(5))]);
+    harness.sync();
+    assert_eq!(harness.disk[written..], [Write::Trimmed(slot(5)), Write::Committed(slot(5))]);
     // The votes above the snapshot are kept, and applying resumes after it.
-    bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(7) });
-    bed.sync();
-    let texts: Vec<_> = bed.applied.iter().map(|(at, value)| (at.number(), text(value))).collect();
+    harness.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(7) });
+    harness.sync();
+    let texts: Vec<_> =
+        harness.applied.iter().map(|(at, value)| (at.number(), text(value))).collect();
     assert_eq!(texts, [(6, "f".to_owned()), (7, "g".to_owned())]);
     for again in [5, 6, 7] {
         let old = Err(InstallError::Old { committed: slot(7) });
-        assert_eq!(install(&mut bed, &meta(again)), old);
+        assert_eq!(install(&mut harness, &meta(again)), old);
     }
-    assert_eq!(bed.replica.counters().snapshots_installed, 1);
+    assert_eq!(harness.replica.counters().snapshots_installed, 1);
 }
 
 /// r35: in openraft, a snapshot install raced with apply, and an older value was applied over the
@@ -264,39 +268,39 @@ fn n4_r34_snapshot_is_installed_only_beyond_the_committed_prefix() {
 fn n4_r35_values_being_loaded_are_not_applied_after_an_install() {
     // The snapshot arrives while evicted values are being loaded for apply.
     let config = Config { tail_bytes_max: 1, ..Config::default() };
-    let mut bed = Bed::start(blank(1, &members(3, 8)), config);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
-    bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
-    bed.sync();
-    let (ticket, _) = bed.loads.pop().expect("evicted slots are loaded for apply");
-    assert_eq!(install(&mut bed, &meta(5)), Ok(()));
+    let mut harness = Harness::start(blank(1, &members(3, 8)), config);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a", "b", "c"], 0));
+    harness.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(3) });
+    harness.sync();
+    let (ticket, _) = harness.loads.pop().expect("evicted slots are loaded for apply");
+    assert_eq!(install(&mut harness, &meta(5)), Ok(()));
     // The load finds the log trimmed. This is not data loss, and any values that it returns are
     // ignored.
     for values in [Vec::new(), vec![value("a"), value("b")]] {
-        bed.replica.handle_loaded(ticket, Loaded { values, trimmed: slot(5) }, bed.now);
-        bed.drain();
+        harness.replica.handle_loaded(ticket, Loaded { values, trimmed: slot(5) }, harness.now);
+        harness.drain();
     }
-    assert_eq!(bed.halted, None);
+    assert_eq!(harness.halted, None);
     // A late applied report for a slot in the snapshot is ignored.
-    bed.replica.handle_applied(slot(2), bed.now);
-    bed.receive(id(2), accept(ballot(1, 2), 6, &["f"], 5));
-    bed.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(6) });
-    bed.sync();
-    assert_eq!(bed.applied, [(slot(6), value("f"))]);
+    harness.replica.handle_applied(slot(2), harness.now);
+    harness.receive(id(2), accept(ballot(1, 2), 6, &["f"], 5));
+    harness.receive(id(2), Commit { ballot: ballot(1, 2), committed: slot(6) });
+    harness.sync();
+    assert_eq!(harness.applied, [(slot(6), value("f"))]);
 }
 
 /// Values queued for the state machine but not yet polled are dropped too.
 #[test]
 fn n4_r35_queued_values_are_dropped_by_an_install() {
-    let mut bed = Bed::new(1, 3);
-    bed.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
-    bed.sync();
+    let mut harness = Harness::new(1, 3);
+    harness.receive(id(2), accept(ballot(1, 2), 1, &["a"], 0));
+    harness.sync();
     let commit = Commit { ballot: ballot(1, 2), committed: slot(1) };
-    let message = Message { origin: bed.origin_of(id(2)), body: commit.into() };
-    bed.replica.handle_message(id(2), message, bed.now);
-    assert_eq!(install(&mut bed, &meta(3)), Ok(()));
-    bed.sync();
-    assert_eq!(bed.applied, []);
+    let message = Message { origin: harness.origin_of(id(2)), body: commit.into() };
+    harness.replica.handle_message(id(2), message, harness.now);
+    assert_eq!(install(&mut harness, &meta(3)), Ok(()));
+    harness.sync();
+    assert_eq!(harness.applied, []);
 }
 
 /// **N5** A leader that has proposed in a slot that a snapshot includes, and has not seen that slot
@@ -307,52 +311,52 @@ fn n4_r35_queued_values_are_dropped_by_an_install() {
 /// the follower commit the old value.
 #[test]
 fn n5_leader_steps_down_if_snapshot_covers_an_unresolved_proposal() {
-    let mut bed = Bed::new(1, 3);
-    bed.lead(&[2]);
-    bed.propose("mine");
-    bed.sync();
-    bed.take_sent();
-    assert_eq!(install(&mut bed, &meta(1)), Ok(()));
-    assert_eq!(bed.role(), Role::Follower);
-    assert!(!bed.has_sent("Commit"));
+    let mut harness = Harness::new(1, 3);
+    harness.lead(&[2]);
+    harness.propose("mine");
+    harness.sync();
+    harness.take_sent();
+    assert_eq!(install(&mut harness, &meta(1)), Ok(()));
+    assert_eq!(harness.role(), Role::Follower);
+    assert!(!harness.has_sent("Commit"));
     // Seeing only some of its proposals in the snapshot chosen is not enough.
-    let mut bed = Bed::new(1, 3);
-    let own = bed.lead(&[2]);
+    let mut harness = Harness::new(1, 3);
+    let own = harness.lead(&[2]);
     for text in ["a", "b", "c"] {
-        bed.propose(text);
+        harness.propose(text);
     }
-    bed.sync();
-    bed.receive(id(2), accepted(own, 2, 2));
-    assert_eq!(bed.committed(), Slot::ZERO);
-    bed.take_sent();
-    assert_eq!(install(&mut bed, &meta(2)), Ok(()));
-    assert_eq!(bed.role(), Role::Follower, "slot 1 was not seen chosen");
+    harness.sync();
+    harness.receive(id(2), accepted(own, 2, 2));
+    assert_eq!(harness.committed(), Slot::ZERO);
+    harness.take_sent();
+    assert_eq!(install(&mut harness, &meta(2)), Ok(()));
+    assert_eq!(harness.role(), Role::Follower, "slot 1 was not seen chosen");
 }
 
 /// A leader that needs a snapshot to reach a reported prefix installs it and stays leader, because
 /// it proposed nothing in those slots.
 #[test]
 fn n5_leader_stays_if_snapshot_covers_none_of_its_proposals() {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.campaign(&[2]);
-    bed.sync();
+    let mut harness = Harness::new(1, 3);
+    let own = harness.campaign(&[2]);
+    harness.sync();
     let above =
         PromiseEntry { slot: slot(6), state: SlotState::Accepted(ballot(1, 2), value("f")) };
-    bed.receive(id(2), promise(own, 1, slot(5), vec![above]));
-    assert_eq!(bed.role(), Role::Leader);
-    bed.sync();
-    assert_eq!(install(&mut bed, &meta(5)), Ok(()));
-    assert_eq!(bed.role(), Role::Leader);
-    assert_eq!(bed.committed(), slot(5));
-    let proposed: Vec<Accept> = bed.accepts();
+    harness.receive(id(2), promise(own, 1, slot(5), vec![above]));
+    assert_eq!(harness.role(), Role::Leader);
+    harness.sync();
+    assert_eq!(install(&mut harness, &meta(5)), Ok(()));
+    assert_eq!(harness.role(), Role::Leader);
+    assert_eq!(harness.committed(), slot(5));
+    let proposed: Vec<Accept> = harness.accepts();
     assert_eq!(proposed.last().map(|accept| accept.first), Some(slot(6)));
-    bed.receive(id(2), accepted(own, 6, 6));
-    bed.sync();
-    assert_eq!(bed.committed(), slot(6));
-    assert_eq!(bed.applied, [(slot(6), value("f"))]);
+    harness.receive(id(2), accepted(own, 6, 6));
+    harness.sync();
+    assert_eq!(harness.committed(), slot(6));
+    assert_eq!(harness.applied, [(slot(6), value("f"))]);
     // A snapshot beyond all its proposals shows that another leader has taken over.
-    assert_eq!(install(&mut bed, &meta(9)), Ok(()));
-    assert_eq!(bed.role(), Role::Follower);
+    assert_eq!(install(&mut harness, &meta(9)), Ok(()));
+    assert_eq!(harness.role(), Role::Follower);
 }
 
 /// A leader that never followed another leader (as after a full cluster restart) already knows a
@@ -360,19 +364,19 @@ fn n5_leader_stays_if_snapshot_covers_none_of_its_proposals() {
 /// wait for the next write.
 #[test]
 fn slots_chosen_above_a_snapshot_commit_right_after_install() {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.campaign(&[2]);
-    bed.sync();
+    let mut harness = Harness::new(1, 3);
+    let own = harness.campaign(&[2]);
+    harness.sync();
     let above =
         PromiseEntry { slot: slot(6), state: SlotState::Accepted(ballot(1, 2), value("f")) };
-    bed.receive(id(2), promise(own, 1, slot(5), vec![above]));
-    bed.sync();
-    bed.receive(id(2), accepted(own, 6, 6));
-    bed.sync();
-    assert_eq!((bed.role(), bed.committed()), (Role::Leader, Slot::ZERO));
-    assert_eq!(install(&mut bed, &meta(5)), Ok(()));
-    assert_eq!((bed.role(), bed.committed()), (Role::Leader, slot(6)));
-    assert_eq!(bed.applied, [(slot(6), value("f"))]);
+    harness.receive(id(2), promise(own, 1, slot(5), vec![above]));
+    harness.sync();
+    harness.receive(id(2), accepted(own, 6, 6));
+    harness.sync();
+    assert_eq!((harness.role(), harness.committed()), (Role::Leader, Slot::ZERO));
+    assert_eq!(install(&mut harness, &meta(5)), Ok(()));
+    assert_eq!((harness.role(), harness.committed()), (Role::Leader, slot(6)));
+    assert_eq!(harness.applied, [(slot(6), value("f"))]);
 }
 
 /// **N6** A replica requests a snapshot only from a peer that reported that its log starts above
@@ -382,37 +386,42 @@ fn slots_chosen_above_a_snapshot_commit_right_after_install() {
 /// r36: in openraft, a follower behind a purged log was never sent a snapshot.
 #[test]
 fn n6_r36_a_replica_behind_every_log_asks_for_a_snapshot() {
-    let mut bed = Bed::new(1, 3);
-    let fetches = |bed: &Bed| bed.sent.iter().filter(|(_, body)| body.name() == "Fetch").count();
-    bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
-    bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
-    assert_eq!((fetches(&bed), bed.wanted.len()), (1, 0));
-    bed.receive(id(2), gone(1, 20, 40));
-    assert_eq!((fetches(&bed), bed.wanted.len()), (2, 0), "the other peer may have the slots");
+    let mut harness = Harness::new(1, 3);
+    let fetches =
+        |harness: &Harness| harness.sent.iter().filter(|(_, body)| body.name() == "Fetch").count();
+    harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
+    harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
+    assert_eq!((fetches(&harness), harness.wanted.len()), (1, 0));
+    harness.receive(id(2), gone(1, 20, 40));
+    assert_eq!(
+        (fetches(&harness), harness.wanted.len()),
+        (2, 0),
+        "the other peer may have the slots"
+    );
     // A duplicate reply triggers no further fetch.
-    bed.receive(id(2), gone(1, 20, 40));
-    assert_eq!(fetches(&bed), 2);
-    bed.receive(id(3), gone(1, 30, 40));
-    assert_eq!((fetches(&bed), bed.wanted.clone()), (2, vec![(id(2), Slot::ZERO)]));
-    bed.receive(id(3), gone(1, 30, 40));
-    bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
-    assert_eq!(bed.wanted.len(), 1, "once per fetch timeout");
+    harness.receive(id(2), gone(1, 20, 40));
+    assert_eq!(fetches(&harness), 2);
+    harness.receive(id(3), gone(1, 30, 40));
+    assert_eq!((fetches(&harness), harness.wanted.clone()), (2, vec![(id(2), Slot::ZERO)]));
+    harness.receive(id(3), gone(1, 30, 40));
+    harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
+    assert_eq!(harness.wanted.len(), 1, "once per fetch timeout");
     for _ in 0..4 {
-        bed.pass(Config::default().fetch_timeout / 2);
-        bed.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
+        harness.pass(Config::default().fetch_timeout / 2);
+        harness.hear(&[2, 3], |_, heartbeat| heartbeat.committed = slot(40));
     }
-    assert_eq!(bed.wanted[1..], [(id(3), Slot::ZERO), (id(2), Slot::ZERO)]);
-    assert_eq!(bed.replica.counters().snapshots_wanted, 3);
+    assert_eq!(harness.wanted[1..], [(id(3), Slot::ZERO), (id(2), Slot::ZERO)]);
+    assert_eq!(harness.replica.counters().snapshots_wanted, 3);
     // The replica keeps voting within its window in the meantime.
-    bed.receive(id(2), accept(ballot(1, 2), 3, &["c"], 0));
-    assert_eq!(bed.replica.status().votes_held, 1);
+    harness.receive(id(2), accept(ballot(1, 2), 3, &["c"], 0));
+    assert_eq!(harness.replica.status().votes_held, 1);
     // After the snapshot of slot 20, the rest is fetched from the log.
-    assert_eq!(install(&mut bed, &meta(20)), Ok(()));
-    bed.sync();
+    assert_eq!(install(&mut harness, &meta(20)), Ok(()));
+    harness.sync();
     let asked = |(to, body): &(Recipients, Body)| {
         if let Body::Fetch(fetch) = body { Some((*to, *fetch)) } else { None }
     };
-    let last = bed.sent.iter().rev().find_map(asked);
+    let last = harness.sent.iter().rev().find_map(asked);
     let fetch = Fetch { from: slot(21), through: slot(40) };
     assert_eq!(last, Some((Recipients::One(id(2)), fetch)));
 }
@@ -421,90 +430,91 @@ fn n6_r36_a_replica_behind_every_log_asks_for_a_snapshot() {
 /// snapshot.
 #[test]
 fn n6_a_peer_that_starts_again_is_asked_for_values_again() {
-    let mut bed = Bed::new(1, 2);
-    bed.hear(&[2], |_, heartbeat| heartbeat.committed = slot(40));
-    bed.hear(&[2], |_, heartbeat| heartbeat.committed = slot(40));
-    bed.receive(id(2), gone(1, 20, 40));
-    assert_eq!(bed.wanted, [(id(2), Slot::ZERO)]);
-    bed.take_sent();
-    let mut origin = bed.origin_of(id(2));
+    let mut harness = Harness::new(1, 2);
+    harness.hear(&[2], |_, heartbeat| heartbeat.committed = slot(40));
+    harness.hear(&[2], |_, heartbeat| heartbeat.committed = slot(40));
+    harness.receive(id(2), gone(1, 20, 40));
+    assert_eq!(harness.wanted, [(id(2), Slot::ZERO)]);
+    harness.take_sent();
+    let mut origin = harness.origin_of(id(2));
     origin.incarnation = origin.incarnation.following(3);
-    let mut heartbeat = bed.pulse_of_a_peer();
+    let mut heartbeat = harness.pulse_of_a_peer();
     heartbeat.committed = slot(40);
     let message = Message { origin, body: heartbeat.into() };
-    bed.replica.handle_message(id(2), message, bed.now);
-    bed.drain();
-    bed.sync();
-    bed.pass(Config::default().fetch_timeout);
-    let fetches = bed.take_sent().into_iter().filter(|(_, body)| body.name() == "Fetch").count();
-    assert_eq!((fetches, bed.wanted.len()), (1, 1));
+    harness.replica.handle_message(id(2), message, harness.now);
+    harness.drain();
+    harness.sync();
+    harness.pass(Config::default().fetch_timeout);
+    let fetches =
+        harness.take_sent().into_iter().filter(|(_, body)| body.name() == "Fetch").count();
+    assert_eq!((fetches, harness.wanted.len()), (1, 1));
 }
 
 /// **N7** A snapshot's clock counts as the clock of a batch in its slots (V1).
 #[test]
 fn n7_new_batches_are_stamped_above_the_snapshot() {
     let clock = LogClock::from_millis(500);
-    let stamped = |bed: &mut Bed| {
-        bed.replica.propose(vec![command("a")], LogClock::from_millis(3), bed.now).unwrap();
-        bed.drain();
-        let accepts = bed.accepts();
+    let stamped = |harness: &mut Harness| {
+        harness.replica.propose(vec![command("a")], LogClock::from_millis(3), harness.now).unwrap();
+        harness.drain();
+        let accepts = harness.accepts();
         let Value::Batch(batch) = &accepts.last().unwrap().values[0] else {
             panic!("expected a batch")
         };
         Batch::clock(batch)
     };
-    let mut bed = Bed::new(1, 3);
-    assert_eq!(install(&mut bed, &SnapshotMeta { clock, ..meta(4) }), Ok(()));
-    bed.sync();
-    let own = bed.campaign(&[2]);
-    bed.sync();
-    bed.receive(id(2), promise(own, 5, slot(4), Vec::new()));
-    assert_eq!(stamped(&mut bed), clock);
+    let mut harness = Harness::new(1, 3);
+    assert_eq!(install(&mut harness, &SnapshotMeta { clock, ..meta(4) }), Ok(()));
+    harness.sync();
+    let own = harness.campaign(&[2]);
+    harness.sync();
+    harness.receive(id(2), promise(own, 5, slot(4), Vec::new()));
+    assert_eq!(stamped(&mut harness), clock);
     let mut recovered = blank(1, &members(3, 8));
     recovered.snapshot = Some(SnapshotMeta { clock, ..meta(4) });
-    let mut bed = Bed::start(recovered, Config::default());
-    let own = bed.campaign(&[2]);
-    bed.sync();
-    bed.receive(id(2), promise(own, 5, slot(4), Vec::new()));
-    assert_eq!(stamped(&mut bed), clock);
+    let mut harness = Harness::start(recovered, Config::default());
+    let own = harness.campaign(&[2]);
+    harness.sync();
+    harness.receive(id(2), promise(own, 5, slot(4), Vec::new()));
+    assert_eq!(stamped(&mut harness), clock);
 }
 
 /// The host uses the committed prefixes of connected peers to decide how far to trim.
 #[test]
 fn peer_prefixes_lists_only_connected_peers() {
-    let mut bed = Bed::new(1, 3);
-    bed.pass(Config::default().heartbeat_interval);
-    bed.hear(&[2], |_, heartbeat| heartbeat.committed = slot(3));
-    assert_eq!(bed.replica.peer_prefixes().collect::<Vec<_>>(), [(id(2), slot(3))]);
-    bed.pass(Duration::from_secs(3));
-    assert_eq!(bed.replica.peer_prefixes().count(), 0);
+    let mut harness = Harness::new(1, 3);
+    harness.pass(Config::default().heartbeat_interval);
+    harness.hear(&[2], |_, heartbeat| heartbeat.committed = slot(3));
+    assert_eq!(harness.replica.peer_prefixes().collect::<Vec<_>>(), [(id(2), slot(3))]);
+    harness.pass(Duration::from_secs(3));
+    assert_eq!(harness.replica.peer_prefixes().count(), 0);
 }
 
 /// Otherwise a host that repeats a trim request would fill the log with `Trimmed` records.
 #[test]
 fn a_trim_is_recorded_once() {
-    let mut bed = holding(&["a", "b"]);
-    bed.replica.handle_snapshot(&meta(2));
+    let mut harness = holding(&["a", "b"]);
+    harness.replica.handle_snapshot(&meta(2));
     for _ in 0..2 {
-        assert_eq!(bed.replica.trim(slot(2)), Ok(()));
-        bed.drain();
-        bed.sync();
+        assert_eq!(harness.replica.trim(slot(2)), Ok(()));
+        harness.drain();
+        harness.sync();
     }
-    assert_eq!(bed.disk.iter().filter(|write| matches!(write, Write::Trimmed(_))).count(), 1);
+    assert_eq!(harness.disk.iter().filter(|write| matches!(write, Write::Trimmed(_))).count(), 1);
 }
 
 /// After an install, the following slots are fetched immediately and the snapshot's slot is
 /// recorded. The next restart and departing members both rely on that record.
 #[test]
 fn install_is_recorded_and_fetching_resumes_immediately() {
-    let mut bed = Bed::new(1, 3);
-    bed.hear(&[2], |_, heartbeat| heartbeat.committed = slot(9));
-    bed.take_sent();
-    assert_eq!(install(&mut bed, &meta(5)), Ok(()));
-    let asked = bed.sent_of(|body| if let Body::Fetch(f) = body { Some(f.from) } else { None });
+    let mut harness = Harness::new(1, 3);
+    harness.hear(&[2], |_, heartbeat| heartbeat.committed = slot(9));
+    harness.take_sent();
+    assert_eq!(install(&mut harness, &meta(5)), Ok(()));
+    let asked = harness.sent_of(|body| if let Body::Fetch(f) = body { Some(f.from) } else { None });
     assert_eq!(asked, [slot(6)]);
-    assert_eq!(bed.replica.durable_committed(), Slot::ZERO);
-    bed.sync();
-    assert_eq!(bed.replica.durable_committed(), slot(5));
-    assert!(bed.disk.ends_with(&[Write::Trimmed(slot(5)), Write::Committed(slot(5))]));
+    assert_eq!(harness.replica.durable_committed(), Slot::ZERO);
+    harness.sync();
+    assert_eq!(harness.replica.durable_committed(), slot(5));
+    assert!(harness.disk.ends_with(&[Write::Trimmed(slot(5)), Write::Committed(slot(5))]));
 }

@@ -12,10 +12,10 @@ use paxos_core::message::{
 use paxos_core::output::{NotProposed, Recipients, Role, TransferError};
 use paxos_core::quorum::QuorumRule;
 
-use crate::bed::{
-    Bed, accept, accepted, ballot, blank, command, id, members, promise, slot, value,
-};
 use crate::members::change;
+use crate::support::harness::{
+    Harness, accept, accepted, ballot, blank, command, id, members, promise, slot, value,
+};
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
@@ -25,33 +25,33 @@ fn well(_: u16, heartbeat: &mut Heartbeat) {
 }
 
 /// Starts replica 1 as leader of three, with quorum-connected peers.
-fn leader() -> (Bed, Ballot) {
-    let mut bed = Bed::new(1, 3);
-    let own = bed.lead(&[2]);
-    bed.hear(&[2, 3], well);
-    bed.sync();
-    bed.take_sent();
-    (bed, own)
+fn leader() -> (Harness, Ballot) {
+    let mut harness = Harness::new(1, 3);
+    let own = harness.lead(&[2]);
+    harness.hear(&[2, 3], well);
+    harness.sync();
+    harness.take_sent();
+    (harness, own)
 }
 
 /// Starts replica 2 of three, following replica 1 and connected to both peers.
-fn follower() -> (Bed, Ballot) {
-    let mut bed = Bed::new(2, 3);
+fn follower() -> (Harness, Ballot) {
+    let mut harness = Harness::new(2, 3);
     let led = ballot(4, 1);
-    bed.pass(HEARTBEAT);
-    bed.hear(&[1, 3], |peer, heartbeat| {
+    harness.pass(HEARTBEAT);
+    harness.hear(&[1, 3], |peer, heartbeat| {
         well(peer, heartbeat);
         heartbeat.leader = (peer == 1).then_some(led);
     });
-    bed.receive(id(1), accept(led, 1, &["a"], 0));
-    bed.sync();
-    bed.take_sent();
-    assert_eq!(bed.replica.leader(), Some(led));
-    (bed, led)
+    harness.receive(id(1), accept(led, 1, &["a"], 0));
+    harness.sync();
+    harness.take_sent();
+    assert_eq!(harness.replica.leader(), Some(led));
+    (harness, led)
 }
 
-fn transfers(bed: &mut Bed) -> Vec<(Recipients, Transfer)> {
-    let sent = bed.take_sent().into_iter();
+fn transfers(harness: &mut Harness) -> Vec<(Recipients, Transfer)> {
+    let sent = harness.take_sent().into_iter();
     sent.filter_map(
         |(to, body)| {
             if let Body::Transfer(transfer) = body { Some((to, transfer)) } else { None }
@@ -60,19 +60,19 @@ fn transfers(bed: &mut Bed) -> Vec<(Recipients, Transfer)> {
     .collect()
 }
 
-fn try_propose(bed: &mut Bed) -> Option<NotProposed> {
+fn try_propose(harness: &mut Harness) -> Option<NotProposed> {
     let commands = vec![command("late")];
-    let tried = bed.replica.propose(commands.clone(), LogClock::default(), bed.now);
-    bed.drain();
+    let tried = harness.replica.propose(commands.clone(), LogClock::default(), harness.now);
+    harness.drain();
     tried.err().map(|refused| {
         assert_eq!(refused.commands, commands, "unproposed commands are returned");
         refused.reason
     })
 }
 
-fn transfer(bed: &mut Bed, to: u16) -> Result<(), TransferError> {
-    let asked = bed.replica.transfer(id(to), bed.now);
-    bed.drain();
+fn transfer(harness: &mut Harness, to: u16) -> Result<(), TransferError> {
+    let asked = harness.replica.transfer(id(to), harness.now);
+    harness.drain();
     asked
 }
 
@@ -81,67 +81,67 @@ fn transfer(bed: &mut Bed, to: u16) -> Result<(), TransferError> {
 /// the last two cases it resumes normal operation.
 #[test]
 fn e7_no_slot_is_assigned_for_an_election_timeout() {
-    let (mut bed, own) = leader();
-    bed.propose("a");
-    bed.sync();
-    assert_eq!(transfer(&mut bed, 2), Ok(()));
+    let (mut harness, own) = leader();
+    harness.propose("a");
+    harness.sync();
+    assert_eq!(transfer(&mut harness, 2), Ok(()));
     let held = Some(NotProposed::Transferring { to: id(2) });
-    assert_eq!(try_propose(&mut bed), held);
-    assert_eq!(transfers(&mut bed), [], "slots are still in flight");
-    bed.receive(id(3), accepted(own, 1, 1));
+    assert_eq!(try_propose(&mut harness), held);
+    assert_eq!(transfers(&mut harness), [], "slots are still in flight");
+    harness.receive(id(3), accepted(own, 1, 1));
     let said = (Recipients::One(id(2)), Transfer { ballot: own, committed: slot(1), released: 0 });
-    assert_eq!(transfers(&mut bed), [said], "sent only to the target");
-    assert_eq!(try_propose(&mut bed), held);
+    assert_eq!(transfers(&mut harness), [said], "sent only to the target");
+    assert_eq!(try_propose(&mut harness), held);
     for _ in 0..4 {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[2, 3], well);
-        assert_eq!(bed.replica.transferring(), Some(id(2)));
-        assert_eq!(transfers(&mut bed), [said], "Transfer is retransmitted");
+        harness.pass(HEARTBEAT);
+        harness.hear(&[2, 3], well);
+        assert_eq!(harness.replica.transferring(), Some(id(2)));
+        assert_eq!(transfers(&mut harness), [said], "Transfer is retransmitted");
     }
-    bed.pass(HEARTBEAT);
-    bed.hear(&[2, 3], well);
-    assert_eq!((bed.role(), bed.replica.transferring()), (Role::Leader, None));
-    assert_eq!(bed.replica.counters().transfers_given_up, 1);
-    assert_eq!(try_propose(&mut bed), None, "the leader proposes again");
-    bed.pass(HEARTBEAT);
-    assert_eq!(transfers(&mut bed), []);
+    harness.pass(HEARTBEAT);
+    harness.hear(&[2, 3], well);
+    assert_eq!((harness.role(), harness.replica.transferring()), (Role::Leader, None));
+    assert_eq!(harness.replica.counters().transfers_given_up, 1);
+    assert_eq!(try_propose(&mut harness), None, "the leader proposes again");
+    harness.pass(HEARTBEAT);
+    assert_eq!(transfers(&mut harness), []);
 }
 
 /// A transferring leader also does not fill the window after a newly chosen membership.
 #[test]
 fn e7_transferring_leader_does_not_fill_the_window() {
     for makes_way in [false, true] {
-        let (mut bed, own) = leader();
-        change(&mut bed, Change::AddObserver(Member::new(id(4)))).unwrap();
-        bed.sync();
+        let (mut harness, own) = leader();
+        change(&mut harness, Change::AddObserver(Member::new(id(4)))).unwrap();
+        harness.sync();
         if makes_way {
-            transfer(&mut bed, 2).unwrap();
+            transfer(&mut harness, 2).unwrap();
         }
-        bed.take_sent();
-        bed.receive(id(2), accepted(own, 1, 1));
-        assert_eq!(bed.committed(), slot(1));
-        assert_eq!(bed.accepts().is_empty(), makes_way);
+        harness.take_sent();
+        harness.receive(id(2), accepted(own, 1, 1));
+        assert_eq!(harness.committed(), slot(1));
+        assert_eq!(harness.accepts().is_empty(), makes_way);
     }
 }
 
 /// In-flight slots delay the Transfer message by at most half of the transfer's time limit.
 #[test]
 fn transfer_waits_half_its_timeout_for_in_flight_slots() {
-    let (mut bed, own) = leader();
-    bed.propose("a");
-    bed.sync();
-    transfer(&mut bed, 3).unwrap();
+    let (mut harness, own) = leader();
+    harness.propose("a");
+    harness.sync();
+    transfer(&mut harness, 3).unwrap();
     for step in 1..=4 {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[2, 3], well);
-        let told = transfers(&mut bed);
+        harness.pass(HEARTBEAT);
+        harness.hear(&[2, 3], well);
+        let told = transfers(&mut harness);
         assert_eq!(!told.is_empty(), step >= 3, "step {step}: {told:?}");
     }
-    assert_eq!(bed.replica.status().slots_in_flight, 1);
+    assert_eq!(harness.replica.status().slots_in_flight, 1);
     let above = ballot(own.round() + 1, 3);
-    bed.receive(id(3), Prepare { ballot: above, from: slot(1) });
-    assert_eq!((bed.role(), bed.replica.status().promised), (Role::Follower, Some(above)));
-    let counters = bed.replica.counters();
+    harness.receive(id(3), Prepare { ballot: above, from: slot(1) });
+    assert_eq!((harness.role(), harness.replica.status().promised), (Role::Follower, Some(above)));
+    let counters = harness.replica.counters();
     assert_eq!((counters.transfers_done, counters.transfers_given_up), (1, 0));
 }
 
@@ -150,18 +150,18 @@ fn transfer_waits_half_its_timeout_for_in_flight_slots() {
 /// slot at most one window below the leader's prefix.
 #[test]
 fn e8_transfer_target_must_be_a_connected_up_to_date_voter() {
-    let (mut bed, own) = leader();
-    assert_eq!(transfer(&mut bed, 1), Err(TransferError::AlreadyLeads));
-    assert_eq!(transfer(&mut bed, 9), Err(TransferError::NotAVoter(id(9))));
-    bed.hear(&[3], |_, heartbeat| heartbeat.connectivity = Connectivity::Partial);
-    assert_eq!(transfer(&mut bed, 3), Err(TransferError::NotConnected(id(3))));
-    bed.pass(HEARTBEAT);
-    bed.hear(&[2], well);
-    bed.hear(&[3], well);
+    let (mut harness, own) = leader();
+    assert_eq!(transfer(&mut harness, 1), Err(TransferError::AlreadyLeads));
+    assert_eq!(transfer(&mut harness, 9), Err(TransferError::NotAVoter(id(9))));
+    harness.hear(&[3], |_, heartbeat| heartbeat.connectivity = Connectivity::Partial);
+    assert_eq!(transfer(&mut harness, 3), Err(TransferError::NotConnected(id(3))));
+    harness.pass(HEARTBEAT);
+    harness.hear(&[2], well);
+    harness.hear(&[3], well);
     for at in 1..=10 {
-        bed.propose("a");
-        bed.sync();
-        bed.receive(id(3), accepted(own, at, at));
+        harness.propose("a");
+        harness.sync();
+        harness.receive(id(3), accepted(own, at, at));
     }
     let prefix = |committed: u64| {
         move |_: u16, heartbeat: &mut Heartbeat| {
@@ -169,31 +169,31 @@ fn e8_transfer_target_must_be_a_connected_up_to_date_voter() {
             heartbeat.committed = slot(committed);
         }
     };
-    bed.hear(&[2], prefix(0));
+    harness.hear(&[2], prefix(0));
     let behind = TransferError::Behind { committed: slot(0), wanted: slot(2) };
-    assert_eq!(transfer(&mut bed, 2), Err(behind), "a window of 8 behind 10");
-    bed.hear(&[2], prefix(2));
+    assert_eq!(transfer(&mut harness, 2), Err(behind), "a window of 8 behind 10");
+    harness.hear(&[2], prefix(2));
     assert_eq!(
-        bed.replica.transfer_candidates(),
+        harness.replica.transfer_candidates(),
         [id(3), id(2)],
         "a recent vote shows that a peer is caught up"
     );
-    bed.hear(&[2], prefix(0));
-    bed.receive(id(2), accepted(ballot(own.round() + 7, 1), 9, 9));
+    harness.hear(&[2], prefix(0));
+    harness.receive(id(2), accepted(ballot(own.round() + 7, 1), 9, 9));
     assert_eq!(
-        bed.replica.transfer_candidates(),
+        harness.replica.transfer_candidates(),
         [id(3)],
         "a vote at another ballot does not count"
     );
-    bed.receive(id(2), accepted(own, 2, 2));
-    assert_eq!(transfer(&mut bed, 2), Ok(()));
-    bed.hear(&[3], prefix(10));
-    assert_eq!(transfer(&mut bed, 3), Err(TransferError::UnderWay { to: id(2) }));
+    harness.receive(id(2), accepted(own, 2, 2));
+    assert_eq!(transfer(&mut harness, 2), Ok(()));
+    harness.hear(&[3], prefix(10));
+    assert_eq!(transfer(&mut harness, 3), Err(TransferError::UnderWay { to: id(2) }));
     for _ in 0..7 {
-        bed.pass(HEARTBEAT);
+        harness.pass(HEARTBEAT);
     }
-    assert_eq!(transfer(&mut bed, 2), Err(TransferError::NotLeader { hint: None }));
-    assert_eq!(bed.replica.transfer_candidates(), []);
+    assert_eq!(transfer(&mut harness, 2), Err(TransferError::NotLeader { hint: None }));
+    assert_eq!(harness.replica.transfer_candidates(), []);
 }
 
 /// Candidates are ordered by priority, then by committed prefix.
@@ -207,11 +207,11 @@ fn transfer_candidates_are_ordered_by_priority_then_prefix() {
             heartbeat.committed = slot(committed);
         }
     };
-    let (mut bed, _) = leader();
-    bed.hear(&[2, 3], tell((0, 4), (0, 5)));
-    assert_eq!(bed.replica.transfer_candidates(), [id(3), id(2)]);
-    bed.hear(&[2, 3], tell((1, 4), (0, 5)));
-    assert_eq!(bed.replica.transfer_candidates(), [id(2), id(3)]);
+    let (mut harness, _) = leader();
+    harness.hear(&[2, 3], tell((0, 4), (0, 5)));
+    assert_eq!(harness.replica.transfer_candidates(), [id(3), id(2)]);
+    harness.hear(&[2, 3], tell((1, 4), (0, 5)));
+    assert_eq!(harness.replica.transfer_candidates(), [id(2), id(3)]);
 }
 
 /// An observer is connected but does not vote.
@@ -221,11 +221,11 @@ fn observer_is_not_a_transfer_target() {
     let observers = vec![Member::new(id(4))];
     let epoch = paxos_core::ids::Epoch::FIRST;
     let membership = Membership::new(epoch, voters, observers, QuorumRule::Majority, 8).unwrap();
-    let mut bed = Bed::start(blank(1, &membership), Config::default());
-    bed.lead(&[2]);
-    bed.hear(&[4], well);
-    assert_eq!(transfer(&mut bed, 4), Err(TransferError::NotAVoter(id(4))));
-    assert_eq!(bed.replica.transfer_candidates(), []);
+    let mut harness = Harness::start(blank(1, &membership), Config::default());
+    harness.lead(&[2]);
+    harness.hear(&[4], well);
+    assert_eq!(transfer(&mut harness, 4), Err(TransferError::NotAVoter(id(4))));
+    assert_eq!(harness.replica.transfer_candidates(), []);
 }
 
 /// **E9** A replica campaigns immediately when it receives a Transfer with the ballot of the leader
@@ -234,97 +234,97 @@ fn observer_is_not_a_transfer_target() {
 /// receiver's committed prefix, because that leader has since resumed.
 #[test]
 fn e9_transfer_from_current_leader_starts_a_campaign() {
-    let (mut bed, led) = follower();
+    let (mut harness, led) = follower();
     let asked = |ballot| Transfer { ballot, committed: slot(1), released: 0 };
     for other in [ballot(3, 1), ballot(5, 1)] {
-        bed.receive(id(1), asked(other));
-        assert_eq!(bed.role(), Role::Follower, "{other} is not the ballot that it follows");
+        harness.receive(id(1), asked(other));
+        assert_eq!(harness.role(), Role::Follower, "{other} is not the ballot that it follows");
     }
-    bed.receive(id(3), asked(led));
-    assert_eq!(bed.role(), Role::Follower, "the sender is not the leader");
-    assert_eq!(bed.replica.counters().transfers_ignored, 2);
-    bed.receive(id(1), asked(led));
-    assert_eq!(bed.role(), Role::Candidate);
-    let own = bed.replica.status().promised.unwrap();
+    harness.receive(id(3), asked(led));
+    assert_eq!(harness.role(), Role::Follower, "the sender is not the leader");
+    assert_eq!(harness.replica.counters().transfers_ignored, 2);
+    harness.receive(id(1), asked(led));
+    assert_eq!(harness.role(), Role::Candidate);
+    let own = harness.replica.status().promised.unwrap();
     assert!(own > ballot(5, 1), "above every ballot seen");
-    bed.receive(id(1), asked(led));
-    assert_eq!(bed.replica.counters().campaigns, 1, "a duplicate starts no campaign");
+    harness.receive(id(1), asked(led));
+    assert_eq!(harness.replica.counters().campaigns, 1, "a duplicate starts no campaign");
     // The old leader has not seen the campaign yet and still reports itself as healthy.
-    bed.hear(&[1], |peer, heartbeat| {
+    harness.hear(&[1], |peer, heartbeat| {
         well(peer, heartbeat);
         heartbeat.leader = Some(led);
     });
-    assert_eq!(bed.role(), Role::Candidate, "that leader started the transfer");
-    bed.sync();
-    bed.receive(id(3), promise(own, 1, Slot::ZERO, Vec::new()));
-    assert_eq!(bed.replica.leader(), Some(own));
-    bed.receive(id(1), asked(led));
-    assert_eq!((bed.role(), bed.replica.counters().campaigns), (Role::Leader, 1));
+    assert_eq!(harness.role(), Role::Candidate, "that leader started the transfer");
+    harness.sync();
+    harness.receive(id(3), promise(own, 1, Slot::ZERO, Vec::new()));
+    assert_eq!(harness.replica.leader(), Some(own));
+    harness.receive(id(1), asked(led));
+    assert_eq!((harness.role(), harness.replica.counters().campaigns), (Role::Leader, 1));
 }
 
 /// Regression: a Transfer arrived two seconds late, after the leader had abandoned the transfer and
 /// continued. Found by seed 102024 at depth `core`.
 #[test]
 fn e9_stale_transfer_starts_no_campaign() {
-    let (mut bed, led) = follower();
+    let (mut harness, led) = follower();
     let asked = |committed| Transfer { ballot: led, committed, released: 0 };
-    let before = bed.committed();
+    let before = harness.committed();
     let values = vec![value("later")];
-    bed.receive(
+    harness.receive(
         id(1),
         Accept { ballot: led, committed: before.next(), first: before.next(), values },
     );
-    bed.sync();
-    assert_eq!(bed.committed(), before.next());
-    bed.receive(id(1), asked(before));
-    assert_eq!(bed.role(), Role::Follower);
-    bed.receive(id(1), asked(before.next()));
-    assert_eq!(bed.role(), Role::Candidate);
+    harness.sync();
+    assert_eq!(harness.committed(), before.next());
+    harness.receive(id(1), asked(before));
+    assert_eq!(harness.role(), Role::Follower);
+    harness.receive(id(1), asked(before.next()));
+    assert_eq!(harness.role(), Role::Candidate);
 }
 
 /// Rules E2, E4 and E5 also apply to a transfer target.
 #[test]
 fn e9_disconnected_stalled_or_paused_target_does_not_campaign() {
     // Not connected to a quorum.
-    let (mut bed, led) = follower();
+    let (mut harness, led) = follower();
     let asked = Transfer { ballot: led, committed: slot(1), released: 0 };
     for _ in 0..4 {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[1], |_, heartbeat| {
+        harness.pass(HEARTBEAT);
+        harness.hear(&[1], |_, heartbeat| {
             heartbeat.leader = Some(led);
             heartbeat.connectivity = Connectivity::Quorum;
             heartbeat.echoes.clear();
         });
     }
-    bed.pass(3 * HEARTBEAT);
-    assert_eq!(bed.replica.status().connectivity, Connectivity::Partial);
-    assert_eq!(bed.replica.leader(), Some(led));
-    bed.receive(id(1), asked);
-    assert_eq!(bed.role(), Role::Follower);
+    harness.pass(3 * HEARTBEAT);
+    assert_eq!(harness.replica.status().connectivity, Connectivity::Partial);
+    assert_eq!(harness.replica.leader(), Some(led));
+    harness.receive(id(1), asked);
+    assert_eq!(harness.role(), Role::Follower);
 
     // A disk that has stalled.
-    let (mut bed, led) = follower();
-    bed.receive(id(1), accept(led, 2, &["b"], 1));
+    let (mut harness, led) = follower();
+    harness.receive(id(1), accept(led, 2, &["b"], 1));
     for _ in 0..25 {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[1, 3], |peer, heartbeat| {
+        harness.pass(HEARTBEAT);
+        harness.hear(&[1, 3], |peer, heartbeat| {
             well(peer, heartbeat);
             heartbeat.leader = (peer == 1).then_some(led);
         });
     }
-    assert_eq!(bed.replica.leader(), Some(led));
-    bed.receive(id(1), asked);
-    assert_eq!(bed.role(), Role::Follower, "its own promise would not become durable");
+    assert_eq!(harness.replica.leader(), Some(led));
+    harness.receive(id(1), asked);
+    assert_eq!(harness.role(), Role::Follower, "its own promise would not become durable");
 
     // The replica was paused and then receives the queued messages.
-    let (mut bed, led) = follower();
-    bed.now = bed.now.after(Duration::from_secs(5));
-    bed.hear(&[1, 3], |peer, heartbeat| {
+    let (mut harness, led) = follower();
+    harness.now = harness.now.after(Duration::from_secs(5));
+    harness.hear(&[1, 3], |peer, heartbeat| {
         well(peer, heartbeat);
         heartbeat.leader = (peer == 1).then_some(led);
     });
-    bed.receive(id(1), asked);
-    assert_eq!((bed.role(), bed.replica.counters().campaigns), (Role::Follower, 0));
+    harness.receive(id(1), asked);
+    assert_eq!((harness.role(), harness.replica.counters().campaigns), (Role::Follower, 0));
 }
 
 /// The target's heartbeat reports its new promise before its Prepare can be sent. The old leader
@@ -332,58 +332,61 @@ fn e9_disconnected_stalled_or_paused_target_does_not_campaign() {
 #[test]
 fn old_leader_does_not_outbid_transfer_target() {
     for by_reject in [false, true] {
-        let (mut bed, own) = leader();
-        transfer(&mut bed, 2).unwrap();
+        let (mut harness, own) = leader();
+        transfer(&mut harness, 2).unwrap();
         let above = ballot(own.round() + 1, 2);
         if by_reject {
-            bed.receive(id(3), Reject { refused: own, promised: above });
+            harness.receive(id(3), Reject { refused: own, promised: above });
         } else {
-            bed.hear(&[2], |peer, heartbeat| {
+            harness.hear(&[2], |peer, heartbeat| {
                 well(peer, heartbeat);
                 heartbeat.promised = Some(above);
             });
         }
-        assert_eq!((bed.role(), bed.replica.counters().transfers_done), (Role::Follower, 1));
+        assert_eq!(
+            (harness.role(), harness.replica.counters().transfers_done),
+            (Role::Follower, 1)
+        );
         for _ in 0..4 {
-            bed.pass(HEARTBEAT);
-            bed.hear(&[2, 3], well);
+            harness.pass(HEARTBEAT);
+            harness.hear(&[2, 3], well);
         }
-        assert_eq!(bed.replica.counters().campaigns, 1, "only the earlier campaign");
+        assert_eq!(harness.replica.counters().campaigns, 1, "only the earlier campaign");
     }
 }
 
 /// Reads are served during a transfer. Pending reads fail when leadership ends, as usual.
 #[test]
 fn reads_are_served_until_the_transfer_ends_leadership() {
-    let (mut bed, own) = leader();
-    transfer(&mut bed, 2).unwrap();
-    let first = bed.replica.read(bed.now).unwrap();
-    bed.drain();
-    bed.receive(id(3), paxos_core::message::Confirmed { ballot: own, round: 1 });
-    assert_eq!(bed.reads_ready, [(first, slot(0))]);
-    let late = bed.replica.read(bed.now).unwrap();
-    bed.drain();
-    bed.receive(id(2), Prepare { ballot: ballot(own.round() + 1, 2), from: slot(1) });
-    assert_eq!(bed.reads_lost, [late]);
+    let (mut harness, own) = leader();
+    transfer(&mut harness, 2).unwrap();
+    let first = harness.replica.read(harness.now).unwrap();
+    harness.drain();
+    harness.receive(id(3), paxos_core::message::Confirmed { ballot: own, round: 1 });
+    assert_eq!(harness.reads_ready, [(first, slot(0))]);
+    let late = harness.replica.read(harness.now).unwrap();
+    harness.drain();
+    harness.receive(id(2), Prepare { ballot: ballot(own.round() + 1, 2), from: slot(1) });
+    assert_eq!(harness.reads_lost, [late]);
 }
 
 /// The target does not restart its campaign when the old leader reports that it stepped down.
 #[test]
 fn target_keeps_its_campaign_when_old_leader_steps_down() {
-    let (mut bed, led) = follower();
-    bed.receive(id(1), Transfer { ballot: led, committed: Slot::ZERO, released: 0 });
-    bed.sync();
-    let own = bed.replica.status().promised;
+    let (mut harness, led) = follower();
+    harness.receive(id(1), Transfer { ballot: led, committed: Slot::ZERO, released: 0 });
+    harness.sync();
+    let own = harness.replica.status().promised;
     for _ in 0..4 {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[1, 3], well);
+        harness.pass(HEARTBEAT);
+        harness.hear(&[1, 3], well);
     }
-    assert_eq!((bed.role(), bed.replica.status().promised), (Role::Candidate, own));
+    assert_eq!((harness.role(), harness.replica.status().promised), (Role::Candidate, own));
 }
 
-fn with_priority(own: u16, priority: u8) -> Bed {
+fn with_priority(own: u16, priority: u8) -> Harness {
     let config = Config { priority: Priority::new(priority), ..Config::default() };
-    Bed::start(blank(own, &members(3, 8)), config)
+    Harness::start(blank(own, &members(3, 8)), config)
 }
 
 /// **E10** When a replica's election timer fires, it defers once, by one more `election_jitter`, if
@@ -392,14 +395,14 @@ fn with_priority(own: u16, priority: u8) -> Bed {
 #[test]
 fn e10_higher_priority_replica_campaigns_first() {
     let campaigns_after = |own: u8, other: u8, connectivity: Connectivity| {
-        let mut bed = with_priority(1, own);
+        let mut harness = with_priority(1, own);
         for step in 1..100 {
-            bed.pass(HEARTBEAT / 4);
-            bed.hear(&[2, 3], |peer, heartbeat| {
+            harness.pass(HEARTBEAT / 4);
+            harness.hear(&[2, 3], |peer, heartbeat| {
                 heartbeat.connectivity = connectivity;
                 heartbeat.priority = Priority::new(if peer == 2 { other } else { 0 });
             });
-            if bed.role() == Role::Candidate {
+            if harness.role() == Role::Candidate {
                 return step * HEARTBEAT / 4;
             }
         }
@@ -422,15 +425,15 @@ fn e10_higher_priority_replica_campaigns_first() {
 #[test]
 fn e10_replica_that_needs_a_snapshot_campaigns_last() {
     let campaigns_after = |trimmed: u64, connectivity: Connectivity| {
-        let mut bed = Bed::new(1, 3);
+        let mut harness = Harness::new(1, 3);
         let (first, committed, trimmed) = (slot(1), slot(90), slot(trimmed));
         let steps = (1..100).find(|_| {
-            bed.pass(HEARTBEAT / 4);
-            bed.hear(&[2, 3], |_, heartbeat| {
+            harness.pass(HEARTBEAT / 4);
+            harness.hear(&[2, 3], |_, heartbeat| {
                 (heartbeat.connectivity, heartbeat.committed) = (connectivity, committed);
             });
-            bed.receive(id(2), Fetched { first, values: Vec::new(), committed, trimmed });
-            bed.role() == Role::Candidate
+            harness.receive(id(2), Fetched { first, values: Vec::new(), committed, trimmed });
+            harness.role() == Role::Candidate
         });
         steps.expect("the replica never campaigned") * HEARTBEAT / 4
     };
@@ -445,11 +448,14 @@ fn e10_replica_that_needs_a_snapshot_campaigns_last() {
 
 /// Runs until the leader starts a transfer, and returns the number of heartbeats and the target.
 /// `tell` edits the peers' heartbeats.
-fn makes_way(bed: &mut Bed, tell: impl Fn(u16, &mut Heartbeat)) -> Option<(u32, ReplicaId)> {
+fn makes_way(
+    harness: &mut Harness,
+    tell: impl Fn(u16, &mut Heartbeat),
+) -> Option<(u32, ReplicaId)> {
     for step in 1..=400 {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[2, 3], &tell);
-        if let Some(heir) = bed.replica.transferring() {
+        harness.pass(HEARTBEAT);
+        harness.hear(&[2, 3], &tell);
+        if let Some(heir) = harness.replica.transferring() {
             return Some((step, heir));
         }
     }
@@ -468,25 +474,25 @@ fn priorities(of_two: u8, of_three: u8) -> impl Fn(u16, &mut Heartbeat) {
 /// transfer, it waits twice as long, up to a factor of 64.
 #[test]
 fn e11_leader_transfers_to_higher_priority_voter_with_backoff() {
-    let mut bed = with_priority(1, 1);
-    let own = bed.lead(&[2]);
+    let mut harness = with_priority(1, 1);
+    let own = harness.lead(&[2]);
     let four = 4 * 5;
-    assert_eq!(makes_way(&mut bed, priorities(5, 7)), Some((four, id(3))), "highest priority");
+    assert_eq!(makes_way(&mut harness, priorities(5, 7)), Some((four, id(3))), "highest priority");
     let said = (Recipients::One(id(3)), Transfer { ballot: own, committed: slot(0), released: 0 });
-    assert!(transfers(&mut bed).contains(&said));
+    assert!(transfers(&mut harness).contains(&said));
     // The target does not take over, and the delay doubles with each attempt.
     let mut last = 0;
     for doubled in [2, 4, 8] {
-        let (step, heir) = makes_way_again(&mut bed, priorities(5, 7)).unwrap();
+        let (step, heir) = makes_way_again(&mut harness, priorities(5, 7)).unwrap();
         assert_eq!(heir, id(3));
         assert!(step >= doubled * four - 5 && step > last, "{step} heartbeats");
         last = step;
     }
 
     let quiet = |own: u8, tell: &dyn Fn(u16, &mut Heartbeat)| {
-        let mut bed = with_priority(1, own);
-        bed.lead(&[2]);
-        makes_way(&mut bed, tell)
+        let mut harness = with_priority(1, own);
+        harness.lead(&[2]);
+        makes_way(&mut harness, tell)
     };
     assert_eq!(quiet(7, &priorities(5, 7)), None, "no peer has a higher priority");
     assert_eq!(
@@ -500,58 +506,65 @@ fn e11_leader_transfers_to_higher_priority_voter_with_backoff() {
 }
 
 /// Like `makes_way`, but first waits for the current transfer to be abandoned.
-fn makes_way_again(bed: &mut Bed, tell: impl Fn(u16, &mut Heartbeat)) -> Option<(u32, ReplicaId)> {
+fn makes_way_again(
+    harness: &mut Harness,
+    tell: impl Fn(u16, &mut Heartbeat),
+) -> Option<(u32, ReplicaId)> {
     let mut waited = 0;
-    while bed.replica.transferring().is_some() {
-        bed.pass(HEARTBEAT);
-        bed.hear(&[2, 3], &tell);
+    while harness.replica.transferring().is_some() {
+        harness.pass(HEARTBEAT);
+        harness.hear(&[2, 3], &tell);
         waited += 1;
     }
-    makes_way(bed, tell).map(|(step, heir)| (waited + step, heir))
+    makes_way(harness, tell).map(|(step, heir)| (waited + step, heir))
 }
 
 /// A replica that regains leadership quickly waits longer before the next transfer. The backoff
 /// resets after a long time.
 #[test]
 fn e11_transfer_backoff_grows_if_leadership_returns_quickly() {
-    let mut bed = with_priority(1, 1);
-    let own = bed.lead(&[2]);
+    let mut harness = with_priority(1, 1);
+    let own = harness.lead(&[2]);
     let four = 4 * 5;
-    assert_eq!(makes_way(&mut bed, priorities(5, 0)), Some((four, id(2))));
-    let lose_and_regain = |bed: &mut Bed, own: Ballot, away: u32| {
+    assert_eq!(makes_way(&mut harness, priorities(5, 0)), Some((four, id(2))));
+    let lose_and_regain = |harness: &mut Harness, own: Ballot, away: u32| {
         let above = ballot(own.round() + 1, 2);
-        bed.receive(id(2), Prepare { ballot: above, from: slot(1) });
-        bed.sync();
+        harness.receive(id(2), Prepare { ballot: above, from: slot(1) });
+        harness.sync();
         for _ in 0..away {
-            bed.pass(HEARTBEAT);
-            bed.hear(&[2, 3], |peer, heartbeat| {
+            harness.pass(HEARTBEAT);
+            harness.hear(&[2, 3], |peer, heartbeat| {
                 well(peer, heartbeat);
                 heartbeat.leader = (peer == 2).then_some(above);
             });
         }
-        bed.lead(&[3])
+        harness.lead(&[3])
     };
-    let own = lose_and_regain(&mut bed, own, 5);
+    let own = lose_and_regain(&mut harness, own, 5);
     assert_eq!(
-        makes_way(&mut bed, priorities(5, 0)),
+        makes_way(&mut harness, priorities(5, 0)),
         Some((2 * four, id(2))),
         "the backoff doubles"
     );
-    let own = lose_and_regain(&mut bed, own, 5);
-    assert_eq!(makes_way(&mut bed, priorities(5, 0)), Some((4 * four, id(2))));
-    lose_and_regain(&mut bed, own, 20 * four);
-    assert_eq!(makes_way(&mut bed, priorities(5, 0)), Some((four, id(2))), "the backoff has reset");
+    let own = lose_and_regain(&mut harness, own, 5);
+    assert_eq!(makes_way(&mut harness, priorities(5, 0)), Some((4 * four, id(2))));
+    lose_and_regain(&mut harness, own, 20 * four);
+    assert_eq!(
+        makes_way(&mut harness, priorities(5, 0)),
+        Some((four, id(2))),
+        "the backoff has reset"
+    );
 }
 
 /// A Transfer with a ballot that the replica does not follow starts no campaign, but acts as a
 /// Commit.
 #[test]
 fn a_transfer_that_is_ignored_is_still_a_watermark() {
-    let (mut bed, led) = follower();
+    let (mut harness, led) = follower();
     let later = ballot(led.round() + 1, 1);
-    bed.receive(id(1), accept(later, 1, &["a"], 0));
-    bed.sync();
-    bed.receive(id(1), Commit { ballot: led, committed: slot(0) });
-    bed.receive(id(1), Transfer { ballot: later, committed: slot(1), released: 0 });
-    assert_eq!((bed.role(), bed.committed()), (Role::Follower, slot(1)));
+    harness.receive(id(1), accept(later, 1, &["a"], 0));
+    harness.sync();
+    harness.receive(id(1), Commit { ballot: led, committed: slot(0) });
+    harness.receive(id(1), Transfer { ballot: later, committed: slot(1), released: 0 });
+    assert_eq!((harness.role(), harness.committed()), (Role::Follower, slot(1)));
 }

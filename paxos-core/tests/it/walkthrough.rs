@@ -2,7 +2,7 @@
 //! that is chosen before any server knows it.
 //!
 //! The test delivers each message explicitly to the single-decree core and compares the transcript
-//! with tests/golden/athens.txt (`REGENERATE=1` regenerates it). `athens_log` runs the same
+//! with tests/golden/walkthrough.txt (`REGENERATE=1` regenerates it). `walkthrough_log` runs the same
 //! scenario on the replicated log.
 //!
 //! Source: Joshi, "Patterns of Distributed Systems", the Paxos pattern.
@@ -14,7 +14,7 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Membership;
 use paxos_core::single::{Accept, Acceptor, Answer, Gated, Prepare, Proposer, Write};
 
-use crate::bed::id;
+use crate::support::harness::id;
 
 const NAMES: [&str; 5] = ["Athens", "Byzantium", "Cyrene", "Delphi", "Ephesus"];
 
@@ -158,7 +158,7 @@ fn athens_walk_through_matches_golden_transcript() {
         story.tell(&format!("  {name:<9} {words}"));
     }
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/athens.txt");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/walkthrough.txt");
     if testkit::should_regenerate("GOLDEN") {
         std::fs::write(path, &story.transcript).unwrap();
     }

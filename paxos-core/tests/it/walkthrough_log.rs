@@ -1,7 +1,7 @@
-//! The walk-through of athens.rs, run in the first slot of a replicated log.
+//! The walk-through of walkthrough.rs, run in the first slot of a replicated log.
 //!
 //! The test delivers each message explicitly and compares the transcript with
-//! tests/golden/athens-log.txt (`REGENERATE=1` regenerates it).
+//! tests/golden/walkthrough-log.txt (`REGENERATE=1` regenerates it).
 //!
 //! Source: Joshi, "Patterns of Distributed Systems", the Paxos pattern.
 
@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use paxos_core::message::{Body, SlotState};
 use paxos_core::output::{Recipients, Role};
 
-use crate::bed::{Bed, id, slot, text};
+use crate::support::harness::{Harness, id, slot, text};
 
 const NAMES: [&str; 5] = ["Athens", "Byzantium", "Cyrene", "Delphi", "Ephesus"];
 
@@ -19,13 +19,13 @@ fn server(name: &str) -> u16 {
 }
 
 struct Story {
-    beds: Vec<Bed>,
+    harnesses: Vec<Harness>,
     transcript: String,
 }
 
 impl Story {
-    fn bed(&mut self, name: &str) -> &mut Bed {
-        &mut self.beds[usize::from(server(name)) - 1]
+    fn harness(&mut self, name: &str) -> &mut Harness {
+        &mut self.harnesses[usize::from(server(name)) - 1]
     }
 
     fn tell(&mut self, line: &str) {
@@ -35,8 +35,8 @@ impl Story {
     /// Lets the server time out without a leader and start a campaign.
     fn campaign(&mut self, name: &str, reachable: [&str; 2]) {
         let peers = reachable.map(server);
-        let ballot = self.bed(name).campaign(&peers);
-        self.bed(name).sync();
+        let ballot = self.harness(name).campaign(&peers);
+        self.harness(name).sync();
         self.tell(&format!("{name} campaigns with ballot {ballot}"));
     }
 
@@ -47,13 +47,13 @@ impl Story {
         let meant = |recipients: &Recipients| {
             *recipients == Recipients::AllPeers || *recipients == Recipients::One(receiver)
         };
-        let sent = &self.bed(from).sent;
+        let sent = &self.harness(from).sent;
         let found = sent.iter().rev().find(|(to, body)| meant(to) && body.name() == kind);
         let body = found.unwrap_or_else(|| panic!("{from} sent no {kind} to {to}")).1.clone();
         self.tell(&format!("  {from} -> {to}: {}", describe(&body)));
         let sender = id(server(from));
-        self.bed(to).receive(sender, body);
-        self.bed(to).sync();
+        self.harness(to).receive(sender, body);
+        self.harness(to).sync();
     }
 }
 
@@ -94,8 +94,8 @@ fn describe(body: &Body) -> String {
 
 #[test]
 fn athens_walk_through_in_a_log_matches_golden_transcript() {
-    let beds = (1..=5).map(|own| Bed::new(own, 5)).collect();
-    let mut story = Story { beds, transcript: String::new() };
+    let harnesses = (1..=5).map(|own| Harness::new(own, 5)).collect();
+    let mut story = Story { harnesses, transcript: String::new() };
 
     story.tell("alice asks Athens");
     story.campaign("Athens", ["Byzantium", "Cyrene"]);
@@ -103,8 +103,8 @@ fn athens_walk_through_in_a_log_matches_golden_transcript() {
         story.deliver("Athens", peer, "Prepare");
         story.deliver(peer, "Athens", "Promise");
     }
-    story.bed("Athens").propose("alice");
-    story.bed("Athens").sync();
+    story.harness("Athens").propose("alice");
+    story.harness("Athens").sync();
     story.deliver("Athens", "Byzantium", "Accept");
     story.tell("Athens crashes: two of five accepted alice");
 
@@ -114,39 +114,39 @@ fn athens_walk_through_in_a_log_matches_golden_transcript() {
         story.deliver("Ephesus", peer, "Prepare");
         story.deliver(peer, "Ephesus", "Promise");
     }
-    story.bed("Ephesus").propose("elanor");
-    story.bed("Ephesus").sync();
+    story.harness("Ephesus").propose("elanor");
+    story.harness("Ephesus").sync();
     story.deliver("Ephesus", "Cyrene", "Accept");
     story.deliver("Ephesus", "Delphi", "Accept");
     story.tell("Ephesus crashes: elanor is chosen, and nobody knows");
 
     story.tell("carol asks Byzantium");
-    story.bed("Byzantium").take_sent();
+    story.harness("Byzantium").take_sent();
     story.campaign("Byzantium", ["Cyrene", "Delphi"]);
     for peer in ["Cyrene", "Delphi"] {
-        story.bed(peer).take_sent();
+        story.harness(peer).take_sent();
         story.deliver("Byzantium", peer, "Prepare");
         story.deliver(peer, "Byzantium", "Promise");
     }
-    assert_eq!(story.bed("Byzantium").role(), Role::Leader);
+    assert_eq!(story.harness("Byzantium").role(), Role::Leader);
     for peer in ["Cyrene", "Delphi"] {
         story.deliver("Byzantium", peer, "Accept");
         story.deliver(peer, "Byzantium", "Accepted");
     }
-    let carol = story.bed("Byzantium").propose("carol");
+    let carol = story.harness("Byzantium").propose("carol");
     assert_eq!(carol.slot, slot(2), "slot 1 is taken: carol is never proposed in it");
-    story.bed("Byzantium").sync();
+    story.harness("Byzantium").sync();
     for peer in ["Cyrene", "Delphi"] {
         story.deliver("Byzantium", peer, "Commit");
     }
     story.tell("slot 1 at the end");
     for name in NAMES {
-        let applied = story.bed(name).applied.clone();
+        let applied = story.harness(name).applied.clone();
         let value = applied.first().map_or("nothing yet".to_owned(), |(_, value)| text(value));
         story.tell(&format!("  {name:<9} {value}"));
     }
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/athens-log.txt");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/walkthrough-log.txt");
     if testkit::should_regenerate("GOLDEN") {
         std::fs::write(path, &story.transcript).unwrap();
     }

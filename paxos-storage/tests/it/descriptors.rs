@@ -13,7 +13,7 @@ use paxos_core::ids::Slot;
 use paxos_core::port::Storage;
 use paxos_storage::Wal;
 
-use crate::shelf::{fill, image, make, meta, store_of};
+use crate::support::images::{fill, image, make, meta, store_of};
 use crate::support::{GROUP, Open, format, small, value};
 
 const PATIENCE: Duration = Duration::from_secs(60);

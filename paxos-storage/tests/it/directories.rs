@@ -10,7 +10,7 @@ use paxos_core::durable::Write;
 use paxos_core::ids::Slot;
 use paxos_storage::{StagedDir, Wal, private};
 
-use crate::shelf::{image, make, store_of};
+use crate::support::images::{image, make, store_of};
 use crate::support::{Open, format, small, value};
 
 /// Returns every entry below `dir`, sorted.

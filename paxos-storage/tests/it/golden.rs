@@ -9,7 +9,7 @@ use paxos_core::port::StorageError;
 use paxos_core::value::Value;
 use paxos_storage::sim::SimFs;
 
-use crate::shelf::{image, make, meta, paths, store_of};
+use crate::support::images::{image, make, meta, paths, store_of};
 use crate::support::{accepted, ballot, newest_segment, open, second, value};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/");

@@ -17,7 +17,7 @@ use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{Wal, WalOptions, report};
 
 use crate::crashes::{Random, Story, expected};
-use crate::shelf::{fill, image, meta, read};
+use crate::support::images::{fill, image, meta, read};
 use crate::support::{
     Contents, DIR, accepted, ballot, batches_of, facts, format, hidden_loss, newest_segment,
     second, small, value,

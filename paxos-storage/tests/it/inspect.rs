@@ -10,7 +10,7 @@ use paxos_core::port::{LoadRange, StorageError};
 use paxos_storage::inspect::Inspection;
 use paxos_storage::sim::SimFs;
 
-use crate::shelf::{self, image, store_of};
+use crate::support::images::{self, image, store_of};
 use crate::support::{
     DIR, GROUP, accepted, ballot, facts, format, newest_segment, open, open_wal, value,
 };
@@ -38,8 +38,8 @@ fn history(fs: &SimFs) {
     }
     log.write(vec![Write::Committed(Slot::new(120))]).unwrap();
     let mut store = store_of(&mut log);
-    shelf::make(&mut store, 40, &image(1, 3000)).unwrap();
-    shelf::make(&mut store, 100, &image(2, 5000)).unwrap();
+    images::make(&mut store, 40, &image(1, 3000)).unwrap();
+    images::make(&mut store, 100, &image(2, 5000)).unwrap();
     log.write(vec![Write::Trimmed(Slot::new(90))]).unwrap();
     drop((log, store));
     let mut log = open(fs).unwrap();
@@ -103,7 +103,7 @@ fn inspection_shows_values_segments_and_images() {
     assert_eq!(reader.read_at(0, 9000).unwrap(), image(2, 5000));
     let mut reader = inspection.open_snapshot(&older).unwrap().unwrap();
     assert_eq!(reader.read_at(0, 9000).unwrap(), image(1, 3000));
-    let unknown = shelf::meta(41, &image(1, 3000));
+    let unknown = images::meta(41, &image(1, 3000));
     assert!(inspection.open_snapshot(&unknown).unwrap().is_none());
 }
 

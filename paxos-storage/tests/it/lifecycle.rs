@@ -14,7 +14,7 @@ use paxos_storage::inspect::Inspection;
 use paxos_storage::sim::{SimFs, SimOp, SimWal};
 use paxos_storage::{MemoryStorage, Wal, report};
 
-use crate::shelf::{files, fill, image, meta, read};
+use crate::support::images::{files, fill, image, meta, read};
 use crate::support::{
     DIR, OPS, accepted, ballot, batches_of, format, newest_segment, small, value,
 };

@@ -2,11 +2,9 @@
 //! `p20` and `t14` name cases in `tests/docs/coverage.toml` at the repository root.
 
 mod repair;
-mod shelf;
 mod suite;
 mod support;
 
-mod amnesia;
 mod basics;
 mod copies;
 mod crashes;
@@ -19,8 +17,8 @@ mod faults;
 mod golden;
 mod groups;
 mod guards;
+mod incarnations;
 mod inspect;
-mod later;
 mod lifecycle;
 mod many_groups;
 mod memory;

@@ -8,7 +8,7 @@ use paxos_storage::sim::SimFs;
 use paxos_storage::{MemoryStorage, Wal, WalOptions, report};
 
 use crate::lifecycle::{Running, format_of, id, meta_version, open, refusal, segments};
-use crate::shelf::files;
+use crate::support::images::files;
 use crate::support::{DIR, accepted, small, value};
 
 #[test]

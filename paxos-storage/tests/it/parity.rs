@@ -12,7 +12,7 @@ use paxos_storage::report::verify_on;
 use paxos_storage::sim::{SECTOR_LEN, SimFs};
 use paxos_storage::{Wal, WalOptions};
 
-use crate::shelf::{image, make, paths, read, store_of};
+use crate::support::images::{image, make, paths, read, store_of};
 use crate::support::{
     DIR, GROUP, Open, accepted, ballot, batches_of, facts, format, newest_segment, open, small,
     value,
@@ -242,7 +242,7 @@ fn trailer_format_is_pinned() {
     let fs = written();
     let sums: Vec<_> = segments(&fs)
         .iter()
-        .map(|path| crate::shelf::meta(1, &fs.contents(path).unwrap()).digest.to_string())
+        .map(|path| crate::support::images::meta(1, &fs.contents(path).unwrap()).digest.to_string())
         .collect();
     assert_eq!(
         sums,

@@ -7,7 +7,7 @@ use paxos_core::codec::encode_snapshot_meta;
 use paxos_core::port::StorageError;
 use paxos_storage::sim::{SimFs, SimOp};
 
-use crate::shelf::{Store, fill, image, list, make, meta, paths, store_of};
+use crate::support::images::{Store, fill, image, list, make, meta, paths, store_of};
 use crate::support::{GROUP, open};
 
 fn head(slot: u64) -> Vec<u8> {

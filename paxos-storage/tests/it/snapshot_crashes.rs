@@ -15,7 +15,7 @@ use paxos_core::port::StorageError;
 use paxos_storage::Wal;
 use paxos_storage::sim::{SimFs, SimOp};
 
-use crate::shelf::{CAPACITY, Store, fill, image, make, meta, read, store_of};
+use crate::support::images::{CAPACITY, Store, fill, image, make, meta, read, store_of};
 use crate::support::{GROUP, Open, accepted, open, value};
 
 type Log = Open<Wal<SimFs>>;
@@ -94,7 +94,8 @@ impl Tally {
         self.cases += 1;
         let mut log = open(fs).unwrap_or_else(|error| panic!("{}: {error}", case()));
         let mut store = store_of(&mut log);
-        let accused = crate::shelf::files(fs).iter().any(|name| name.ends_with(".damaged"));
+        let accused =
+            crate::support::images::files(fs).iter().any(|name| name.ends_with(".damaged"));
         assert!(!accused, "{}: a crash was reported as damage", case());
         let listed = store.list(GROUP).unwrap();
         assert_eq!(log.recovered.snapshot.as_ref(), listed.last(), "{}", case());
@@ -116,7 +117,7 @@ impl Tally {
         let facts = meta(20, &bytes);
         fill(store.receive(&facts).unwrap(), &facts, &bytes).unwrap();
         store.remove_below(GROUP, Slot::new(20)).unwrap();
-        assert_eq!(crate::shelf::files(fs).len(), 2, "{}: leftover files", case());
+        assert_eq!(crate::support::images::files(fs).len(), 2, "{}: leftover files", case());
     }
 
     fn tear(&mut self, point: &Point, changes: u64) {

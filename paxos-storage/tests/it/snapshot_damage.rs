@@ -11,7 +11,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_storage::fs::FileSystem;
 use paxos_storage::sim::SimFs;
 
-use crate::shelf::{CAPACITY, files, image, list, make, paths, read, store_of};
+use crate::support::images::{CAPACITY, files, image, list, make, paths, read, store_of};
 use crate::support::{GROUP, accepted, open, value};
 
 /// A trimmed log with snapshots of slots 5 and 9.
@@ -269,7 +269,7 @@ fn another_version_of_a_manifest_is_refused() {
 #[test]
 fn damaged_partial_image_resumes_before_the_damage() {
     let bytes = image(1, 4 * CAPACITY);
-    let facts = crate::shelf::meta(9, &bytes);
+    let facts = crate::support::images::meta(9, &bytes);
     let fs = SimFs::new();
     let mut log = open(&fs).unwrap();
     let mut store = store_of(&mut log);
@@ -284,7 +284,7 @@ fn damaged_partial_image_resumes_before_the_damage() {
         let mut store = store_of(&mut log);
         let writer = store.receive(&facts).unwrap();
         assert_eq!(writer.held() as usize, place / 512 * CAPACITY, "byte {place}");
-        crate::shelf::fill(writer, &facts, &bytes).unwrap();
+        crate::support::images::fill(writer, &facts, &bytes).unwrap();
         assert_eq!(read(&mut store, &facts).unwrap().unwrap(), bytes);
     }
     let manifest = fs.contents(&manifest_path).unwrap();

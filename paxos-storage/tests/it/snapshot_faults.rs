@@ -9,7 +9,9 @@ use paxos_core::port::{Storage, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_storage::sim::{SimFs, SimOp};
 
-use crate::shelf::{CAPACITY, Store, files, fill, image, list, make, meta, read, store_of};
+use crate::support::images::{
+    CAPACITY, Store, files, fill, image, list, make, meta, read, store_of,
+};
 use crate::support::{GROUP, OPS, accepted, open, value};
 
 type Act = fn(&mut Store, &SnapshotMeta, &[u8]) -> Result<(), StorageError>;

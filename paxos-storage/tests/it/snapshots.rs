@@ -9,7 +9,7 @@ use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 use paxos_storage::sim::{SimFs, SimOp};
 use paxos_storage::{MemoryStorage, Wal, WalOptions};
 
-use crate::shelf::{CAPACITY, files, fill, image, list, make, meta, read, store_of};
+use crate::support::images::{CAPACITY, files, fill, image, list, make, meta, read, store_of};
 use crate::support::{DIR, GROUP, Open, accepted, format, open, small, value};
 
 /// Returns lengths on both sides of every block and fsync boundary.
@@ -213,7 +213,7 @@ fn another_image_is_received_from_its_beginning() {
         SnapshotMeta { slot: Slot::new(10), ..facts.clone() },
         SnapshotMeta { digest: ImageDigest(7), ..facts.clone() },
     ];
-    let check = |store: &mut crate::shelf::Store| {
+    let check = |store: &mut crate::support::images::Store| {
         for other in &others {
             let mut writer = store.receive(&facts).unwrap();
             writer.write(&bytes[..2 * CAPACITY]).unwrap();
@@ -464,7 +464,7 @@ fn snapshot_of_another_replica_is_refused() {
     let wal = Wal::open_or_format_on(foreign.clone(), DIR, &elsewhere, small()).unwrap();
     let mut log = Open::recover(wal).unwrap();
     make(&mut store_of(&mut log), 5, &bytes).unwrap();
-    for path in crate::shelf::paths(&foreign) {
+    for path in crate::support::images::paths(&foreign) {
         own.replace(&path, foreign.contents(&path).unwrap());
     }
     let Err(StorageError::Mismatch { what }) = open(&own).map(|log| log.recovered) else {

@@ -8,7 +8,7 @@ use paxos_storage::sim::SimFs;
 use paxos_storage::{Wal, WalOptions};
 use testkit::wait_for;
 
-use crate::shelf::{image, make, store_of};
+use crate::support::images::{image, make, store_of};
 use crate::support::{DIR, GROUP, Open, accepted, format, open, value};
 
 fn disk(bytes: u64) -> SimFs {

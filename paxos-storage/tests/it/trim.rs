@@ -9,7 +9,7 @@ use paxos_core::snapshot::EffectiveMembership;
 use paxos_storage::sim::SimFs;
 use paxos_storage::{MemoryStorage, Wal};
 
-use crate::later::Later;
+use crate::support::deferred_disk::DeferredDisk;
 use crate::support::{DIR, GROUP, Open, accepted, ballot, format, open, second, small, value};
 
 /// A log that freed segments based only on their slots would delete the one that holds the promise.
@@ -108,23 +108,23 @@ fn lwm_1_the_disk_is_bounded_under_endless_writes() {
 /// leader whose log waited for that stepped down.
 #[test]
 fn r36_writes_do_not_wait_for_deletion_of_trimmed_segments() {
-    let later = Later::new();
-    let wal = Wal::open_or_format_on(later.clone(), DIR, &format(), small()).unwrap();
+    let deferred = DeferredDisk::new();
+    let wal = Wal::open_or_format_on(deferred.clone(), DIR, &format(), small()).unwrap();
     let mut log = Open::recover(wal).unwrap();
     for slot in 1..400 {
         log.write(vec![accepted(slot, 1, value(slot % 200, 1000))]).unwrap();
     }
-    let before = later.fs.used();
-    later.hold();
+    let before = deferred.fs.used();
+    deferred.hold();
     let through = Slot::new(390);
     log.write(vec![Write::Committed(through), Write::Trimmed(through)]).unwrap();
     log.write(vec![accepted(400, 1, value(1, 1000))]).unwrap();
-    assert!(later.fs.used() > before / 2, "the files are still there");
-    assert_eq!(later.go_on(), 1, "one job removes them all");
-    assert!(later.fs.used() < before / 2, "that job must free the space");
+    assert!(deferred.fs.used() > before / 2, "the files are still there");
+    assert_eq!(deferred.go_on(), 1, "one job removes them all");
+    assert!(deferred.fs.used() < before / 2, "that job must free the space");
     log.write(vec![accepted(401, 1, value(1, 1000))]).unwrap();
     drop(log);
-    assert_eq!(open(&later.fs).unwrap().recovered.votes.len(), 11);
+    assert_eq!(open(&deferred.fs).unwrap().recovered.votes.len(), 11);
 }
 
 /// A vote above the committed prefix keeps its segment, however old.

@@ -11,7 +11,7 @@ use paxos_core::value::Value;
 use paxos_storage::report::{Entry, Loss, Verification, list_on, verify_on};
 use paxos_storage::sim::SimFs;
 
-use crate::shelf::{self, image, store_of};
+use crate::support::images::{self, image, store_of};
 use crate::support::{DIR, accepted, ballot, open, open_wal, value};
 
 fn verify(fs: &SimFs) -> Verification {
@@ -28,8 +28,8 @@ fn small() -> SimFs {
     let mut log = open(&fs).unwrap();
     log.write(vec![Write::Committed(Slot::new(2))]).unwrap();
     let mut store = store_of(&mut log);
-    shelf::make(&mut store, 1, &image(1, 600)).unwrap();
-    shelf::make(&mut store, 2, &image(2, 700)).unwrap();
+    images::make(&mut store, 1, &image(1, 600)).unwrap();
+    images::make(&mut store, 2, &image(2, 700)).unwrap();
     log.write(vec![accepted(3, 7, Value::Noop)]).unwrap();
     fs.kill();
     fs

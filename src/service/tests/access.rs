@@ -11,25 +11,13 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, date_time_ymd};
 
 use super::credentials::{Pki, with_secret};
-use super::groups::kinds;
+use super::support::groups::kinds;
+use super::support::nodes::{alone, connected};
 use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, waits_because};
 use crate::service::credentials::resolve;
 use crate::service::message::{Request, call, describe, failure};
 use crate::service::{AppClient, AppNode, connect, network, open, open_host};
 use crate::settings::{Secret, Settings};
-
-/// Starts a cluster whose only member is at the first address.
-pub(super) async fn alone(mut settings: Settings) -> AppNode<Words> {
-    settings.peers.truncate(1);
-    let node = open(settings, Words::default()).await.unwrap();
-    ready(&node).await;
-    node
-}
-
-pub(super) async fn connected(settings: &Settings) -> AppClient<Words> {
-    let client = eventually("a connection", async || connect(settings.clone()).await.ok()).await;
-    AppClient::with_timeout(client, PATIENCE)
-}
 
 pub(super) fn dialer(settings: &Settings) -> ControlEndpoint {
     let (credentials, _) = resolve(settings, None, &Identity::generate().unwrap()).unwrap();

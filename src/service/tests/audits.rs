@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use futures::future::join_all;
 use paxos_core::ids::RequestNumber;
 
-use super::groups::{create, group, settled};
+use super::support::groups::{create, group, settled};
 use super::*;
 use crate::admin::{Answer, Handler, Request};
 use crate::codec::cbor;

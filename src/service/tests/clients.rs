@@ -4,8 +4,9 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::access::{alone, connected, dialer};
+use super::access::dialer;
 use super::credentials::Pki;
+use super::support::nodes::{alone, connected};
 use super::{Site, count, eventually};
 use crate::backup::Backup;
 use crate::error::{ClientError, Rejection};

@@ -11,7 +11,7 @@ use paxos_transport_quic::{ControlEndpoint, Identity};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tokio::time::timeout;
 
-use super::groups::{add, create, kinds, total};
+use super::support::groups::{add, create, kinds, total};
 use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, say, waits_because};
 use crate::service::credentials::resolve;
 use crate::service::message::{Request, call, failure};

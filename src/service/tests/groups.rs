@@ -3,85 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use futures::future::{join_all, try_join_all};
-use paxos_core::ids::{GroupId, ReplicaId};
+use futures::future::join_all;
+use paxos_core::ids::ReplicaId;
 
+use super::support::groups::{Counter, add, create, group, kinds, settled, sum_of, total};
 use super::*;
 use crate::app::Replicated;
 use crate::service::groups::Command;
 use crate::service::{AppGroup, GroupError, HostService, Kinds, OperationError, open_host};
-
-/// A second type of state, which starts at its group's id.
-#[derive(Deserialize, Serialize)]
-pub(super) struct Sum(pub(super) u64);
-
-impl App for Sum {
-    type Command = u64;
-    type Reply = u64;
-
-    fn apply(&mut self, _: &Context, amount: u64) -> u64 {
-        self.0 = self.0.checked_add(amount).expect("the sum overflows");
-        self.0
-    }
-}
-
-pub(super) fn kinds() -> Kinds {
-    Kinds::new()
-        .app("words", |_| Words::default())
-        .app("sum", |group| Sum(group.number()))
-        .app::<Sum>("broken", |_| panic!("no state today"))
-}
-
-pub(super) fn group(number: u64) -> GroupId {
-    GroupId::new(number)
-}
-
-impl Site {
-    pub(super) async fn host(&self, host: usize) -> HostService {
-        open_host(self.settings(host), kinds()).await.unwrap()
-    }
-
-    pub(super) async fn ready_hosts<const N: usize>(&self, hosts: [usize; N]) -> [HostService; N] {
-        let hosts = join_all(hosts.map(|host| self.host(host))).await;
-        for host in &hosts {
-            let outcome = timeout(PATIENCE, host.ready()).await;
-            outcome.unwrap_or_else(|_| panic!("not ready: {}", host.health())).unwrap();
-        }
-        hosts.try_into().unwrap()
-    }
-}
-
-/// Repeats an operation for as long as the catalog is unavailable.
-pub(super) async fn settled<T>(
-    mut call: impl AsyncFnMut() -> Result<T, GroupError>,
-) -> Result<T, GroupError> {
-    let attempt =
-        async || Some(call().await).filter(|it| !it.as_ref().is_err_and(GroupError::is_retryable));
-    eventually("the catalog", attempt).await
-}
-
-pub(super) async fn create(host: &HostService, numbers: impl IntoIterator<Item = u64>, kind: &str) {
-    let create = async |number| settled(async || host.create(group(number), kind).await).await;
-    try_join_all(numbers.into_iter().map(create)).await.unwrap();
-}
-
-pub(super) async fn sum_of(host: &HostService, number: u64) -> AppGroup<Sum> {
-    settled(async || host.app(group(number)).await).await.unwrap()
-}
-
-pub(super) async fn add(host: &HostService, number: u64, amount: u64) -> u64 {
-    let sum = sum_of(host, number).await;
-    let attempt = async || match sum.execute(amount).await {
-        Err(error) if error.is_retryable() => None,
-        outcome => Some(outcome.unwrap()),
-    };
-    eventually("a reply", attempt).await
-}
-
-pub(super) async fn total(host: &HostService, number: u64) -> u64 {
-    let sum = sum_of(host, number).await;
-    eventually("a read", async || sum.read(|sum| sum.0).await.ok()).await
-}
 
 /// Waits until the host's log holds exactly group 0 and these.
 async fn stores(host: &HostService, numbers: impl IntoIterator<Item = u64>) {
@@ -112,8 +41,8 @@ async fn groups_are_created_and_retired_from_any_host_and_survive_restarts() {
     let refusal = |outcome: Result<(), GroupError>| outcome.unwrap_err().to_string();
     assert!(refusal(a.create(group(5), "sum").await).contains("exists with the kind \"words\""));
     assert!(refusal(a.create(group(6), "sun").await).contains("\"sun\" is not registered"));
-    assert!(refusal(a.app::<Sum>(group(5)).await.map(drop)).contains("has the kind \"words\""));
-    assert_eq!(a.app::<Sum>(group(6)).await.unwrap_err(), GroupError::Unknown(group(6)));
+    assert!(refusal(a.app::<Counter>(group(5)).await.map(drop)).contains("has the kind \"words\""));
+    assert_eq!(a.app::<Counter>(group(6)).await.unwrap_err(), GroupError::Unknown(group(6)));
 
     // One host misses a creation and a retirement, and learns of them from a snapshot.
     c.shutdown().await.unwrap();
@@ -137,8 +66,8 @@ async fn groups_are_created_and_retired_from_any_host_and_survive_restarts() {
         stores(host, [1, 3, 4, 5, 6, 7]).await;
         assert_eq!((total(host, 4).await, total(host, 6).await), (14, 7));
         assert_eq!(host.create(group(2), "sum").await, Err(GroupError::Retired(group(2))));
-        assert_eq!(host.app::<Sum>(group(2)).await.unwrap_err(), GroupError::Retired(group(2)));
-        assert!(refusal(host.app::<Sum>(group(7)).await.map(drop)).contains("no state today"));
+        assert_eq!(host.app::<Counter>(group(2)).await.unwrap_err(), GroupError::Retired(group(2)));
+        assert!(refusal(host.app::<Counter>(group(7)).await.map(drop)).contains("no state today"));
         host.node::<Replicated<Words>>(group(5)).await.unwrap();
     }
 }
@@ -204,7 +133,7 @@ async fn fourth_host_gets_new_groups_and_those_of_a_removed_host() {
     let [d] = site.ready_hosts([3]).await;
     let ids = [&a, &b, &c, &d].map(|host| host.id().unwrap());
     let elsewhere = GroupError::NotHere { group: group(1), hosts: ids[..3].to_vec() };
-    assert_eq!(d.app::<Sum>(group(1)).await.unwrap_err(), elsewhere);
+    assert_eq!(d.app::<Counter>(group(1)).await.unwrap_err(), elsewhere);
     create(&d, [4], "sum").await;
     assert_eq!(add(&d, 4, 10).await, 14);
 

@@ -3,7 +3,7 @@
 use paxos_core::ids::GroupId;
 use paxos_core::value::CommandKind;
 
-use super::groups::{create, group, kinds, settled, sum_of};
+use super::support::groups::{create, group, kinds, settled, sum_of};
 use super::*;
 use crate::backup::{self, Backup};
 use crate::error::{ClientError, Rejection};

@@ -1,6 +1,6 @@
 //! Readiness of nodes and hosts.
 
-use super::groups::{add, create, sum_of, total};
+use super::support::groups::{add, create, kinds, sum_of, total};
 use super::*;
 use crate::admin::{HealthReport, Probes};
 use crate::problem::{Problem, Severity};
@@ -117,7 +117,7 @@ async fn host_whose_groups_have_all_panicked_is_not_ready() {
     let site = Site::new().await;
     let mut settings = site.settings(0);
     settings.peers.truncate(1);
-    let host = crate::service::open_host(settings, groups::kinds()).await.unwrap();
+    let host = crate::service::open_host(settings, kinds()).await.unwrap();
     create(&host, 1..=2, "sum").await;
 
     for (number, severity) in [(1, Severity::Warning), (2, Severity::Unready)] {
@@ -125,5 +125,5 @@ async fn host_whose_groups_have_all_panicked_is_not_ready() {
         sum_of(&host, number).await.execute(u64::MAX).await.unwrap_err();
         reports(host.probes(), "stopped", severity).await;
     }
-    assert!(host.health().to_string().contains("the sum overflows"), "{}", host.health());
+    assert!(host.health().to_string().contains("the counter overflows"), "{}", host.health());
 }

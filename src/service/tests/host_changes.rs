@@ -3,7 +3,8 @@
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Change;
 
-use super::groups::{add, all_moved_to, create, group, kinds, settled, total};
+use super::groups::all_moved_to;
+use super::support::groups::{add, create, group, kinds, settled, total};
 use super::*;
 use crate::node::control::reconfigure;
 use crate::service::{HostService, Kinds, open_host};

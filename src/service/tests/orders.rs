@@ -6,7 +6,7 @@ use futures::future::join_all;
 use paxos_core::ids::ClusterId;
 use tokio::sync::mpsc;
 
-use super::mistakes::{copy, export, loses_conflict, refusal};
+use super::support::nodes::{copy, loses_conflict, refusal};
 use super::*;
 use crate::backup::{self, Backup};
 use crate::service::lineage::supersede;
@@ -14,6 +14,12 @@ use crate::service::{self, RestoreOrder};
 
 async fn stop(nodes: &[AppNode<Words>]) {
     join_all(nodes.iter().map(|node| node.shutdown())).await;
+}
+
+async fn export(site: &Site, node: &AppNode<Words>) -> Backup {
+    let file = site.scratch.path().join("backup");
+    node.node().unwrap().export(&file).await.unwrap();
+    Backup::open(&file).unwrap()
 }
 
 fn recover(site: &Site, node: usize) {

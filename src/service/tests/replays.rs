@@ -5,7 +5,7 @@ use std::fs;
 use futures::future::join_all;
 
 use super::audits::{alarm, confirmed, one_answer, read, shared, until};
-use super::groups::{Sum, add, create, group, settled, sum_of};
+use super::support::groups::{Counter, add, create, group, settled, sum_of};
 use super::*;
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateDigest;
@@ -242,7 +242,7 @@ async fn damaged_record_is_a_warning() {
 async fn created_group_refuses_a_changed_replay_and_its_record_goes_with_it() {
     let site = Site::new().await;
     let start = async |initial| {
-        let kinds = Kinds::new().app("sum", move |_| Sum(initial));
+        let kinds = Kinds::new().app("sum", move |_| Counter(initial));
         open_host(site.listing(0, &[0]), kinds).await.unwrap()
     };
     let host = start(0).await;

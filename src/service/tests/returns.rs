@@ -11,7 +11,8 @@ use futures::future::{join_all, ready as at_once};
 use paxos_core::ids::{ReplicaId, Slot};
 
 use self::faults::Disk;
-use super::groups::{Sum, add, all_moved_to, create, group, kinds, settled, sum_of, total};
+use super::groups::all_moved_to;
+use super::support::groups::{Counter, add, create, group, kinds, settled, sum_of, total};
 use super::*;
 use crate::error::ClientError;
 use crate::machine::{Batch, StateMachine};
@@ -33,7 +34,7 @@ async fn ready_host(settings: Settings) -> HostService {
 async fn under_load(host: &HostService, groups: u64, work: impl Future<Output = ()>) {
     let is_done = Cell::new(false);
     let write = async |number| {
-        let sum = settled(async || host.group::<Sum>(group(number)).await).await.unwrap();
+        let sum = settled(async || host.group::<Counter>(group(number)).await).await.unwrap();
         let mut last = number;
         let mut unknown = 0;
         let mut increment = async || match sum.execute(1).await {
@@ -210,7 +211,7 @@ async fn offline_host_sees_departure_and_return_together_and_is_called_by_either
     assert!(returned != third && hosts[0].host_of(returned) == third);
 
     let others = join_all(hosts[..2].iter().map(|host| sum_of(host, 1))).await;
-    let routed = settled(async || hosts[0].group::<Sum>(group(1)).await).await.unwrap();
+    let routed = settled(async || hosts[0].group::<Counter>(group(1)).await).await.unwrap();
     eventually("the returned replica to lead", async || {
         join_all(others.iter().map(|sum| sum.node().transfer(third))).await;
         let ballot = others[0].node().watch().borrow().leader?;

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 
-use super::groups::{add, create, kinds, total};
+use super::support::groups::{add, create, kinds, total};
 use super::*;
 use crate::service::open_host;
 use crate::standby::is_standby;

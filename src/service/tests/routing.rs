@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use futures::future::join_all;
 use paxos_core::ids::{ReplicaId, RequestNumber};
 
-use super::groups::{Sum, create, group, kinds, settled};
+use super::support::groups::{Counter, create, group, kinds, settled};
 use super::*;
 use crate::app::{Query, Read, Replicated};
 use crate::codec::Postcard;
@@ -25,25 +25,24 @@ use crate::wire::payload::Payload;
 #[derive(Deserialize, Serialize)]
 struct Total(usize);
 
-impl Query<Sum> for Total {
+impl Query<Counter> for Total {
     type Answer = (u64, String);
 
-    fn answer(self, sum: &Sum) -> Self::Answer {
+    fn answer(self, sum: &Counter) -> Self::Answer {
         (sum.0, " ".repeat(self.0))
     }
 }
 
 fn routed_kinds() -> Kinds {
-    kinds()
-        .queries::<Sum, Total>()
-        .app("private", |_| Sum(0))
-        .internal("private")
-        .custom("own-codec", |_, builder| async {
-            Ok(builder.codec(Postcard).start(Replicated::new(Sum(0))).await?)
-        })
+    kinds().queries::<Counter, Total>().app("private", |_| Counter(0)).internal("private").custom(
+        "own-codec",
+        |_, builder| async {
+            Ok(builder.codec(Postcard).start(Replicated::new(Counter(0))).await?)
+        },
+    )
 }
 
-async fn sum_on(host: &HostService, number: u64) -> Group<Sum> {
+async fn sum_on(host: &HostService, number: u64) -> Group<Counter> {
     settled(async || host.group(group(number)).await).await.unwrap().with_timeout(PATIENCE)
 }
 
@@ -104,8 +103,8 @@ async fn increments_through_a_host_without_a_replica_apply_once_during_moves_and
     let client = connect_host(site.settings(0)).await.unwrap();
     let remote =
         settled(async || client.group(group(1)).await).await.unwrap().with_timeout(PATIENCE);
-    assert_fails(client.group::<Sum>(group(0)).await, "has no main group");
-    assert_fails(gateway.group::<Sum>(group(0)).await, "has no main group");
+    assert_fails(client.group::<Counter>(group(0)).await, "has no main group");
+    assert_fails(gateway.group::<Counter>(group(0)).await, "has no main group");
     assert_fails(connect::<Words>(site.settings(0)).await, "has no main group");
 
     let load = Load::start(&[routed.clone(), remote.clone()]);
@@ -145,7 +144,7 @@ struct Load {
 }
 
 impl Load {
-    fn start(handles: &[Group<Sum>]) -> Self {
+    fn start(handles: &[Group<Counter>]) -> Self {
         let mut load = Self { replies: Arc::default(), is_done: Arc::default(), tasks: Vec::new() };
         for sum in handles.iter().cycle().take(12) {
             let sum = sum.clone();
@@ -214,8 +213,9 @@ async fn handles_and_leader_tasks_follow_a_replica_from_host_to_host() {
     assert_eq!(handles[2].read(|sum| sum.0).await, Ok(total));
     assert_eq!(handles[0].read(|sum| sum.0).await, Err(ClientError::Rejected(Rejection::NotLocal)));
 
-    let machine = hosts[2].group::<Machine<Replicated<Sum>>>(group(1)).await.unwrap();
-    let answer = machine.query_local(Consistency::Linearizable, Read::new(|sum: &Sum| sum.0)).await;
+    let machine = hosts[2].group::<Machine<Replicated<Counter>>>(group(1)).await.unwrap();
+    let answer =
+        machine.query_local(Consistency::Linearizable, Read::new(|sum: &Counter| sum.0)).await;
     assert_eq!(answer.unwrap().decode::<u64>().unwrap(), total);
 
     settled(async || hosts[0].retire(group(1)).await).await.unwrap();
@@ -232,7 +232,7 @@ async fn one_connection_reaches_all_groups_also_while_one_is_down() {
     let hosts: Vec<_> = nodes.iter().map(|node| node.host()).collect();
     let client = connect_host(site.settings(0)).await.unwrap();
     let remote = async |number| {
-        let sum = settled(async || client.group::<Sum>(group(number)).await).await;
+        let sum = settled(async || client.group::<Counter>(group(number)).await).await;
         sum.unwrap().with_timeout(PATIENCE)
     };
 
@@ -289,13 +289,14 @@ async fn internal_groups_wrong_types_and_excessive_sizes_are_refused() {
     }
     let without = |number| &hosts[host_where(&hosts, number, false)];
     let client = connect_host(site.settings(0)).await.unwrap();
-    let remote = async |number| settled(async || client.group::<Sum>(group(number)).await).await;
+    let remote =
+        async |number| settled(async || client.group::<Counter>(group(number)).await).await;
 
-    assert_fails(remote(0).await, "runs Words, not Sum");
-    assert_fails(remote(4).await, "runs Words, not Sum");
-    assert_fails(hosts[0].group::<Sum>(group(0)).await, "the main group does not run");
-    assert_fails(without(4).group::<Sum>(group(4)).await, "has the kind \"words\"");
-    assert_fails(client.group_of_kind::<Sum>(group(4), "sum").await, "\"words\", not \"sum\"");
+    assert_fails(remote(0).await, "runs Words, not Counter");
+    assert_fails(remote(4).await, "runs Words, not Counter");
+    assert_fails(hosts[0].group::<Counter>(group(0)).await, "the main group does not run");
+    assert_fails(without(4).group::<Counter>(group(4)).await, "has the kind \"words\"");
+    assert_fails(client.group_of_kind::<Counter>(group(4), "sum").await, "\"words\", not \"sum\"");
     client.group_of_kind::<Words>(group(4), "words").await.unwrap();
     assert_eq!(remote(9).await.unwrap_err(), GroupError::Unknown(group(9)));
 

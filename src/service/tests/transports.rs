@@ -11,8 +11,9 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use tokio::io::{BufStream, DuplexStream};
 use tokio::sync::mpsc;
 
-use super::access::{alone, connected, dialer};
+use super::access::dialer;
 use super::credentials::Pki;
+use super::support::nodes::{alone, connected};
 use super::*;
 use crate::service::message::describe;
 

@@ -10,7 +10,7 @@ use paxos::{Bytes, CommandCodec as _, Incarnation, LogClock, MemoryTransport, Po
 use crate::support::{Cluster, Op, id, marked, soon};
 
 /// The test acting as replica 3, and the leader that it talks to.
-struct Guest {
+struct FakeMember {
     cluster: Cluster,
     leader: usize,
     /// The leader's incarnation.
@@ -29,7 +29,7 @@ struct Forward {
     name: u64,
 }
 
-impl Guest {
+impl FakeMember {
     async fn new() -> Self {
         let mut cluster = Cluster::start(3).await;
         cluster.nodes[2].take().unwrap().shutdown().await;
@@ -78,19 +78,19 @@ impl Guest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_duplicate_stale_and_impersonating_forwards() {
-    let mut guest = Guest::new().await;
-    let honest = guest.honest(1, 10);
-    guest.send(honest);
+    let mut member = FakeMember::new().await;
+    let honest = member.honest(1, 10);
+    member.send(honest);
     // Send a duplicate, one for the leader's previous incarnation, and one with the leader's client
     // id.
-    guest.send(honest);
-    let earlier = Incarnation::new(guest.target.boot() - 1, 0);
-    guest.send(Forward { target: earlier, ..guest.honest(2, 11) });
-    let client = ClientId::new((guest.leader as u64 + 1) << 48);
-    guest.send(Forward { client, ..guest.honest(3, 12) });
+    member.send(honest);
+    let earlier = Incarnation::new(member.target.boot() - 1, 0);
+    member.send(Forward { target: earlier, ..member.honest(2, 11) });
+    let client = ClientId::new((member.leader as u64 + 1) << 48);
+    member.send(Forward { client, ..member.honest(3, 12) });
     // Frames are handled in order, so once this one is applied the others have been handled.
-    guest.send(guest.honest(4, 13));
-    let node = guest.cluster.node(guest.leader);
+    member.send(member.honest(4, 13));
+    let node = member.cluster.node(member.leader);
     let client = node.client();
     soon("the last to be applied", async { while marked(&client, 13).await == 0 {} }).await;
     for (name, times) in [(10, 1), (11, 0), (12, 0), (13, 1)] {
@@ -101,11 +101,11 @@ async fn rejects_duplicate_stale_and_impersonating_forwards() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_duplicate_forward_older_than_replay_window() {
-    let mut guest = Guest::new().await;
+    let mut member = FakeMember::new().await;
     for (sequence, name) in [(1, 10), (1_000_000, 11), (1, 10), (1_000_001, 12)] {
-        guest.send(guest.honest(sequence, name));
+        member.send(member.honest(sequence, name));
     }
-    let client = guest.cluster.node(guest.leader).client();
+    let client = member.cluster.node(member.leader).client();
     soon("the last to be applied", async { while marked(&client, 12).await == 0 {} }).await;
     assert_eq!((marked(&client, 10).await, marked(&client, 11).await), (1, 1));
 }

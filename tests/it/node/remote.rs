@@ -11,7 +11,7 @@ use paxos::{
     RemoteOptions, ReplicaId, ServeOptions, Serving, Slot, Uncertainty,
 };
 
-use crate::remote_link::{PipeLink, Pipes};
+use crate::support::remote_link::{PipeLink, Pipes};
 use crate::support::{Cluster, Marks, Op, PATIENCE, config, id, mark, marked, soon, until};
 
 const SOON: Duration = Duration::from_secs(1);

@@ -13,28 +13,28 @@ use crate::support::{Cluster, Marks, PATIENCE, config, id, mark, marked, until};
 const POINT: u8 = 5;
 
 #[derive(Default)]
-struct Echo {
+struct Replay {
     /// The last read index reply delivered unchanged.
     last: Bytes,
     /// Number of further replies to replace with `last`.
     left: u32,
 }
 
-struct Echoing(MemoryTransport, Arc<Mutex<Echo>>);
+struct Replaying(MemoryTransport, Arc<Mutex<Replay>>);
 
-impl Transport for Echoing {
+impl Transport for Replaying {
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<TransportEvent>> {
         let mut event = self.0.poll_event(cx);
         if let Poll::Ready(Some(TransportEvent::Frame { channel: Channel::Host, bytes, .. })) =
             &mut event
             && bytes[1] == POINT
         {
-            let mut echo = self.1.lock().unwrap();
-            if echo.left == 0 {
-                echo.last = bytes.clone();
+            let mut replay = self.1.lock().unwrap();
+            if replay.left == 0 {
+                replay.last = bytes.clone();
             } else {
-                echo.left -= 1;
-                *bytes = echo.last.clone();
+                replay.left -= 1;
+                *bytes = replay.last.clone();
             }
         }
         event
@@ -66,15 +66,15 @@ async fn p14_read_ignores_stale_read_index_reply() {
     let mut cluster = Cluster::tuned(3, patient.clone(), NodeOptions::default()).await;
     cluster.nodes[2].take().unwrap().shutdown().await;
     let leader = cluster.leader_among(&[0, 1]).await;
-    let echo = Arc::new(Mutex::new(Echo::default()));
-    let transport = Echoing(cluster.network.transport(id(2)), Arc::clone(&echo));
+    let replay = Arc::new(Mutex::new(Replay::default()));
+    let transport = Replaying(cluster.network.transport(id(2)), Arc::clone(&replay));
     let builder = Node::builder().storage(cluster.storages[2].clone()).transport(transport);
     let node = builder.config(patient).start(Marks::default()).await.unwrap();
     until("a leader", || node.status().replica.leader.is_some()).await;
     let client = node.client().with_timeout(PATIENCE);
     assert_eq!(marked(&client, 1).await, 0);
     assert_eq!(mark(&cluster.node(leader).client(), 1).await, Ok(1));
-    echo.lock().unwrap().left = 2;
+    replay.lock().unwrap().left = 2;
     assert_eq!(marked(&client, 1).await, 1);
-    assert_eq!(echo.lock().unwrap().left, 0, "each stale reply caused a retry");
+    assert_eq!(replay.lock().unwrap().left, 0, "each stale reply caused a retry");
 }

@@ -1,5 +1,7 @@
 //! An in-process test cluster and the [`Marks`] state machine.
 
+pub(crate) mod remote_link;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

@@ -22,8 +22,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::setting;
-use crate::deaf::Deaf;
+use crate::support::cluster::setting;
+use crate::support::send_only_socket::SendOnlySocket;
 
 /// The attacker uses 1/`SHARE` of a core.
 const SHARE: u32 = 4;
@@ -68,7 +68,7 @@ struct Attacker {
     targets: Vec<SocketAddr>,
     cluster: u128,
     endpoint: Endpoint,
-    deaf: Endpoint,
+    send_only: Endpoint,
     /// Authenticates with an unknown key.
     stranger: ClientConfig,
     /// Authenticates with a member's key.
@@ -87,12 +87,13 @@ impl Attacker {
         let here = "127.0.0.1:0".parse().unwrap();
         let socket = std::net::UdpSocket::bind::<SocketAddr>(here).unwrap();
         let (config, runtime) = (EndpointConfig::default(), Arc::new(TokioRuntime));
-        let deaf = Endpoint::new_with_abstract_socket(config, None, Deaf::new(socket), runtime);
+        let send_only =
+            Endpoint::new_with_abstract_socket(config, None, SendOnlySocket::new(socket), runtime);
         Self {
             targets,
             cluster: u128::from_str_radix(&setting(home, "cluster", 0), 16).unwrap(),
             endpoint: Endpoint::client(here).unwrap(),
-            deaf: deaf.unwrap(),
+            send_only: send_only.unwrap(),
             stranger: config_of(&KeyPair::generate().unwrap(), b"paxos/1"),
             member: config_of(&key, b"paxos/1"),
             bulk: config_of(&key, b"paxos-bulk/1"),
@@ -264,7 +265,7 @@ impl Attacker {
         for target in self.targets.iter().cycle() {
             self.next().await;
             let name = "replica.paxos.internal";
-            begun.extend(self.deaf.connect_with(self.stranger.clone(), *target, name));
+            begun.extend(self.send_only.connect_with(self.stranger.clone(), *target, name));
             if begun.len() > 2000 {
                 begun.pop_front();
             }
@@ -286,18 +287,18 @@ impl Attacker {
             Pattern::Garbage | Pattern::Claims | Pattern::Traitor => 6,
         };
         for place in 0..places {
-            let source = Arc::clone(&self);
+            let attacker = Arc::clone(&self);
             // Each task acts sequentially. A member has only one link at a time.
             tokio::spawn(async move {
-                let target = source.targets[place % source.targets.len()];
+                let target = attacker.targets[place % attacker.targets.len()];
                 loop {
-                    source.next().await;
+                    attacker.next().await;
                     match pattern {
-                        Pattern::Flood => source.flood(target).await,
-                        Pattern::Garbage => source.garbage(target).await,
-                        Pattern::Slow => source.slow(target, place).await,
-                        Pattern::Claims => source.claims(target).await,
-                        Pattern::Traitor => source.send_bad_frames(target, place).await,
+                        Pattern::Flood => attacker.flood(target).await,
+                        Pattern::Garbage => attacker.garbage(target).await,
+                        Pattern::Slow => attacker.slow(target, place).await,
+                        Pattern::Claims => attacker.claims(target).await,
+                        Pattern::Traitor => attacker.send_bad_frames(target, place).await,
                         Pattern::Halves => return,
                     }
                 }
@@ -317,10 +318,10 @@ pub(crate) fn attack(
 ) -> (u64, f64) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let source = Arc::new(Attacker::new(targets, home));
-        let _over = timeout(time, Arc::clone(&source).attack(pattern)).await;
-        let share = source.had().as_secs_f64() / source.began.0.elapsed().as_secs_f64();
-        (source.acts.load(Ordering::Relaxed), share)
+        let attacker = Arc::new(Attacker::new(targets, home));
+        let _over = timeout(time, Arc::clone(&attacker).attack(pattern)).await;
+        let share = attacker.had().as_secs_f64() / attacker.began.0.elapsed().as_secs_f64();
+        (attacker.acts.load(Ordering::Relaxed), share)
     })
 }
 

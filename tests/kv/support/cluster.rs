@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use tempfile::TempDir;
 use testkit::{PATIENCE, Process, built, wait_for};
 
-use crate::client::{Answer, Client};
+use crate::support::client::{Answer, Client};
 
 /// Returns the path of the `kv` executable.
 pub(crate) fn binary() -> &'static Path {

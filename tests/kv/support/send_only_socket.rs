@@ -10,9 +10,9 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
 #[derive(Debug)]
-pub(crate) struct Deaf(UdpSocket);
+pub(crate) struct SendOnlySocket(UdpSocket);
 
-impl Deaf {
+impl SendOnlySocket {
     pub(crate) fn new(socket: UdpSocket) -> Arc<Self> {
         socket.set_nonblocking(true).unwrap();
         Arc::new(Self(socket))
@@ -29,7 +29,7 @@ impl UdpPoller for Ready {
     }
 }
 
-impl AsyncUdpSocket for Deaf {
+impl AsyncUdpSocket for SendOnlySocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(Ready)
     }

@@ -8,10 +8,12 @@ use futures::future::join_all;
 use paxos::archive::{Download, Upload};
 use paxos::service::{Dump, DumpError};
 use paxos::{GroupError, GroupId, HostService, Kinds, Settings, async_trait};
+use testkit::eventually;
 use tokio::sync::Semaphore;
 
-use super::paxosctl::Operator;
-use super::{Counter, create, eventually, start};
+use crate::support::groups::Counter;
+use crate::support::hosts::{create, start};
+use crate::support::operator::Operator;
 
 const YES: &str = "--yes-lose-what-only-others-have";
 
@@ -19,7 +21,7 @@ const YES: &str = "--yes-lose-what-only-others-have";
 static RUNNING: Semaphore = Semaphore::const_new(2);
 
 fn settings(dir: &Path, count: usize, founders: usize) -> Vec<Settings> {
-    let mut all = super::settings(dir, count, founders);
+    let mut all = crate::support::hosts::settings(dir, count, founders);
     for settings in &mut all {
         settings.config.election_timeout = Duration::from_millis(1500);
     }

@@ -2,17 +2,17 @@
 
 use core::time::Duration;
 
+use paxos::app::Query;
+use paxos::request::SessionRequest;
+use paxos::service::{AppNode, Health, OperationError, connect};
 use paxos_core::ids::{ReplicaId, RequestNumber};
 use paxos_core::membership::Change;
 use serde::{Deserialize, Serialize};
+use testkit::{PATIENCE, eventually};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{PATIENCE, Site, Words, Words3, count, eventually, has_voters, say};
-use crate::app::Query;
-use crate::request::SessionRequest;
-use crate::service::{AppNode, Health, OperationError, connect};
-use crate::settings::Settings;
+use crate::support::nodes::{Site, Words, Words3, count, has_voters, say};
 
 /// Returns the leader, then the followers.
 async fn by_role(nodes: &Words3) -> Words3 {
@@ -96,7 +96,8 @@ impl Query<Words> for Count {
 async fn remote_client_follows_the_cluster_to_addresses_that_it_was_never_given() {
     let site = Site::new().await;
     let nodes = site.founded().await;
-    let settings = Settings { dir: None, peers: site.addresses[..1].to_vec(), ..site.settings(0) };
+    let mut settings = site.listing(0, &[0]);
+    settings.dir = None;
     let client = connect::<Words>(settings).await.unwrap().with_timeout(PATIENCE);
     let session = client.open_session(Duration::from_secs(600)).await.unwrap();
     let first = RequestNumber::new(1);

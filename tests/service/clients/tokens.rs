@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use paxos::{ClientError, GroupId, Rejection, SessionToken, TokenError};
+use testkit::eventually;
 
-use super::paxosctl::Operator;
-use super::waiting::{Total, next, patient_cluster, sparse_hosts, start_counters};
-use super::{Counter, eventually};
+use crate::support::counters::{Total, next, patient_cluster, sparse_hosts, start_counters};
+use crate::support::groups::Counter;
+use crate::support::operator::Operator;
 
 fn refused(error: TokenError) -> Result<u64, ClientError> {
     Err(ClientError::Rejected(Rejection::Token(error)))

@@ -9,6 +9,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
+use paxos::memory::{MemoryNetwork, MemoryTransport};
+use paxos::service::{open, open_host, open_with};
+use paxos::settings::Settings;
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::membership::Member;
@@ -17,12 +20,11 @@ use paxos_core::port::{
     Transport, TransportCounters, TransportEvent,
 };
 use paxos_storage::Wal;
+use testkit::{PATIENCE, eventually};
+use tokio::time::timeout;
 
-use super::access::{alone, connected};
-use super::groups::{add, create, kinds};
-use super::*;
-use crate::memory::{MemoryNetwork, MemoryTransport};
-use crate::service::{open_host, open_with};
+use crate::support::groups::{add, create, kinds};
+use crate::support::nodes::{Site, Words, alone, connected, has_voters, say, start_ready};
 
 /// Has only the required methods and `set_members`, and sends every frame twice.
 struct Doubling {

@@ -1,33 +1,19 @@
 //! Operators' mistakes that could merge or split clusters.
 
+use std::time::Duration;
+
 use futures::future::join_all;
+use paxos::service::connect;
+use paxos::settings::Settings;
 
-use super::*;
-use crate::backup::Backup;
-use crate::service::{self, ServiceError};
+use crate::support::nodes::{
+    Site, Words, copy, count, has_voters, loses_conflict, refusal, say, start, start_ready,
+    waits_because,
+};
 
-fn named(settings: Settings, name: &str) -> Settings {
-    Settings { cluster_name: Some(name.to_owned()), ..settings }
-}
-
-pub(super) async fn refusal(settings: Settings) -> String {
-    open(settings, Words::default()).await.unwrap_err().to_string()
-}
-
-pub(super) async fn loses_conflict(node: &AppNode<Words>) {
-    let error = timeout(PATIENCE, node.stopped()).await.expect("the node stops");
-    assert!(matches!(error, ServiceError::Conflict(_)), "{error}");
-}
-
-pub(super) fn copy(site: &Site, from: usize, to: usize) {
-    let copied = testkit::command("cp").arg("-a").args([site.dir(from), site.dir(to)]).status();
-    assert!(copied.unwrap().success());
-}
-
-pub(super) async fn export(site: &Site, node: &AppNode<Words>) -> Backup {
-    let file = site.scratch.path().join("backup");
-    node.node().unwrap().export(&file).await.unwrap();
-    Backup::open(&file).unwrap()
+fn named(mut settings: Settings, name: &str) -> Settings {
+    settings.cluster_name = Some(name.to_owned());
+    settings
 }
 
 #[tokio::test]
@@ -38,18 +24,21 @@ async fn names_are_checked_at_joining_connecting_and_restarting() {
 
     waits_because(&start(settings(1, "staging")).await, "`cluster_name` is \"production\"").await;
     waits_because(&start(site.listing(2, &[0])).await, "but here it is unset").await;
-    let other = Settings { application: Some("queue".to_owned()), ..settings(3, "production") };
+    let mut other = settings(3, "production");
+    other.application = Some("queue".to_owned());
     waits_because(&start(other).await, "`application` is unset").await;
     has_voters(&first, &[1]).await;
 
     let mut client = settings(4, "staging");
     client.node.request_timeout = Duration::from_secs(1);
-    let error = service::connect::<Words>(client).await.unwrap_err().to_string();
+    let error = connect::<Words>(client).await.unwrap_err().to_string();
     assert!(error.contains("`cluster_name` is \"production\""), "{error}");
-    service::connect::<Words>(site.listing(4, &[0])).await.unwrap();
+    connect::<Words>(site.listing(4, &[0])).await.unwrap();
 
     // A node that only joins takes the cluster's name.
-    let second = start_ready(Settings { founding: false, ..site.listing(4, &[0]) }).await;
+    let mut joining = site.listing(4, &[0]);
+    joining.founding = false;
+    let second = start_ready(joining).await;
     second.shutdown().await.unwrap();
     assert!(refusal(settings(4, "staging")).await.contains("`cluster_name` is \"production\""));
 }

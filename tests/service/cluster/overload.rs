@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::*;
-use crate::service::TestCluster;
+use paxos::service::{AppNode, TestCluster};
+use testkit::{PATIENCE, eventually};
+
+use crate::support::nodes::{Site, Words};
 
 /// The tasks of a flood. Each takes a millisecond or more, so they would outlast the test.
 const FLOOD_TASKS: usize = 200_000;

@@ -1,5 +1,8 @@
-use super::{Words, count, say};
-use crate::service::{TestCluster, connect};
+//! The cluster that the library offers for its users' tests.
+
+use paxos::service::{TestCluster, connect};
+
+use crate::support::nodes::{Words, count, say};
 
 #[tokio::test]
 async fn cluster_starts_without_an_election_timeout_and_keeps_its_data() {

@@ -1,15 +1,18 @@
 //! Calls between hosts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
+use paxos::service::{HostService, Kinds, open_host};
+use paxos::{CALL_BYTES_MAX, CallError};
+use testkit::{PATIENCE, eventually};
 use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
-use super::*;
-use crate::service::{HostService, Kinds, open_host};
-use crate::{CALL_BYTES_MAX, CallError};
+use crate::support::nodes::Site;
 
 /// Repeats a call while a loaded machine makes the hosts miss heartbeats.
 async fn call(from: &HostService, to: &HostService, request: &[u8]) -> Result<Bytes, CallError> {

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use super::{create, eventually, settings, start};
+use testkit::eventually;
+
+use crate::support::hosts::{create, settings, start};
 
 /// Returns the number of this process's threads, UDP sockets and file descriptors.
 fn footprint() -> (usize, usize, usize) {

@@ -1,14 +1,17 @@
 //! Gossip of load and addresses.
 
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
+use paxos::LOAD_BYTES_MAX;
+use paxos::service::{HostService, open_host};
+use paxos::settings::Settings;
+use testkit::{PATIENCE, eventually};
+use tokio::time::timeout;
 
-use super::groups::{add, create, group, kinds, total};
-use super::*;
-use crate::LOAD_BYTES_MAX;
-use crate::service::{HostService, open_host};
+use crate::support::groups::{add, create, group, kinds, total};
+use crate::support::nodes::Site;
 
 async fn sees(host: &HostService, of: &HostService, load: &str, is_reachable: bool) {
     let look = async || {

@@ -1,12 +1,14 @@
 //! Leaders that cannot do their job.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures::future::join_all;
 use paxos_core::ids::Priority;
+use testkit::eventually;
 
-use super::*;
+use crate::support::nodes::{Site, say, start_ready};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_task_moves_away_from_a_read_that_never_returns() {
@@ -15,7 +17,8 @@ async fn leaders_task_moves_away_from_a_read_that_never_returns() {
         let mut settings = site.settings(index);
         settings.config.priority = Priority::new(u8::from(index == 0));
         settings.node.request_timeout = Duration::from_secs(2);
-        Settings { livez_stall: Some(Duration::from_secs(2)), ..settings }
+        settings.livez_stall = Some(Duration::from_secs(2));
+        settings
     };
     let nodes = join_all((0..3).map(|index| start_ready(settings(index)))).await;
     let runner = Arc::new(AtomicUsize::new(usize::MAX));

@@ -1,11 +1,11 @@
 //! Leaders' tasks that panic.
 
-use testkit::PATIENCE;
+use testkit::{PATIENCE, eventually};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::waiting::patient_cluster;
-use super::{Counter, eventually};
+use crate::support::counters::patient_cluster;
+use crate::support::groups::Counter;
 
 struct PanicOnDrop;
 

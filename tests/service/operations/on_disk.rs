@@ -17,7 +17,7 @@ use testkit::{PATIENCE, eventually, until_within};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 
-use super::paxosctl::Operator;
+use crate::support::operator::Operator;
 
 const MAIN: GroupId = GroupId::new(0);
 const CREATED: GroupId = GroupId::new(1);

@@ -8,11 +8,12 @@ use paxos::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use testkit::PATIENCE;
+use testkit::{PATIENCE, eventually};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::{Counter, create, eventually, start};
+use crate::support::groups::Counter;
+use crate::support::hosts::{create, start};
 
 /// The release that refuses the command on which [`Counter`] panics.
 #[derive(Default, Deserialize, Serialize)]

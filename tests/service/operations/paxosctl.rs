@@ -1,48 +1,16 @@
 //! `paxosctl` and the metrics, against running hosts.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use paxos::GroupId;
 use serde_json::{Value, json};
-use tokio::process::Command;
+use testkit::eventually;
 
-use super::{Counter, create, eventually, settings, start};
-
-/// Runs `paxosctl` in a directory of hosts.
-pub(super) struct Operator<'a>(pub(super) &'a Path);
+use crate::support::groups::Counter;
+use crate::support::hosts::{create, settings, start};
+use crate::support::operator::Operator;
 
 impl Operator<'_> {
-    /// Returns the exit code and all output.
-    pub(super) async fn run(&self, line: &str) -> (i32, String) {
-        let mut command = Command::from(testkit::command(env!("CARGO_BIN_EXE_paxosctl")));
-        let output = command.args(line.split(' ')).current_dir(self.0).output().await.unwrap();
-        (
-            output.status.code().unwrap(),
-            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
-        )
-    }
-
-    /// Repeats a command until it succeeds and prints `expected`.
-    pub(super) async fn prints(&self, line: &str, expected: &str) -> String {
-        let run = async || {
-            let (code, text) = self.run(line).await;
-            (code == 0 && text.contains(expected)).then_some(text)
-        };
-        eventually(&format!("`{line}` to print {expected:?}"), run).await
-    }
-
-    pub(super) async fn json(&self, line: &str) -> Value {
-        let text = self.prints(&format!("{line} --json"), "{").await;
-        // Lines of progress may follow.
-        serde_json::Deserializer::from_str(&text).into_iter().next().unwrap().unwrap()
-    }
-
-    pub(super) async fn refuses(&self, line: &str, expected: &str) {
-        let (code, text) = self.run(line).await;
-        assert!(code != 0 && text.contains(expected), "{line}: {code}, {text}");
-    }
-
     /// Returns the ids of the groups that pass these filters.
     async fn listed(&self, filters: &str) -> Vec<u64> {
         let all = self.json(&format!("groups {filters} .")).await;

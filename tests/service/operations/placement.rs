@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use paxos::{GroupId, HostService, Kinds, ReplicaId, Settings};
-use testkit::{PATIENCE, eventually_within};
+use testkit::{PATIENCE, eventually, eventually_within};
 
-use super::paxosctl::Operator;
-use super::{Counter, eventually, settings, start};
+use crate::support::groups::Counter;
+use crate::support::hosts::{settings, start};
+use crate::support::operator::Operator;
 
 const GROUPS: u64 = 6;
 

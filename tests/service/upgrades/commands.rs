@@ -1,12 +1,20 @@
 //! Clusters whose releases differ in their commands or levels.
 
-use futures::future::try_join_all;
-use paxos_core::ids::{GroupId, RequestNumber};
+use std::time::Duration;
 
-use super::*;
-use crate::error::{ClientError, Rejection};
-use crate::request::SessionRequest;
-use crate::service::{HostService, Kinds, TestCluster, connect, open_host};
+use futures::future::try_join_all;
+use paxos::app::{App, Context};
+use paxos::error::{ClientError, Rejection};
+use paxos::request::SessionRequest;
+use paxos::service::{AppNode, HostService, Kinds, ServiceError, TestCluster, connect, open_host};
+use paxos::settings::Settings;
+use paxos_core::ids::{GroupId, RequestNumber};
+use serde::{Deserialize, Serialize};
+use testkit::{PATIENCE, eventually};
+use tokio::time::timeout;
+
+use crate::support::groups::create;
+use crate::support::nodes::Site;
 
 #[derive(Clone, Deserialize, Serialize)]
 enum Plain {
@@ -263,10 +271,7 @@ async fn derived_state_starts_at_the_raise_whatever_the_snapshots() {
     assert!(error.contains("level"), "{error}");
 }
 
-async fn host<A: App + Default>(
-    site: &Site,
-    index: usize,
-) -> Result<HostService, crate::ServiceError> {
+async fn host<A: App + Default>(site: &Site, index: usize) -> Result<HostService, ServiceError> {
     let mut settings = site.settings(index);
     be_patient(&mut settings);
     let kinds =
@@ -279,8 +284,8 @@ async fn host<A: App + Default>(
 async fn groups_check_commands_and_start_at_their_level() {
     let site = Site::new().await;
     let hosts = try_join_all((0..3).map(|index| host::<Ledger>(&site, index))).await.unwrap();
-    groups::create(&hosts[0], [1], "ledger").await;
-    groups::create(&hosts[0], [2], "levels").await;
+    create(&hosts[0], [1], "ledger").await;
+    create(&hosts[0], [2], "levels").await;
     let levels = hosts[0].app::<FeeLedger<1>>(GroupId::new(2)).await.unwrap();
     assert_eq!(levels.execute(Extended::Double).await, Ok(0));
 

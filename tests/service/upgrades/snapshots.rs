@@ -1,11 +1,10 @@
 //! Snapshots that another release made, and snapshots that fail.
 
+use paxos::app::{App, Context};
+use paxos::service::{AppNode, TestCluster};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
-
-use super::eventually;
-use crate::app::{App, Context};
-use crate::service::{AppNode, TestCluster};
+use testkit::eventually;
 
 /// Only the new release has the field `fees`.
 #[derive(Default, Deserialize, Serialize)]

@@ -14,7 +14,7 @@ use paxos_core::value::Value;
 type Votes = BTreeMap<Ballot, (Value, BTreeSet<ReplicaId>)>;
 
 /// The durable votes and promises of all replicas, and the log that they imply.
-pub(super) struct Judge {
+pub(super) struct Checker {
     /// Each membership with the first slot for which it is in effect.
     governs: Vec<(Slot, Arc<Membership>)>,
     votes: BTreeMap<Slot, Votes>,
@@ -27,7 +27,7 @@ pub(super) struct Judge {
     pub(super) fresh: Vec<(Slot, Ballot)>,
 }
 
-impl Judge {
+impl Checker {
     pub(super) fn new(first: Membership) -> Self {
         Self {
             governs: vec![(slot(1), Arc::new(first))],

@@ -19,7 +19,7 @@ use paxos_core::replica::Replica;
 use paxos_core::sim::{CrashStorage, Rng, SimDisk};
 use paxos_core::value::{Command, Value};
 
-use super::judge::Judge;
+use super::checker::Checker;
 
 const CLUSTER: ClusterId = ClusterId::new(1);
 const GROUP: GroupId = GroupId::new(1);
@@ -98,7 +98,7 @@ pub(super) struct World {
     nodes: BTreeMap<ReplicaId, Node>,
     events: BTreeMap<(Time, u64), Event>,
     order: u64,
-    pub(super) judge: Judge,
+    pub(super) checker: Checker,
     cut: BTreeSet<(ReplicaId, ReplicaId)>,
     /// Per-mille probability that a message is lost, and also that it is duplicated.
     loss: u32,
@@ -135,7 +135,7 @@ impl World {
             nodes: BTreeMap::new(),
             events: BTreeMap::new(),
             order: 0,
-            judge: Judge::new(first.clone()),
+            checker: Checker::new(first.clone()),
             cut: BTreeSet::new(),
             next_id: voters + 1,
             requests: 0,
@@ -183,13 +183,13 @@ impl World {
         }
         let recovered = node.disk.recover(nonce).unwrap().remove(0);
         if let Some(ballot) = recovered.promised {
-            self.judge.durable(of, &Write::Promised(ballot));
+            self.checker.durable(of, &Write::Promised(ballot));
         }
         for vote in recovered.votes.clone() {
             let (slot, ballot, value) = (vote.slot, vote.ballot, vote.value);
-            self.judge.durable(of, &Write::Accepted { slot, ballot, value });
+            self.checker.durable(of, &Write::Accepted { slot, ballot, value });
         }
-        assert!(recovered.committed <= self.judge.prefix);
+        assert!(recovered.committed <= self.checker.prefix);
         let (config, now) = (Config::default(), node.local(self.now));
         let replica = Replica::recover(config, recovered, Slot::ZERO, seed, now).unwrap();
         node.replica = Some(replica);
@@ -203,7 +203,7 @@ impl World {
     /// Asserts that no replica holds a lease (by its local clock) at a ballot lower than that of a
     /// newly chosen value.
     fn compare_leases(&mut self) {
-        for (at, chosen) in std::mem::take(&mut self.judge.fresh) {
+        for (at, chosen) in std::mem::take(&mut self.checker.fresh) {
             for (id, node) in &self.nodes {
                 let Some(status) = node.replica.as_ref().map(Replica::status) else { continue };
                 if status.lease_until.is_some_and(|until| node.local(self.now) < until) {
@@ -243,7 +243,7 @@ impl World {
             match replica.poll_output() {
                 Output::Send { to, message } => {
                     let (peers, committed) = (replica.peers().to_vec(), replica.committed());
-                    self.judge.sent(of, committed, &message.body);
+                    self.checker.sent(of, committed, &message.body);
                     let to = match to {
                         Recipients::One(peer) => vec![peer],
                         Recipients::AllPeers => peers,
@@ -263,7 +263,7 @@ impl World {
                     replica.handle_loaded(ticket, loaded, now);
                 }
                 Output::Apply { slot, value } => {
-                    assert_eq!(self.judge.chosen.get(&slot), Some(&value), "{of} applies {slot}");
+                    assert_eq!(self.checker.chosen.get(&slot), Some(&value), "{of} applies {slot}");
                     node.applied.push(value);
                     assert_eq!(node.applied.len() as u64, slot.number(), "slot out of order");
                     replica.handle_applied(slot, now);
@@ -286,7 +286,7 @@ impl World {
                 }
                 Output::SnapshotWanted { from, .. } => panic!("{from} trimmed nothing"),
                 Output::Halt(Halt::Removed { epoch, .. }) => {
-                    self.judge.may_stop(of, epoch);
+                    self.checker.may_stop(of, epoch);
                     self.met.removed += 1;
                     node.removed = true;
                     node.replica = None;
@@ -295,8 +295,8 @@ impl World {
                 }
                 Output::Halt(halt) => panic!("{of} halts: {halt}"),
                 Output::Idle { wake_at } => {
-                    self.judge.known = self.judge.known.max(replica.committed());
-                    assert!(replica.committed() <= self.judge.prefix, "{of} commits too much");
+                    self.checker.known = self.checker.known.max(replica.committed());
+                    assert!(replica.committed() <= self.checker.prefix, "{of} commits too much");
                     node.wake_at = wake_at;
                     return;
                 }
@@ -374,7 +374,7 @@ impl World {
         }
         let batch = node.pending.pop_front().expect("a proof needs a pending batch");
         for write in batch.writes() {
-            self.judge.durable(of, write);
+            self.checker.durable(of, write);
         }
         let proof = node.disk.persist(vec![batch]).unwrap().remove(0);
         replica.handle_durable(proof, now);
@@ -390,7 +390,7 @@ impl World {
 
     /// Formats and starts each member of the newest chosen membership that does not exist yet.
     fn format_newcomers(&mut self) {
-        let membership = self.judge.newest().clone();
+        let membership = self.checker.newest().clone();
         let members: Vec<_> = membership.members().map(|member| member.id).collect();
         for member in members {
             if !self.nodes.contains_key(&member) {
@@ -439,7 +439,7 @@ impl World {
     }
 
     pub(super) fn read(&mut self, at: ReplicaId) {
-        let (known, now) = (self.judge.known, self.local(at));
+        let (known, now) = (self.checker.known, self.local(at));
         let before = self.replica(at).counters().lease_reads;
         if let Ok(ticket) = self.replica(at).read(now) {
             self.nodes.get_mut(&at).unwrap().reads.insert(ticket, known);
@@ -452,7 +452,7 @@ impl World {
     }
 
     fn read_quorum(&mut self, at: ReplicaId) {
-        let (known, now) = (self.judge.known, self.local(at));
+        let (known, now) = (self.checker.known, self.local(at));
         if let Ok(ticket) = self.replica(at).read_quorum(now) {
             self.nodes.get_mut(&at).unwrap().quorum_reads.insert(ticket, known);
         }
@@ -658,7 +658,7 @@ impl World {
             if other.membership() != membership || other.peers().len() + 1 != count(membership) {
                 return Err(format!("{id} knows {} and {:?}", membership.epoch(), other.peers()));
             }
-            if node.applied.len() as u64 != self.judge.prefix.number() {
+            if node.applied.len() as u64 != self.checker.prefix.number() {
                 return Err(format!("{id} applied {} values", node.applied.len()));
             }
         }
@@ -668,7 +668,7 @@ impl World {
     /// Asserts that every acknowledged request is in the log, and updates the coverage counters.
     pub(super) fn audit(&mut self) {
         for (at, request) in &self.acknowledged {
-            let Some(Value::Batch(batch)) = self.judge.chosen.get(at) else {
+            let Some(Value::Batch(batch)) = self.checker.chosen.get(at) else {
                 panic!("the value acknowledged in {at} is lost");
             };
             assert_eq!(batch.commands()[0].request, RequestNumber::new(*request));
@@ -678,8 +678,8 @@ impl World {
         for counters in counters {
             self.met.promotions += counters.promotions;
         }
-        self.met.memberships = u64::from(self.judge.newest().epoch().number()) - 1;
-        assert!(self.judge.ever().len() <= usize::from(IDS));
+        self.met.memberships = u64::from(self.checker.newest().epoch().number()) - 1;
+        assert!(self.checker.ever().len() <= usize::from(IDS));
     }
 
     pub(super) fn status(&self) -> String {

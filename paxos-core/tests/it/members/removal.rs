@@ -21,23 +21,23 @@ fn m11_removal_notice_is_issued_once_replica_is_not_needed() {
     let voters = (1..=4).map(keyed).collect();
     let rule = QuorumRule::Majority;
     let first = Membership::new(Epoch::FIRST, voters, Vec::new(), rule, 8).unwrap();
-    let mut bed = Bed::start(blank(1, &first), Config::default());
-    let own = bed.lead(&[2, 3]);
-    bed.sync();
-    bed.hear(&[2, 3, 4], |_, _| {});
-    change(&mut bed, Change::Remove(id(4))).unwrap();
-    accept_from(&mut bed, own, &[2, 3], 1, 1);
-    assert_eq!(bed.replica.membership().former(), [left(4)]);
-    accept_from(&mut bed, own, &[2, 3], 2, 8);
-    assert!(bed.replica.removal_notice().is_none(), "its slots may not be durable yet");
+    let mut harness = Harness::start(blank(1, &first), Config::default());
+    let own = harness.lead(&[2, 3]);
+    harness.sync();
+    harness.hear(&[2, 3, 4], |_, _| {});
+    change(&mut harness, Change::Remove(id(4))).unwrap();
+    accept_from(&mut harness, own, &[2, 3], 1, 1);
+    assert_eq!(harness.replica.membership().former(), [left(4)]);
+    accept_from(&mut harness, own, &[2, 3], 2, 8);
+    assert!(harness.replica.removal_notice().is_none(), "its slots may not be durable yet");
     for _ in 0..2 {
-        hold(&mut bed, &[2, 3], 8);
+        hold(&mut harness, &[2, 3], 8);
     }
-    let (former, message) = bed.replica.removal_notice().unwrap();
+    let (former, message) = harness.replica.removal_notice().unwrap();
     assert_eq!(former, [left(4)]);
     let removed = Removed { epoch: Epoch::new(2), from: slot(9) };
     assert_eq!(message.body, Body::Removed(removed));
-    assert_eq!(message.origin, bed.origin_of(id(1)));
+    assert_eq!(message.origin, harness.origin_of(id(1)));
 }
 
 #[test]

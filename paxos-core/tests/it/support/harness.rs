@@ -134,7 +134,7 @@ pub(crate) fn snapshot(at: u64, membership: &Membership) -> SnapshotMeta {
 }
 
 /// A replica and the recorded outputs.
-pub(crate) struct Bed {
+pub(crate) struct Harness {
     pub(crate) replica: Replica,
     pub(crate) own: ReplicaId,
     pub(crate) now: Time,
@@ -160,7 +160,7 @@ pub(crate) struct Bed {
     peer_pulse: u64,
 }
 
-impl Bed {
+impl Harness {
     /// Starts a freshly formatted replica among `count` voters. It has already seen every peer's
     /// incarnation.
     pub(crate) fn new(own: u16, count: u16) -> Self {
@@ -171,7 +171,7 @@ impl Bed {
     pub(crate) fn start(recovered: Recovered, config: Config) -> Self {
         let own = recovered.format.replica;
         let replica = Replica::recover(config, recovered, Slot::ZERO, 11, Time::ZERO).unwrap();
-        let mut bed = Self {
+        let mut harness = Self {
             replica,
             own,
             now: Time::ZERO,
@@ -189,13 +189,13 @@ impl Bed {
             pulse: 0,
             peer_pulse: 0,
         };
-        bed.drain();
-        for peer in bed.replica.peers().to_vec() {
-            bed.receive(peer, bed.idle_heartbeat());
+        harness.drain();
+        for peer in harness.replica.peers().to_vec() {
+            harness.receive(peer, harness.idle_heartbeat());
         }
-        bed.sync();
-        bed.sent.clear();
-        bed
+        harness.sync();
+        harness.sent.clear();
+        harness
     }
 
     fn idle_heartbeat(&self) -> Heartbeat {

@@ -12,15 +12,15 @@ use paxos_storage::sim::SimFs;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A [`SimFs`] whose [`FileSystem::background`] jobs are queued between [`Later::hold`] and
-/// [`Later::go_on`].
+/// A [`SimFs`] whose [`FileSystem::background`] jobs are queued between [`DeferredDisk::hold`] and
+/// [`DeferredDisk::go_on`].
 #[derive(Clone)]
-pub(crate) struct Later {
+pub(crate) struct DeferredDisk {
     pub(crate) fs: SimFs,
     held: Arc<Mutex<Option<Vec<Job>>>>,
 }
 
-impl Later {
+impl DeferredDisk {
     pub(crate) fn new() -> Self {
         Self { fs: SimFs::new(), held: Arc::default() }
     }
@@ -40,13 +40,13 @@ impl Later {
     }
 }
 
-impl fmt::Debug for Later {
+impl fmt::Debug for DeferredDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.fs.fmt(f)
     }
 }
 
-impl FileSystem for Later {
+impl FileSystem for DeferredDisk {
     type File = <SimFs as FileSystem>::File;
     type Lock = <SimFs as FileSystem>::Lock;
 

@@ -1,6 +1,9 @@
 //! Shared test helpers: a replica's directory on a simulated disk, and values to write to it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+pub(crate) mod deferred_disk;
+pub(crate) mod images;
+
 use bytes::Bytes;
 use paxos_core::ballot::Ballot;
 use paxos_core::durable::Write;

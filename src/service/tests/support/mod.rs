@@ -1,0 +1,6 @@
+//! Fixtures that `tests/service` includes too. They use only the public API, through `library`.
+
+pub(super) mod groups;
+pub(super) mod nodes;
+
+use crate as library;

@@ -1,0 +1,4 @@
+//! Tasks that run on the leader.
+
+mod handovers;
+mod tasks;

@@ -1,0 +1,6 @@
+//! Operators' procedures, through `paxosctl`.
+
+mod on_disk;
+mod panics;
+mod paxosctl;
+mod placement;

@@ -1,0 +1,13 @@
+//! Fixtures that the tests share. The library's unit tests use `groups` and `nodes` too.
+//!
+//! Each type of state machine adds seconds to the build, so prefer `Counter` or `Words` to a new one.
+
+pub(crate) mod counters;
+#[path = "../../../src/service/tests/support/groups.rs"]
+pub(crate) mod groups;
+pub(crate) mod hosts;
+#[path = "../../../src/service/tests/support/nodes.rs"]
+pub(crate) mod nodes;
+pub(crate) mod operator;
+
+use paxos as library;

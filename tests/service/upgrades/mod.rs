@@ -1,0 +1,4 @@
+//! Clusters that run several releases of an application.
+
+mod commands;
+mod snapshots;

@@ -5,11 +5,11 @@
 mod architecture;
 mod coverage;
 mod doubled_words;
-mod floors;
 mod homes;
 mod layers;
 mod links;
 mod manual;
+mod minimum_versions;
 mod patterns;
 mod protocol;
 mod readme;

@@ -1,0 +1,13 @@
+//! Tests of the service layer's public API, with real directories and sockets on loopback.
+//!
+//! The tests share a process. One that measures it must call `testkit::in_child_process`.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+mod backups;
+mod clients;
+mod cluster;
+mod hosts;
+mod leaders;
+mod operations;
+mod support;
+mod upgrades;

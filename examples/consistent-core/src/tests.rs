@@ -13,15 +13,15 @@ use etcd_api::messages::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequestUnion, WatchResponse,
 };
 use paxos::quic::Carrier;
+use server_kit::descriptors::Allowance;
 use testkit::free_ports;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Request};
 
-use crate::descriptors::Allowance;
-use crate::layout::{self, Layout};
-use crate::options::Options;
-use crate::replica::Replica;
+use crate::config::layout::{self, Layout};
+use crate::config::options::Options;
+use crate::program::replica::Replica;
 
 mod gateway;
 mod http;

@@ -1,21 +1,16 @@
-//! The parts of `kv` that work without a replica: its command line, commands, store and connections.
+//! The `kv` server: a replicated map that speaks the Redis protocol.
 //!
-//! `main.rs` replicates them, and `tests/kv` also runs them over a plain map.
+//! `server` turns requests into commands, `replica` replicates them, and `store` applies them.
+//! `program` assembles these from the command line and a `directory`.
 #![allow(missing_docs, reason = "only the program and its tests use this library")]
 
-pub mod backend;
-mod claims;
-pub mod cli;
-pub mod command;
-mod gateway;
-mod group;
-pub mod handler;
-pub mod image;
-mod keyspace;
+mod directory;
 pub mod limits;
-pub mod map;
-mod op;
+mod program;
+mod replica;
+mod server;
 pub mod store;
-mod transaction;
-mod watch;
-mod workspace;
+
+pub use crate::program::{cli, main};
+pub use crate::server::{backend, command, handler};
+pub use crate::store::{image, map};

@@ -8,7 +8,6 @@ pub mod arguments;
 pub mod budget;
 pub mod builtin;
 pub mod connection;
-pub mod digest;
 pub mod expiry;
 pub mod failure;
 pub mod glob;
@@ -24,7 +23,7 @@ pub mod script;
 pub mod server;
 pub mod session;
 
-pub use server_kit::{acceptor, console, descriptors, log, signals, systemd, usage};
+pub use server_kit::{acceptor, console, descriptors, digest, log, signals, systemd, usage};
 
 /// The reply to a command that was not started, because the server is stopping.
 pub const STOPPING: &str = "BUSY the server is stopping";

@@ -4,6 +4,7 @@ pub mod acceptor;
 pub mod console;
 pub mod demo;
 pub mod descriptors;
+pub mod digest;
 pub mod listen;
 pub mod log;
 pub mod program;

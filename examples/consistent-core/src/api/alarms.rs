@@ -4,8 +4,7 @@ use etcd_api::messages::{AlarmMember, AlarmRequest, AlarmResponse};
 use paxos::DiskSpace;
 use tonic::Status;
 
-use crate::member::{Freshness, Member};
-use crate::quota;
+use crate::member::{Freshness, Member, quota};
 use crate::store::attributes;
 
 const GET: i32 = 0;

@@ -8,7 +8,7 @@ use paxos::Ballot;
 use tonic::Status;
 
 use crate::api::{alarms, fault, keys};
-use crate::machine::{Answer, Query};
+use crate::member::machine::{Answer, Query};
 use crate::member::{Freshness, Member};
 use crate::store::entry::Revision;
 

@@ -9,8 +9,8 @@ use etcd_api::messages::{self as wire, Request, Response, ResponseHeader, Target
 use tonic::Status;
 
 use crate::api::fault;
+use crate::config::options::Options;
 use crate::hub::Event;
-use crate::options::Options;
 use crate::store::Refusal;
 use crate::store::entry::{Change, KeyValue, LeaseId, Revision};
 use crate::store::range::{By, Direction, Range, Sort, Wanted, Within};

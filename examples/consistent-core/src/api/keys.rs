@@ -9,14 +9,13 @@ use prost::Message;
 use tonic::Status;
 
 use crate::api::{self, convert, fault};
-use crate::machine::{Answer, Query};
-use crate::member::{Freshness, Member};
+use crate::member::machine::{Answer, Query};
+use crate::member::{Freshness, Member, upkeep};
 use crate::store::entry::{LeaseId, Revision};
 use crate::store::range::{Range, Wanted};
 use crate::store::span::Span;
 use crate::store::txn::{Op, Outcome, Txn, TxnResult};
 use crate::store::{Command, Refusal, Reply};
-use crate::upkeep;
 
 /// Returns the error for a reply whose type does not match the request.
 pub(crate) fn unexpected_reply() -> Status {

@@ -13,9 +13,9 @@ use tonic::{Code, Status, Streaming};
 
 use crate::api::keys::unexpected_reply;
 use crate::api::watch::{self, Needs};
-use crate::machine::{Answer, Query};
+use crate::member::machine::{Answer, Query};
+use crate::member::peers::{self, Question};
 use crate::member::{Freshness, Member};
-use crate::peers::{self, Question};
 use crate::store::entry::LeaseId;
 use crate::store::{Command, Reply};
 

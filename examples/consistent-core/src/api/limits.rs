@@ -19,8 +19,8 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstEncoder;
 
 use crate::api::fault;
+use crate::config::options::Options;
 use crate::memory::calls::admit_request;
-use crate::options::Options;
 
 /// Maximum number of fields in a request other than a transaction.
 const FIELDS_MAX: usize = 4096;

@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::api::fault;
+use crate::config::url::Url;
+use crate::member::peers::{self, Question};
+use crate::member::roster::{self, Entry};
 use crate::member::{Freshness, Member, NodeHandle};
-use crate::peers::{self, Question};
-use crate::roster::{self, Entry};
 use crate::store::entry::Revision;
-use crate::url::Url;
 
 /// How long a learner gets to apply what this member has, before its promotion is refused.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);

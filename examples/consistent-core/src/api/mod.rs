@@ -31,8 +31,8 @@ use tonic::server::{StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 
 use crate::api::watch::Needs;
-use crate::drain::Stopping;
 use crate::member::Member;
+use crate::server::drain::Stopping;
 
 /// Handles one gRPC call.
 pub(crate) async fn answer(member: Member, call: Request<Body>) -> Response<Body> {

@@ -8,8 +8,7 @@ use tonic::{Status, Streaming};
 
 use crate::api::watch::Needs;
 use crate::api::{auth, election, health, lock, streaming, unary, unknown};
-use crate::member::Member;
-use crate::upkeep;
+use crate::member::{Member, upkeep};
 
 /// Any response that has only a header.
 #[derive(Clone, Copy, Message, PartialEq)]

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::api::cluster::ETCD_VERSION;
 use crate::backup;
-use crate::machine::{Answer, Query};
+use crate::member::machine::{Answer, Query};
 use crate::member::{Freshness, Member};
 
 /// Maximum number of calls in progress. Each has a thread, and keeps its state from being freed.

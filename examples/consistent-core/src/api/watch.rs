@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::api::fault;
 use crate::hub::{Interest, Kind, Next, Notice, Rejected, Subscription, WatchId};
-use crate::machine::Query;
+use crate::member::machine::Query;
 use crate::member::{Freshness, Member};
 use crate::store::entry::Revision;
 use crate::store::span::Span;

@@ -17,17 +17,17 @@ use etcd_api::messages::{
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
 use prost::Message;
+use server_kit::console;
 use tonic::client::Grpc;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::console;
-use crate::restore::Target;
+use crate::backup::restore::Target;
+use crate::config::url::{List, Url};
+use crate::server::tls;
 use crate::store::Store;
 use crate::store::entry::{KeyValue, LeaseId, Revision};
-use crate::tls;
-use crate::url::{List, Url};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);

@@ -8,6 +8,9 @@
 //! Numbers are little-endian. The padding and the hash are as in etcd, because `etcdctl` checks the
 //! file's length for them.
 
+pub(crate) mod import;
+pub(crate) mod restore;
+
 use std::io::{self, Read};
 
 use bytes::{Buf as _, BufMut as _, Bytes};

@@ -20,15 +20,17 @@ use paxos::{
     ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions, ReplicaId, Slot,
     StateMachine as _,
 };
+use server_kit::console::say;
 
-use crate::console::say;
-use crate::machine::{Answer, Machine, Query};
-use crate::options::Options;
+use crate::backup;
+use crate::config::deployment;
+use crate::config::options::Options;
+use crate::config::url::Url;
+use crate::member::machine::{Answer, Machine, Query};
+use crate::program::replica;
 use crate::store::entry::{LeaseId, Revision};
 use crate::store::image::Writer;
 use crate::store::{Command, Store};
-use crate::url::Url;
-use crate::{backup, deployment, replica};
 
 const REPLICA: ReplicaId = ReplicaId::new(1);
 /// The library's backup, while it is being turned into a member.

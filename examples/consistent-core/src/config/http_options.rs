@@ -7,7 +7,7 @@ use clap::builder::BoolishValueParser;
 use http::uri::Authority;
 use http::{HeaderValue, Request, header};
 
-use crate::url::List;
+use crate::config::url::List;
 
 const CALLS_MAX: u32 = 4096;
 const PING_INTERVAL: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::RangedU64ValueParser;
 use clap::{ArgAction, Args, ValueEnum};
 
-use crate::http_options::HttpOptions;
+use crate::config::http_options::HttpOptions;
 use crate::memory::Limit;
 
 /// etcd's default for `--max-request-bytes`.

@@ -19,7 +19,7 @@ use paxos::{Client, Leadership};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::machine::Machine;
+use crate::member::machine::Machine;
 use crate::store::Command;
 use crate::store::entry::LeaseId;
 use crate::store::leases::{Generation, Lease};

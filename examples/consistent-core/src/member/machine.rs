@@ -10,8 +10,8 @@ use futures::stream::{self, StreamExt};
 use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
 use tokio::sync::watch;
 
-use crate::clocks::Clocks;
 use crate::hub::{Hub, StreamId};
+use crate::member::clocks::Clocks;
 use crate::memory::calls::Reservation;
 use crate::store::attributes::CORRUPT;
 use crate::store::entry::{LeaseId, Revision};

@@ -1,5 +1,12 @@
 //! The handle through which request handlers reach the node and build response headers.
 
+pub(crate) mod clocks;
+pub(crate) mod machine;
+pub(crate) mod peers;
+pub(crate) mod quota;
+pub(crate) mod roster;
+pub(crate) mod upkeep;
+
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -13,15 +20,14 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::{fault, snapshot};
-use crate::clocks::Clocks;
-use crate::drain::Stopping;
+use crate::config::options::Options;
 use crate::hub::Hub;
-use crate::machine::{Answer, Machine, Query, Summary};
+use crate::member::clocks::Clocks;
+use crate::member::machine::{Answer, Machine, Query, Summary};
+use crate::member::roster::Roster;
 use crate::memory::calls::Budget;
 use crate::metrics::Metrics;
-use crate::options::Options;
-use crate::quota;
-use crate::roster::Roster;
+use crate::server::drain::Stopping;
 use crate::store::attributes::CORRUPT;
 use crate::store::entry::Revision;
 use crate::store::{Command, Reply};

@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use paxos::{ReplicaId, Service};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Machine;
+use crate::member::machine::Machine;
 use crate::member::{Member, NodeHandle, Views};
 use crate::store::entry::LeaseId;
 

@@ -13,10 +13,9 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use crate::api::fault;
-use crate::member::{Freshness, Member};
+use crate::member::{Freshness, Member, upkeep};
 use crate::store::attributes::NO_SPACE;
 use crate::store::{Command, Refusal};
-use crate::upkeep;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const PROBLEM: &str = "quota";

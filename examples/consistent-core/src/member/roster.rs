@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tonic::Status;
 
-use crate::layout::Layout;
-use crate::machine::Machine;
+use crate::config::layout::Layout;
+use crate::config::url::Url;
+use crate::member::machine::Machine;
 use crate::member::{self, Freshness, Member};
 use crate::store::Command;
-use crate::url::Url;
 
 /// The prefix of the attributes that hold the records, by member id.
 const RECORDS: &str = "member/";

@@ -7,9 +7,9 @@ use paxos::Leadership;
 use tokio::time::sleep;
 use tonic::Status;
 
-use crate::machine::Query;
+use crate::config::options::Retention;
+use crate::member::machine::Query;
 use crate::member::{Freshness, Member};
-use crate::options::Retention;
 use crate::store::Command;
 use crate::store::entry::Revision;
 

@@ -21,8 +21,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::fault;
+use crate::config::options::Options;
 use crate::memory::Limit;
-use crate::options::Options;
 use crate::store::ReadLimits;
 
 /// The bytes for one permit. Smaller requests need none.

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use clap::builder::RangedU64ValueParser;
 use clap::{Parser, Subcommand};
 use paxos::quic::Carrier;
+use server_kit::usage::{self, Parsed};
 
 use crate::api::cluster::ETCD_VERSION;
-use crate::flags::sources::{Line, Setting};
-use crate::flags::{self, Flags};
-use crate::import::Source;
-use crate::options::Options;
-use crate::restore::Target;
-use crate::usage::{self, Parsed};
+use crate::backup::import::Source;
+use crate::backup::restore::Target;
+use crate::config::flags::sources::{Line, Setting};
+use crate::config::flags::{self, Flags};
+use crate::config::options::Options;
 
 const AFTER_HELP: &str = "\
 Given etcd's flags or ETCD_* variables, or installed under the name `etcd`, the subcommand is `run`.";

@@ -1,51 +1,8 @@
-//! A consistent core: a small linearizable store with leases and watches that etcd's tools and
-//! clients can use unchanged. See `consistent-core --help` for usage and README.md
-//! for the design.
-//!
-//! ```text
-//! clients --gRPC--> server -> api -> member -> the library's Client -> log -> machine -> store
-//!                              ^                                                 |
-//!                              +------------ watch events <- hub <---------------+
-//! ```
-//!
-//! The state machine (`machine` and `store`) is independent of the front end (`api`). The front end
-//! makes no decision that must be the same on all members.
+//! The program: runs the subcommand that the command line names.
 
-mod api;
-mod authority;
-mod backup;
-mod cli;
-mod clocks;
-mod coalesce;
-mod deployment;
-mod drain;
-mod flags;
-mod gateway;
-mod http_options;
-mod hub;
-mod import;
-mod layout;
-mod listen;
-mod machine;
-mod member;
-mod memory;
-mod metrics;
-mod options;
-mod pages;
-mod peers;
-mod probes;
-mod quota;
-mod replica;
-mod restore;
-mod roster;
+pub(crate) mod cli;
+pub(crate) mod replica;
 mod run;
-mod server;
-mod store;
-#[cfg(test)]
-mod tests;
-mod tls;
-mod upkeep;
-mod url;
 
 use std::env;
 use std::ffi::OsString;
@@ -55,27 +12,25 @@ use std::process::ExitCode;
 use futures::future::{join_all, select_all};
 use paxos::StopReason;
 use paxos::quic::Carrier;
-use resp_server::{acceptor, console, descriptors, signals, systemd, usage};
+use server_kit::console::{self, LogWriter, say};
+use server_kit::descriptors::Allowance;
+use server_kit::signals::interrupted;
+use server_kit::systemd;
 use tracing::Level;
 
-use crate::cli::Invocation;
-use crate::console::{LogWriter, say};
-use crate::descriptors::Allowance;
-use crate::layout::Layout;
-use crate::options::Options;
-use crate::replica::Replica;
-use crate::signals::interrupted;
-
-/// Threads here often free memory that other threads allocated; see
-/// docs/adr/0015-kv-allocator.md.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use crate::backup::{import, restore};
+use crate::config::layout::{self, Layout};
+use crate::config::options::Options;
+use crate::program::cli::Invocation;
+use crate::program::replica::Replica;
+use crate::{memory, server};
 
 /// Exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 const DEMO_REPLICAS: u16 = 3;
 
-fn main() -> ExitCode {
+/// Runs the command line of this process.
+pub(crate) fn main() -> ExitCode {
     let text = |text: OsString| text.to_string_lossy().into_owned();
     let variables: Vec<_> = env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
     let Ok(arguments) = env::args_os().skip(1).map(OsString::into_string).collect() else {

@@ -10,19 +10,18 @@ use std::time::Duration;
 use paxos::admin::{AdminOptions, AdminServing};
 use paxos::quic::{Carrier, QuicOptions, QuicTransport};
 use paxos::{Config, Consistency, Node, NodeOptions, StopReason};
+use server_kit::descriptors::Allowance;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::descriptors::Allowance;
-use crate::drain::Ports;
-use crate::layout::Layout;
-use crate::listen::{Backend, Listener};
-use crate::machine::{Machine, Query};
-use crate::member::{Member, NodeHandle, Views};
-use crate::options::Options;
-use crate::roster::Roster;
+use crate::config::layout::Layout;
+use crate::config::options::Options;
+use crate::member::machine::{Machine, Query};
+use crate::member::roster::Roster;
+use crate::member::{Member, NodeHandle, Views, clocks, quota, upkeep};
 use crate::server::Scope;
-use crate::{clocks, quota, upkeep};
+use crate::server::drain::Ports;
+use crate::server::listen::{Backend, Listener};
 
 /// Shorter than `etcdctl`'s five-second timeout, so that it receives the reason for a failure.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);

@@ -7,26 +7,27 @@ use futures::future::{self, try_join_all};
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
 use paxos::{Epoch, Health, Settings, SettingsError, Slot};
+use server_kit::console::{self, say};
+use server_kit::descriptors::Allowance;
+use server_kit::signals::interrupted;
+use server_kit::systemd;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::console::{self, say};
-use crate::deployment::{self, Deployment};
-use crate::descriptors::Allowance;
-use crate::drain::{Ports, Stopping};
-use crate::flags::Flags;
-use crate::listen::{Backend, Port};
-use crate::machine::Machine;
-use crate::member::{Member, NodeHandle, Views};
+use crate::config::deployment::{self, Deployment};
+use crate::config::flags::Flags;
+use crate::config::options::Options;
+use crate::config::url::Url;
+use crate::member::machine::Machine;
+use crate::member::roster::{self, Roster};
+use crate::member::{Member, NodeHandle, Views, peers};
 use crate::memory::Limit;
-use crate::options::Options;
-use crate::roster::{self, Roster};
+use crate::program::replica;
+use crate::server::drain::{Ports, Stopping};
+use crate::server::listen::{Backend, Port};
+use crate::server::tls::{TlsFiles, report_expiry};
 use crate::server::{CONNECTIONS_MAX, Scope};
-use crate::signals::interrupted;
-use crate::tls::{TlsFiles, report_expiry};
-use crate::url::Url;
-use crate::{peers, replica, systemd};
 
 /// Connections to the metrics ports. They have their own limit, so that clients cannot make a
 /// liveness probe fail.

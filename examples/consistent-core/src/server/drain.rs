@@ -8,14 +8,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use resp_server::limits::LINGER_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Sleep, sleep, timeout};
 
-use crate::listen::{Backend, Listener};
+use crate::server::listen::{Backend, Listener};
+
+/// The longest that a closing connection discards input, so that the client receives the last reply.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The ports of one member. Dropping this closes all connections at once.
 #[derive(Debug, Default)]

@@ -14,6 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use paxos::Service;
+use server_kit::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
@@ -21,13 +22,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
-use crate::drain::{Lingering, Stopping};
-use crate::machine::Machine;
+use crate::config::url::Url;
 use crate::member::Member;
+use crate::member::machine::Machine;
+use crate::server::drain::{Lingering, Stopping};
+use crate::server::tls::{self, Tls};
 use crate::server::{self, Scope, Security};
-use crate::tls::{self, Tls};
-use crate::url::Url;
 
 const BACKLOG: u32 = 1024;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,5 +1,13 @@
 //! Serves one client connection. As in etcd, gRPC, the JSON gateway and status pages share a port.
 
+mod authority;
+mod coalesce;
+pub(crate) mod drain;
+pub(crate) mod listen;
+mod pages;
+mod probes;
+pub(crate) mod tls;
+
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,16 +20,16 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use server_kit::acceptor::REFUSAL_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::acceptor::REFUSAL_TIMEOUT;
-use crate::authority::AnyAuthority;
-use crate::coalesce::coalesced;
 use crate::member::Member;
-use crate::{api, gateway, pages};
+use crate::server::authority::AnyAuthority;
+use crate::server::coalesce::coalesced;
+use crate::{api, gateway};
 
 /// Maximum number of clients per member, if the open-file limit allows.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;

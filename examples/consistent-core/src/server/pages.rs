@@ -12,9 +12,9 @@ use serde::Serialize;
 use tonic::body::Body;
 
 use crate::api::cluster::ETCD_VERSION;
-use crate::member::{Freshness, Member};
+use crate::member::{Freshness, Member, roster};
 use crate::metrics::{page, process};
-use crate::{probes, roster};
+use crate::server::probes;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use resp_server::digest;
+use server_kit::digest;
 
 /// The prefix of the `NOSPACE` alarms. The id of the member that raised one follows, in decimal.
 pub(crate) const NO_SPACE: &str = "alarm/nospace/";

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use resp_server::digest;
+use server_kit::digest;
 
 use crate::store::Refusal;
 use crate::store::changelog::Changelog;

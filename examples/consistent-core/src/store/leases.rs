@@ -7,9 +7,9 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use resp_server::digest;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
+use server_kit::digest;
 
 use crate::store::Refusal;
 use crate::store::entry::LeaseId;

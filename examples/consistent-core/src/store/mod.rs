@@ -23,8 +23,8 @@ pub(crate) mod txn;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use resp_server::digest;
 use serde::{Deserialize, Serialize};
+use server_kit::digest;
 
 use crate::store::attributes::{Attributes, NO_SPACE};
 use crate::store::entry::{Change, KeyValue, LeaseId, Revision};

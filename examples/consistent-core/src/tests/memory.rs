@@ -8,8 +8,8 @@ use tonic::Request;
 
 use super::http::{call, post};
 use super::{Core, MEMBERS};
+use crate::config::options::Options;
 use crate::memory::Limit;
-use crate::options::Options;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_take_turns_and_what_cannot_fit_is_refused() {

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Request, Status};
 
 use super::{Core, MEMBERS, PATIENCE, create, next, prefix};
-use crate::options::{Mode, Options};
+use crate::config::options::{Mode, Options};
 
 const TOO_MANY_OPS: &str = "etcdserver: too many operations in txn request";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";

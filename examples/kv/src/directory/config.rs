@@ -13,8 +13,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kv_server::cli::SnapshotPolicy;
-use kv_server::limits::{LEASE_DRIFT_PPM, LEASE_MILLIS};
 use paxos::core::membership::{LeaseTerms, Member, Membership, MembershipError, WINDOW_DEFAULT};
 use paxos::core::quorum::QuorumRule;
 use paxos::quic::Carrier;
@@ -22,6 +20,9 @@ use paxos::{ClusterId, Consistency, Epoch, Format, GroupId, ReplicaId, format_pi
 use resp_server::usage::is_forbidden;
 use serde::Deserialize;
 use toml::Spanned;
+
+use crate::limits::{LEASE_DRIFT_PPM, LEASE_MILLIS};
+use crate::program::cli::SnapshotPolicy;
 
 /// The config file's name in a replica's directory.
 pub(crate) const FILE: &str = "config.toml";

@@ -9,12 +9,12 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kv_server::cli::JoinOptions;
 use paxos::admin::{Answer, MembersReport, Request};
 use paxos::core::codec::decode_membership;
 use paxos::{Change, Format, KeyPin, Member, Membership, format_pin};
 
-use crate::setup::{cannot, clients_of, generate_key, listen_of, stage, write_home};
+use crate::directory::setup::{cannot, clients_of, generate_key, listen_of, stage, write_home};
+use crate::program::cli::JoinOptions;
 
 /// A node that does not answer within this time is treated as down.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

@@ -12,14 +12,14 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::time::Duration;
 
-use kv_server::cli::{LOOPBACK, SnapshotPolicy};
 use paxos::backup::Backup;
 use paxos::quic::{Carrier, Identity, listen_address};
 use paxos::storage::inspect::Inspection;
 use paxos::storage::{StagedDir, Wal, private};
 use paxos::{ClusterId, Consistency, Format, GroupId, KeyPin, Member, ReplicaId};
 
-use crate::config::{self, FILE, Settings};
+use crate::directory::config::{self, FILE, Settings};
+use crate::program::cli::{LOOPBACK, SnapshotPolicy};
 use crate::replica::wal_options;
 
 const KEY_FILE: &str = "key.pem";

@@ -20,7 +20,7 @@ Examples:
   kv run --dir DIR --listen A:7101 --clients A:7001 --peers A:7101,B:7101,C:7101
   kv init DIR --replicas 3
   kv serve DIR/1          Run one of the replicas that `kv init` created
-In the repository, replace `kv` with `cargo run --release --example kv --`.
+In the repository, replace `kv` with `cargo run --release -p kv-server --`.
 
 Environment:
   KV_LOG        Log level on standard error: error, warn, info (default) or debug

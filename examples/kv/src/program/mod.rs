@@ -1,31 +1,15 @@
-//! A replicated key-value server that speaks the Redis protocol.
-//!
-//! Without a subcommand, `kv` runs three replicas in one process. `kv run` runs one replica that
-//! finds its cluster by itself; `kv init` and `kv serve` do the same with explicit ids and keys.
-//! See `kv --help`.
+//! The program: runs the subcommand that the command line names.
 //!
 //! A startup error prints one line on standard error and exits non-zero. The process also exits if
 //! a node stops by itself.
 
-mod admin;
-mod config;
-mod info;
-mod join;
-mod machine;
-mod memory;
-mod replica;
+pub mod cli;
 mod run;
-mod setup;
-mod sweeper;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
-use kv_server::cli::{
-    self, BASE_PORT_DEFAULT, InitOptions, Invocation, JoinOptions, LOOPBACK, SnapshotPolicy,
-};
-use kv_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
 use paxos::backup::Backup;
 use paxos::storage::StagedDir;
 use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
@@ -38,20 +22,20 @@ use resp_server::server::Shared;
 use resp_server::signals::interrupted;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::config::Settings;
-use crate::join::JoinInstructions;
-use crate::replica::{Prepared, Replica};
-use crate::setup::Plan;
-
-/// Threads here often free memory that other threads allocated; see
-/// docs/adr/0015-kv-allocator.md.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use crate::directory::config::{self, Settings};
+use crate::directory::join::{self, JoinInstructions};
+use crate::directory::setup::{self, Plan};
+use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use crate::program::cli::{
+    BASE_PORT_DEFAULT, InitOptions, Invocation, JoinOptions, LOOPBACK, SnapshotPolicy,
+};
+use crate::replica::{Prepared, Replica, memory};
 
 /// Exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 
-fn main() -> ExitCode {
+/// Runs the command line of this process.
+pub fn main() -> ExitCode {
     let invocation = match cli::parse(std::env::args().skip(1)) {
         Ok(invocation) => invocation,
         Err(error) => {
@@ -223,7 +207,7 @@ fn run_threads() -> Option<usize> {
 
 /// Starts the log, and returns a runtime with one thread per CPU unless `threads` is given.
 fn runtime(threads: Option<usize>) -> Result<Runtime, String> {
-    log::start("kv", "KV_LOG", tracing::Level::INFO)?;
+    log::start("kv_server", "KV_LOG", tracing::Level::INFO)?;
     let mut builder = Builder::new_multi_thread();
     if let Some(threads) = threads {
         builder.worker_threads(threads);

@@ -2,12 +2,6 @@
 
 use std::sync::Arc;
 
-use kv_server::backend::{Backend, Executed, Failure};
-use kv_server::cli::NodeOptions;
-use kv_server::command::InfoSection;
-use kv_server::handler;
-use kv_server::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
-use kv_server::store::{Command, Op, Query, Read};
 use paxos::service::{self, Service};
 use paxos::settings::Codec;
 use paxos::{Consistency, Settings};
@@ -20,9 +14,14 @@ use resp_server::signals::interrupted;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::machine::{Machine, Published};
-use crate::replica::{self, failure};
-use crate::{info, memory, sweeper};
+use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use crate::program::cli::NodeOptions;
+use crate::replica::machine::{Machine, Published};
+use crate::replica::{self, failure, info, memory, sweeper};
+use crate::server::backend::{Backend, Executed, Failure};
+use crate::server::command::InfoSection;
+use crate::server::handler;
+use crate::store::{Command, Op, Query, Read};
 
 /// Runs the replica until a signal arrives or it stops by itself.
 pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {

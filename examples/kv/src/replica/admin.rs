@@ -6,8 +6,8 @@
 use paxos::Node;
 use paxos::admin::{AdminOptions, AdminServing};
 
-use crate::config::Settings;
-use crate::machine::Machine;
+use crate::directory::config::Settings;
+use crate::replica::machine::Machine;
 
 /// The name under which `paxosctl` looks for the socket in a replica's directory.
 const SOCKET: &str = "admin.sock";

@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_server::command::InfoSection;
 use paxos::{DiskSpace, Health, Metrics, NodeStatus, Slot, SnapshotStatus};
 use resp_server::info::Section;
 use resp_server::server::Shared;
 use tokio::runtime::Handle;
 
-use crate::machine::Summary;
-use crate::memory;
+use crate::replica::machine::Summary;
+use crate::replica::memory;
+use crate::server::command::InfoSection;
 
 /// Returns the text of one section, or of all.
 pub(crate) fn text(

@@ -7,11 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use futures::stream::{self, StreamExt};
-use kv_server::backend::Executed;
-use kv_server::image::Reader;
-use kv_server::store::{Command, Moment, Op, Query, Read, Store};
 use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
 use resp_server::expiry::wall_clock;
+
+use crate::server::backend::Executed;
+use crate::store::image::Reader;
+use crate::store::{Command, Moment, Op, Query, Read, Store};
 
 /// The level of expiry, `WATCH`, scripts and flushes.
 const LEVEL: u32 = 1;

@@ -5,13 +5,13 @@
 
 use std::fs;
 
-use kv_server::limits::{
+use paxos::quic::Limits;
+
+use crate::limits::{
     BATCH_BYTES_MAX, BUFFERS_BYTES_MAX, CONNECTIONS_MAX, INTERPRETERS_MAX, SCRIPT_CACHE_BYTES_MAX,
     SCRIPT_MEMORY_BYTES_MAX,
 };
-use paxos::quic::Limits;
-
-use crate::machine::Summary;
+use crate::replica::machine::Summary;
 use crate::replica::{node_options, protocol_config, wal_options};
 
 /// Per-connection overhead besides buffers: the task, and kernel and runtime bookkeeping.

@@ -4,20 +4,20 @@
 //! The log is locked before any port is bound, so a second process on the same directory fails
 //! without disturbing the first.
 
+mod admin;
+pub(crate) mod info;
+pub(crate) mod machine;
+pub(crate) mod memory;
+pub(crate) mod sweeper;
+
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use kv_server::backend::{Backend, Executed, Failure};
-use kv_server::command::InfoSection;
-use kv_server::handler;
-use kv_server::limits::{BATCH_BYTES_MAX, CONNECTIONS_MAX};
-use kv_server::store::{Command, Op, Query, Read};
 use paxos::admin::AdminServing;
 use paxos::quic::{Identity, IdentityError, QuicError, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
-use std::time::{Duration, Instant};
-
 use paxos::{
     Client, ClientError, Config, Consistency, MemoryNetwork, MemoryTransport, Node, NodeOptions,
     RaiseError, Rejection, ReplicaId, StopReason, TraceFile, Uncertainty,
@@ -28,10 +28,13 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::admin;
-use crate::config::Settings;
-use crate::machine::{Machine, Published};
-use crate::{info, sweeper};
+use crate::directory::config::Settings;
+use crate::limits::{BATCH_BYTES_MAX, CONNECTIONS_MAX};
+use crate::replica::machine::{Machine, Published};
+use crate::server::backend::{Backend, Executed, Failure};
+use crate::server::command::InfoSection;
+use crate::server::handler;
+use crate::store::{Command, Op, Query, Read};
 
 const RAISE_PAUSE: Duration = Duration::from_millis(50);
 

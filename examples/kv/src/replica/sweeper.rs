@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kv_server::store::Command;
 use paxos::{ClockStatus, Leadership, Node};
 
-use crate::machine::{Machine, Published};
+use crate::replica::machine::{Machine, Published};
+use crate::store::Command;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// A smaller difference between log time and the date is taken for noise.

@@ -5,7 +5,7 @@ use std::future::Future;
 pub use resp_server::failure::Failure;
 use serde::{Deserialize, Serialize};
 
-use crate::command::InfoSection;
+use crate::server::command::InfoSection;
 use crate::store::{Command, Op, Outcome, Query, Read};
 
 /// The result of a group of operations. `outcomes` covers a prefix. `rest` was not executed,

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use resp_server::resp::Reply;
 use resp_server::scan::{Filter, PAGE_KEYS};
 
-use crate::backend::{Backend, Executed, Failure};
-use crate::claims::Turn;
 use crate::limits::{CONTENTION_TIMEOUT, LONG_REPLY_BYTES_MAX};
-use crate::op::{Command, Moment, Op, Outcome, Query, Read};
+use crate::server::backend::{Backend, Executed, Failure};
+use crate::store::claims::Turn;
+use crate::store::op::{Command, Moment, Op, Outcome, Query, Read};
 
 /// The pauses of a command whose keys are held.
 const PAUSE_MIN: Duration = Duration::from_millis(1);

@@ -2,8 +2,8 @@
 
 use std::mem;
 
-use crate::backend::{Backend, Executed, Failure};
-use crate::gateway::Gateway;
+use crate::server::backend::{Backend, Executed, Failure};
+use crate::server::gateway::Gateway;
 use crate::store::{Op, Outcome, Read};
 
 /// The operations of a group. Reads are kept apart because a query is cheaper than a command.

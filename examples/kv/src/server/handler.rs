@@ -18,15 +18,15 @@ use resp_server::session::{Session, SessionCommand};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::backend::Backend;
-use crate::command::{self, Deferred, Request, Shape};
-use crate::gateway::Gateway;
-use crate::group::Group;
 use crate::limits::LONG_MGET_KEYS;
+use crate::server::backend::Backend;
+use crate::server::command::{self, Deferred, Request, Shape};
+use crate::server::gateway::Gateway;
+use crate::server::group::Group;
+use crate::server::transaction::{self, Queued, Transaction};
+use crate::server::watch::Watch;
+use crate::server::workspace::Scratch;
 use crate::store::{Op, Outcome, Read};
-use crate::transaction::{self, Queued, Transaction};
-use crate::watch::Watch;
-use crate::workspace::Scratch;
 
 /// Serves the clients of a replica until `closing` becomes true.
 pub async fn serve<B: Backend>(

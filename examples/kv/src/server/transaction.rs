@@ -12,7 +12,7 @@
 //! Otherwise the returned values are computed by replaying the transaction on a scratch store that
 //! holds the prefetched keys. That is exact, because no write depends on another key.
 //!
-//! A transaction with a script is a job instead: see [`crate::workspace`].
+//! A transaction with a script is a job instead: see [`crate::server::workspace`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use resp_server::multi::Queue;
 use resp_server::resp::Reply;
 use resp_server::script::ScriptCommand;
 
-use crate::backend::{Backend, Failure};
-use crate::command::Deferred;
-use crate::gateway::Gateway;
-use crate::group::Group;
 use crate::limits::{REPLY_BYTES_SOFT, TRANSACTION_SCANS_MAX};
-use crate::op::Watched;
+use crate::server::backend::{Backend, Failure};
+use crate::server::command::Deferred;
+use crate::server::gateway::Gateway;
+use crate::server::group::Group;
+use crate::server::workspace::{self, Scratch};
+use crate::store::op::Watched;
 use crate::store::{Op, Outcome, Read, Refusal, Store, Turn, Write};
-use crate::workspace::{self, Scratch};
 
 /// A command in a transaction.
 #[derive(Debug)]

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use resp_server::budget::{Budget, Reservation};
 
-use crate::backend::{Backend, Failure};
-use crate::gateway::Gateway;
 use crate::limits::WATCH_BYTES_MAX;
-use crate::op::{Moment, Outcome, Read, Watched};
+use crate::server::backend::{Backend, Failure};
+use crate::server::gateway::Gateway;
+use crate::store::op::{Moment, Outcome, Read, Watched};
 
 /// The bytes counted for each key, besides its own.
 const KEY_OVERHEAD_BYTES: usize = 64;

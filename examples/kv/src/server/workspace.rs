@@ -10,14 +10,14 @@ use resp_server::jobs::{Step, Verdict, Workspace};
 use resp_server::resp::Reply;
 use resp_server::script::NOT_IN_SCRIPTS;
 
-use crate::backend::{Backend, Executed, Failure};
-use crate::claims::Turn;
-use crate::command::{self, Deferred, Request, Shape};
-use crate::gateway::{Gateway, new_ticket};
-use crate::keyspace::Entry;
 use crate::limits::WORKSPACE_BYTES_MAX;
-use crate::op::{Moment, Op, Outcome, Read, Refusal, Watched, Write};
+use crate::server::backend::{Backend, Executed, Failure};
+use crate::server::command::{self, Deferred, Request, Shape};
+use crate::server::gateway::{Gateway, new_ticket};
 use crate::store::Store;
+use crate::store::claims::Turn;
+use crate::store::keyspace::Entry;
+use crate::store::op::{Moment, Op, Outcome, Read, Refusal, Watched, Write};
 
 /// The memory that a loaded key takes besides its name and value.
 const KEY_OVERHEAD_BYTES: usize = 128;

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::map::hash;
+use crate::store::map::hash;
 
 /// A claim ends after this much log time, because its server may have died.
 const CLAIM_MILLIS: u64 = 1000;

@@ -17,8 +17,8 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::keyspace::{Entry, Keyspace};
 use crate::store::Store;
+use crate::store::keyspace::{Entry, Keyspace};
 
 const MAGIC: [u8; 7] = *b"KVIMAGE";
 const HEAD_LEN: usize = 24;

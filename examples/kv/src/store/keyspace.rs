@@ -13,9 +13,9 @@ use bytes::Bytes;
 use resp_server::digest;
 use serde::{Deserialize, Serialize};
 
-use crate::claims::Claims;
-use crate::map::{Map, hash};
-use crate::op::Moment;
+use crate::store::claims::Claims;
+use crate::store::map::{Map, hash};
+use crate::store::op::Moment;
 
 /// The deadline of a key that does not expire.
 pub(crate) const NEVER: u64 = u64::MAX;

@@ -3,6 +3,12 @@
 //! Invariant: the outcome and the next state depend only on the current state, the command and its
 //! log time, so replicas that apply the same log hold the same map.
 
+pub(crate) mod claims;
+pub mod image;
+pub(crate) mod keyspace;
+pub mod map;
+pub(crate) mod op;
+
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -10,14 +16,13 @@ use resp_server::digest;
 use resp_server::expiry::{Expiry, Requirement};
 use resp_server::resp::parse_integer;
 
-use crate::backend::Executed;
-pub use crate::claims::Turn;
-use crate::image;
-use crate::keyspace::{Entry, Keyspace, NEVER};
 use crate::limits::{
     LONG_MGET_KEYS, LONG_REPLY_BYTES_MAX, REPLY_BYTES_MAX, REPLY_BYTES_SOFT, VALUE_BYTES_MAX,
 };
-pub use crate::op::{Command, Condition, Moment, Op, Outcome, Query, Read, Refusal, Write};
+use crate::server::backend::Executed;
+pub use crate::store::claims::Turn;
+use crate::store::keyspace::{Entry, Keyspace, NEVER};
+pub use crate::store::op::{Command, Condition, Moment, Op, Outcome, Query, Read, Refusal, Write};
 
 /// The most expired keys that a tick frees, and that each operation does.
 const SWEEP_KEYS_PER_TICK: usize = 1000;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use resp_server::expiry::{Expiry, Requirement};
 use serde::{Deserialize, Serialize};
 
-use crate::claims::Turn;
-use crate::keyspace::Entry;
+use crate::store::claims::Turn;
+use crate::store::keyspace::Entry;
 
 /// A command in the replicated log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

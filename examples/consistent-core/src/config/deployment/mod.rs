@@ -7,9 +7,9 @@ use std::time::Duration;
 use paxos::quic::listen_address;
 use paxos::{Credentials, Secret, Settings};
 
-use crate::flags::Flags;
-use crate::tls::{KeyPair, TlsFiles};
-use crate::url::{List, Url};
+use crate::config::flags::Flags;
+use crate::config::url::{List, Url};
+use crate::server::tls::{KeyPair, TlsFiles};
 
 /// The default of `--initial-cluster-token` in etcd, which is the same as giving none.
 const TOKEN_DEFAULT: &str = "etcd-cluster";

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use super::*;
-use crate::cli::{self, Invocation};
+use crate::program::cli::{self, Invocation};
 
 /// The flags in the manifest that kubeadm 1.34 writes for a second control plane node.
 const KUBEADM: &str = "--advertise-client-urls=https://10.9.0.2:2379 --cert-file=pki/server.crt \

@@ -9,7 +9,7 @@ use std::io::Read as _;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
-use crate::flags::sources::Setting;
+use crate::config::flags::sources::Setting;
 
 const BYTES_MAX: usize = 1 << 20;
 /// The implemented flags for which a plain number in the file means nanoseconds.

@@ -13,10 +13,10 @@ use std::sync::LazyLock;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Command};
 
-use crate::http_options::HttpOptions;
-use crate::options::Options;
-use crate::tls::Policy;
-use crate::url::{List, Url};
+use crate::config::http_options::HttpOptions;
+use crate::config::options::Options;
+use crate::config::url::{List, Url};
+use crate::server::tls::Policy;
 
 /// The flags of one member.
 #[derive(Args, Clone, Debug, Eq, PartialEq)]

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a setting that may restrict access takes effect, or the member does not start.
 
-use crate::flags::{self, file, inert};
-use crate::options::REQUEST_BYTES_MAX;
+use crate::config::flags::{self, file, inert};
+use crate::config::options::REQUEST_BYTES_MAX;
 
 /// Variables that images and install scripts set, and that configure nothing.
 const UNRELATED: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VER", "ETCD_VERSION"];

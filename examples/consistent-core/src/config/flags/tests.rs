@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use super::*;
-use crate::cli::{self, Invocation};
+use crate::program::cli::{self, Invocation};
 
 const FILE: &str = "# A member.
 name: 01

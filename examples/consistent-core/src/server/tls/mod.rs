@@ -21,9 +21,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
+use crate::config::url::Url;
 use crate::metrics::Metrics;
-pub(crate) use crate::tls::policy::Policy;
-use crate::url::Url;
+pub(crate) use crate::server::tls::policy::Policy;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -10,7 +10,7 @@ use rustls::server::ParsedCertificate;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::url::List;
+use crate::config::url::List;
 
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
 #[command(about = None, long_about = None)]

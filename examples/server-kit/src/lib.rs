@@ -7,6 +7,7 @@ pub mod descriptors;
 pub mod digest;
 pub mod listen;
 pub mod log;
+pub mod node_flags;
 pub mod program;
 pub mod signals;
 pub mod systemd;

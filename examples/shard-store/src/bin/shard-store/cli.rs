@@ -8,8 +8,9 @@ use clap::{Args, Parser, Subcommand};
 use paxos::{Settings, SettingsError};
 use resp_server::access::AccessOptions;
 use resp_server::descriptors::Allowance;
-use resp_server::usage::{address, addresses};
+use resp_server::usage::address;
 use server_kit::demo::BASE_PORT_MAX;
+use server_kit::node_flags::NodeFlags;
 use shard_store::Options;
 
 const AFTER_HELP: &str = "\
@@ -70,34 +71,20 @@ pub(crate) struct DemoOptions {
     pub(crate) access: AccessOptions,
 }
 
-/// The alias makes `clap` parse the list as one value, and not as a repeated option.
-type Addresses = Vec<String>;
-
 #[derive(Args, Debug)]
 pub(crate) struct RunOptions {
-    /// The host's directory, created if it is missing
-    #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
+    #[command(flatten)]
+    node: NodeFlags,
     /// The most by which this host's clock differs from true time, such as 5ms (at most 500ms)
     ///
     /// A write takes at least twice as long. If a clock is further off, reads may be stale.
     #[arg(long, value_name = "DURATION", value_parser = clock_bound)]
     clock_bound: Duration,
-    /// Listen for peers at this address, on UDP unless `PAXOS_TRANSPORT=tcp`
-    /// [default: all interfaces, at the port of --peers]
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    listen: Option<String>,
     /// Listen for Redis clients [default: as last time, or 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) clients: Option<String>,
     #[command(flatten)]
     pub(crate) access: AccessOptions,
-    /// The peer addresses of the hosts that found the cluster, or of some that are members
-    #[arg(long, value_name = "HOST:PORT,...", value_parser = addresses)]
-    peers: Option<Addresses>,
-    /// The address at which peers reach this host, if it is neither in --peers nor --listen
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    advertise: Option<String>,
     /// Serve the status page, /readyz, /livez and /metrics, without authentication
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) status: Option<String>,
@@ -121,10 +108,10 @@ impl RunOptions {
         settings.network = allowance.transport_limits();
 
         let mut settings = settings.with_env()?;
-        settings.dir = self.dir.clone().or(settings.dir);
-        settings.listen = self.listen.clone().or(settings.listen);
-        settings.advertise = self.advertise.clone().or(settings.advertise);
-        settings.peers = self.peers.clone().unwrap_or(settings.peers);
+        settings.dir = self.node.dir.clone().or(settings.dir);
+        settings.listen = self.node.listen.clone().or(settings.listen);
+        settings.advertise = self.node.advertise.clone().or(settings.advertise);
+        settings.peers = self.node.peers.clone().unwrap_or(settings.peers);
         Ok(settings)
     }
 

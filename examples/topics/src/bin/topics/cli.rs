@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::{ArgAction, Args, Parser, Subcommand, value_parser};
 use paxos::{Settings, SettingsError};
 use server_kit::demo::BASE_PORT_MAX;
+use server_kit::node_flags::NodeFlags;
 use server_kit::tls::PortOptions;
-use server_kit::usage::{address, addresses};
+use server_kit::usage::address;
 use topics::broker::{Address, Options};
 use topics::coordinator::OFFSETS_RETENTION;
 use topics::partition::PartitionOptions;
@@ -65,24 +66,10 @@ pub(crate) struct DemoOptions {
     pub(crate) common: CommonOptions,
 }
 
-/// The alias makes `clap` parse the list as one value, and not as a repeated option.
-type Addresses = Vec<String>;
-
 #[derive(Args, Debug)]
 pub(crate) struct RunOptions {
-    /// The broker's directory, created if it is missing
-    #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
-    /// Listen for peers at this address, on UDP unless `PAXOS_TRANSPORT=tcp`
-    /// [default: all interfaces, at the port of --peers]
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    listen: Option<String>,
-    /// The peer addresses of the brokers that found the cluster, or of some that are members
-    #[arg(long, value_name = "HOST:PORT,...", value_parser = addresses)]
-    peers: Option<Addresses>,
-    /// The address at which peers reach this broker, if it is neither in --peers nor --listen
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    advertise: Option<String>,
+    #[command(flatten)]
+    node: NodeFlags,
     /// Listen for Kafka clients [default: as last time, or 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) clients: Option<String>,
@@ -132,10 +119,10 @@ impl RunOptions {
     /// Overrides the defaults with the environment, and then with the flags.
     pub(crate) fn settings(&self, defaults: Settings) -> Result<Settings, SettingsError> {
         let mut settings = defaults.with_env()?;
-        settings.dir = self.dir.clone().or(settings.dir);
-        settings.listen = self.listen.clone().or(settings.listen);
-        settings.advertise = self.advertise.clone().or(settings.advertise);
-        settings.peers = self.peers.clone().unwrap_or(settings.peers);
+        settings.dir = self.node.dir.clone().or(settings.dir);
+        settings.listen = self.node.listen.clone().or(settings.listen);
+        settings.advertise = self.node.advertise.clone().or(settings.advertise);
+        settings.peers = self.node.peers.clone().unwrap_or(settings.peers);
         Ok(settings)
     }
 }

@@ -1,7 +1,8 @@
 //! Divides the process's file descriptors between its replicas, and between their ports.
 //!
 //! Clients get only what is left after the log, snapshots, peers and the admin socket have their
-//! reserve, so no number of connections can starve a replica.
+//! reserve, so connections to the client port cannot starve a replica. Status ports have no share,
+//! and that of `shard-store` accepts connections without a limit.
 
 use std::fs;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use paxos::service::{HostService, Kinds, open_host};
+use paxos::service::{HostService, Opener};
 use paxos::{CALL_BYTES_MAX, CallError};
 use testkit::{PATIENCE, eventually};
 use tokio::sync::{Notify, watch};

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
 use paxos::LOAD_BYTES_MAX;
-use paxos::service::{HostService, open_host};
+use paxos::service::{HostService, Opener};
 use paxos::settings::Settings;
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;

@@ -7,7 +7,7 @@ use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
 use super::library::app::{App, Context};
-use super::library::service::{AppGroup, GroupError, HostService, Kinds, open_host};
+use super::library::service::{AppGroup, GroupError, HostService, Kinds, Opener};
 use super::nodes::{Site, Words};
 
 /// The sum of all commands. Panics if it overflows.
@@ -38,7 +38,7 @@ pub(crate) fn group(number: u64) -> GroupId {
 
 impl Site {
     pub(crate) async fn host(&self, host: usize) -> HostService {
-        open_host(self.settings(host), kinds()).await.unwrap()
+        Opener::new(self.settings(host)).kinds(kinds()).host().await.unwrap()
     }
 
     pub(crate) async fn ready_hosts<const N: usize>(&self, hosts: [usize; N]) -> [HostService; N] {

@@ -1,0 +1,258 @@
+//! `consistent-core restore`, and the creation of a cluster's first member from a [`Store`].
+//!
+//! The library creates a member only from one of its own backups, and reads or writes those only
+//! through a node. A single-member node in memory therefore converts between a backup and a store.
+
+use std::error::Error;
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use futures::stream::{self, StreamExt as _};
+use paxos::archive::{ArchiveError, StoredBackup};
+use paxos::backup::Backup;
+use paxos::service::RestoreOrder;
+use paxos::storage::MemoryStorage;
+use paxos::{
+    ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions, ReplicaId, Slot,
+    StateMachine as _,
+};
+use server_kit::console::say;
+
+use crate::backup;
+use crate::config::deployment;
+use crate::config::options::Options;
+use crate::config::url::Url;
+use crate::member::machine::{Answer, Machine, Query};
+use crate::program::replica;
+use crate::store::entry::{LeaseId, Revision};
+use crate::store::image::Writer;
+use crate::store::{Command, Store};
+
+const REPLICA: ReplicaId = ReplicaId::new(1);
+/// The library's backup, while it is being turned into a member.
+const STAGED: &str = "restore.backup";
+/// The magic number of etcd's database files, and its offset in them.
+const BOLT_MAGIC: (usize, [u8; 4]) = (16, 0xED0C_DAED_u32.to_le_bytes());
+/// Leaves room for any number of later writes in a revision's 63 bits.
+const BUMP_MAX: i64 = 1 << 56;
+/// Time to replay a backup's log.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The first member of the new cluster.
+#[derive(Args, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Target {
+    /// The member's directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The member's peer URL. `run` replaces it with its own
+    #[arg(long, value_name = "URL", default_value = "http://localhost:2380")]
+    initial_advertise_peer_urls: Url,
+    /// Raises the revision by N and drops the history, so that no revision is used twice
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = 0..=BUMP_MAX)]
+    bump_revision: i64,
+    /// No effect: give it to `run`
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// No effect: give it to `run`
+    #[arg(long, value_name = "LIST")]
+    initial_cluster: Option<String>,
+    /// No effect: give it to `run`
+    #[arg(long, value_name = "TEXT")]
+    initial_cluster_token: Option<String>,
+}
+
+/// Creates the first member of a new cluster from a backup file, or the URL of a scheduled backup.
+pub(crate) async fn restore(file: &Path, target: &Target) -> Result<(), String> {
+    target.check()?;
+    let failed = |why: &dyn Error| format!("cannot restore {}: {why}", file.display());
+    let url = file.to_str().filter(|text| text.contains("://") || file.is_dir());
+    if url.is_none() {
+        fs::metadata(file).map_err(|error| failed(&error))?;
+    }
+
+    let mut order = target.record_order()?;
+    let loaded = match url {
+        Some(url) => download(url, &target.data_dir, &mut order).await,
+        None => load(file, &mut order).await.map_err(Into::into),
+    };
+    let store = match loaded {
+        Ok(store) => store,
+        Err(error) => {
+            if let Some(ArchiveError::NoBackup(_) | ArchiveError::Invalid(_)) = error.downcast_ref()
+            {
+                order.withdraw().map_err(|error| failed(&error))?;
+            }
+            return Err(failed(&*error));
+        }
+    };
+    target.create(store, order).await
+}
+
+async fn download(
+    url: &str,
+    dir: &Path,
+    order: &mut RestoreOrder,
+) -> Result<Store, Box<dyn Error + Send + Sync>> {
+    let backup = StoredBackup::find(url, &paxos::Settings::backup_from_env()?).await?;
+    order.replaces_source_of(&backup);
+
+    let manifest = backup.manifest();
+    let (Some("consistent-core"), [file]) = (manifest.application.as_deref(), &manifest.files[..])
+    else {
+        return Err("it is not a backup of consistent-core".into());
+    };
+
+    say(format_args!("reading {}", backup.url()));
+    let staged = dir.join(STAGED);
+    backup.download(&file.name, &staged).await?;
+
+    let store = load_export(&staged, order).await;
+    let _removed = fs::remove_file(&staged);
+    Ok(store?)
+}
+
+async fn load(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {
+    let mut file = BufReader::new(File::open(path).map_err(|error| error.to_string())?);
+    let head = file.fill_buf().map_err(|error| error.to_string())?;
+    if head.starts_with(&backup::MAGIC) {
+        backup::read(file).map_err(|error| error.to_string())
+    } else if head.starts_with(&paxos::backup::MAGIC) {
+        load_export(path, order).await
+    } else if head.get(BOLT_MAGIC.0..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC.1)) {
+        Err("it is a snapshot of etcd. Restore it with etcd's tools, start etcd on the result, and \
+             use `consistent-core import`"
+            .to_owned())
+    } else {
+        Err("it is not from `etcdctl snapshot save` on this store, or `paxosctl export`".to_owned())
+    }
+}
+
+async fn load_export(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {
+    let backup = Backup::open(path).map_err(|error| error.to_string())?;
+    backup.check_application("consistent-core").map_err(|error| error.to_string())?;
+    order.replaces(backup.info().origin.cluster);
+
+    let storage = memory_storage(ClusterId::new(!backup.info().origin.cluster.bits()));
+    backup.found(&mut storage.clone()).map_err(|error| error.to_string())?;
+
+    let foreign = |why: String| format!("it is not a backup of consistent-core: {why}");
+    let node = memory_node(storage, Machine::new(Arc::default())).await.map_err(foreign)?;
+    let answer = node.client().with_timeout(REPLAY_TIMEOUT).query(Query::Store).await;
+    let stopped = node.shutdown().await;
+    match answer {
+        Ok(Answer::Store(store)) => Ok(store),
+        _ => Err(foreign(stopped.to_string())),
+    }
+}
+
+fn memory_storage(cluster: ClusterId) -> MemoryStorage {
+    let membership = Membership::voters_only([REPLICA]).expect("one voter is a valid membership");
+    let group = GroupId::default();
+    MemoryStorage::formatted(Format { cluster, group, replica: REPLICA, membership })
+}
+
+async fn memory_node(storage: MemoryStorage, machine: Machine) -> Result<Node<Machine>, String> {
+    let options =
+        NodeOptions { snapshot_write_bytes_per_second: u64::MAX, ..NodeOptions::default() };
+    let builder = Node::builder()
+        .storage(storage)
+        .transport(MemoryNetwork::new().transport(REPLICA))
+        .config(replica::protocol_config(&Options::default()))
+        .options(options);
+    builder.start(machine).await.map_err(|error| error.to_string())
+}
+
+/// Derives the backup's cluster id from its contents, so that members that restore the same data
+/// recognize each other.
+fn source_of(store: &Store) -> Result<ClusterId, String> {
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+    for piece in Writer::new(store) {
+        hash.update(&piece.map_err(|error| error.to_string())?);
+    }
+
+    let digest = hash.finish();
+    let first = digest.as_ref().first_chunk().expect("SHA-256 yields 32 bytes");
+    Ok(ClusterId::new(u128::from_le_bytes(*first)))
+}
+
+/// Writes a backup of `store` in the library's format.
+async fn export(store: &Store, file: &Path) -> Result<(), String> {
+    let mut machine = Machine::new(Arc::default());
+    let image = stream::iter(Writer::new(store)).boxed();
+    machine.restore(Slot::ZERO, image).await.map_err(|error| error.to_string())?;
+
+    let node = memory_node(memory_storage(source_of(store)?), machine).await?;
+    // A snapshot needs an applied slot. This command changes nothing.
+    let client = node.client().with_timeout(REPLAY_TIMEOUT);
+    client.execute(Command::Revoke(LeaseId::NONE)).await.map_err(|error| error.to_string())?;
+
+    let exported = node.export(file).await;
+    node.shutdown().await;
+    exported.map(drop).map_err(|error| error.to_string())
+}
+
+/// Returns the current keys and leases of `store`, at a revision that is higher by `bump`.
+fn bumped(store: &Store, bump: i64) -> Result<Store, String> {
+    let revision = store.revision().0.checked_add(bump).ok_or("--bump-revision is too large")?;
+    let leases = store.leases().map(|(id, lease)| (id, lease.ttl));
+    Store::imported(Revision(revision), leases, store.entries().cloned())
+}
+
+impl Target {
+    /// Checks what can be checked before the data is read.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let dir = &self.data_dir;
+        if deployment::holds_member(dir) {
+            return Err(format!(
+                "{} holds a member: move it away first, and keep it, because its writes since the \
+                 snapshot are not restored",
+                dir.display()
+            ));
+        }
+        self.initial_advertise_peer_urls.check_dialable()
+    }
+
+    /// Keeps the member from starting empty if the work is interrupted.
+    pub(crate) fn record_order(&self) -> Result<RestoreOrder, String> {
+        let address = &self.initial_advertise_peer_urls.address;
+        RestoreOrder::record(&self.data_dir, address).map_err(|error| error.to_string())
+    }
+
+    /// Creates the member, with `store` as its state.
+    pub(crate) async fn create(&self, mut store: Store, order: RestoreOrder) -> Result<(), String> {
+        let dir = &self.data_dir;
+        // The old cluster's members and alarms do not apply to the new one.
+        store.clear_attributes();
+
+        if self.bump_revision > 0 {
+            store = bumped(&store, self.bump_revision)?;
+        }
+
+        let staged = dir.join(STAGED);
+        // Left by an interrupted attempt. If it cannot be removed, the export reports it.
+        let _removed = fs::remove_file(&staged);
+        export(&store, &staged).await?;
+
+        let backup = Backup::open(&staged).map_err(|error| error.to_string());
+        let restored =
+            backup.and_then(|backup| order.restore(&backup).map_err(|error| error.to_string()));
+        let _removed = fs::remove_file(&staged);
+        let cluster = restored?;
+        let dir = dir.display();
+        let keys = store.size().0;
+
+        let leases = store.leases_len();
+        let revision = store.revision().0;
+        say(format_args!(
+            "{dir} holds {keys} keys and {leases} leases at revision {revision}, as the only member \
+             of cluster {cluster}.\nStart it with `consistent-core run`. The other members join it, \
+             whether they are empty or restored from the same file. Each must list this member in \
+             --initial-cluster."
+        ));
+        Ok(())
+    }
+}

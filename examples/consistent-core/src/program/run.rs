@@ -1,0 +1,235 @@
+//! `consistent-core run`: one member that founds or joins its cluster through [`paxos::service`].
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::{self, try_join_all};
+use paxos::service::{Opener, Service};
+use paxos::settings::Codec;
+use paxos::{Epoch, Health, Settings, SettingsError, Slot};
+use server_kit::console::{self, say};
+use server_kit::descriptors::Allowance;
+use server_kit::signals::interrupted;
+use server_kit::systemd;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::config::deployment::{self, Deployment};
+use crate::config::flags::Flags;
+use crate::config::options::Options;
+use crate::config::url::Url;
+use crate::member::machine::Machine;
+use crate::member::roster::{self, Roster};
+use crate::member::{Member, NodeHandle, Views, peers};
+use crate::memory::Limit;
+use crate::program::replica;
+use crate::server::drain::{Ports, Stopping};
+use crate::server::listen::{Backend, Port};
+use crate::server::tls::{TlsFiles, report_expiry};
+use crate::server::{CONNECTIONS_MAX, Scope};
+
+/// Connections to the metrics ports. They have their own limit, so that clients cannot make a
+/// liveness probe fail.
+const METRICS_CONNECTIONS_MAX: usize = 64;
+/// How long a new member tries to publish its name before it serves clients.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+/// Returns the store's defaults, overridden by the `PAXOS_*` variables.
+fn base_settings(options: &Options, allowance: Allowance) -> Result<Settings, SettingsError> {
+    let mut settings = Settings::default();
+    settings.application = Some("consistent-core".to_owned());
+    settings.config = replica::protocol_config(options);
+    settings.node = replica::node_options(options);
+    settings.network = allowance.transport_limits();
+
+    let mut settings = settings.with_env()?;
+    // Backups of a stopped member hold commands, and `restore` reads them with this codec.
+    settings.codec = Codec::Postcard;
+    Ok(settings)
+}
+
+/// A node that has been opened, and may not be a member yet.
+struct Opened {
+    service: Service<Machine>,
+    views: Views,
+    was_empty: bool,
+}
+
+/// Completes `flags.options`, and logs what the operator should know about the flags.
+fn configure(flags: &mut Flags, allowance: Allowance) -> Result<Deployment, String> {
+    console::log_to(flags.log_outputs())?;
+    flags.options.memory = Limit::detect(1);
+    flags.options.http = flags.http.clone();
+    flags.options.max_learners = flags.max_learners;
+
+    let settings = base_settings(&flags.options, allowance).map_err(|error| error.to_string())?;
+    let deployment = Deployment::new(flags, settings)?;
+    flags.options.election_timeout = deployment.settings.config.election_timeout;
+
+    for warning in flags.notes.iter().chain(&deployment.warnings) {
+        tracing::warn!("{warning}");
+    }
+    Ok(deployment)
+}
+
+/// Runs the member until a signal arrives or it stops by itself.
+pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
+    let signal = interrupted()?;
+    let allowance = Allowance::claim(1, CONNECTIONS_MAX + METRICS_CONNECTIONS_MAX)?;
+    let deployment = configure(&mut flags, allowance)?;
+
+    // Whatever can fail comes first, so that a node never joins and then exits.
+    let tls = deployment.tls.clone().map(TlsFiles::watch).transpose()?;
+    let client_ports = try_join_all(deployment.client_urls.iter().map(Port::bind)).await?;
+    let http_ports = try_join_all(deployment.http_urls.iter().map(Port::bind)).await?;
+    let metrics_ports = try_join_all(deployment.metrics_urls.iter().map(Port::bind)).await?;
+    let opened = Opened::open(&deployment).await?;
+    let mut tasks = JoinSet::new();
+    let mut ports = Ports::default();
+    let ready = Arc::new(OnceLock::<Member>::new());
+    let probes = METRICS_CONNECTIONS_MAX.min(allowance.clients / 2);
+
+    let serve = async {
+        let slots = Arc::new(Semaphore::new(probes));
+        for port in metrics_ports {
+            let ready = Arc::clone(&ready);
+            let service = opened.service.clone();
+            let backend = move || match ready.get() {
+                Some(member) => Backend::Member(member.clone(), Scope::Metrics),
+                None => Backend::Starting(service.clone()),
+            };
+            ports.serve(future::ready(port.listen(Arc::clone(&slots), tls.as_ref())?), backend);
+        }
+
+        let member = opened.member(&flags, &deployment, ports.stopping()).await?;
+        replica::spawn_duties(&member, &mut tasks);
+        if let Some(tls) = tls.clone() {
+            let problems = opened.service.problems().clone();
+            tasks.spawn(report_expiry(tls, Arc::clone(&member.metrics), problems));
+        }
+
+        let publish = || roster::publish(member.clone());
+        if !opened.was_empty || timeout(PUBLISH_TIMEOUT, publish()).await.is_err() {
+            tasks.spawn(publish());
+        }
+
+        let slots = Arc::new(Semaphore::new(allowance.clients - probes));
+        let scope = if http_ports.is_empty() { Scope::Clients } else { Scope::Grpc };
+        let http_ports = http_ports.into_iter().map(|port| (port, Scope::Http));
+        for (port, scope) in client_ports.into_iter().map(|port| (port, scope)).chain(http_ports) {
+            let member = member.clone();
+            let backend = move || Backend::Member(member.connect(), scope);
+            ports.serve(future::ready(port.listen(Arc::clone(&slots), tls.as_ref())?), backend);
+        }
+
+        banner(&flags.name, &member.roster, &deployment);
+        ready.get_or_init(|| member);
+        systemd::notify_ready();
+        Err(format!("the member stopped: {}", opened.service.stopped().await))
+    };
+
+    let outcome = tokio::select! {
+        name = signal => {
+            say(format_args!("consistent-core: {name}, stopping"));
+            Ok(())
+        }
+        failed = serve => failed,
+    };
+
+    let stop = async {
+        ports.drain(deployment.settings.node.request_timeout).await;
+        tasks.shutdown().await;
+        opened.service.shutdown().await
+    };
+    let stopped = tokio::select! {
+        stopped = stop => stopped,
+        name = interrupted()? => return Err(format!("{name} again: no clean shutdown")),
+    };
+    outcome.and(stopped.map_err(|error| format!("the member did not shut down cleanly: {error}")))
+}
+
+impl Opened {
+    async fn open(deployment: &Deployment) -> Result<Self, String> {
+        let was_empty = !deployment::holds_member(deployment.dir());
+        let (views, machine) = Views::with_machine();
+        let service = Opener::new(deployment.settings.clone()).machine(machine).await;
+        let service = service.map_err(|error| error.to_string())?;
+        service.screen_joins(roster::screen);
+        peers::serve(&service, views.clone());
+        Ok(Self { service, views, was_empty })
+    }
+
+    /// Returns whether the member was stopped before it had caught up for the first time.
+    fn lacks_state(&self) -> bool {
+        let membership = self.service.membership().expect("the node is a member");
+        let is_joining = membership.joining().iter().any(|own| Some(own.id) == self.service.id());
+        is_joining || self.views.applied() == Slot::ZERO
+    }
+
+    /// Waits until the node may serve clients. A restarted member does so even without a quorum,
+    /// from its own state. A new one has no state to serve until it has caught up.
+    async fn member(
+        &self,
+        flags: &Flags,
+        deployment: &Deployment,
+        stopping: Stopping,
+    ) -> Result<Member, String> {
+        let service = &self.service;
+        let mut is_new = true;
+        if let Some(node) = service.node().filter(|_| !self.was_empty) {
+            replica::catch_up(node).await;
+            while service.health() == Health::CatchingUp {
+                sleep(POLL_PAUSE).await;
+            }
+            is_new = !service.health().is_ready() && self.lacks_state();
+            if is_new {
+                tracing::warn!("this member has no state to serve yet: waiting for a leader");
+            }
+        }
+
+        if is_new {
+            service.ready().await.map_err(|error| error.to_string())?;
+        }
+
+        let (cluster, membership) =
+            service.cluster().zip(service.membership()).expect("the node is a member");
+        if self.was_empty && membership.epoch() == Epoch::FIRST && membership.voters().len() == 1 {
+            tracing::warn!(
+                "founded a new, empty cluster, because {} was empty and no other member is listed. \
+                 If this member belongs to an existing cluster, stop it, empty that directory, and \
+                 list all members in --initial-cluster",
+                deployment.dir().display()
+            );
+        }
+
+        let Some(own) = membership.members().find(|own| Some(own.id) == service.id()) else {
+            return Err(format!("the member stopped: {}", service.stopped().await));
+        };
+
+        // A new address may not be recorded yet.
+        let advertised = deployment.settings.advertise.clone().map(|address| vec![address]);
+        let own = &paxos::Member {
+            addresses: advertised.unwrap_or(own.addresses.clone()),
+            ..own.clone()
+        };
+
+        let published = (&flags.name[..], &deployment.advertised_urls[..]);
+        let roster = Roster::of_service(cluster, own, published, deployment.has_https_peers());
+        let node = NodeHandle::Service(service.clone());
+        Ok(Member::new(node, self.views.clone(), roster, flags.options.clone(), stopping))
+    }
+}
+
+fn banner(name: &str, roster: &Roster, deployment: &Deployment) {
+    let urls: Vec<_> = deployment.client_urls.iter().map(Url::to_string).collect();
+    say(format_args!(
+        "{name} (member {:x}, {}) of cluster {}: clients on {}, data in {}",
+        roster.id,
+        roster.replica,
+        roster.cluster,
+        urls.join(","),
+        deployment.dir().display()
+    ));
+}

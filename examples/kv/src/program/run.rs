@@ -1,0 +1,146 @@
+//! `kv run`: one replica that founds or joins its cluster by itself, through [`paxos::service`].
+
+use std::sync::Arc;
+
+use paxos::service::{Opener, Service};
+use paxos::settings::Codec;
+use paxos::{Consistency, Settings};
+use resp_server::budget::Budget;
+use resp_server::console::say;
+use resp_server::descriptors::Allowance;
+use resp_server::listen::listen;
+use resp_server::server::Shared;
+use resp_server::signals::interrupted;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use crate::program::cli::NodeOptions;
+use crate::replica::machine::{Machine, Published};
+use crate::replica::{self, failure, info, memory, sweeper};
+use crate::server::backend::{Backend, Executed, Failure};
+use crate::server::command::InfoSection;
+use crate::server::handler;
+use crate::store::{Command, Op, Query, Read};
+
+/// Runs the replica until a signal arrives or it stops by itself.
+pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
+    let signal = interrupted()?;
+    let access = options.run.access.load()?;
+    let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
+    let settings = settings(&options, allowance).map_err(|error| error.to_string())?;
+    let dir = settings.dir.clone().unwrap_or_default();
+    let members = settings.peers.len().max(3);
+    let status = match &options.status {
+        Some(address) => Some(TcpListener::bind(address).await.map_err(|error| {
+            format!("cannot listen for probes on {address}: {error}; choose another with --status")
+        })?),
+        None => None,
+    };
+
+    let published = Published::default();
+    let node = Opener::new(settings).machine(Machine::new(published.clone())).await;
+    let node = node.map_err(|error| error.to_string())?;
+    let (listener, clients) = listen(&dir, options.clients, &options.run.access).await?;
+    say(format_args!("clients on {clients}, data in {}", dir.display()));
+    if let Some(listener) = status {
+        tokio::spawn(node.probes().serve(listener));
+    }
+
+    let bound = memory::bound_besides_data(1, members);
+    let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients, access);
+    let consistency = options.run.reads;
+    let (closing, closed) = watch::channel(false);
+    let backend = ServiceBackend {
+        node: node.clone(),
+        consistency,
+        published: published.clone(),
+        shared: Arc::clone(&shared),
+    };
+    let server = tokio::spawn(handler::serve(listener, backend, shared, closed));
+    let running = async {
+        if node.ready().await.is_ok() {
+            resp_server::systemd::notify_ready();
+        }
+        node.stopped().await
+    };
+    tokio::select! {
+        name = signal => say(format_args!("kv run: {name}, stopping")),
+        _ = running => {}
+        () = sweeper::run(|| node.node(), &published) => {}
+    }
+    let stopping = async {
+        closing.send_replace(true);
+        if let Err(error) = server.await {
+            tracing::error!(%error, "the Redis server task failed");
+        }
+        node.shutdown().await.map_err(|error| format!("the replica stopped by itself: {error}"))
+    };
+    tokio::select! {
+        stopped = stopping => stopped?,
+        name = interrupted()? => return Err(format!("{name} again: exiting without a clean shutdown")),
+    }
+    say("kv run: stopped; all acknowledged writes are on disk");
+    Ok(())
+}
+
+/// Returns kv's limits, overridden by the environment and then by the flags.
+fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, paxos::SettingsError> {
+    let mut settings = Settings::default();
+    settings.application = Some("kv".to_owned());
+    settings.codec = Codec::Postcard;
+    settings.config = replica::protocol_config();
+    settings.network = allowance.transport_limits();
+    settings.node = replica::node_options();
+    settings.wal = replica::wal_options();
+    // The limits on commands keep each call of the state machine short.
+    settings.host.apply_thread = false;
+
+    let log_bytes = options.run.snapshot_mib << 20;
+    settings.node.snapshot_log_bytes = log_bytes;
+    settings.node.trim_reserve_bytes = log_bytes;
+    settings.wal.recycled_bytes_max = log_bytes;
+
+    let mut settings = settings.with_env()?;
+    settings.dir = options.dir.clone().or(settings.dir);
+    settings.listen = options.listen.clone().or(settings.listen);
+    settings.advertise = options.advertise.clone().or(settings.advertise);
+    settings.peers = options.peers.clone().unwrap_or(settings.peers);
+    Ok(settings)
+}
+
+/// The [`Backend`] of a node that may not be a member yet.
+#[derive(Clone, Debug)]
+struct ServiceBackend {
+    node: Service<Machine>,
+    consistency: Consistency,
+    published: Published,
+    shared: Arc<Shared>,
+}
+
+impl Backend for ServiceBackend {
+    async fn execute(&self, command: Command) -> Result<Executed<Op>, Failure> {
+        let client = self.node.client().await.map_err(failure)?;
+        let node = self.node.node().expect("a service with a client has a node");
+        replica::execute(node, client, command).await
+    }
+
+    async fn read(&self, query: Query) -> Result<Executed<Read>, Failure> {
+        let client = self.node.client().await.map_err(failure)?;
+        client.read(self.consistency, query).await.map_err(failure)
+    }
+
+    fn info(&self, section: InfoSection) -> String {
+        let Some(node) = self.node.node() else {
+            return info::without_replica(section, &self.node.health(), &self.shared);
+        };
+
+        info::text(
+            section,
+            &node.status(),
+            &node.metrics(),
+            &self.published.summary(),
+            &self.shared,
+        )
+    }
+}

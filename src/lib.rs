@@ -161,7 +161,6 @@ pub mod time;
 
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
 mod audit;
-mod catalog;
 mod clock;
 mod compat;
 mod driver;
@@ -171,15 +170,9 @@ mod options;
 mod pipeline;
 mod priority;
 mod problem;
-mod replica_ids;
-#[cfg(all(test, feature = "service"))]
-mod serde_tests;
 mod shared;
 mod snapshot;
-#[cfg(feature = "ctl")]
-mod standby;
 mod switch;
-mod trace;
 mod wire;
 mod worker;
 
@@ -213,8 +206,8 @@ pub use crate::service::TestCluster;
 #[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::service::{
-    AppClient, AppNode, Group, HostService, Kinds, Service, ServiceError, SessionToken, StateDir,
-    connect, connect_host, open, open_host, open_on_disk, open_with,
+    AppClient, AppNode, Group, HostService, Kinds, Opener, Service, ServiceError, SessionToken,
+    StateDir, connect, connect_host, open,
 };
 #[cfg(feature = "service")]
 #[doc(inline)]
@@ -259,3 +252,8 @@ pub use crate::{
 };
 #[doc(hidden)]
 pub use paxos_core::port::Room;
+
+#[cfg(feature = "service")]
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::service::{open_host, open_on_disk, open_with};

@@ -438,7 +438,7 @@ impl Shared {
     /// Returns the host of a member, or `replica` itself if it is none.
     #[cfg(feature = "service")]
     pub(crate) fn host_of(&self, replica: ReplicaId) -> ReplicaId {
-        use crate::replica_ids::{RETURNED_ID_MIN, host_of};
+        use crate::cluster::replica_ids::{RETURNED_ID_MIN, host_of};
 
         if replica < RETURNED_ID_MIN {
             return replica;

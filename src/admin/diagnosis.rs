@@ -6,8 +6,8 @@ use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::membership::Membership;
 use paxos_core::port::DiskSpace;
 
+use crate::cluster::replica_ids::host_of;
 use crate::problem::Problem;
-use crate::replica_ids::host_of;
 use crate::shared::Shared;
 use crate::status::{Leadership, Pace, Published};
 

@@ -550,7 +550,7 @@ impl MembersReport {
 impl MemberReport {
     fn of(member: &Member) -> Self {
         Self {
-            is_standby: crate::standby::is_standby(member),
+            is_standby: crate::cluster::standby::is_standby(member),
             id: member.id,
             addresses: member.addresses.clone(),
             keys: member.keys.iter().map(format_pin).collect(),

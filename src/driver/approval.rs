@@ -14,11 +14,11 @@ use std::sync::Arc;
 use paxos_core::ids::{Incarnation, ReplicaId, Time};
 use paxos_core::port::Lane;
 
-use crate::catalog;
 use crate::compat::{Checker, ReleaseId, without_defaults};
 use crate::driver::Driver;
 use crate::driver::upgrade::COMMAND_CHECKS;
 use crate::error::{ClientError, Incompatibility, Rejection};
+use crate::machine::catalog;
 use crate::pipeline::queue::{Request, RequestKind, SessionTag};
 use crate::pipeline::waiters::Waiter;
 use crate::wire::compat_frame::CompatFrame;

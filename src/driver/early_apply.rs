@@ -9,8 +9,8 @@ use paxos_core::ids::{Slot, Time};
 use paxos_core::value::{CommandKind, Value};
 
 use crate::audit::Marker;
-use crate::catalog;
 use crate::driver::Driver;
+use crate::machine::catalog;
 use crate::mailbox::{ImageResult, PageRequest};
 use crate::pipeline::waiters::Waiter;
 

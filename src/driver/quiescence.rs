@@ -13,10 +13,10 @@ use paxos_core::membership::Membership;
 use paxos_core::message::{Body, Heartbeat, Message};
 use paxos_core::port::DiskSpace;
 
+use crate::cluster::replica_ids::{host_in, host_of};
 use crate::driver::Driver;
 use crate::driver::slowdown::Slowdown;
 use crate::pipeline::waiters::Waiter;
-use crate::replica_ids::{host_in, host_of};
 use crate::shared::Closing;
 use crate::switch::GroupLink;
 use crate::wire::quiescence::{Agreement, Due, Newest};
@@ -353,7 +353,7 @@ impl<W: Waiter> Driver<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica_ids::member_on;
+    use crate::cluster::replica_ids::member_on;
 
     #[test]
     fn balancing_spreads_leaders_evenly_with_all_hosts_and_with_one_down() {

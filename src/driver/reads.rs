@@ -14,9 +14,9 @@ use paxos_core::output::{QuorumReadLoss, ReadTicket};
 use paxos_core::port::{Lane, Sent};
 use paxos_core::trace::Event;
 
-use crate::catalog;
 use crate::driver::Driver;
 use crate::error::{ClientError, Rejection};
+use crate::machine::catalog;
 use crate::mailbox::ApplyMsg;
 use crate::pipeline::queue::{RequestKind, SessionTag};
 use crate::pipeline::reads::{PeerRead, Settled};

@@ -9,13 +9,13 @@ use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
 use crate::audit::{AuditOptions, Budget};
-use crate::catalog::CatalogMachine;
 use crate::codec::{CommandCodec, Postcard};
 use crate::driver::Supervisor;
 use crate::host::handle::Resources;
 use crate::host::isolate::isolated;
 use crate::host::{Host, HostError};
 use crate::machine::StateMachine;
+use crate::machine::catalog::CatalogMachine;
 use crate::node::Node;
 use crate::node::builder::{Environment, Parts, Prepared, assemble, prepare};
 use crate::options::NodeOptions;

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::audit::Budget;
 use crate::clock::Clock;
+use crate::cluster::replica_ids::replica_in;
 use crate::error::StopReason;
 use crate::host::isolate::SLOW_THREADS_MAX;
 use crate::host::scheduler::Scheduler;
@@ -26,7 +27,6 @@ use crate::metrics::Meters;
 use crate::node::{NodeIdentity, control};
 use crate::options::NodeOptions;
 use crate::priority::prioritized;
-use crate::replica_ids::replica_in;
 use crate::shared::{Closing, Shared};
 use crate::status::{Leadership, NodeStatus};
 use crate::switch::Switch;

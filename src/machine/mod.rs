@@ -3,6 +3,8 @@
 //! The approach follows Schneider, "Implementing Fault-Tolerant Services Using the State Machine
 //! Approach".
 
+pub(crate) mod catalog;
+
 use core::fmt;
 use core::future::poll_fn;
 use core::task::Poll;
@@ -14,8 +16,6 @@ use futures::stream::BoxStream;
 use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Level;
 use serde::{Serialize, de::DeserializeOwned};
-
-use crate::catalog;
 
 /// A serialized state, in chunks of any size.
 pub type SnapshotStream = BoxStream<'static, std::io::Result<Bytes>>;

@@ -15,10 +15,10 @@ use paxos_core::ids::Slot;
 use paxos_core::value::{CommandKind, Value};
 use tokio::sync::{oneshot, watch};
 
-use crate::catalog;
 use crate::codec::CommandCodec;
 use crate::error::StreamEnd;
 use crate::machine::Batch;
+use crate::machine::catalog;
 use crate::mailbox::{Control, Page, PageRequest};
 use crate::shared::Shared;
 use crate::status::NodeEventState;

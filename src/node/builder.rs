@@ -20,13 +20,13 @@ use paxos_core::trace::Event;
 use paxos_core::value::Level;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::catalog::{self, CatalogMachine};
 use crate::clock::{Clock, SystemClock};
 use crate::codec::{CommandCodec, Postcard};
 use crate::compat::Checker;
 use crate::driver::{Driver, DriverParts, SnapshotInit, Supervisor, client_id};
 use crate::error::StartError;
 use crate::history::{Checkpoints, HistoryCheck};
+use crate::machine::catalog::{self, CatalogMachine};
 use crate::machine::{SnapshotError, StateMachine};
 use crate::mailbox::{Image, WorkerEvent, apply_queue};
 use crate::metrics::Meters;
@@ -393,7 +393,7 @@ impl Restored {
         init.lost_slot = lost.copied().unwrap_or_default();
 
         let can_restore = implements_restore(machine);
-        if !supports_snapshots(machine, can_restore, replica).await {
+        if !supports_snapshots(machine, can_restore, recovered.format.replica).await {
             return Ok(());
         }
 

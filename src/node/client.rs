@@ -17,10 +17,10 @@ use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
 use paxos_core::value::{CommandKind, Level};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::catalog;
 use crate::codec::CommandCodec;
 use crate::error::{ClientError, RaiseError, Rejection, Uncertainty};
 use crate::machine::StateMachine;
+use crate::machine::catalog;
 use crate::node::raise::target_level;
 use crate::pipeline::admission::ClientBucket;
 use crate::pipeline::queue::{Request, RequestKind, SessionTag};

@@ -5,9 +5,9 @@ use paxos_core::ids::{Epoch, ReplicaId, Slot};
 use paxos_core::membership::Change;
 use tokio::sync::oneshot;
 
+use crate::cluster::replica_ids::replica_in;
 use crate::error::{MakeSnapshotError, ReconfigureError, TransferError, TrimLogError};
 use crate::mailbox::{Control, OpenSnapshot};
-use crate::replica_ids::replica_in;
 use crate::shared::{Closing, Shared};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::Changed;

@@ -4,9 +4,9 @@ use futures::stream::{self, StreamExt};
 use paxos_core::ids::Slot;
 use paxos_core::port::Recovered;
 
+use crate::cluster::replica_ids::is_returned;
 use crate::error::StartError;
 use crate::machine::StateMachine;
-use crate::replica_ids::is_returned;
 
 /// Returns the highest slot that the storage holds anything for.
 ///

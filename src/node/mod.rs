@@ -42,7 +42,7 @@ pub use crate::node::builder::Builder;
 pub use crate::node::client::Client;
 pub use crate::node::command_stream::{AppliedCommand, CommandStream};
 pub use crate::options::NodeOptions;
-pub use crate::trace::{TraceFile, TraceSink};
+pub use crate::options::trace::{TraceFile, TraceSink};
 pub use paxos_core::config::Config;
 pub use paxos_core::port::Format;
 

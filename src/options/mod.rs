@@ -1,12 +1,14 @@
 //! A node's limits and timeouts. The protocol's own settings are in [`crate::Config`].
 
+pub(crate) mod trace;
+
 use core::time::Duration;
 use std::sync::Arc;
 
 use paxos_core::config::Config;
 
 use crate::error::StartError;
-use crate::trace::TraceSink;
+use crate::options::trace::TraceSink;
 
 /// A node's limits and timeouts. Start from [`NodeOptions::default`].
 #[derive(Clone, Debug)]

@@ -7,8 +7,8 @@ use paxos_core::membership::{Change, Member, Membership};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::service::message::{self, Request, Response};
-use crate::service::plan::canonical;
+use crate::service::protocol::addresses::canonical;
+use crate::service::protocol::message::{self, Request, Response};
 
 /// Decodes `data` as a request and as a response, and uses the result as a node would.
 pub fn run(data: &[u8]) {

@@ -1,7 +1,7 @@
 //! The high-level API: a node that sets up its own directory, keys and membership.
 //!
-//! [`open`] runs an [`App`], [`open_machine`] any [`StateMachine`], and [`open_on_disk`] one that
-//! keeps its state in files. Every replica makes the same call with the same peers and credentials:
+//! [`open`] runs an [`App`]. An [`Opener`] also runs any [`StateMachine`], in memory or in files.
+//! Every replica makes the same call with the same peers and credentials:
 //!
 //! | The directory | The peers | The node |
 //! |---|---|---|
@@ -10,94 +10,65 @@
 //! | is empty | are members of a cluster with the same names | joins under a new id, and replaces the member that had its address |
 //! | is empty | anything else | waits, and logs why |
 //!
-//! That state machine is the *main group*. [`open_with`] adds further groups on the same directories,
-//! and [`open_host`] runs only such groups.
+//! That state machine is the *main group*. [`Opener::kinds`] adds further groups on the same
+//! directories, and [`Opener::host`] runs only such groups.
 //!
 //! [`connect`] uses the same settings in a program that runs no replica. docs/deployment.md covers
 //! running a cluster, and docs/protocol.md §20 has the safety argument.
 
-mod address;
-mod admin;
-mod admit;
-mod app_client;
-mod app_group;
-mod app_node;
-mod auto_raise;
-mod backup_schedule;
+mod aliases;
 mod backups;
-mod bootstrap;
-mod calls;
-mod catch_up;
-mod certificates;
-mod client_link;
-mod conflict;
-mod connector;
-mod contact;
-mod credentials;
-mod decommission;
+mod blocking;
+mod control;
 mod directory;
-mod discovery;
 mod error;
-mod first_level;
-mod forward;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod gossip;
 mod groups;
-mod handle;
-mod health;
-mod host_service;
-mod launch;
+mod handles;
 mod leading;
+mod lifecycle;
 mod lineage;
-mod message;
-mod network;
-mod newcomers;
-mod opened;
-mod peers;
-mod plan;
-mod profile;
-mod rejoin;
+mod membership;
+mod protocol;
 mod reporter;
-mod rotation;
 mod routing;
-mod runner;
-mod running;
 mod server;
-mod startup;
 mod state;
-mod state_dir;
-mod storage;
 #[cfg(feature = "sim")]
 mod test_cluster;
-mod voters;
 
-use std::io;
-use std::sync::Arc;
-
-pub use self::app_client::AppClient;
-pub use self::app_group::AppGroup;
-pub use self::app_node::AppNode;
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use self::aliases::{
+    open_host, open_machine, open_machine_with, open_on_disk, open_on_disk_with, open_with,
+};
 pub use self::backups::{
     Dump, DumpError, RestoreOrder, SurvivingGroup, Survivors, restore, restore_stored,
 };
+pub use self::directory::state_dir::StateDir;
 pub use self::error::{OperationError, ServiceError};
-pub use self::gossip::{HostInfo, LOAD_BYTES_MAX};
+pub use self::gossip::HostInfo;
 pub use self::groups::{GroupError, Kinds, Placement};
-pub use self::handle::Service;
-pub use self::health::Health;
-pub use self::host_service::{HostService, open_host};
-use self::launch::{Launch, Main};
+pub use self::handles::app_client::AppClient;
+pub use self::handles::app_group::AppGroup;
+pub use self::handles::app_node::AppNode;
+pub use self::handles::host_service::HostService;
+pub use self::handles::opener::Opener;
+pub use self::handles::service::Service;
 pub use self::leading::{LeaderTask, Leading};
 pub use self::lineage::supersede::supersede;
+pub use self::protocol::gossip_table::LOAD_BYTES_MAX;
+use self::routing::connector;
 pub use self::routing::{
     Changes, Group, GroupType, HostClient, Machine, SessionToken, connect_host,
 };
-pub use self::state_dir::StateDir;
+pub use self::state::health::Health;
 #[cfg(feature = "sim")]
 pub use self::test_cluster::TestCluster;
-use crate::app::{App, Replicated};
+use crate::app::App;
 use crate::machine::StateMachine;
 use crate::remote::client::RemoteClient;
 use crate::settings::Settings;
@@ -145,89 +116,7 @@ pub use crate::switch::{CALL_BYTES_MAX, CallError};
 /// Fails if a setting is missing or invalid, the port is in use, or the directory is in use,
 /// damaged, or was created with another codec or secret.
 pub async fn open<A: App>(settings: Settings, state: A) -> Result<AppNode<A>, ServiceError> {
-    open_with(settings, state, Kinds::new()).await
-}
-
-/// Like [`open`], for a program that also creates groups of these kinds, through [`Service::host`].
-///
-/// A running cluster changes from [`open`] to this one node at a time, on its directories. The first
-/// group can be created once all members have changed, and from then on they cannot change back.
-///
-/// # Errors
-///
-/// As [`open`].
-pub async fn open_with<A: App>(
-    settings: Settings,
-    state: A,
-    kinds: Kinds,
-) -> Result<AppNode<A>, ServiceError> {
-    let machine = Replicated::new(state).drop_fields(&settings.drop_fields);
-    let queries = machine.queries();
-    let service = open_machine_with(settings, machine, kinds).await?;
-    service.serve_clients();
-    Ok(AppNode::new(service, queries))
-}
-
-/// Like [`open`], for a [`StateMachine`]. Remote clients are refused until
-/// [`Service::serve_clients`] is called.
-///
-/// # Errors
-///
-/// As [`open`].
-pub async fn open_machine<M: StateMachine>(
-    settings: Settings,
-    machine: M,
-) -> Result<Service<M>, ServiceError> {
-    open_machine_with(settings, machine, Kinds::new()).await
-}
-
-/// Like [`open_with`], for a [`StateMachine`]. Remote clients are refused until
-/// [`Service::serve_clients`] is called.
-///
-/// # Errors
-///
-/// As [`open`].
-pub async fn open_machine_with<M: StateMachine>(
-    settings: Settings,
-    machine: M,
-    kinds: Kinds,
-) -> Result<Service<M>, ServiceError> {
-    let launch = Launch::with_main(Main::Given(machine), kinds);
-    let (state, runner) = runner::start(settings, launch).await?;
-    Ok(Service::new(state, runner))
-}
-
-/// Like [`open_machine`], for a state machine that keeps its state in files and implements
-/// [`StateMachine::sync_state`], so that it may be larger than memory. See docs/on-disk-state.md.
-///
-/// `open` may block. It gets the replica's directory, once the node is a member of a cluster. If the
-/// files there are missing, [damaged](StateDir::report) or do not fit the log, the node joins again
-/// under a new id, and `open` gets a new directory.
-///
-/// # Errors
-///
-/// As [`open`], if `open` fails, and if the files are unusable while the other nodes have no quorum
-/// without this one. The files are then kept.
-pub async fn open_on_disk<M: StateMachine>(
-    settings: Settings,
-    open: impl Fn(&StateDir) -> io::Result<M> + Send + Sync + 'static,
-) -> Result<Service<M>, ServiceError> {
-    open_on_disk_with(settings, open, Kinds::new()).await
-}
-
-/// Like [`open_on_disk`], for a program that also creates groups, as with [`open_with`].
-///
-/// # Errors
-///
-/// As [`open_on_disk`].
-pub async fn open_on_disk_with<M: StateMachine>(
-    settings: Settings,
-    open: impl Fn(&StateDir) -> io::Result<M> + Send + Sync + 'static,
-    kinds: Kinds,
-) -> Result<Service<M>, ServiceError> {
-    let launch = Launch::with_main(Main::OnDisk(Arc::new(open)), kinds);
-    let (state, runner) = runner::start(settings, launch).await?;
-    Ok(Service::new(state, runner))
+    Opener::new(settings).app(state).await
 }
 
 /// Connects to a cluster of `A` from a program that runs no replica.

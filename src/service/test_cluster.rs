@@ -18,9 +18,9 @@ use crate::app::App;
 use crate::machine::StateMachine;
 use crate::mailbox::Control;
 use crate::remote::client::session::random_id;
-use crate::service::directory::{Directory, Record};
-use crate::service::runner::blocking;
-use crate::service::{AppNode, Service, ServiceError, open, storage};
+use crate::service::blocking::blocking;
+use crate::service::directory::{Directory, Record, storage};
+use crate::service::{AppNode, Service, ServiceError, open};
 use crate::settings::{AdminSocket, Secret, Settings};
 
 /// Generous, because other tests may be loading the machine.

@@ -8,7 +8,7 @@ use paxos_core::ids::{Epoch, GroupId, Incarnation, ReplicaId};
 use paxos_core::membership::{FormerMember, Member};
 use paxos_core::port::{Frame, Sent, Transport, TransportCounters, TransportEvent};
 
-use crate::replica_ids::{RETURNED_ID_MIN, host_of};
+use crate::cluster::replica_ids::{RETURNED_ID_MIN, host_of};
 use crate::switch::Switch;
 use crate::wire::envelope::Envelope;
 use crate::wire::liveness::Liveness;

@@ -9,7 +9,7 @@ use paxos_core::ids::{Incarnation, ReplicaId};
 use paxos_core::membership::Member;
 use paxos_core::port::TransportEvent;
 
-use crate::replica_ids::host_of;
+use crate::cluster::replica_ids::host_of;
 
 /// A link to a peer: the peer's incarnation, and a number that no other link has.
 pub(super) type Link = (Incarnation, u64);

@@ -9,8 +9,8 @@ use paxos_core::port::{Channel, Frame, Lane, Sent, TransportEvent};
 
 use super::*;
 use crate::clock::CoarseClock;
+use crate::cluster::replica_ids::{RETURNED_ID_MIN, member_on};
 use crate::memory::MemoryNetwork;
-use crate::replica_ids::{RETURNED_ID_MIN, member_on};
 use crate::wire::switch_frame::{HostHeartbeat, Stopped, SwitchFrame};
 
 const GROUP: GroupId = GroupId::new(7);

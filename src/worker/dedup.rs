@@ -12,10 +12,10 @@ use paxos_core::value::{Batch, Command, CommandKind, Level};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::catalog::{self, CatalogMachine};
 use crate::codec::{Limits, checked};
 use crate::error::{ClientError, Rejection};
 use crate::machine::SnapshotError;
+use crate::machine::catalog::{self, CatalogMachine};
 use crate::metrics::Meters;
 use crate::snapshot::image::Head;
 

@@ -124,7 +124,7 @@ fn messages_from_other_incarnations_are_counted() {
     all.told(3, Prepare { ballot: ballot(1, 3), from: slot(1) }, |_| {});
     let beat = all.harness.pulse_of_a_peer();
     let few = |harness: &mut Harness| {
-        (0..16).for_each(|_| says(harness, id(2), next, beat.clone().into()))
+        (0..16).for_each(|_| says(harness, id(2), next, beat.clone().into()));
     };
     all.when("they wait until it is remembered", few, |_| {});
     all.when("one more", |harness| says(harness, id(2), next, beat.clone().into()), stale);

@@ -189,7 +189,7 @@ fn incarnation_is_refused_if_it_holds_less_than_previously_reported() {
                 (false, true) => harness.hear(&[2], |_, heartbeat| heartbeat.durable = slot(at)),
                 // The promise in a heartbeat is not necessarily durable.
                 (false, false) => {
-                    harness.hear(&[2], |_, heartbeat| heartbeat.promised = Some(under))
+                    harness.hear(&[2], |_, heartbeat| heartbeat.promised = Some(under));
                 }
             }
             ballots.extend(tells_ballot.then_some(under));

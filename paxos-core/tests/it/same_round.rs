@@ -190,7 +190,7 @@ fn a_leader_steps_down_only_for_the_higher_leader() {
         }),
         ("Reject", |harness, promised| harness.receive(id(1), Reject { refused: LOW, promised })),
         ("Heartbeat", |harness, other| {
-            harness.hear(&[1], |_, heartbeat| heartbeat.promised = Some(other))
+            harness.hear(&[1], |_, heartbeat| heartbeat.promised = Some(other));
         }),
     ];
     for (way, tell) in ways {

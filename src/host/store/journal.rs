@@ -23,12 +23,12 @@ use tokio::sync::{oneshot, watch};
 
 use super::queues::{GroupCommit, Queues, Reply, Stored};
 use super::{Identity, SNAPSHOTS_MAX, lock, refusal};
+use crate::cluster::replica_ids::{host_in, is_returned};
 use crate::error::{StartError, StopReason, panic_message};
 use crate::host::error::HostError;
 use crate::mailbox::WorkerEvent;
 use crate::mailbox::permits::Permits;
 use crate::metrics::Meters;
-use crate::replica_ids::{host_in, is_returned};
 use crate::snapshot::log_bytes::STEP_BYTES;
 use crate::worker::budget::LogBudget;
 

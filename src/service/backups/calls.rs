@@ -7,10 +7,9 @@ use bytes::Bytes;
 use paxos_core::ids::{GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-use super::{images, lost_groups, text};
-use crate::service::calls::{self, BACKUPS};
+use super::{Backups, images, lost_groups, text};
+use crate::service::control::calls::{self, BACKUPS};
 use crate::service::groups::Groups;
-use crate::service::state::State;
 use crate::switch::Incoming;
 
 /// The time for a call that copies a whole state. It fails earlier if the host becomes unreachable.
@@ -63,17 +62,17 @@ pub(super) fn reply(groups: &Groups, call: &Incoming, outcome: Result<Bytes, Str
     groups.host.resources().switch.answer(call, Ok(body.into()));
 }
 
-pub(in crate::service) async fn answer_call(state: Arc<State>, call: Incoming) {
-    let groups = state.groups.get().expect("only a running host serves calls");
+pub(crate) async fn answer_call(backups: Arc<Backups>, call: Incoming) {
+    let groups = backups.state.groups.get().expect("only a running host serves calls");
     let outcome = match postcard::from_bytes(&call.request.body) {
         Ok(Call::Open { group, image }) => {
-            return images::serve(&state.open_images, groups, group, image, call).await;
+            return images::serve(&backups.open_images, groups, group, image, call).await;
         }
-        Ok(Call::Read { image }) => state.open_images.read(image).await,
+        Ok(Call::Read { image }) => backups.open_images.read(image).await,
         Ok(Call::Probe(group)) => Ok(encode(&lost_groups::probe(groups, group))),
         Ok(Call::Damaged) => Ok(encode(&groups.damaged_groups())),
         Ok(Call::Recover(group)) => {
-            lost_groups::replace_with_survivor(&state, group).await.map(|new| encode(&new))
+            lost_groups::replace_with_survivor(&backups, group).await.map(|new| encode(&new))
         }
         Err(error) => Err(format!("invalid call: {error}")),
     };

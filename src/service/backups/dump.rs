@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 
 use crate::archive::{Download, Upload};
-use crate::service::host_service::HostService;
 
 /// The reason why a [`Dump`] could not be written or loaded.
 pub type DumpError = Box<dyn Error + Send + Sync>;
@@ -23,12 +22,12 @@ pub trait Dump: Send + Sync + 'static {
     /// Loads a dump into a new cluster, which has no groups until the application creates them.
     ///
     /// It runs on one host, and again from the start after an error or a restart. No host is ready
-    /// until it has succeeded. Refuse clients until [`HostService::is_restored`].
+    /// until it has succeeded. Refuse clients until [`crate::HostService::is_restored`].
     async fn load(&self, input: Download) -> Result<(), DumpError>;
 }
 
 #[derive(Default)]
-pub(in crate::service) struct DumpSlot(Mutex<Registration>);
+pub(crate) struct DumpSlot(Mutex<Registration>);
 
 #[derive(Default)]
 struct Registration {
@@ -41,25 +40,22 @@ impl DumpSlot {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Sets the hook, unless there is one or the host has stopped.
+    pub(crate) fn set(&self, dump: impl Dump) {
+        let mut registration = self.lock();
+        if !registration.is_closed && registration.dump.is_none() {
+            registration.dump = Some(Arc::new(dump));
+        }
+    }
+
     pub(super) fn get(&self) -> Result<Arc<dyn Dump>, &'static str> {
         self.lock().dump.clone().ok_or("the application has not called `serve_dumps` yet")
     }
 
     /// Drops the hook, and any that is set later.
-    pub(in crate::service) fn close(&self) {
+    pub(crate) fn close(&self) {
         let closed = Registration { dump: None, is_closed: true };
         // Dropped after the lock, because that runs the application's code.
         let _earlier = core::mem::replace(&mut *self.lock(), closed);
-    }
-}
-
-impl HostService {
-    /// Sets the [`Dump`] of a program that has declared [`crate::Kinds::dumped`]. Further calls do
-    /// nothing. It is dropped when the host stops.
-    pub fn serve_dumps(&self, dump: impl Dump) {
-        let mut registration = self.state.dump.lock();
-        if !registration.is_closed && registration.dump.is_none() {
-            registration.dump = Some(Arc::new(dump));
-        }
     }
 }

@@ -31,7 +31,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 type Read = oneshot::Sender<Result<Bytes, String>>;
 
 /// The queue of each open snapshot's task, by the number that its reader chose.
-pub(in crate::service) struct OpenImages {
+pub(crate) struct OpenImages {
     queues: Mutex<BTreeMap<u64, mpsc::Sender<Read>>>,
     permits: Semaphore,
 }

@@ -10,13 +10,12 @@ use tokio::task::spawn_blocking;
 use super::calls::{Call, ask};
 use super::images::open_snapshot;
 use super::layout::founder_format;
-use super::{down_hosts, running_groups, text};
+use super::{Backups, down_hosts, running_groups, text};
 use crate::admin::{Diagnosis, LeaderContact, LostGroupReport, RecoveryRequest};
 use crate::backup::online::{copy_survivor, create_group};
 use crate::backup::{Backup, Progress};
-use crate::catalog;
-use crate::mailbox::Control;
-use crate::mailbox::OpenSnapshot;
+use crate::machine::catalog;
+use crate::mailbox::{Control, OpenSnapshot};
 use crate::service::groups::{Groups, RestoreStep};
 use crate::service::state::State;
 
@@ -102,10 +101,11 @@ async fn examine(
 
 /// Finds the lost groups, and replaces them if the request is confirmed.
 pub(super) async fn recover(
-    state: &State,
+    backups: &Backups,
     request: &RecoveryRequest,
     progress: &Progress,
 ) -> Result<Vec<LostGroupReport>, String> {
+    let state = &backups.state;
     let groups = running_groups(state)?;
     if request.file.is_some() && request.only.is_none() {
         return Err("name the group that the file is for".to_owned());
@@ -129,7 +129,7 @@ pub(super) async fn recover(
     let total = reports.len();
     for (done, report) in reports.iter_mut().enumerate().filter(|_| request.confirmed) {
         progress.set_step(format!("recovering {}, {} of {total}", report.group, done + 1));
-        match recover_one(state, request, report, &damaged).await {
+        match recover_one(backups, request, report, &damaged).await {
             Ok(successor) => report.successor = Some(successor),
             Err(error) => report.error = Some(error),
         }
@@ -138,11 +138,12 @@ pub(super) async fn recover(
 }
 
 async fn recover_one(
-    state: &State,
+    backups: &Backups,
     request: &RecoveryRequest,
     report: &LostGroupReport,
     damaged: &Damaged,
 ) -> Result<GroupId, String> {
+    let state = &backups.state;
     let groups = running_groups(state)?;
     let group = report.group;
     if request.only.is_none() && !report.damaged.is_empty() {
@@ -166,7 +167,7 @@ async fn recover_one(
         }
         (None, None) => return Err("no replica of it runs; use --from or --allow-empty".to_owned()),
     };
-    replace(state, group, seed).await
+    replace(backups, group, seed).await
 }
 
 /// Returns the voters whose host is up, and whose files are not known to be damaged.
@@ -207,22 +208,23 @@ async fn open_file(groups: &Groups, group: GroupId, file: String) -> Result<Back
 }
 
 pub(super) async fn replace_with_survivor(
-    state: &State,
+    backups: &Backups,
     group: GroupId,
 ) -> Result<GroupId, String> {
-    let node = running_groups(state)?.running(group).ok_or("the replica has stopped")?;
+    let node = running_groups(&backups.state)?.running(group).ok_or("the replica has stopped")?;
     // A durable state may be ahead of the recorded prefix, and no leader can confirm the rest.
     node.shared().request(Control::CommitApplied);
     let snapshot = open_snapshot(&node.shared()).await.map_err(|error| {
         format!("{error}; if that lasts, stop all hosts and use `paxosctl recover`")
     })?;
-    replace(state, group, Seed::Survivor(snapshot)).await
+    replace(backups, group, Seed::Survivor(snapshot)).await
 }
 
 /// Bootstraps a successor of `old` on this host, and lists it in place of `old`.
-async fn replace(state: &State, old: GroupId, seed: Seed) -> Result<GroupId, String> {
+async fn replace(backups: &Backups, old: GroupId, seed: Seed) -> Result<GroupId, String> {
+    let state = &backups.state;
     let groups = running_groups(state)?;
-    let _turn = state.recovering.lock().await;
+    let _turn = backups.recovering.lock().await;
     groups.refresh().await.map_err(text)?;
     let new = groups.catalog().unused_ids().next().expect("ids do not run out");
     groups.restore_step(RestoreStep::Reserve { old, new, founder: groups.host.id() }).await?;

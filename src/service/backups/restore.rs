@@ -12,12 +12,12 @@ use super::layout::{COPY_DIR, FirstLog, Layout, RESTORE_DIR, group_file};
 use crate::archive::{ArchiveError, BackupOptions, Destination, StoredBackup};
 use crate::backup::bootstrap::Bootstrapper;
 use crate::backup::{Backup, BackupError, Progress};
+use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, PENDING, Record, create_durably};
 use crate::service::error::ServiceError;
-use crate::service::lineage::{Lineage, Order};
-use crate::service::plan::canonical;
-use crate::service::profile::{Names, Source};
-use crate::service::runner::blocking;
+use crate::service::protocol::addresses::canonical;
+use crate::service::protocol::orders::{Lineage, Order};
+use crate::service::protocol::profile::{Names, Source};
 use crate::settings::Settings;
 
 /// Fills an empty directory from a backup, as the only member of a new cluster, which peers reach

@@ -15,21 +15,19 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::layout::{COPY_DIR, DUMP_FILE, PLAN_FILE, Plan, RESTORE_DIR};
-use super::{down_hosts, text};
+use super::{Backups, down_hosts, text};
 use crate::admin::{Answer, Request};
 use crate::archive::{BackupOptions, StoredBackup};
 use crate::backup::Progress;
 use crate::problem::Problem;
-use crate::service::catch_up::POLL_PAUSE;
+use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, REPLICA};
 use crate::service::error::ServiceError;
-use crate::service::forward::AdminForward;
+use crate::service::groups::any_replica::AnyReplica;
 use crate::service::groups::{GroupSpec, Groups, RestoreStage, RestoreStep};
-use crate::service::host_service::HostService;
+use crate::service::membership::admin::AdminForward;
 use crate::service::reporter::Reporter;
-use crate::service::runner::blocking;
-use crate::service::running::Running;
-use crate::service::state::{Phase, State};
+use crate::service::state::{POLL_PAUSE, Phase, State};
 
 const PROBLEM: &str = "restoring";
 /// The restore goes ahead without the missing peers once no host has joined for this long.
@@ -41,25 +39,6 @@ const WAVE_BYTES_MAX: u64 = 512 << 20;
 const RETIRED_MAX: usize = 1024;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-impl HostService {
-    /// Returns whether this host knows that its cluster is not being restored. It stays true.
-    pub fn is_restored(&self) -> bool {
-        let Some(groups) = self.state.groups.get() else { return false };
-        let has_caught_up = matches!(*self.state.phase.borrow(), Phase::Serving);
-
-        // A restore is recorded before the first host is.
-        let catalog = groups.catalog();
-        (has_caught_up || catalog.host_count() > 0) && !catalog.is_restoring()
-    }
-
-    /// Waits until [`HostService::is_restored`], even if the host stops. Cancel safe.
-    pub async fn restored(&self) {
-        while !self.is_restored() {
-            sleep(POLL_PAUSE).await;
-        }
-    }
-}
-
 fn report(state: &State, progress: &str) {
     let cause = format!("the cluster is being restored: {progress}");
     let remedy = "start all hosts, and keep the restored one running";
@@ -67,7 +46,7 @@ fn report(state: &State, progress: &str) {
 }
 
 /// Keeps a host whose catalog is current from becoming ready while a restore is in progress.
-pub(in crate::service) async fn wait_for_restore(state: &State) {
+pub(crate) async fn wait_for_restore(state: &State) {
     let is_restoring = || state.groups.get().is_some_and(|groups| groups.catalog().is_restoring());
     if !is_restoring() {
         return;
@@ -85,16 +64,16 @@ pub(in crate::service) async fn wait_for_restore(state: &State) {
 
 /// Records the directory's restore in the catalog, if it has one, and returns the remaining work.
 /// Call it before the host is available to the application and to joiners.
-pub(in crate::service) async fn begin_restore(
-    state: &Arc<State>,
+pub(crate) async fn begin_restore(
+    backups: &Arc<Backups>,
     groups: &Arc<Groups>,
-    running: &Running,
+    running: &AnyReplica,
     directory: &Arc<Directory>,
 ) -> Result<Option<Restoring>, ServiceError> {
     let home = directory.path().join(REPLICA);
     let Some(plan) = read_plan(Arc::clone(directory), running).await? else { return Ok(None) };
     let restoring = Restoring {
-        state: Arc::clone(state),
+        backups: Arc::clone(backups),
         groups: Arc::clone(groups),
         home,
         plan,
@@ -114,7 +93,7 @@ pub(in crate::service) async fn begin_restore(
 /// Returns this cluster's plan. Deletes the files of a restore that has none.
 async fn read_plan(
     directory: Arc<Directory>,
-    running: &Running,
+    running: &AnyReplica,
 ) -> Result<Option<Plan>, ServiceError> {
     let cluster = running.identity.cluster;
     blocking(move || {
@@ -133,8 +112,8 @@ async fn read_plan(
     .await
 }
 
-pub(in crate::service) struct Restoring {
-    state: Arc<State>,
+pub(crate) struct Restoring {
+    backups: Arc<Backups>,
     groups: Arc<Groups>,
     home: PathBuf,
     plan: Plan,
@@ -143,7 +122,7 @@ pub(in crate::service) struct Restoring {
 
 impl Restoring {
     /// This host is still the only voter, so it needs no other.
-    async fn begin(&self, running: &Running) -> Result<(), String> {
+    async fn begin(&self, running: &AnyReplica) -> Result<(), String> {
         let layout = &self.plan.layout;
         if !self.groups.has_catalog() {
             return Err(
@@ -167,7 +146,8 @@ impl Restoring {
         if layout.has_main {
             self.groups.log.enable().await.map_err(text)?;
         } else {
-            let handler = running.admin_handler(Box::new(AdminForward(Arc::clone(&self.state))));
+            let handler =
+                running.admin_handler(Box::new(AdminForward(Arc::clone(&self.backups.state))));
             let raise = Request::Raise { level: layout.level };
             if let Answer::Error(fault) = handler.answer(raise).await {
                 return Err(format!("they need level {}: {fault}", layout.level));
@@ -185,7 +165,7 @@ impl Restoring {
     }
 
     /// Runs until the restore is finished.
-    pub(in crate::service) async fn finish(self) {
+    pub(crate) async fn finish(self) {
         let work = async {
             let mut reporter = Reporter::default();
             while let Err(error) = self.try_finish().await {
@@ -198,7 +178,7 @@ impl Restoring {
             loop {
                 sleep(Progress::INTERVAL).await;
                 if self.groups.catalog().is_restoring() {
-                    report(&self.state, &self.progress.to_string());
+                    report(&self.backups.state, &self.progress.to_string());
                 }
             }
         };
@@ -207,7 +187,7 @@ impl Restoring {
             () = show_progress => {}
         }
 
-        self.state.problems.clear(PROBLEM);
+        self.backups.state.problems.clear(PROBLEM);
         tracing::info!("the restore is complete");
 
         let dir = self.home.join(RESTORE_DIR);
@@ -234,7 +214,7 @@ impl Restoring {
     }
 
     async fn wait_for_hosts(&self) {
-        let discovery = &self.state.discovery;
+        let discovery = &self.backups.state.discovery;
         let expected = discovery.expected_peers.max(discovery.peers.len());
         let mut joined = 0;
         let mut joined_at = Instant::now();
@@ -275,7 +255,7 @@ impl Restoring {
     /// Lists some groups, which makes `listed` in all, and waits until they have their voters.
     async fn spread(&self, mut wave: Vec<GroupSpec>, listed: usize) -> Result<(), String> {
         let founder = self.groups.host.id();
-        let avoid = down_hosts(&self.state, &self.groups);
+        let avoid = down_hosts(&self.backups.state, &self.groups);
         let mut steps = Vec::new();
         for spec in wave.iter().cloned() {
             let step = RestoreStep::List { spec, founder, avoid: avoid.clone() };
@@ -298,7 +278,7 @@ impl Restoring {
     }
 
     async fn load_dump(&self) -> Result<(), String> {
-        let dump = self.state.dump.get()?;
+        let dump = self.backups.dump.get()?;
         let dir = self.home.join(RESTORE_DIR).join(COPY_DIR);
         let copy = StoredBackup::find(&dir.to_string_lossy(), &BackupOptions::default()).await;
         let mut input = copy.map_err(text)?.read(DUMP_FILE).await.map_err(text)?;

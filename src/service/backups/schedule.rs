@@ -14,12 +14,13 @@ use paxos_core::ids::ClusterId;
 use paxos_core::pacing::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Backups;
+use super::take::take;
 use crate::archive::{BackupOptions, Destination, ListedBackup};
 use crate::backup::Progress;
 use crate::metrics::{MetricKind, Page};
 use crate::problem::Problem;
-use crate::service::backups;
-use crate::service::running::Running;
+use crate::service::groups::any_replica::AnyReplica;
 use crate::service::state::State;
 use crate::status::Leadership;
 
@@ -31,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// What this node knows of the scheduled backups.
 #[derive(Default)]
-pub(super) struct BackupMeters {
+pub(crate) struct BackupMeters {
     /// Zero without a schedule.
     interval_seconds: AtomicU64,
     completed_seconds: AtomicU64,
@@ -40,7 +41,7 @@ pub(super) struct BackupMeters {
 }
 
 impl BackupMeters {
-    pub(super) fn metrics(&self) -> Page {
+    pub(crate) fn metrics(&self) -> Page {
         let mut page = Page::with_prefix("paxos_backup_");
         if self.interval_seconds.load(Ordering::Relaxed) == 0 {
             return page;
@@ -71,8 +72,8 @@ impl BackupMeters {
 }
 
 struct Schedule<'a> {
-    state: &'a Arc<State>,
-    node: &'a Running,
+    backups: &'a Backups,
+    node: &'a AnyReplica,
     cluster: ClusterId,
     destination: Destination,
     interval: Duration,
@@ -85,14 +86,14 @@ struct Schedule<'a> {
 }
 
 /// Runs the schedule, if the settings have one, until the service closes.
-pub(super) async fn run(state: Arc<State>, options: BackupOptions) {
+pub(crate) async fn run(backups: Arc<Backups>, options: BackupOptions) {
     let Some((url, interval)) = options.url.as_ref().zip(options.interval) else { return };
     let destination = Destination::open(url, &options).expect("the settings have been checked");
-    state.backup_meters.interval_seconds.store(interval.as_secs().max(1), Ordering::Relaxed);
+    backups.meters.interval_seconds.store(interval.as_secs().max(1), Ordering::Relaxed);
 
-    let Ok(node) = state.started().await else { return };
+    let Ok(node) = backups.state.started().await else { return };
     let mut schedule = Schedule {
-        state: &state,
+        backups: &backups,
         node,
         cluster: node.identity.cluster,
         destination,
@@ -103,14 +104,14 @@ pub(super) async fn run(state: Arc<State>, options: BackupOptions) {
         prune_error: None,
     };
     tokio::select! {
-        () = state.closing() => {}
+        () = backups.state.closing() => {}
         () = schedule.run() => {}
     }
 }
 
 impl Schedule<'_> {
     async fn run(&mut self) {
-        let state = self.state;
+        let state = &self.backups.state;
         let longest_pause = self.interval.clamp(PAUSE_MIN, PAUSE_MAX);
         let slow_after = self.interval.max(PAUSE_MAX);
         let mut leadership = self.node.leadership();
@@ -128,7 +129,7 @@ impl Schedule<'_> {
             self.report(outcome.as_ref().err());
 
             if outcome.is_err() {
-                state.backup_meters.failures.fetch_add(1, Ordering::Relaxed);
+                self.backups.meters.failures.fetch_add(1, Ordering::Relaxed);
                 sleep(backoff.next_pause()).await;
                 continue;
             }
@@ -148,14 +149,14 @@ impl Schedule<'_> {
             return Ok(());
         }
 
-        let id = backups::take(self.state, &self.destination, &Progress::default()).await?;
+        let id = take(self.backups, &self.destination, &Progress::default()).await?;
         tracing::info!(url = self.destination.url_of(&id), "a scheduled backup is complete");
 
         let listed = self.find_newest().await;
         self.due = Instant::now() + self.interval;
 
         let pruned = self.destination.prune(&id, self.keep).await;
-        self.state.backup_meters.failures.fetch_add(pruned.is_err().into(), Ordering::Relaxed);
+        self.backups.meters.failures.fetch_add(pruned.is_err().into(), Ordering::Relaxed);
         self.prune_error = pruned.err().map(|error| error.to_string());
         listed
     }
@@ -171,7 +172,7 @@ impl Schedule<'_> {
             SystemTime::now().duration_since(backup.completed).unwrap_or_default()
         });
         self.due = Instant::now() + self.interval.saturating_sub(age);
-        self.state.backup_meters.record(newest.as_ref());
+        self.backups.meters.record(newest.as_ref());
         self.newest = newest;
         self.prune_error = None;
         Ok(())
@@ -181,10 +182,10 @@ impl Schedule<'_> {
         let cause = match (error, &self.prune_error) {
             (Some(error), _) => format!("scheduled backups fail: {error}"),
             (None, Some(error)) => format!("old backups are not deleted: {error}"),
-            (None, None) => return self.state.problems.clear(FAILED),
+            (None, None) => return self.backups.state.problems.clear(FAILED),
         };
         let remedy = "if it lasts, check the `backup` settings and the destination";
-        self.state.problems.report(Problem::warning(FAILED, cause, remedy));
+        self.backups.state.problems.report(Problem::warning(FAILED, cause, remedy));
     }
 }
 

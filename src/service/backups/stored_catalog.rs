@@ -16,10 +16,10 @@ use crate::backup::BackupError;
 use crate::backup::bootstrap::found;
 use crate::backup::sink::Sink;
 use crate::backup::stopped::{Extent, copy_directory};
-use crate::catalog::{self, CatalogMachine as _};
+use crate::machine::catalog::{self, CatalogMachine as _};
 use crate::memory::MemoryNetwork;
+use crate::service::groups::launch::Launch;
 use crate::service::groups::{Catalog, EmbeddedCatalog, Kinds};
-use crate::service::launch::Launch;
 use crate::settings::Settings;
 use crate::snapshot::image::HeadReader;
 

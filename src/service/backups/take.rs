@@ -14,13 +14,12 @@ use tokio::time::sleep;
 
 use super::calls::{Call, ask};
 use super::layout::{DUMP_FILE, Layout, group_file};
-use super::{GROUP_ZERO, running_groups, text};
+use super::{Backups, GROUP_ZERO, running_groups, text};
 use crate::archive::{BackupId, Destination, FileEntry, Manifest, Upload};
 use crate::backup::file::Encoder;
 use crate::backup::{BackupOrigin, BackupSource, Progress};
 use crate::service::groups::{GroupError, Groups};
-use crate::service::profile::wall_millis;
-use crate::service::state::State;
+use crate::service::protocol::profile::wall_millis;
 
 /// The number of groups that are copied at once.
 const COPIES_MAX: usize = 4;
@@ -29,19 +28,19 @@ const ROUNDS: u32 = 2;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
 /// Writes a backup, or nothing. If the future is dropped, files without a manifest may remain.
-pub(in crate::service) async fn take(
-    state: &Arc<State>,
+pub(crate) async fn take(
+    backups: &Backups,
     destination: &Destination,
     progress: &Progress,
 ) -> Result<BackupId, String> {
-    let groups = running_groups(state)?;
+    let groups = running_groups(&backups.state)?;
     groups.refresh().await.map_err(|error| format!("a backup needs a quorum: {error}"))?;
     if groups.catalog().is_restoring() {
         return Err("the cluster is being restored; wait until it is ready".to_owned());
     }
 
     let id = BackupId::new(groups.host.cluster());
-    let written = Job { state, groups, destination, id: &id, progress }.write().await;
+    let written = Job { backups, groups, destination, id: &id, progress }.write().await;
     if written.is_err()
         && let Err(error) = destination.delete(&id).await
     {
@@ -68,7 +67,7 @@ impl CopyError {
 type Copied = (FileEntry, Slot);
 
 struct Job<'a> {
-    state: &'a State,
+    backups: &'a Backups,
     groups: &'a Arc<Groups>,
     destination: &'a Destination,
     id: &'a BackupId,
@@ -79,7 +78,7 @@ impl Job<'_> {
     /// Writes all files except the manifest.
     async fn write(&self) -> Result<Manifest, String> {
         let mut layout = Layout {
-            has_main: !self.state.is_host,
+            has_main: !self.backups.state.is_host,
             has_dump: self.groups.kinds.is_dumped,
             ..Layout::default()
         };
@@ -103,11 +102,11 @@ impl Job<'_> {
             layout.position = wall_millis(SystemTime::now()).unsigned_abs();
         }
 
-        let lineage = self.state.discovery.lineage.borrow().inherited_by(self.id.cluster());
+        let lineage = self.backups.state.discovery.lineage.borrow().inherited_by(self.id.cluster());
         Ok(Manifest {
             application: self.groups.settings.application.clone(),
             cluster_name: self.groups.settings.cluster_name.clone(),
-            codec: self.state.codec.to_owned(),
+            codec: self.backups.state.codec.to_owned(),
             files,
             layout: serde_json::to_value(layout).map_err(text)?,
             lineage: serde_json::to_value(lineage).map_err(text)?,
@@ -122,7 +121,7 @@ impl Job<'_> {
 
     async fn write_dump(&self) -> Result<FileEntry, String> {
         self.progress.set_step("writing the application's dump");
-        let dump = self.state.dump.get()?;
+        let dump = self.backups.dump.get()?;
         let mut upload = self.create(DUMP_FILE, 0).await?;
         dump.dump(&mut upload).await.map_err(text)?;
         upload.finish().await.map_err(text)
@@ -193,7 +192,7 @@ impl Job<'_> {
 
     async fn hosts_of(&self, group: GroupId) -> Result<Vec<ReplicaId>, GroupError> {
         if group == GROUP_ZERO {
-            return Ok(self.state.up_members());
+            return Ok(self.backups.state.up_members());
         }
         self.groups.hosts_of(group).await
     }

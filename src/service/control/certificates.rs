@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use crate::metrics::Page;
 use crate::problem::{Problem, Problems};
-use crate::service::credentials;
 use crate::service::directory::SavedCredentials;
+use crate::service::directory::credentials;
 use crate::service::error::ServiceError;
 
 /// How often the files are read again.
@@ -20,13 +20,13 @@ const FILES: &str = "certificate_files";
 
 /// The role that a renewed certificate must allow.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Role {
+pub(crate) enum Role {
     Node,
     Client,
 }
 
 /// Runs until it is cancelled. Returns at once for a secret.
-pub(super) async fn keep_current(
+pub(crate) async fn keep_current(
     current: ClusterCredentials,
     saved: SavedCredentials,
     role: Role,
@@ -102,7 +102,7 @@ fn expiry_problem(identity: &Identity) -> Option<Problem> {
 }
 
 /// Reports the certificate's expiry. The page is empty for a secret.
-pub(super) fn metrics(credentials: &ClusterCredentials) -> Page {
+pub(crate) fn metrics(credentials: &ClusterCredentials) -> Page {
     let mut page = Page::default();
     let expiry = credentials.identity().expires_at().filter(|_| credentials.derived().is_none());
     let Some(expiry) = expiry else { return page };

@@ -6,13 +6,12 @@ use std::io::ErrorKind;
 use paxos_core::port::{Format, Transport};
 use paxos_transport_quic::{
     Carrier, ClusterCredentials, ControlEndpoint, ControlListener, ControlOptions, Identity,
-    QuicError, QuicOptions, QuicTransport,
+    QuicError, QuicHandle, QuicOptions, QuicTransport,
 };
 use tokio::time::{Instant, sleep};
 
+use crate::service::directory::opened::Opened;
 use crate::service::error::ServiceError;
-use crate::service::opened::Opened;
-use crate::service::state::State;
 use crate::settings::Settings;
 
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,7 +19,7 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns the options of an endpoint that has no directory.
-pub(super) fn options(settings: &Settings) -> ControlOptions {
+pub(crate) fn options(settings: &Settings) -> ControlOptions {
     let mut options = ControlOptions::new(settings.network.clone());
     options.carriers.clone_from(&settings.transport);
     options.custom.clone_from(&settings.adapters.carrier);
@@ -28,7 +27,7 @@ pub(super) fn options(settings: &Settings) -> ControlOptions {
 }
 
 /// Opens the port. Waits briefly for a node that was dropped in this process to release it.
-pub(super) async fn bind(
+pub(crate) async fn bind(
     settings: &Settings,
     opened: &Opened,
     credentials: &ClusterCredentials,
@@ -65,12 +64,13 @@ fn is_in_use(error: &QuicError) -> bool {
 }
 
 /// Creates the transport between replicas: the program's adapter, or links on the node's port.
-pub(super) async fn transport(
-    state: &State,
+/// Only the latter has a handle.
+pub(crate) async fn transport(
+    endpoint: &ControlEndpoint,
     settings: &Settings,
     key: &Identity,
     format: &Format,
-) -> Result<Box<dyn Transport>, ServiceError> {
+) -> Result<(Box<dyn Transport>, Option<QuicHandle>), ServiceError> {
     if let Some(open) = &settings.adapters.transport {
         let failed =
             |source| QuicError::Socket { address: "of the transport adapter".to_owned(), source };
@@ -78,11 +78,10 @@ pub(super) async fn transport(
         // The node itself reports only the later memberships.
         let members: Vec<_> = format.membership.members().cloned().collect();
         transport.set_members(&members);
-        return Ok(transport);
+        return Ok((transport, None));
     }
 
-    let transport =
-        QuicTransport::new(QuicOptions::new(format, key.clone()).control(&state.endpoint))?;
-    state.discovery.transport.get_or_init(|| transport.handle());
-    Ok(Box::new(transport))
+    let transport = QuicTransport::new(QuicOptions::new(format, key.clone()).control(endpoint))?;
+    let handle = transport.handle();
+    Ok((Box::new(transport), Some(handle)))
 }

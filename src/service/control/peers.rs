@@ -9,8 +9,8 @@ use paxos_core::quorum::VOTERS_MAX;
 use paxos_transport_quic::ControlEndpoint;
 use tokio::time::timeout;
 
-use crate::service::message;
-use crate::service::plan::has_address;
+use crate::service::control::exchange;
+use crate::service::protocol::addresses::has_address;
 
 /// Returns the records of `name`, or none if it cannot be resolved.
 async fn records(endpoint: &ControlEndpoint, name: &str) -> Vec<String> {
@@ -38,7 +38,7 @@ fn one_per_node(mut records: Vec<SocketAddr>) -> Vec<String> {
 }
 
 /// Returns one address for each node that `peers` names, sorted. Rule J7.
-pub(super) async fn resolve(
+pub(crate) async fn resolve(
     endpoint: &ControlEndpoint,
     peers: &[String],
     expected: usize,
@@ -60,7 +60,7 @@ pub(super) async fn resolve(
 }
 
 /// Like [`resolve`], for a member, which needs no probes to tell which names are shared.
-pub(super) async fn resolve_for_member(
+pub(crate) async fn resolve_for_member(
     endpoint: &ControlEndpoint,
     peers: &[String],
     membership: &Membership,
@@ -80,7 +80,7 @@ async fn leads_to_several(
     records: &[String],
     counts_silent: bool,
 ) -> bool {
-    let probes = records.iter().map(|record| message::describe(endpoint, record, None));
+    let probes = records.iter().map(|record| exchange::describe(endpoint, record, None));
     let probes = join_all(probes).await;
 
     let processes: BTreeSet<_> = probes.iter().flatten().map(|node| node.process).collect();

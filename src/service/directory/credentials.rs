@@ -15,7 +15,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the credentials of the process that has `key`, and what to remember of them. Blocks on
 /// the disk.
-pub(super) fn resolve(
+pub(crate) fn resolve(
     settings: &Settings,
     saved: Option<&SavedCredentials>,
     key: &Identity,
@@ -69,7 +69,7 @@ pub(super) fn resolve(
 
 /// Refuses to create a replica with a secret or a path that is probably not meant literally. For an
 /// existing replica, returns the problem. Blocks on the disk.
-pub(super) fn check_literals(settings: &Settings) -> Result<Option<Problem>, ServiceError> {
+pub(crate) fn check_literals(settings: &Settings) -> Result<Option<Problem>, ServiceError> {
     let Some(cause) = settings.misread_values() else { return Ok(None) };
     if settings.dir.as_deref().is_some_and(Directory::holds_replica) {
         let remedy = "correct the setting; give the old secret as `previous_secret`, or move the \
@@ -93,7 +93,7 @@ fn saved_secret(secret: &Secret, key: &Identity) -> Result<SavedCredentials, Ser
     Ok(SavedCredentials::Derived(derived.expect("a secret's certificates are derived")))
 }
 
-pub(super) fn load(
+pub(crate) fn load(
     saved: &SavedCredentials,
     own: &Identity,
 ) -> Result<ClusterCredentials, ServiceError> {
@@ -118,7 +118,7 @@ pub(super) fn load(
     }
 }
 
-pub(super) fn read(path: &Path) -> Result<String, ServiceError> {
+pub(crate) fn read(path: &Path) -> Result<String, ServiceError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|reason| {
@@ -128,6 +128,6 @@ pub(super) fn read(path: &Path) -> Result<String, ServiceError> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-pub(super) fn unusable(error: IdentityError) -> ServiceError {
+pub(crate) fn unusable(error: IdentityError) -> ServiceError {
     ServiceError::Credentials(error.to_string())
 }

@@ -11,38 +11,38 @@ use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
 use tokio::sync::watch;
 
-use super::{Lineage, Order};
 use crate::backup::recover::kept_clusters;
 use crate::error::StopReason;
+use crate::service::blocking::blocking;
 use crate::service::directory::Directory;
 use crate::service::error::ServiceError;
-use crate::service::profile::{Origin, Source, wall_millis};
-use crate::service::runner::blocking;
+use crate::service::protocol::orders::{Lineage, Order};
+use crate::service::protocol::profile::{Origin, Source, wall_millis};
 
 /// Clones share the lineage. They do not keep the directory locked.
 #[derive(Clone)]
-pub(in crate::service) struct LineageStore {
+pub(crate) struct LineageStore {
     directory: Arc<Mutex<Weak<Directory>>>,
     current: watch::Sender<Lineage>,
 }
 
 impl LineageStore {
-    pub(in crate::service) fn new(directory: &Arc<Directory>, lineage: Lineage) -> Self {
+    pub(crate) fn new(directory: &Arc<Directory>, lineage: Lineage) -> Self {
         let directory = Arc::new(Mutex::new(Arc::downgrade(directory)));
         Self { directory, current: watch::Sender::new(lineage) }
     }
 
     /// No change becomes visible while the result is held.
-    pub(in crate::service) fn borrow(&self) -> watch::Ref<'_, Lineage> {
+    pub(crate) fn borrow(&self) -> watch::Ref<'_, Lineage> {
         self.current.borrow()
     }
 
-    pub(in crate::service) fn subscribe(&self) -> watch::Receiver<Lineage> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Lineage> {
         self.current.subscribe()
     }
 
     /// Makes a change, and stores it. If this is cancelled, the change may still be made.
-    pub(in crate::service) async fn update(
+    pub(crate) async fn update(
         &self,
         change: impl FnOnce(&mut Lineage) + Send + 'static,
     ) -> Result<(), ServiceError> {
@@ -71,7 +71,7 @@ impl LineageStore {
 
 /// Reads the lineage of a replica, with the orders that a recovery or an earlier release left only as
 /// traces. `recorded` is the cluster that `node.json` names. Blocks on the disk.
-pub(in crate::service) fn load(
+pub(crate) fn load(
     directory: &Directory,
     format: &Format,
     recorded: Option<ClusterId>,

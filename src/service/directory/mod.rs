@@ -1,4 +1,6 @@
-//! The directory of a node that [`super::open`] manages.
+//! The directory of a node that [`crate::open`] manages.
+//!
+//! This folder touches files, and never the network or a running replica's log.
 //!
 //! ```text
 //! DIR/pending/   key.pem and lineage.json, until the node is a member
@@ -15,6 +17,12 @@
 //! - The key is durable before any peer learns it.
 //! - A replica never runs from `pending`. One rename makes it `replica`, so a key is in `pending`
 //!   only if no replica has run with it, and deleting `replica` deletes the key too (rule J4).
+
+pub(super) mod credentials;
+pub(super) mod lineage_store;
+pub(super) mod opened;
+pub(super) mod state_dir;
+pub(super) mod storage;
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
@@ -33,11 +41,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::state_files::{self, delete};
 use crate::service::error::ServiceError;
-use crate::service::lineage::Lineage;
-use crate::service::profile::{Names, Origin, Source, wall_millis};
+use crate::service::protocol::orders::Lineage;
+use crate::service::protocol::profile::{Names, Origin, Source, wall_millis};
 
-pub(super) const PENDING: &str = "pending";
-pub(super) const REPLICA: &str = "replica";
+pub(crate) const PENDING: &str = "pending";
+pub(crate) const REPLICA: &str = "replica";
 const REPLACED: &str = "replaced-replica";
 /// The latest replacement that failed before it was ready. It must not displace the original.
 const REPLACED_AGAIN: &str = "replaced-again";
@@ -66,35 +74,35 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// The settings that a replica's directory remembers.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// `None` after a restore from a backup, until the first start.
-    pub(super) codec: Option<String>,
-    pub(super) listen: Option<String>,
+    pub(crate) codec: Option<String>,
+    pub(crate) listen: Option<String>,
     /// The names of the carriers, or none for the default.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) transport: Vec<String>,
-    pub(super) credentials: Option<SavedCredentials>,
+    pub(crate) transport: Vec<String>,
+    pub(crate) credentials: Option<SavedCredentials>,
     /// Whether [`crate::Opener::host`] created the directory.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub(super) is_host: bool,
+    pub(crate) is_host: bool,
     #[serde(default)]
-    pub(super) names: Names,
+    pub(crate) names: Names,
     /// The cluster that `origin` is about. A recovery gives the log another one.
-    pub(super) cluster: Option<ClusterId>,
-    pub(super) origin: Option<Origin>,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) origin: Option<Origin>,
     /// Whether the replica was restored or recovered, and has never run.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub(super) is_unstarted: bool,
+    pub(crate) is_unstarted: bool,
     /// The [`Directory::location`] at the last start.
-    pub(super) location: Option<String>,
+    pub(crate) location: Option<String>,
     /// The node's address when it was last ready, and the one before that.
-    pub(super) address: Option<String>,
-    pub(super) former_address: Option<String>,
+    pub(crate) address: Option<String>,
+    pub(crate) former_address: Option<String>,
 }
 
 impl Record {
     /// Returns this record for the first member of a restored or recovered cluster.
-    pub(super) fn unstarted(self, cluster: ClusterId, source: Source) -> Self {
+    pub(crate) fn unstarted(self, cluster: ClusterId, source: Source) -> Self {
         let origin = Origin { founded_at: wall_millis(SystemTime::now()), source };
         Self { cluster: Some(cluster), origin: Some(origin), is_unstarted: true, ..self }
     }
@@ -102,18 +110,18 @@ impl Record {
 
 /// What the directory knows of the data in a storage adapter.
 #[derive(Deserialize, Serialize)]
-pub(super) struct AdapterRecord {
-    pub(super) format: Format,
+pub(crate) struct AdapterRecord {
+    pub(crate) format: Format,
     /// The bits of the last incarnation that was allowed to run.
-    pub(super) incarnation: Option<u64>,
+    pub(crate) incarnation: Option<u64>,
     /// Whether the adapter has once presented an old copy of the data.
-    pub(super) is_outdated: bool,
+    pub(crate) is_outdated: bool,
 }
 
 /// Enough to authenticate again. Never the secret.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum SavedCredentials {
+pub(crate) enum SavedCredentials {
     /// The certificates that were derived from the secret.
     Derived(String),
     Files {
@@ -136,14 +144,14 @@ struct Versioned<T> {
 
 /// A locked directory. Every method blocks on the disk.
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(crate) struct Directory {
     path: PathBuf,
     _lock: File,
 }
 
 impl Directory {
     /// Creates the directory if it is missing, and locks it.
-    pub(super) fn lock(path: &Path) -> Result<Self, ServiceError> {
+    pub(crate) fn lock(path: &Path) -> Result<Self, ServiceError> {
         let failed = |reason: &dyn core::fmt::Display| ServiceError::directory(path, reason);
         create_durably(path).map_err(|error| failed(&format!("cannot create it: {error}")))?;
         if !path.is_dir() {
@@ -161,16 +169,16 @@ impl Directory {
         Err(failed(&"another node is running in it; stop it, or give each node its own directory"))
     }
 
-    pub(super) fn holds_replica(path: &Path) -> bool {
+    pub(crate) fn holds_replica(path: &Path) -> bool {
         path.join(REPLICA).exists()
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns the replica's record, or `None` if the directory holds no replica.
-    pub(super) fn record(&self) -> Result<Option<Record>, ServiceError> {
+    pub(crate) fn record(&self) -> Result<Option<Record>, ServiceError> {
         let replica = self.path.join(REPLICA);
         match fs::symlink_metadata(&replica) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -183,25 +191,25 @@ impl Directory {
     }
 
     /// Returns `None` unless the replica was created for a storage adapter.
-    pub(super) fn adapter_record(&self) -> Result<Option<AdapterRecord>, ServiceError> {
+    fn adapter_record(&self) -> Result<Option<AdapterRecord>, ServiceError> {
         let exists = self.path.join(REPLICA).join(ADAPTER_RECORD).try_exists();
         let exists = exists.map_err(|error| self.damaged(ADAPTER_RECORD, &error))?;
         exists.then(|| self.read_json(ADAPTER_RECORD)).transpose()
     }
 
-    pub(super) fn update_adapter_record(&self, record: &AdapterRecord) -> Result<(), ServiceError> {
+    fn update_adapter_record(&self, record: &AdapterRecord) -> Result<(), ServiceError> {
         write_json(&self.path.join(REPLICA), ADAPTER_RECORD, record)
             .map_err(|error| self.failed(&error))
     }
 
     /// Returns the directory for a storage adapter's files, creating it if it is missing.
-    pub(super) fn adapter_dir(&self) -> Result<PathBuf, ServiceError> {
+    fn adapter_dir(&self) -> Result<PathBuf, ServiceError> {
         let dir = self.path.join(REPLICA).join(ADAPTER_DIR);
         create_durably(&dir).map_err(|error| self.failed(&error))?;
         Ok(dir)
     }
 
-    pub(super) fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ServiceError> {
+    pub(crate) fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ServiceError> {
         self.read_json_in(REPLICA, name)
     }
 
@@ -220,7 +228,7 @@ impl Directory {
     }
 
     /// Returns the key and the format of the replica.
-    pub(super) fn replica(&self) -> Result<(Identity, Format), ServiceError> {
+    pub(crate) fn replica(&self) -> Result<(Identity, Format), ServiceError> {
         let key = Identity::load(made_private(self.path.join(REPLICA).join(KEY)));
         let key = key.map_err(|error| self.damaged(KEY, &error))?;
         let format = match self.adapter_record()? {
@@ -230,12 +238,12 @@ impl Directory {
         Ok((key, format))
     }
 
-    pub(super) fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.path.join(REPLICA).join(LOG)
     }
 
     /// Returns the key of a directory that holds no replica, generating it on the first call.
-    pub(super) fn pending_key(&self) -> Result<Identity, ServiceError> {
+    pub(crate) fn pending_key(&self) -> Result<Identity, ServiceError> {
         if let Some(found) = FOREIGN_LOGS.iter().find(|log| self.path.join(log).exists()) {
             return Err(self.failed(&format!(
                 "it holds a log ({found}) that `paxos::open` did not create; start it as before, or \
@@ -257,7 +265,7 @@ impl Directory {
     }
 
     /// Creates the replica atomically, with the pending key. `fill` may write to the new log.
-    pub(super) fn create_replica(
+    pub(crate) fn create_replica(
         &self,
         format: &Format,
         record: &Record,
@@ -271,7 +279,7 @@ impl Directory {
     }
 
     /// Like [`Directory::create_replica`], with no log: the adapter creates it at the first start.
-    pub(super) fn create_replica_for_adapter(
+    fn create_replica_for_adapter(
         &self,
         format: &Format,
         record: &Record,
@@ -309,20 +317,20 @@ impl Directory {
     }
 
     /// Replaces the replica's record atomically.
-    pub(super) fn update(&self, record: &Record) -> Result<(), ServiceError> {
+    pub(crate) fn update(&self, record: &Record) -> Result<(), ServiceError> {
         write_json(&self.path.join(REPLICA), RECORD, record).map_err(|error| self.failed(&error))
     }
 
     /// Identifies the directory and the machine's current boot. While it stays the same, the lock
     /// shows that the previous process has ended.
-    pub(super) fn location(&self) -> Option<String> {
+    fn location(&self) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let metadata = fs::metadata(&self.path).ok()?;
         Some(format!("{} {} {}", boot.trim(), metadata.dev(), metadata.ino()))
     }
 
     /// Gives up a replica that has never run, and makes its key pending again.
-    pub(super) fn discard_unstarted(&self) -> Result<(), ServiceError> {
+    pub(crate) fn discard_unstarted(&self) -> Result<(), ServiceError> {
         self.withdraw_restore_order()?;
         fs::rename(self.path.join(REPLICA), self.path.join(PENDING))
             .and_then(|()| sync_dir(&self.path))
@@ -330,7 +338,7 @@ impl Directory {
     }
 
     /// Makes this the directory of an empty node, and keeps the replica's files under another name.
-    pub(super) fn set_replica_aside(&self) -> Result<(), ServiceError> {
+    pub(crate) fn set_replica_aside(&self) -> Result<(), ServiceError> {
         let name = if self.path.join(REPLACED).exists() { REPLACED_AGAIN } else { REPLACED };
         delete(&self.path.join(REPLACED_AGAIN));
         fs::rename(self.path.join(REPLICA), self.path.join(name))
@@ -339,7 +347,7 @@ impl Directory {
     }
 
     /// Deletes the replicas of `cluster` that were set aside.
-    pub(super) fn delete_replaced(&self, cluster: ClusterId) {
+    pub(crate) fn delete_replaced(&self, cluster: ClusterId) {
         for dir in [REPLACED_AGAIN, REPLACED].map(|name| self.path.join(name)) {
             if Wal::format_of(dir.join(LOG)).is_ok_and(|format| format.cluster == cluster) {
                 // The log goes last, because it identifies the rest after a crash.
@@ -366,32 +374,32 @@ impl Directory {
         }
     }
 
-    pub(super) fn lineage(&self) -> Result<Lineage, ServiceError> {
+    pub(crate) fn lineage(&self) -> Result<Lineage, ServiceError> {
         if !self.has_file(LINEAGE)? {
             return Ok(Lineage::default());
         }
         self.read_json_in(self.home(), LINEAGE)
     }
 
-    pub(super) fn store_lineage(&self, lineage: &Lineage) -> Result<(), ServiceError> {
+    pub(crate) fn store_lineage(&self, lineage: &Lineage) -> Result<(), ServiceError> {
         write_json(&self.path.join(self.home()), LINEAGE, lineage)
             .map_err(|error| self.failed(&error))
     }
 
     /// Keeps a directory with a pending key from starting empty. Returns whether it could before.
-    pub(super) fn record_restore_order(&self) -> Result<bool, ServiceError> {
+    pub(crate) fn record_restore_order(&self) -> Result<bool, ServiceError> {
         let is_first = !self.has_file(RESTORE_ORDER)?;
         write_atomically(&self.path.join(PENDING), RESTORE_ORDER, &[])
             .map_err(|error| self.failed(&error))?;
         Ok(is_first)
     }
 
-    pub(super) fn withdraw_restore_order(&self) -> Result<(), ServiceError> {
+    pub(crate) fn withdraw_restore_order(&self) -> Result<(), ServiceError> {
         self.remove_file(RESTORE_ORDER)
     }
 
     /// Fails if a directory without a replica was ordered to be restored.
-    pub(super) fn check_no_restore(&self) -> Result<(), ServiceError> {
+    fn check_no_restore(&self) -> Result<(), ServiceError> {
         if !self.has_file(RESTORE_ORDER)? {
             return Ok(());
         }
@@ -402,11 +410,11 @@ impl Directory {
         )))
     }
 
-    pub(super) fn has_grown(&self) -> bool {
+    pub(crate) fn has_grown(&self) -> bool {
         self.path.join(REPLICA).join(GROWN).exists()
     }
 
-    pub(super) fn mark_grown(&self) -> Result<(), ServiceError> {
+    pub(crate) fn mark_grown(&self) -> Result<(), ServiceError> {
         let replica = self.path.join(REPLICA);
         if !self.has_grown() {
             private::create_file(&replica.join(GROWN)).map_err(|error| self.failed(&error))?;
@@ -415,7 +423,7 @@ impl Directory {
     }
 
     /// Keeps the replica from starting again.
-    pub(super) fn record_conflict(&self, cause: &str) -> Result<(), ServiceError> {
+    pub(crate) fn record_conflict(&self, cause: &str) -> Result<(), ServiceError> {
         let replica = self.path.join(REPLICA);
         let write = || {
             let mut file = private::create_file(&replica.join(CONFLICT))?;
@@ -426,12 +434,12 @@ impl Directory {
         write().map_err(|error| self.failed(&error))
     }
 
-    pub(super) fn clear_conflict(&self) -> Result<(), ServiceError> {
+    pub(crate) fn clear_conflict(&self) -> Result<(), ServiceError> {
         self.remove_file(CONFLICT)
     }
 
     /// Returns the cause, if the replica has lost a conflict.
-    pub(super) fn conflict(&self) -> Result<Option<String>, ServiceError> {
+    pub(crate) fn conflict(&self) -> Result<Option<String>, ServiceError> {
         match fs::read(self.path.join(REPLICA).join(CONFLICT)) {
             Ok(cause) => Ok(Some(String::from_utf8_lossy(&cause).trim().to_owned())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -439,7 +447,7 @@ impl Directory {
         }
     }
 
-    pub(super) fn conflict_error(&self, cause: &str) -> ServiceError {
+    pub(crate) fn conflict_error(&self, cause: &str) -> ServiceError {
         let path = self.path.display();
         ServiceError::Conflict(format!(
             "{cause}. This node no longer serves, and its data is kept. To join the other side, and \
@@ -449,7 +457,7 @@ impl Directory {
         ))
     }
 
-    pub(super) fn failed(&self, reason: &dyn core::fmt::Display) -> ServiceError {
+    pub(crate) fn failed(&self, reason: &dyn core::fmt::Display) -> ServiceError {
         ServiceError::directory(&self.path, reason)
     }
 
@@ -473,14 +481,14 @@ fn made_private(key: PathBuf) -> PathBuf {
 }
 
 /// Rewrites the record in `dir`, if there is one, so that its version shows a restore.
-pub(super) fn mark_as_restoring(dir: &Path) -> io::Result<()> {
+pub(crate) fn mark_as_restoring(dir: &Path) -> io::Result<()> {
     match fs::read(dir.join(RECORD)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         text => write_json(dir, RECORD, &serde_json::from_slice::<Record>(&text?)?),
     }
 }
 
-pub(super) fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> {
     let is_restoring = name == RECORD && dir.join(RESTORE_PLAN).try_exists()?;
     let version = if is_restoring { RESTORING_VERSION } else { VERSION };
     write_atomically(
@@ -490,7 +498,7 @@ pub(super) fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io:
     )
 }
 
-pub(super) fn write_atomically(dir: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
+fn write_atomically(dir: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
     let path = dir.join(name);
     let temporary = path.with_extension("tmp");
     atomic::write_atomically(
@@ -503,7 +511,7 @@ pub(super) fn write_atomically(dir: &Path, name: &str, contents: &[u8]) -> io::R
 }
 
 /// Creates a directory and its missing parents, each durably.
-pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_durably(dir: &Path) -> io::Result<()> {
     if dir.exists() {
         return Ok(());
     }

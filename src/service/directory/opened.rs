@@ -7,38 +7,44 @@ use paxos_transport_quic::{ClusterCredentials, Identity, listen_address};
 
 use crate::backup::recover::{kept_clusters, unfinished_log};
 use crate::problem::Problem;
-use crate::service::directory::{Directory, Record};
+use crate::service::directory::{Directory, Record, credentials, lineage_store, storage};
 use crate::service::error::ServiceError;
-use crate::service::lineage::{Lineage, store};
-use crate::service::profile::{Names, Source};
-use crate::service::{credentials, storage};
+use crate::service::protocol::orders::Lineage;
+use crate::service::protocol::profile::{Names, Source};
 use crate::settings::{Settings, SettingsError};
 
+/// The groups that a program can run.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum GroupSupport {
+    MainOnly,
+    MainAndCreated,
+    CreatedOnly,
+}
+
 /// The contents of a directory, combined with the settings.
-pub(super) struct Opened {
-    pub(super) directory: Arc<Directory>,
-    pub(super) key: Identity,
+pub(crate) struct Opened {
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) key: Identity,
     /// `None` if the directory holds no replica.
-    pub(super) format: Option<Format>,
-    pub(super) record: Record,
-    pub(super) lineage: Lineage,
-    pub(super) interrupted_recovery: Option<Problem>,
-    pub(super) has_run: bool,
+    pub(crate) format: Option<Format>,
+    pub(crate) record: Record,
+    pub(crate) lineage: Lineage,
+    pub(crate) interrupted_recovery: Option<Problem>,
+    pub(crate) has_run: bool,
     /// Whether the replica has run before, and the lock does not show that it has stopped.
-    pub(super) may_be_copy: bool,
+    pub(crate) may_be_copy: bool,
 }
 
 /// Locks and reads the directory, and checks the settings against it. Blocks on the disk.
-pub(super) fn open_directory(
+pub(crate) fn open_directory(
     settings: &Settings,
-    is_host: bool,
-    has_catalog: bool,
+    support: GroupSupport,
 ) -> Result<(Opened, ClusterCredentials), ServiceError> {
     let path = settings.dir.as_deref().ok_or_else(|| SettingsError::missing("dir"))?;
     let directory = Directory::lock(path)?;
     let (stored, key, format, lineage) = if let Some(record) = directory.record()? {
         check_restored_application(&directory, &record, settings)?;
-        check_groups(&directory, &record, is_host, has_catalog)?;
+        check_groups(&directory, &record, support)?;
         storage::check_kind(&directory, settings)?;
 
         let StoredReplica { key, format, record, lineage } = read_replica(&directory, record)?;
@@ -84,7 +90,7 @@ pub(super) fn open_directory(
         listen: Some(listen),
         transport: transport_names(settings, stored.transport),
         credentials: Some(saved),
-        is_host,
+        is_host: support == GroupSupport::CreatedOnly,
         names: names.or(&stored.names),
         cluster: format.as_ref().map(|format| format.cluster),
         location,
@@ -104,15 +110,15 @@ pub(super) fn open_directory(
     Ok((opened, credentials))
 }
 
-pub(super) struct StoredReplica {
+pub(crate) struct StoredReplica {
     key: Identity,
     format: Format,
-    pub(super) record: Record,
-    pub(super) lineage: Lineage,
+    pub(crate) record: Record,
+    pub(crate) lineage: Lineage,
 }
 
 /// Reads a directory's replica, and accounts for a recovery since its `record` was written.
-pub(super) fn read_replica(
+pub(crate) fn read_replica(
     directory: &Directory,
     record: Record,
 ) -> Result<StoredReplica, ServiceError> {
@@ -128,7 +134,7 @@ pub(super) fn read_replica(
     }
 
     let record = with_current_origin(record, &format, directory);
-    let lineage = store::load(directory, &format, recorded, record.origin)?;
+    let lineage = lineage_store::load(directory, &format, recorded, record.origin)?;
     Ok(StoredReplica { key, format, record, lineage })
 }
 
@@ -165,16 +171,16 @@ fn check_restored_application(
 fn check_groups(
     directory: &Directory,
     record: &Record,
-    is_host: bool,
-    has_catalog: bool,
+    support: GroupSupport,
 ) -> Result<(), ServiceError> {
+    let is_host = support == GroupSupport::CreatedOnly;
     let reason = if is_host && !record.is_host {
         "it holds a main group; start it with `paxos::open`, or add groups with \
          `paxos::Opener::new(settings).kinds(kinds).app(state)`"
     } else if record.is_host && !is_host {
         "its cluster has no main group; start it with `paxos::Opener::host`, or choose an empty \
          directory"
-    } else if directory.has_grown() && !has_catalog {
+    } else if directory.has_grown() && support == GroupSupport::MainOnly {
         "its cluster has created groups; start a release that passes their kinds to \
          `paxos::Opener::kinds`"
     } else {

@@ -136,7 +136,7 @@ impl StateDir {
         }
     }
 
-    pub(super) fn of(settings: &Settings, host: &Host, group: GroupId, replica: ReplicaId) -> Self {
+    pub(crate) fn of(settings: &Settings, host: &Host, group: GroupId, replica: ReplicaId) -> Self {
         let owner = NodeIdentity { cluster: host.cluster(), group, replica };
         let path = replica_dir(&home(settings), owner);
         Self(Arc::new(Inner { path, owner: Some(owner), ..Inner::default() }))
@@ -180,18 +180,18 @@ impl StateDir {
     }
 
     /// Returns whether the replica cannot run again on these files.
-    pub(super) fn needs_rebuild(&self) -> bool {
+    pub(crate) fn needs_rebuild(&self) -> bool {
         *self.0.needs_rebuild.borrow()
     }
 
     /// Waits until [`StateDir::needs_rebuild`]. Cancel safe.
-    pub(super) async fn until_unusable(&self) {
+    pub(crate) async fn until_unusable(&self) {
         // Cannot fail: `self` holds the sender.
         drop(self.0.needs_rebuild.subscribe().wait_for(|needs_rebuild| *needs_rebuild).await);
     }
 
     /// Opens the state machine off the runtime's threads, and starts its node.
-    pub(super) async fn start<M: StateMachine>(
+    pub(crate) async fn start<M: StateMachine>(
         &self,
         builder: GroupBuilder<M>,
         open: impl Fn(&Self) -> io::Result<M> + Send + 'static,
@@ -313,13 +313,13 @@ impl StateDir {
     }
 
     /// Deletes the directory of a retired replica, if it has one.
-    pub(super) async fn delete(&self) {
+    pub(crate) async fn delete(&self) {
         self.off_runtime(|dir| delete(dir)).await;
     }
 }
 
 /// Returns whether a start failed because the state machine's files are damaged or do not fit the log.
-pub(super) fn is_unusable(error: &StartError) -> bool {
+pub(crate) fn is_unusable(error: &StartError) -> bool {
     matches!(error, StartError::StateBehind { .. } | StartError::AheadOfLog { .. })
         || matches!(error, StartError::OpenState { source, .. } if is_damage(source))
 }
@@ -329,7 +329,7 @@ fn home(settings: &Settings) -> PathBuf {
 }
 
 /// Deletes the directories that a crash left behind after their replicas were retired.
-pub(super) async fn delete_retired(settings: &Settings, host: &Host) {
+pub(crate) async fn delete_retired(settings: &Settings, host: &Host) {
     let parent = cluster_dir(&home(settings), host.cluster());
     let store = host.resources().store.clone();
     let is_retired = move |name: &str| {

@@ -20,9 +20,9 @@ use paxos_core::port::{
 use paxos_storage::Wal;
 
 use crate::error::StartError;
+use crate::service::blocking::blocking;
 use crate::service::directory::{AdapterRecord, Directory, Record};
 use crate::service::error::ServiceError;
-use crate::service::runner::blocking;
 use crate::settings::Settings;
 
 const REPLACE: &str = "move the directory away while a majority of the nodes is running, and this \
@@ -30,7 +30,7 @@ const REPLACE: &str = "move the directory away while a majority of the nodes is 
                        may need it";
 
 /// Creates a replica for the kind of storage that the settings name. Blocks on the disk.
-pub(super) fn create_replica(
+pub(crate) fn create_replica(
     directory: &Directory,
     settings: &Settings,
     format: &Format,
@@ -54,7 +54,7 @@ pub(super) fn check_kind(directory: &Directory, settings: &Settings) -> Result<(
 }
 
 /// Opens the storage of a replica that has passed [`check_kind`].
-pub(super) async fn open(
+pub(crate) async fn open(
     directory: &Arc<Directory>,
     settings: &Settings,
     format: &Format,

@@ -9,13 +9,13 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Member;
 use tokio::time::{sleep, timeout};
 
-use crate::service::address::record;
-use crate::service::calls;
-use crate::service::gossip::table::Table;
-use crate::service::gossip::{ROUND_INTERVAL, choose, send_over_link};
-use crate::service::message::{View, describe};
-use crate::service::plan::has_address;
-use crate::service::state::State;
+use crate::service::control::calls;
+use crate::service::control::exchange::describe;
+use crate::service::gossip::{Gossip, ROUND_INTERVAL, choose, send_over_link};
+use crate::service::membership::address::record;
+use crate::service::protocol::addresses::has_address;
+use crate::service::protocol::description::View;
+use crate::service::protocol::gossip_table::Table;
 use crate::switch::Switch;
 
 /// Returns the published addresses that the membership lacks.
@@ -28,22 +28,23 @@ pub(super) fn learned(table: &Table, view: &View) -> BTreeMap<ReplicaId, String>
 }
 
 /// Records the hosts' new addresses while this one leads group 0. Runs until it is cancelled.
-pub(super) async fn keep_recorded(state: &State, switch: &Switch) {
+pub(super) async fn keep_recorded(gossip: &Gossip, switch: &Switch) {
     loop {
-        if record_next(state, switch).await.is_none() {
+        if record_next(gossip, switch).await.is_none() {
             sleep(ROUND_INTERVAL).await;
         }
     }
 }
 
 /// Records one address. Returns `None` if there is none to record, or if that failed.
-async fn record_next(state: &State, switch: &Switch) -> Option<()> {
+async fn record_next(gossip: &Gossip, switch: &Switch) -> Option<()> {
+    let state = &gossip.state;
     let node = state.node()?;
     let view = state.view()?;
     view.leader.filter(|leader| *leader == view.replica)?;
 
     let new_address = |member: &Member| {
-        let table = state.gossip.table();
+        let table = gossip.shared.table();
         let entry = table.entry(view.replica, member.id)?;
         (entry.has_moved && !has_address(member, &entry.address)).then(|| entry.address.clone())
     };
@@ -54,7 +55,7 @@ async fn record_next(state: &State, switch: &Switch) -> Option<()> {
     let member = *choose(&moved)?;
     // The entry may be from an earlier run of that host.
     let send = |update| send_over_link(switch, member.id, calls::GOSSIP, update);
-    state.gossip.sync(view.replica, send).await?;
+    gossip.shared.sync(view.replica, send).await?;
 
     let address = new_address(member)?;
     // The link may be one that the host has dialed. Rule J13.

@@ -9,28 +9,31 @@ use std::sync::{PoisonError, RwLock};
 
 use paxos_core::ids::{GroupId, ReplicaId};
 
-use super::{Gossip, LOAD_BYTES_MAX};
-use crate::service::HostService;
+use crate::service::gossip::SharedTable;
 use crate::service::groups::Groups;
-use crate::service::message::View;
-use crate::status::Leadership;
+use crate::service::protocol::description::View;
+use crate::service::protocol::gossip_table::LOAD_BYTES_MAX;
 
 /// The leaders that other hosts have reported.
 #[derive(Debug)]
-pub(in crate::service) struct LeaderHints {
-    pub(in crate::service) gossip: Gossip,
+pub(crate) struct LeaderHints {
+    pub(super) shared: SharedTable,
     is_enabled: AtomicBool,
     /// The round and the host of each group's newest leader.
     leaders: RwLock<BTreeMap<GroupId, (u64, ReplicaId)>>,
 }
 
 impl LeaderHints {
-    pub(in crate::service) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            gossip: Gossip::new(),
+            shared: SharedTable::new(),
             is_enabled: AtomicBool::new(false),
             leaders: RwLock::default(),
         }
+    }
+
+    pub(crate) fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -39,11 +42,11 @@ impl LeaderHints {
 
     /// Publishes the groups that this host leads, and reads the reports of the reachable others.
     pub(super) fn update(&self, groups: &Groups, view: &View) {
-        self.gossip.publish_load(&encode(groups.led()));
-        self.gossip.table().retain(|host| view.membership.contains(host));
+        self.shared.publish_load(&encode(groups.led()));
+        self.shared.table().retain(|host| view.membership.contains(host));
 
         let mut leaders = BTreeMap::new();
-        let hosts = self.gossip.hosts(view, &groups.host.resources().switch);
+        let hosts = self.shared.hosts(view, &groups.host.resources().switch);
         for host in hosts.iter().filter(|host| host.is_reachable && host.id != view.replica) {
             for (group, round) in decode(&host.load) {
                 let claim = (round, host.id);
@@ -54,7 +57,7 @@ impl LeaderHints {
         *self.leaders.write().unwrap_or_else(PoisonError::into_inner) = leaders;
     }
 
-    fn find(&self, group: GroupId) -> Option<ReplicaId> {
+    pub(crate) fn find(&self, group: GroupId) -> Option<ReplicaId> {
         let leaders = self.leaders.read().unwrap_or_else(PoisonError::into_inner);
         leaders.get(&group).map(|(_, host)| *host)
     }
@@ -85,35 +88,4 @@ fn decode(mut report: &[u8]) -> impl Iterator<Item = (GroupId, u64)> {
         number = number.checked_add(distance)?;
         Some((GroupId::new(number), round))
     })
-}
-
-impl HostService {
-    /// Returns whether this host's replica considers itself the leader of a group. Never waits.
-    pub fn leads(&self, group: GroupId) -> bool {
-        matches!(self.leadership(group), Leadership::Leads(_))
-    }
-
-    /// Returns the host that leads a group, as a hint for routing. Never waits, and wakes no group.
-    ///
-    /// A host without a replica knows it only after [`HostService::gossip_leaders`], and learns of a
-    /// change about a second later.
-    pub fn leader_of(&self, group: GroupId) -> Option<ReplicaId> {
-        match self.leadership(group) {
-            Leadership::Leads(_) => self.id(),
-            Leadership::Follows(ballot) => Some(self.host_of(ballot.leader())),
-            Leadership::Unknown => self.state.leader_hints.find(self.current_id(group)),
-        }
-    }
-
-    /// Starts to gossip which groups this host leads, for [`HostService::leader_of`]. Call it on
-    /// every host. A report holds about 20,000 groups if their ids are close together.
-    pub fn gossip_leaders(&self) {
-        self.state.leader_hints.is_enabled.store(true, Ordering::Relaxed);
-    }
-
-    fn leadership(&self, group: GroupId) -> Leadership {
-        let node =
-            self.state.groups.get().and_then(|groups| groups.running(self.current_id(group)));
-        node.map(|node| *node.shared().leadership.borrow()).unwrap_or_default()
-    }
 }

@@ -1,15 +1,12 @@
 //! Gossip of the hosts' addresses and load. It is kept in memory only.
 //!
+//! This folder owns [`Gossip`]. It may call other hosts, and record a confirmed address in group 0.
+//!
 //! Each round is a push-pull exchange with one random peer, with a version vector as the digest. Keys
 //! and membership stay in group 0. See docs/adr/0037-gossip-and-calls.md.
 
 mod addresses;
 mod leaders;
-mod table;
-mod version;
-
-pub(super) use self::leaders::LeaderHints;
-pub(super) use self::table::Update;
 
 use core::hash::BuildHasher as _;
 use core::time::Duration;
@@ -25,18 +22,17 @@ use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::port::Format;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use self::table::Table;
-use crate::service::address::moved_to;
-use crate::service::calls;
+use crate::service::control::{calls, exchange};
 use crate::service::error::OperationError;
-use crate::service::message::{self, Request, Response, View};
-use crate::service::plan::canonical;
+use crate::service::gossip::leaders::LeaderHints;
+use crate::service::membership::address::moved_to;
+use crate::service::protocol::addresses::canonical;
+use crate::service::protocol::description::View;
+use crate::service::protocol::gossip_table::{LOAD_BYTES_MAX, Table, Update};
+use crate::service::protocol::message::{Request, Response};
 use crate::service::state::{Phase, State};
 use crate::settings::Settings;
 use crate::switch::Switch;
-
-/// The size limit of the report given to [`super::HostService::publish_load`].
-pub const LOAD_BYTES_MAX: usize = 64 << 10;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// While a host is missing, the time between control connections to an address without a link.
@@ -58,11 +54,25 @@ pub struct HostInfo {
 }
 
 /// A host's state of gossip.
-#[derive(Debug)]
-pub(super) struct Gossip(Mutex<Table>);
+pub(crate) struct Gossip {
+    state: Arc<State>,
+    /// The addresses and load reports.
+    pub(super) shared: SharedTable,
+    pub(super) leader_hints: LeaderHints,
+}
 
 impl Gossip {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(state: Arc<State>) -> Self {
+        Self { state, shared: SharedTable::new(), leader_hints: LeaderHints::new() }
+    }
+}
+
+/// A table that tasks share.
+#[derive(Debug)]
+pub(super) struct SharedTable(Mutex<Table>);
+
+impl SharedTable {
+    fn new() -> Self {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Self(Mutex::new(Table::new(u64::try_from(now.as_micros()).unwrap_or_default())))
     }
@@ -118,10 +128,12 @@ impl Gossip {
 }
 
 /// Answers a peer's message that came over a link.
-pub(super) fn answer_call(state: &State, gossip: &Gossip, request: &[u8]) -> Option<Bytes> {
-    let own = state.format.get()?.replica;
+pub(super) fn answer_call(gossip: &Gossip, service: u64, request: &[u8]) -> Option<Bytes> {
+    let own = gossip.state.format.get()?.replica;
     let update = postcard::from_bytes(request).ok()?;
-    let reply = gossip.table().merge(own, update);
+    let shared =
+        if service == calls::LEADERS { &gossip.leader_hints.shared } else { &gossip.shared };
+    let reply = shared.table().merge(own, update);
     encode(&reply)
 }
 
@@ -146,37 +158,38 @@ fn choose<T>(items: &[T]) -> Option<&T> {
 
 /// Answers a message that came over a control connection.
 pub(super) fn answer_control(
-    state: &State,
+    gossip: &Gossip,
     cluster: ClusterId,
     update: Update,
 ) -> Result<Update, OperationError> {
-    let format = state.format.get().filter(|own| own.cluster == cluster);
+    let format = gossip.state.format.get().filter(|own| own.cluster == cluster);
     let refused = || OperationError::Refused(format!("this is not a host of cluster {cluster}"));
-    Ok(state.gossip.table().merge(format.ok_or_else(refused)?.replica, update))
+    Ok(gossip.shared.table().merge(format.ok_or_else(refused)?.replica, update))
 }
 
-async fn send_over_control(state: &State, to: String, update: Update) -> Option<Update> {
-    let Format { cluster, replica, .. } = *state.format.get()?;
-    let address = state.gossip.table().entry(replica, replica)?.address.clone();
+async fn send_over_control(gossip: &Gossip, to: String, update: Update) -> Option<Update> {
+    let Format { cluster, replica, .. } = *gossip.state.format.get()?;
+    let address = gossip.shared.table().entry(replica, replica)?.address.clone();
     let request = Request::Gossip { cluster, address, update };
-    match message::call(&state.endpoint, &to, &request, EXCHANGE_TIMEOUT).await {
+    match exchange::call(&gossip.state.endpoint, &to, &request, EXCHANGE_TIMEOUT).await {
         Ok((Response::Gossip(reply), _)) => Some(reply),
         other => {
-            tracing::debug!(error = %message::failure(other), to, "cannot gossip");
+            tracing::debug!(error = %exchange::failure(other), to, "cannot gossip");
             None
         }
     }
 }
 
 /// Gossips, and acts on new addresses, until it is cancelled.
-pub(super) async fn run(state: Arc<State>, switch: Switch, settings: Settings) {
-    if state.started().await.is_ok() {
-        let recording = addresses::keep_recorded(&state, &switch);
-        futures::join!(run_rounds(&state, &switch, &settings), recording);
+pub(super) async fn run(gossip: Arc<Gossip>, switch: Switch, settings: Settings) {
+    if gossip.state.started().await.is_ok() {
+        let recording = addresses::keep_recorded(&gossip, &switch);
+        futures::join!(run_rounds(&gossip, &switch, &settings), recording);
     }
 }
 
-async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
+async fn run_rounds(gossip: &Gossip, switch: &Switch, settings: &Settings) {
+    let state = &gossip.state;
     let mut ticks = interval(ROUND_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -197,7 +210,7 @@ async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
         let moved = moved_to(settings, own).filter(|_| !is_recorded);
         is_recorded |= is_caught_up && moved.is_none();
         let learned = {
-            let mut table = state.gossip.table();
+            let mut table = gossip.shared.table();
             table.retain(|host| view.membership.contains(host));
             if let Some(address) = moved.as_ref().or(own.addresses.first()) {
                 table.set_address(address, moved.is_some());
@@ -214,15 +227,15 @@ async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
             .partition(|host| switch.is_reachable(host.id) || connected.contains(&host.id));
         let peers: Vec<_> =
             reachable.iter().map(|host| host.id).filter(|id| *id != own.id).collect();
-        let hints = Some(&state.leader_hints).filter(|hints| hints.is_enabled());
+        let hints = Some(&gossip.leader_hints).filter(|hints| hints.is_enabled());
         if let Some((hints, groups)) = hints.zip(state.groups.get()) {
             hints.update(groups, &view);
         }
         if let Some(&peer) = choose(&peers) {
-            let hints = hints.map(|hints| (&hints.gossip, calls::LEADERS));
-            for (gossip, service) in [(&state.gossip, calls::GOSSIP)].into_iter().chain(hints) {
+            let hints = hints.map(|hints| (&hints.shared, calls::LEADERS));
+            for (shared, service) in [(&gossip.shared, calls::GOSSIP)].into_iter().chain(hints) {
                 let send = move |update| send_over_link(switch, peer, service, update);
-                rounds.push(gossip.sync(own.id, send).left_future());
+                rounds.push(shared.sync(own.id, send).left_future());
             }
         }
         if missing.is_empty() {
@@ -238,8 +251,8 @@ async fn run_rounds(state: &State, switch: &Switch, settings: &Settings) {
             if !linked.contains(address) && !due.contains_key(address) {
                 due.insert(address.clone(), now + CONTROL_INTERVAL);
                 let address = address.clone();
-                let send = move |update| send_over_control(state, address.clone(), update);
-                rounds.push(state.gossip.sync(own.id, send).right_future());
+                let send = move |update| send_over_control(gossip, address.clone(), update);
+                rounds.push(gossip.shared.sync(own.id, send).right_future());
             }
         }
     }

@@ -17,8 +17,7 @@ use crate::host::Host;
 use crate::metrics::Page;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::replicas::Started;
-use crate::service::groups::{Command, GroupError, Groups, Placement};
-use crate::service::routing::MAIN_KIND;
+use crate::service::groups::{Command, GroupError, Groups, MAIN_KIND, Placement};
 
 fn fault(error: &GroupError) -> Fault {
     let is_elsewhere = matches!(error, GroupError::NotHere { .. });
@@ -136,7 +135,7 @@ impl GroupAdmin for Groups {
 }
 
 impl Groups {
-    pub(in crate::service) fn host_reports(&self, hosts: BTreeSet<ReplicaId>) -> Vec<HostReport> {
+    pub(crate) fn host_reports(&self, hosts: BTreeSet<ReplicaId>) -> Vec<HostReport> {
         let catalog = self.catalog();
         let roster = catalog.roster();
         let counts = catalog.replica_counts();
@@ -151,7 +150,7 @@ impl Groups {
         hosts.into_iter().map(report).collect()
     }
 
-    pub(in crate::service) fn metrics(&self) -> Page {
+    pub(crate) fn metrics(&self) -> Page {
         let is_failed = |(_, node): &(_, _)| matches!(node, Some(Err(GroupError::Failed { .. })));
         let failed = self.replicas().into_iter().filter(is_failed).count();
         let count = |holds: fn(&Entry) -> bool| {

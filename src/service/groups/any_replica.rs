@@ -19,15 +19,15 @@ use crate::shared::Shared;
 use crate::status::{Leadership, NodeEventState, NodeStatus};
 
 /// The replica, once it runs. Its methods are those of [`Node`] and [`Client`].
-pub(super) struct Running {
-    pub(super) identity: NodeIdentity,
+pub(crate) struct AnyReplica {
+    pub(crate) identity: NodeIdentity,
     shared: Arc<Shared>,
     handles: Box<dyn AnyHandles>,
 }
 
-pub(super) struct Handles<M: StateMachine> {
-    pub(super) node: Arc<Node<M>>,
-    pub(super) client: Client<M>,
+pub(crate) struct Handles<M: StateMachine> {
+    pub(crate) node: Arc<Node<M>>,
+    pub(crate) client: Client<M>,
 }
 
 trait AnyHandles: Any + Send + Sync {
@@ -52,8 +52,8 @@ impl<M: StateMachine> AnyHandles for Handles<M> {
     }
 }
 
-impl Running {
-    pub(super) fn new<M: StateMachine>(node: Arc<Node<M>>) -> Self {
+impl AnyReplica {
+    pub(crate) fn new<M: StateMachine>(node: Arc<Node<M>>) -> Self {
         let client = node.client();
         Self {
             identity: node.identity,
@@ -62,44 +62,44 @@ impl Running {
         }
     }
 
-    pub(super) fn handles<M: StateMachine>(&self) -> &Handles<M> {
+    pub(crate) fn handles<M: StateMachine>(&self) -> &Handles<M> {
         let handles: &dyn Any = &*self.handles;
         handles.downcast_ref().expect("a `Service<M>` runs a replica of `M`")
     }
 
-    pub(super) fn shared(&self) -> Arc<Shared> {
+    pub(crate) fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.shared)
     }
 
-    pub(super) fn status(&self) -> NodeStatus {
+    pub(crate) fn status(&self) -> NodeStatus {
         self.shared.status()
     }
 
-    pub(super) fn membership(&self) -> Membership {
+    pub(crate) fn membership(&self) -> Membership {
         self.shared.membership()
     }
 
-    pub(super) fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
+    pub(crate) fn memberships(&self) -> Vec<(Option<Slot>, Arc<Membership>)> {
         self.shared.memberships()
     }
 
-    pub(super) fn watch(&self) -> watch::Receiver<NodeEventState> {
+    pub(crate) fn watch(&self) -> watch::Receiver<NodeEventState> {
         self.shared.events.subscribe()
     }
 
-    pub(super) fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.subscribe()
     }
 
-    pub(super) async fn barrier(&self) -> Result<(), ClientError> {
+    pub(crate) async fn barrier(&self) -> Result<(), ClientError> {
         self.handles.barrier().await
     }
 
-    pub(super) async fn stopped(&self) -> StopReason {
+    pub(crate) async fn stopped(&self) -> StopReason {
         self.handles.stopped().await
     }
 
-    pub(super) fn admin_handler(&self, forward: Box<dyn Forward>) -> Handler {
+    pub(crate) fn admin_handler(&self, forward: Box<dyn Forward>) -> Handler {
         self.handles.admin_handler(forward)
     }
 }

@@ -12,7 +12,7 @@ use crate::shared::Shared;
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Spawns a task that ends when the log has this release's level, or the node stops.
-pub(super) fn start<M: StateMachine>(node: &Node<M>) {
+pub(crate) fn start<M: StateMachine>(node: &Node<M>) {
     let shared = node.shared();
     if shared.level().covers(shared.raisable_level()) {
         return;

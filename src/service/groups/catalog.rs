@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::restore::{RestoreStep, Restores};
 use self::returns::{IdOwners, ReplicaIds};
-pub(in crate::service) use self::roster::{Roster, RosterChange};
+pub(crate) use self::roster::{Roster, RosterChange};
 use crate::app::{App, Context};
 use crate::service::groups::GroupError;
 
@@ -49,7 +49,7 @@ pub struct Placement {
 
 /// A change of the catalog. Each may be repeated without further effect.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(in crate::service) enum Command {
+pub(crate) enum Command {
     /// Records the hosts as of this epoch of group 0, and gives the replicas of any others to them.
     Hosts {
         epoch: Epoch,
@@ -82,7 +82,7 @@ pub(in crate::service) enum Command {
 
 /// A group that is not retired.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(in crate::service) struct Entry {
+pub(crate) struct Entry {
     pub(super) kind: String,
     /// The last membership that was reported, with each replica's host in its place.
     pub(super) membership: Membership,
@@ -98,7 +98,7 @@ pub(in crate::service) struct Entry {
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]
-pub(in crate::service) struct Catalog {
+pub(crate) struct Catalog {
     /// The epoch of group 0 that `loads` has the hosts of.
     pub(super) hosts_epoch: Option<Epoch>,
     loads: BTreeMap<ReplicaId, u64>,
@@ -163,7 +163,7 @@ impl Entry {
         !voters.eq(&self.target) || !self.membership.joining().is_empty()
     }
 
-    pub(in crate::service) fn placement(&self, group: GroupId) -> Placement {
+    pub(crate) fn placement(&self, group: GroupId) -> Placement {
         let voters = self.voters();
         let target = self.target.iter().copied().collect();
         let kind = self.kind.clone();
@@ -187,7 +187,7 @@ impl Entry {
 }
 
 impl Catalog {
-    pub(in crate::service) fn entry(&self, group: GroupId) -> Result<&Entry, GroupError> {
+    pub(crate) fn entry(&self, group: GroupId) -> Result<&Entry, GroupError> {
         check_id(group)?;
         let is_retired = || self.retired.contains(&group);
         let missing =
@@ -195,11 +195,11 @@ impl Catalog {
         self.groups.get(&group).ok_or_else(missing)
     }
 
-    pub(in crate::service) fn entries(&self) -> impl ExactSizeIterator<Item = (GroupId, &Entry)> {
+    pub(crate) fn entries(&self) -> impl ExactSizeIterator<Item = (GroupId, &Entry)> {
         self.groups.iter().map(|(group, entry)| (*group, entry))
     }
 
-    pub(in crate::service) fn listed_hosts(&self) -> impl Iterator<Item = ReplicaId> {
+    pub(crate) fn listed_hosts(&self) -> impl Iterator<Item = ReplicaId> {
         self.loads.keys().copied()
     }
 

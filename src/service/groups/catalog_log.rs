@@ -14,7 +14,7 @@ use crate::status::NodeEventState;
 pub(super) type Outcome = Result<(), GroupError>;
 
 #[async_trait]
-pub(in crate::service) trait CatalogLog: Send + Sync {
+pub(crate) trait CatalogLog: Send + Sync {
     /// Returns whether the log accepts the catalog's commands, as far as this host has applied it.
     fn is_enabled(&self) -> bool;
 
@@ -30,13 +30,13 @@ pub(in crate::service) trait CatalogLog: Send + Sync {
 }
 
 /// The log of a group 0 whose state machine is the catalog.
-pub(in crate::service) struct DedicatedLog {
+pub(crate) struct DedicatedLog {
     client: Client<Replicated<Catalog>>,
     events: Mutex<watch::Receiver<NodeEventState>>,
 }
 
 impl DedicatedLog {
-    pub(in crate::service) fn new(node: &Node<Replicated<Catalog>>) -> Self {
+    pub(crate) fn new(node: &Node<Replicated<Catalog>>) -> Self {
         Self { client: node.client(), events: Mutex::new(node.watch()) }
     }
 }

@@ -13,7 +13,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 use tokio::time::{sleep, timeout};
 
-use crate::service::calls;
+use crate::service::control::calls;
 use crate::service::groups::Groups;
 use crate::shared::Shared;
 use crate::switch::{CallError, Incoming};
@@ -72,7 +72,7 @@ impl Groups {
     }
 
     /// Replies with the groups that can vote here. Waits briefly for those that were just created.
-    pub(in crate::service) async fn answer_census(self: Arc<Self>, call: Incoming) {
+    pub(crate) async fn answer_census(self: Arc<Self>, call: Incoming) {
         let (ids, _) = call.request.body.as_chunks();
         let departing: Vec<_> =
             ids.iter().map(|id| ReplicaId::new(u16::from_le_bytes(*id))).collect();

@@ -15,10 +15,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, oneshot};
 
-use crate::catalog::{self, CatalogMachine};
 use crate::codec::cbor;
 use crate::error::{ClientError, Uncertainty};
 use crate::machine::StateMachine;
+use crate::machine::catalog::{self, CatalogMachine};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::service::groups::catalog_log::{CatalogLog, Outcome};
@@ -31,16 +31,16 @@ const NESTING_MAX: usize = 64;
 
 /// This host's copy of the catalog, and the callers that wait for their commands.
 #[derive(Debug)]
-pub(in crate::service) struct EmbeddedCatalog {
+pub(crate) struct EmbeddedCatalog {
     cluster: ClusterId,
-    pub(in crate::service) state: Arc<RwLock<Catalog>>,
+    pub(crate) state: Arc<RwLock<Catalog>>,
     /// By the random number in their entry.
     callers: Mutex<BTreeMap<u64, oneshot::Sender<Outcome>>>,
     changed: Notify,
 }
 
 impl EmbeddedCatalog {
-    pub(in crate::service) fn new(cluster: ClusterId) -> Self {
+    pub(crate) fn new(cluster: ClusterId) -> Self {
         Self { cluster, state: Arc::default(), callers: Mutex::default(), changed: Notify::new() }
     }
 
@@ -100,14 +100,14 @@ impl Drop for Registration<'_> {
 }
 
 /// The main group's log.
-pub(in crate::service) struct MainLog<M: StateMachine> {
+pub(crate) struct MainLog<M: StateMachine> {
     catalog: Arc<EmbeddedCatalog>,
     client: Client<M>,
     shared: Arc<Shared>,
 }
 
 impl<M: StateMachine> MainLog<M> {
-    pub(in crate::service) fn new(node: &Node<M>, catalog: Arc<EmbeddedCatalog>) -> Self {
+    pub(crate) fn new(node: &Node<M>, catalog: Arc<EmbeddedCatalog>) -> Self {
         Self { catalog, client: node.client(), shared: node.shared() }
     }
 }

@@ -21,7 +21,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Holds the node's commands, and spawns a task that raises the level and releases them. Call it
 /// at a replica's first start, before it has clients. Does nothing unless the replica is a founder.
-pub(super) fn raise<M: StateMachine>(node: &Node<M>) {
+pub(crate) fn raise<M: StateMachine>(node: &Node<M>) {
     let shared = node.shared();
     let is_restored = node.status().replica.trimmed > Slot::ZERO;
     let is_founder = !is_restored && node.membership().epoch() == Epoch::FIRST;

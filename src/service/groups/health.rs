@@ -17,7 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use crate::problem::{Problem, Severity};
-use crate::service::calls;
+use crate::service::control::calls;
 use crate::service::groups::Groups;
 use crate::service::groups::error::numbers;
 use crate::service::groups::removal::name_groups;
@@ -86,17 +86,17 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
 
 impl Groups {
     /// Returns the problems that the latest scan found.
-    pub(in crate::service) fn problems(&self) -> Vec<Problem> {
+    pub(crate) fn problems(&self) -> Vec<Problem> {
         self.monitor.verdict.borrow().problems.clone()
     }
 
     /// Names the groups that have no live quorum without this host, if there are any.
-    pub(in crate::service) fn dependent_groups(&self) -> Option<String> {
+    pub(crate) fn dependent_groups(&self) -> Option<String> {
         name_groups(self.survey().dependent.into_iter())
     }
 
     /// Waits until this host's replicas vote and have caught up. The catalog must be current.
-    pub(in crate::service) async fn wait_until_caught_up(&self) {
+    pub(crate) async fn wait_until_caught_up(&self) {
         self.monitor.catalog_is_current.notify_one();
         // Cannot fail: `self` holds the sender.
         drop(self.monitor.verdict.subscribe().wait_for(|verdict| verdict.has_caught_up).await);
@@ -195,7 +195,7 @@ impl Groups {
     }
 
     /// Returns the condition of this host's replica of each group in the request.
-    pub(in crate::service) fn answer_conditions(&self, request: &[u8]) -> Bytes {
+    pub(crate) fn answer_conditions(&self, request: &[u8]) -> Bytes {
         let replicas = self.replicas();
         let condition = |number: &[u8; 8]| {
             let diagnosis = diagnose(&replicas, GroupId::new(u64::from_le_bytes(*number)));

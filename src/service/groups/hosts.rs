@@ -13,7 +13,7 @@ use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Membership;
 use tokio::time::{Instant, sleep};
 
-use crate::catalog::LEVEL;
+use crate::machine::catalog::LEVEL;
 use crate::service::groups::moves::{leads, settled};
 use crate::service::groups::{Command, GroupError, Groups, RosterChange};
 
@@ -44,7 +44,7 @@ impl Groups {
     }
 
     /// Tells the catalog of the hosts, upgrades it and registers this host, as far as that is due.
-    pub(in crate::service) async fn report_hosts(self: &Arc<Self>) -> Result<(), GroupError> {
+    pub(crate) async fn report_hosts(self: &Arc<Self>) -> Result<(), GroupError> {
         if !self.log.is_enabled() {
             return Ok(());
         }

@@ -22,13 +22,13 @@ use crate::host::{GroupBuilder, Host};
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
-use crate::service::state_dir::StateDir;
-use crate::service::{auto_raise, first_level};
+use crate::service::directory::state_dir::StateDir;
+use crate::service::groups::{auto_raise, first_level};
 use crate::settings::{Codec, Settings};
 use crate::shared::Shared;
 
 /// A node whose state machine may be of any type.
-pub(in crate::service) trait AnyNode: Any + Send + Sync {
+pub(crate) trait AnyNode: Any + Send + Sync {
     fn shared(&self) -> Arc<Shared>;
     fn handler(&self) -> Handler;
     fn raise_to_first_level(&self);
@@ -62,21 +62,21 @@ type Starting = BoxFuture<'static, Result<Arc<dyn AnyNode>, String>>;
 type Start = Box<dyn Fn(&Host, GroupId, &Settings, &StateDir) -> Starting + Send + Sync>;
 
 /// A registered kind.
-pub(in crate::service) struct Kind {
-    pub(in crate::service) name: String,
+pub(crate) struct Kind {
+    pub(crate) name: String,
     /// The type of its [`Node`].
-    pub(in crate::service) node_type: TypeId,
-    pub(in crate::service) machine_name: &'static str,
-    pub(in crate::service) is_internal: bool,
+    pub(crate) node_type: TypeId,
+    pub(crate) machine_name: &'static str,
+    pub(crate) is_internal: bool,
     /// Returns the executor of routed requests for a node of this kind.
-    pub(in crate::service) executor: fn(&Kinds, &dyn AnyNode) -> Box<dyn Executor>,
+    pub(crate) executor: fn(&Kinds, &dyn AnyNode) -> Box<dyn Executor>,
     has_own_codec: Arc<AtomicBool>,
     start: Start,
 }
 
 impl Kind {
     /// Returns whether a local replica has started with another codec than that of the settings.
-    pub(in crate::service) fn has_own_codec(&self) -> bool {
+    pub(crate) fn has_own_codec(&self) -> bool {
         self.has_own_codec.load(Ordering::Relaxed)
     }
 }
@@ -85,6 +85,9 @@ fn executor<M: StateMachine>(kinds: &Kinds, node: &dyn AnyNode) -> Box<dyn Execu
     let node = (node as &dyn Any).downcast_ref().expect("a kind starts nodes of one type");
     Box::new(NodeExecutor::<M>::new(node, kinds.query_codec().cloned()))
 }
+
+/// The kind of the main group, for [`crate::HostClient::group_of_kind`].
+pub(crate) const MAIN_KIND: &str = "main";
 
 /// The state machine of each kind of group, by the name given to [`crate::HostService::create`].
 ///
@@ -95,8 +98,8 @@ fn executor<M: StateMachine>(kinds: &Kinds, node: &dyn AnyNode) -> Box<dyn Execu
 #[must_use = "pass it to `Opener::kinds`"]
 pub struct Kinds {
     by_name: BTreeMap<String, Kind>,
-    pub(in crate::service) level: u32,
-    pub(in crate::service) is_dumped: bool,
+    pub(crate) level: u32,
+    pub(crate) is_dumped: bool,
     /// The [`QueryHandler`] of each type of app.
     query_handlers: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
     /// The [`QueryCodec`] of each type of state machine that serves queries.
@@ -240,7 +243,7 @@ impl Kinds {
         handler.downcast_ref().cloned().expect("handlers are stored by their type")
     }
 
-    pub(in crate::service) fn query_codec<M: StateMachine>(&self) -> Option<&Arc<QueryCodec<M>>> {
+    pub(crate) fn query_codec<M: StateMachine>(&self) -> Option<&Arc<QueryCodec<M>>> {
         self.query_codecs.get(&TypeId::of::<M>())?.downcast_ref()
     }
 
@@ -286,12 +289,12 @@ impl Kinds {
         self
     }
 
-    pub(in crate::service) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_name.is_empty()
     }
 
     /// Returns the function that starts a replica of this kind, or why there is none.
-    pub(in crate::service) fn find(&self, kind: &str) -> Result<&Start, String> {
+    pub(crate) fn find(&self, kind: &str) -> Result<&Start, String> {
         self.kind(kind).map(|kind| &kind.start)
     }
 

@@ -8,17 +8,18 @@ use paxos_core::ids::GroupId;
 use paxos_core::port::{Storage, Transport};
 
 use crate::app::Replicated;
-use crate::catalog::CatalogMachine;
 use crate::codec::{Cbor, Postcard};
 use crate::host::{Host, HostError};
 use crate::machine::StateMachine;
+use crate::machine::catalog::CatalogMachine;
+use crate::service::directory::opened::GroupSupport;
+use crate::service::directory::state_dir::StateDir;
 use crate::service::error::ServiceError;
+use crate::service::groups::any_replica::AnyReplica;
 use crate::service::groups::{
-    Catalog, DedicatedLog, EmbeddedCatalog, GroupZero, Groups, Kinds, MainLog,
+    Catalog, DedicatedLog, EmbeddedCatalog, GroupZero, Groups, Kinds, MainLog, auto_raise,
+    first_level,
 };
-use crate::service::running::Running;
-use crate::service::state_dir::StateDir;
-use crate::service::{auto_raise, first_level};
 use crate::settings::{Codec, Settings};
 
 /// The room in a peer's control lane for each group that is waking: its heartbeats, its offer to
@@ -27,32 +28,40 @@ const CONTROL_FRAMES_PER_GROUP: usize = 16;
 const CONTROL_BYTES_PER_GROUP: usize = 4 << 10;
 
 /// The state machines that a program runs.
-pub(super) struct Launch {
-    pub(super) main: Option<Box<dyn MainMachine>>,
-    pub(super) kinds: Arc<Kinds>,
+pub(crate) struct Launch {
+    pub(crate) main: Option<Box<dyn MainMachine>>,
+    pub(crate) kinds: Arc<Kinds>,
 }
 
 impl Launch {
-    pub(super) fn with_main<M: StateMachine>(main: Main<M>, kinds: Kinds) -> Self {
+    pub(crate) fn with_main<M: StateMachine>(main: Main<M>, kinds: Kinds) -> Self {
         Self { main: Some(Box::new(main)), kinds: Arc::new(kinds) }
     }
 
-    pub(super) fn without_main(kinds: Kinds) -> Self {
+    pub(crate) fn without_main(kinds: Kinds) -> Self {
         Self { main: None, kinds: Arc::new(kinds) }
     }
 
     /// Returns a copy, if there is a main group whose state machine can be opened again.
-    pub(super) fn try_clone(&self) -> Option<Self> {
+    pub(crate) fn try_clone(&self) -> Option<Self> {
         Some(Self { main: Some(self.main.as_ref()?.try_clone()?), kinds: Arc::clone(&self.kinds) })
     }
 
+    pub(crate) fn group_support(&self) -> GroupSupport {
+        match self.main {
+            None => GroupSupport::CreatedOnly,
+            Some(_) if self.kinds.is_empty() => GroupSupport::MainOnly,
+            Some(_) => GroupSupport::MainAndCreated,
+        }
+    }
+
     /// Returns whether the program can run groups other than the main one.
-    pub(super) fn has_catalog(&self) -> bool {
-        self.main.is_none() || !self.kinds.is_empty()
+    pub(crate) fn has_catalog(&self) -> bool {
+        self.group_support() != GroupSupport::MainOnly
     }
 
     /// Checks the settings, and fits their limits to the number of groups.
-    pub(super) fn adjust(&self, settings: &mut Settings) -> Result<(), ServiceError> {
+    pub(crate) fn adjust(&self, settings: &mut Settings) -> Result<(), ServiceError> {
         if !self.has_catalog() {
             settings.check()?;
             // A group that has the log to itself trims it by its own settings.
@@ -70,12 +79,12 @@ impl Launch {
         Ok(())
     }
 
-    pub(super) async fn start(
+    pub(crate) async fn start(
         self,
         settings: &Settings,
         storage: Box<dyn Storage>,
         transport: Box<dyn Transport>,
-    ) -> Result<(Running, Groups), ServiceError> {
+    ) -> Result<(AnyReplica, Groups), ServiceError> {
         let has_catalog = self.has_catalog();
         let has_main = self.main.is_some();
         // Callers of `open` match on `ServiceError::Start`.
@@ -113,7 +122,7 @@ async fn start_catalog(
     host: &Host,
     settings: &Settings,
     level: u32,
-) -> Result<(Running, GroupZero), HostError> {
+) -> Result<(AnyReplica, GroupZero), HostError> {
     let machine = Replicated::new(Catalog::default()).for_host(level);
     let catalog = machine.shared_state();
     let node =
@@ -127,20 +136,20 @@ async fn start_catalog(
 
     let log = Box::new(DedicatedLog::new(&node));
     let zero = GroupZero { shared: node.shared(), main: None, catalog, log };
-    Ok((Running::new(Arc::new(node)), zero))
+    Ok((AnyReplica::new(Arc::new(node)), zero))
 }
 
 type OpenMachine<M> = Arc<dyn Fn(&StateDir) -> io::Result<M> + Send + Sync>;
 
 /// The main group's state machine, or the function that opens it.
-pub(super) enum Main<M> {
+pub(crate) enum Main<M> {
     Given(M),
     OnDisk(OpenMachine<M>),
 }
 
 /// The main group's state machine, of any type.
 #[async_trait]
-pub(super) trait MainMachine: Send {
+pub(crate) trait MainMachine: Send {
     fn try_clone(&self) -> Option<Box<dyn MainMachine>>;
 
     async fn start(
@@ -148,7 +157,7 @@ pub(super) trait MainMachine: Send {
         host: &Host,
         settings: &Settings,
         has_catalog: bool,
-    ) -> Result<(Running, GroupZero), HostError>;
+    ) -> Result<(AnyReplica, GroupZero), HostError>;
 }
 
 #[async_trait]
@@ -163,7 +172,7 @@ impl<M: StateMachine> MainMachine for Main<M> {
         host: &Host,
         settings: &Settings,
         has_catalog: bool,
-    ) -> Result<(Running, GroupZero), HostError> {
+    ) -> Result<(AnyReplica, GroupZero), HostError> {
         let catalog = Arc::new(EmbeddedCatalog::new(host.cluster()));
         let builder = host
             .group(GroupId::default())
@@ -195,6 +204,6 @@ impl<M: StateMachine> MainMachine for Main<M> {
             catalog: Arc::clone(&catalog.state),
             log: Box::new(MainLog::new(&node, catalog)),
         };
-        Ok((Running::new(node), zero))
+        Ok((AnyReplica::new(node), zero))
     }
 }

@@ -9,9 +9,13 @@ use crate::shared::{Shared, Transition};
 use crate::status::Leadership;
 
 impl Groups {
+    pub(crate) fn current_id(&self, group: GroupId) -> GroupId {
+        self.catalog().current_id(group)
+    }
+
     /// Returns the hosts that have a replica of a created group or are to get one, in ascending
     /// order. It finds every group whose creation has returned.
-    pub(in crate::service) async fn hosts_of(
+    pub(crate) async fn hosts_of(
         self: &Arc<Self>,
         group: GroupId,
     ) -> Result<Vec<ReplicaId>, GroupError> {
@@ -32,7 +36,7 @@ impl Groups {
     }
 
     /// Returns the created groups that this host leads, in ascending order, with their rounds.
-    pub(in crate::service) fn led(&self) -> impl Iterator<Item = (GroupId, u64)> {
+    pub(crate) fn led(&self) -> impl Iterator<Item = (GroupId, u64)> {
         self.replicas().into_iter().filter_map(|(group, node)| {
             let leadership = *node?.ok()?.shared().leadership.borrow();
             let Leadership::Leads(ballot) = leadership else { return None };
@@ -41,7 +45,7 @@ impl Groups {
     }
 
     /// Returns the kind of a created group. Group 0 has none.
-    pub(in crate::service) fn kind_of(&self, group: GroupId) -> Result<&Kind, GroupError> {
+    pub(crate) fn kind_of(&self, group: GroupId) -> Result<&Kind, GroupError> {
         self.kinds.kind(&self.catalog().entry(group)?.kind).map_err(GroupError::Refused)
     }
 

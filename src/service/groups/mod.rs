@@ -1,19 +1,26 @@
 //! A service's groups.
 //!
+//! [`Groups`] owns the host. This folder touches its replicas, their state directories and the calls
+//! between hosts.
+//!
 //! Group 0's members are the hosts, and its log holds the `catalog`. On each host, `replicas` creates,
 //! starts and retires the local replicas that the catalog names, and `moves` changes the members of
 //! the groups that the host leads. See docs/adr/0036-group-catalog.md.
 
 mod admin;
-mod catalog;
+pub(super) mod any_replica;
+mod auto_raise;
+pub(super) mod catalog;
 mod catalog_log;
 mod census;
 mod departures;
 mod embedded;
 mod error;
+mod first_level;
 mod health;
 mod hosts;
-mod kinds;
+pub(super) mod kinds;
+pub(super) mod launch;
 mod locate;
 mod moves;
 mod rebalance;
@@ -30,5 +37,5 @@ pub(super) use self::catalog_log::DedicatedLog;
 pub(super) use self::embedded::{EmbeddedCatalog, MainLog};
 pub use self::error::GroupError;
 pub use self::kinds::Kinds;
-pub(super) use self::kinds::{AnyNode, Kind};
+pub(super) use self::kinds::{AnyNode, Kind, MAIN_KIND};
 pub(super) use self::replicas::{GroupZero, Groups};

@@ -62,7 +62,7 @@ pub(super) fn next_change(membership: &Membership, target: &BTreeSet<ReplicaId>)
 impl Groups {
     /// Gives away the main group's leadership whenever a drained host wins it. Other groups do that
     /// by their priorities. Runs until it is cancelled.
-    pub(in crate::service) async fn keep_main_group_drained(self: Arc<Self>) {
+    pub(crate) async fn keep_main_group_drained(self: Arc<Self>) {
         let mut leadership = self.hosts.leadership.subscribe();
         while leadership.changed().await.is_ok() {
             while self.host.is_draining() && leads(&self.hosts) {

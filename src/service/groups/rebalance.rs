@@ -9,7 +9,7 @@ const MOVING_MAX: usize = 4;
 
 impl Groups {
     /// Starts the next moves, and returns their number.
-    pub(in crate::service) async fn rebalance(self: &Arc<Self>) -> Result<usize, GroupError> {
+    pub(crate) async fn rebalance(self: &Arc<Self>) -> Result<usize, GroupError> {
         self.report_hosts().await?;
         let plan = || {
             // Read the epoch second: a host that is removed meanwhile then counts as unreachable,

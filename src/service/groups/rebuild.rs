@@ -19,10 +19,10 @@ use paxos_core::membership::Change;
 use paxos_core::pacing::Backoff;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::replica_ids::host_of;
 use crate::node::control::reconfigure_from;
 use crate::problem::Problem;
-use crate::replica_ids::host_of;
-use crate::service::calls;
+use crate::service::control::calls;
 use crate::service::groups::Groups;
 use crate::service::groups::catalog::Entry;
 use crate::service::groups::moves::{leads, settled};
@@ -72,7 +72,7 @@ impl Groups {
         }
     }
 
-    pub(in crate::service) async fn answer_rebuild(self: Arc<Self>, call: Incoming) {
+    pub(crate) async fn answer_rebuild(self: Arc<Self>, call: Incoming) {
         let removing = self.remove_replica_of(call.from, call.request.body.clone());
         // The caller asks again if nothing happens.
         let _removed = timeout(self.settings.node.request_timeout, removing).await;

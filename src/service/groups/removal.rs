@@ -7,7 +7,7 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use paxos_core::membership::Membership;
 
 use crate::admin::has_quorum;
-use crate::replica_ids::RETURNED_ID_MIN;
+use crate::cluster::replica_ids::RETURNED_ID_MIN;
 use crate::service::groups::census::Census;
 use crate::service::groups::error::numbers;
 use crate::service::groups::moves::next_change;
@@ -135,15 +135,12 @@ impl HostChange<'_> {
 
 impl Groups {
     /// Returns the hosts on which any group is meant to have a replica.
-    pub(in crate::service) fn target_hosts(&self) -> BTreeSet<ReplicaId> {
+    pub(crate) fn target_hosts(&self) -> BTreeSet<ReplicaId> {
         self.catalog().entries().flat_map(|(_, entry)| entry.target.iter().copied()).collect()
     }
 
     /// Returns what keeps the `leaving` hosts from being emptied and removed, if anything does.
-    pub(in crate::service) fn obstacle_to_leaving(
-        &self,
-        leaving: &BTreeSet<ReplicaId>,
-    ) -> Option<String> {
+    pub(crate) fn obstacle_to_leaving(&self, leaving: &BTreeSet<ReplicaId>) -> Option<String> {
         leaving.first()?;
         let unavailable = self.survey().unavailable;
         let mut down = self.unreachable_hosts();
@@ -167,7 +164,7 @@ impl Groups {
     /// Refuses to go from `hosts` to `next` if that could cost a group its quorum or a replica.
     ///
     /// A removed host loses its links at once, and its replicas are rebuilt from the other voters.
-    pub(in crate::service) async fn check_removal(
+    pub(crate) async fn check_removal(
         self: &Arc<Self>,
         hosts: &Membership,
         next: &Membership,
@@ -193,7 +190,7 @@ impl Groups {
     }
 
     /// Like [`Groups::check_removal`], for a change that is not about to be made.
-    pub(in crate::service) async fn check_unannounced(
+    pub(crate) async fn check_unannounced(
         self: &Arc<Self>,
         hosts: &Membership,
         next: &Membership,

@@ -13,7 +13,7 @@ use crate::problem::Problem;
 use crate::service::groups::error::numbers;
 use crate::service::groups::moves::leads;
 use crate::service::groups::{Command, GroupError, Groups, RosterChange};
-use crate::service::voters::Presence;
+use crate::service::protocol::presence::Presence;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a group that lacks a voter waits for a destination that is down.

@@ -28,6 +28,7 @@ use tokio::time::timeout;
 use crate::audit::{AuditDir, Standing};
 use crate::error::{ClientError, Rejection, panic_message};
 use crate::host::{Host, HostError};
+use crate::service::directory::state_dir::{StateDir, delete_retired};
 use crate::service::groups::catalog::{Entry, check_id};
 use crate::service::groups::catalog_log::CatalogLog;
 use crate::service::groups::departures::Departures;
@@ -35,7 +36,6 @@ use crate::service::groups::health::Monitor;
 use crate::service::groups::kinds::AnyNode;
 use crate::service::groups::rebuild::RebuildDelays;
 use crate::service::groups::{Catalog, Command, GroupError, Kinds};
-use crate::service::state_dir::{StateDir, delete_retired};
 use crate::settings::Settings;
 use crate::shared::{Closing, Shared};
 use crate::worker::recorder::Recorder;
@@ -88,42 +88,37 @@ struct Local {
 }
 
 /// This host's replica of group 0.
-pub(in crate::service) struct GroupZero {
-    pub(in crate::service) shared: Arc<Shared>,
+pub(crate) struct GroupZero {
+    pub(crate) shared: Arc<Shared>,
     /// Its node, if it runs an application.
-    pub(in crate::service) main: Option<Arc<dyn AnyNode>>,
-    pub(in crate::service) catalog: Arc<RwLock<Catalog>>,
-    pub(in crate::service) log: Box<dyn CatalogLog>,
+    pub(crate) main: Option<Arc<dyn AnyNode>>,
+    pub(crate) catalog: Arc<RwLock<Catalog>>,
+    pub(crate) log: Box<dyn CatalogLog>,
 }
 
 /// A running host, with its copy of the catalog and its replicas.
-pub(in crate::service) struct Groups {
-    pub(in crate::service) host: Host,
-    pub(in crate::service) settings: Settings,
+pub(crate) struct Groups {
+    pub(crate) host: Host,
+    pub(crate) settings: Settings,
     /// The node of group 0.
-    pub(in crate::service) hosts: Arc<Shared>,
+    pub(crate) hosts: Arc<Shared>,
     pub(super) moves: Semaphore,
     pub(super) departures: Departures,
     pub(super) monitor: Monitor,
     pub(super) rebuild_delays: RebuildDelays,
-    pub(in crate::service) kinds: Arc<Kinds>,
+    pub(crate) kinds: Arc<Kinds>,
     /// The main group's node, if the cluster has one.
-    pub(in crate::service) main: Option<Arc<dyn AnyNode>>,
-    pub(in crate::service) log: Box<dyn CatalogLog>,
+    pub(crate) main: Option<Arc<dyn AnyNode>>,
+    pub(crate) log: Box<dyn CatalogLog>,
     /// Whether the catalog has ever listed a group.
-    pub(in crate::service) has_grown: watch::Sender<bool>,
+    pub(crate) has_grown: watch::Sender<bool>,
     catalog: Arc<RwLock<Catalog>>,
     local: Mutex<Local>,
     starts: Semaphore,
 }
 
 impl Groups {
-    pub(in crate::service) fn new(
-        host: Host,
-        zero: GroupZero,
-        kinds: Arc<Kinds>,
-        settings: Settings,
-    ) -> Self {
+    pub(crate) fn new(host: Host, zero: GroupZero, kinds: Arc<Kinds>, settings: Settings) -> Self {
         let with_id = |group| Some((group, host.replica_of(group)?));
         let stored = host.groups().into_iter().filter_map(with_id).collect();
         let local = Local {
@@ -152,18 +147,25 @@ impl Groups {
         }
     }
 
+    /// Makes a node name the application in its exports.
+    pub(crate) fn name_application(&self, node: &Shared) {
+        if let Some(application) = &self.settings.application {
+            node.application.get_or_init(|| application.clone());
+        }
+    }
+
     /// Returns whether this program can run groups other than the main one.
-    pub(in crate::service) fn has_catalog(&self) -> bool {
+    pub(crate) fn has_catalog(&self) -> bool {
         self.main.is_none() || !self.kinds.is_empty()
     }
 
     /// Borrows this host's copy of the catalog. Its commands wait meanwhile.
-    pub(in crate::service) fn catalog(&self) -> impl Deref<Target = Catalog> {
+    pub(crate) fn catalog(&self) -> impl Deref<Target = Catalog> {
         self.catalog.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the catalog of a host that has stopped.
-    pub(in crate::service) fn into_catalog(self) -> Catalog {
+    pub(crate) fn into_catalog(self) -> Catalog {
         core::mem::take(&mut self.catalog.write().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -172,7 +174,7 @@ impl Groups {
     }
 
     /// Follows the catalog until it is cancelled.
-    pub(in crate::service) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         if !self.has_catalog() {
             return;
         }
@@ -197,17 +199,14 @@ impl Groups {
     }
 
     /// Stops following the catalog. The replicas keep running.
-    pub(in crate::service) fn close(&self) {
+    pub(crate) fn close(&self) {
         let tasks = self.local().tasks.take();
         drop(tasks);
     }
 
     /// Changes the catalog. This host acts on the change before the call returns. Every command may
     /// be repeated, so one with an unknown outcome is sent again.
-    pub(in crate::service) async fn execute(
-        self: &Arc<Self>,
-        mut command: Command,
-    ) -> Result<(), GroupError> {
+    pub(crate) async fn execute(self: &Arc<Self>, mut command: Command) -> Result<(), GroupError> {
         if let Command::Move { from, to, .. } = &mut command {
             for id in from.iter_mut().chain(to) {
                 *id = self.catalog().host_of(*id);
@@ -231,13 +230,13 @@ impl Groups {
     }
 
     /// Waits until this host's copy of the catalog has every change made before the call.
-    pub(in crate::service) async fn refresh(self: &Arc<Self>) -> Result<(), GroupError> {
+    pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), GroupError> {
         self.log.barrier().await.map_err(GroupError::unavailable)?;
         self.act_on_changes();
         Ok(())
     }
 
-    pub(in crate::service) async fn create(
+    pub(crate) async fn create(
         self: &Arc<Self>,
         group: GroupId,
         kind: &str,
@@ -255,7 +254,7 @@ impl Groups {
     }
 
     /// Returns this host's node of a group, once it has started.
-    pub(in crate::service) async fn node(
+    pub(crate) async fn node(
         self: &Arc<Self>,
         group: GroupId,
     ) -> Result<Arc<dyn AnyNode>, GroupError> {
@@ -287,7 +286,7 @@ impl Groups {
     }
 
     /// Returns this host's node of a group, if it is running now.
-    pub(in crate::service) fn running(&self, group: GroupId) -> Option<Arc<dyn AnyNode>> {
+    pub(crate) fn running(&self, group: GroupId) -> Option<Arc<dyn AnyNode>> {
         let node = if group == GroupId::default() {
             self.main.clone()?
         } else {
@@ -306,7 +305,7 @@ impl Groups {
     }
 
     /// Returns the groups whose replica on this host has unusable files.
-    pub(in crate::service) fn damaged_groups(&self) -> BTreeSet<GroupId> {
+    pub(crate) fn damaged_groups(&self) -> BTreeSet<GroupId> {
         let local = self.local();
         let damaged = local.replicas.iter().filter(|(_, replica)| replica.dir.needs_rebuild());
         damaged.map(|(group, _)| *group).collect()
@@ -319,7 +318,7 @@ impl Groups {
     }
 
     /// Waits until the catalog lists this host, and each of its replicas has started or failed to.
-    pub(in crate::service) async fn wait_for_replicas(self: &Arc<Self>) -> Result<(), GroupError> {
+    pub(crate) async fn wait_for_replicas(self: &Arc<Self>) -> Result<(), GroupError> {
         self.report_hosts().await?;
         self.act_on_changes();
         let replicas: Vec<_> = self.local().replicas.values().cloned().collect();

@@ -10,10 +10,10 @@ use crate::error::ClientError;
 use crate::request::{Applied, Consistency, SessionRequest};
 use crate::service::routing::{Changes, Group, SessionToken};
 
-/// A client of an [`App`] in a program that runs no replica, created by [`super::connect`].
+/// A client of an [`App`] in a program that runs no replica, created by [`crate::connect`].
 ///
 /// Cheap to clone; clones share one connection. It fails over to other members, including those that
-/// joined after it connected. Its methods behave like those of [`super::AppNode`].
+/// joined after it connected. Its methods behave like those of [`crate::AppNode`].
 pub struct AppClient<A: App>(Group<A>);
 
 impl<A: App> Clone for AppClient<A> {
@@ -29,7 +29,7 @@ impl<A: App> fmt::Debug for AppClient<A> {
 }
 
 impl<A: App> AppClient<A> {
-    pub(super) fn new(group: Group<A>) -> Self {
+    pub(crate) fn new(group: Group<A>) -> Self {
         Self(group)
     }
 
@@ -48,7 +48,7 @@ impl<A: App> AppClient<A> {
     ///
     /// # Errors
     ///
-    /// As [`super::AppNode::execute`].
+    /// As [`crate::AppNode::execute`].
     pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
         self.0.execute(command).await
     }
@@ -57,7 +57,7 @@ impl<A: App> AppClient<A> {
     ///
     /// # Errors
     ///
-    /// As [`super::AppNode::execute`].
+    /// As [`crate::AppNode::execute`].
     pub async fn execute_at(&self, command: A::Command) -> Result<Applied<A::Reply>, ClientError> {
         self.0.execute_at(command).await
     }
@@ -66,7 +66,7 @@ impl<A: App> AppClient<A> {
     ///
     /// # Errors
     ///
-    /// As [`super::AppNode::execute`], for all commands together.
+    /// As [`crate::AppNode::execute`], for all commands together.
     pub async fn execute_all(
         &self,
         commands: Vec<A::Command>,
@@ -74,7 +74,7 @@ impl<A: App> AppClient<A> {
         self.0.execute_all(commands).await
     }
 
-    /// Runs a linearizable query. The nodes must have called [`super::AppNode::serve_queries`] with
+    /// Runs a linearizable query. The nodes must have called [`crate::AppNode::serve_queries`] with
     /// the same type.
     ///
     /// # Errors

@@ -7,11 +7,10 @@ use crate::app::{App, Replicated};
 use crate::error::ClientError;
 use crate::node::Node;
 use crate::request::Consistency;
-use crate::service::routing::{Changes, Group, SessionToken};
-use crate::service::state::State;
+use crate::service::routing::{Changes, Group, Routing, SessionToken};
 
-/// This host's replica of a group that runs an [`App`], returned by [`super::HostService::app`].
-/// Cheap to clone. Its methods behave like those of [`super::AppNode`].
+/// This host's replica of a group that runs an [`App`], returned by [`crate::HostService::app`].
+/// Cheap to clone. Its methods behave like those of [`crate::AppNode`].
 ///
 /// Once the group is retired or has moved away, requests fail with [`crate::Rejection::Stopped`].
 /// A [`Group`] follows the move instead.
@@ -33,15 +32,15 @@ impl<A: App> fmt::Debug for AppGroup<A> {
 }
 
 impl<A: App> AppGroup<A> {
-    pub(super) fn new(state: &Arc<State>, node: Arc<Node<Replicated<A>>>) -> Self {
-        Self { group: Group::pinned(state, Arc::clone(&node)), node }
+    pub(crate) fn new(routing: &Arc<Routing>, node: Arc<Node<Replicated<A>>>) -> Self {
+        Self { group: Group::pinned(routing, Arc::clone(&node)), node }
     }
 
     /// Replicates `command`, applies it exactly once and returns the reply.
     ///
     /// # Errors
     ///
-    /// As [`super::AppNode::execute`].
+    /// As [`crate::AppNode::execute`].
     pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
         self.group.execute(command).await
     }
@@ -50,7 +49,7 @@ impl<A: App> AppGroup<A> {
     ///
     /// # Errors
     ///
-    /// As [`super::AppNode::execute`], for all commands together.
+    /// As [`crate::AppNode::execute`], for all commands together.
     pub async fn execute_all(
         &self,
         commands: Vec<A::Command>,
@@ -62,7 +61,7 @@ impl<A: App> AppGroup<A> {
     ///
     /// # Errors
     ///
-    /// As [`super::AppNode::read`].
+    /// As [`crate::AppNode::read`].
     pub async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&A) -> T + Send + 'static,
@@ -74,7 +73,7 @@ impl<A: App> AppGroup<A> {
     ///
     /// # Errors
     ///
-    /// As [`super::AppNode::read`].
+    /// As [`crate::AppNode::read`].
     pub async fn read_with<T: Send + 'static>(
         &self,
         consistency: Consistency,

@@ -11,10 +11,10 @@ use crate::error::ClientError;
 use crate::node::command_stream::CommandStream;
 use crate::request::{Applied, Consistency, SessionRequest};
 use crate::service::error::ServiceError;
-use crate::service::handle::Service;
+use crate::service::handles::service::Service;
 use crate::service::routing::{Changes, Group, SessionToken};
 
-/// A node that replicates an [`App`], started by [`super::open`]. Cheap to clone.
+/// A node that replicates an [`App`], started by [`crate::open`]. Cheap to clone.
 ///
 /// Any node accepts commands and reads. It dereferences to [`Service`], which has
 /// [`ready`](Service::ready), [`health`](Service::health),
@@ -51,8 +51,8 @@ impl<A: App> Deref for AppNode<A> {
 }
 
 impl<A: App> AppNode<A> {
-    pub(super) fn new(service: Service<Replicated<A>>, queries: QueryHandler<A>) -> Self {
-        Self { group: Group::main(&service.state), service, queries }
+    pub(crate) fn new(service: Service<Replicated<A>>, queries: QueryHandler<A>) -> Self {
+        Self { group: Group::main(&service.parts.routing), service, queries }
     }
 
     /// Returns a handle of the main group.
@@ -183,8 +183,8 @@ impl<A: App> AppNode<A> {
         Ok(self.node().expect("a ready node is a member").commands_from(slot))
     }
 
-    /// Answers [`super::AppClient::query`] with queries of type `Q`, instead of any earlier type.
-    /// Call it on every node, right after [`super::open`].
+    /// Answers [`crate::AppClient::query`] with queries of type `Q`, instead of any earlier type.
+    /// Call it on every node, right after [`crate::open`].
     pub fn serve_queries<Q: Query<A>>(&self) {
         self.queries.set::<Q>();
     }

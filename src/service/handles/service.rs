@@ -7,6 +7,8 @@ use std::sync::Arc;
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::membership::{Change, Membership};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::admin::Probes;
@@ -16,20 +18,21 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::problem::Problems;
 use crate::service::error::{OperationError, ServiceError};
-use crate::service::forward;
-use crate::service::health::Health;
-use crate::service::host_service::HostService;
+use crate::service::handles::host_service::HostService;
 use crate::service::leading::{self, LeaderTask, Leading};
-use crate::service::runner::AbortOnDrop;
-use crate::service::state::State;
+use crate::service::lifecycle::runner::AbortOnDrop;
+use crate::service::membership::forward;
+use crate::service::routing::{Group, Machine, gateway};
+use crate::service::server::Parts;
+use crate::service::state::health::Health;
 use crate::status::{Changed, NodeStatus};
 
-/// A node started by [`crate::Opener::machine`], or behind an [`super::AppNode`]. Cheap to clone.
+/// A node started by [`crate::Opener::machine`], or behind an [`crate::AppNode`]. Cheap to clone.
 ///
 /// It exists before its replica does, so probes work while the node waits for its peers. Dropping
 /// the last clone stops the node immediately, like a crash; prefer [`Service::shutdown`].
 pub struct Service<M: StateMachine> {
-    pub(super) state: Arc<State>,
+    pub(crate) parts: Arc<Parts>,
     runner: Arc<AbortOnDrop>,
     machine: PhantomData<fn() -> M>,
 }
@@ -37,7 +40,7 @@ pub struct Service<M: StateMachine> {
 impl<M: StateMachine> Clone for Service<M> {
     fn clone(&self) -> Self {
         Self {
-            state: Arc::clone(&self.state),
+            parts: Arc::clone(&self.parts),
             runner: Arc::clone(&self.runner),
             machine: PhantomData,
         }
@@ -53,8 +56,8 @@ impl<M: StateMachine> fmt::Debug for Service<M> {
 }
 
 impl<M: StateMachine> Service<M> {
-    pub(super) fn new(state: Arc<State>, runner: AbortOnDrop) -> Self {
-        Self { state, runner: Arc::new(runner), machine: PhantomData }
+    pub(crate) fn new(parts: Arc<Parts>, runner: AbortOnDrop) -> Self {
+        Self { parts, runner: Arc::new(runner), machine: PhantomData }
     }
 
     /// Waits until the node is a member, has caught up, knows a leader and has no problem that
@@ -65,22 +68,22 @@ impl<M: StateMachine> Service<M> {
     ///
     /// Fails if the node stops first, or with [`ServiceError::ChangedReplay`].
     pub async fn ready(&self) -> Result<(), ServiceError> {
-        self.state.ready().await
+        self.parts.state.ready().await
     }
 
     /// Returns whether the node can serve requests, and if not, why. Cheap, and never waits.
     pub fn health(&self) -> Health {
-        self.state.health()
+        self.parts.state.health()
     }
 
     /// Returns `/readyz`, `/livez` and `/metrics`, to serve on a port or from your own HTTP server.
     pub fn probes(&self) -> Probes {
-        Probes(self.state.clone())
+        Probes(self.parts.clone())
     }
 
     /// Returns the list in which the application reports problems of its own.
     pub fn problems(&self) -> &Problems {
-        &self.state.problems
+        &self.parts.state.problems
     }
 
     /// Returns a client of this node. If the node is not a member yet, waits for that until the
@@ -91,38 +94,43 @@ impl<M: StateMachine> Service<M> {
     /// [`Rejection::NoLeader`] after the timeout, and [`Rejection::Stopped`] if the node stopped
     /// without becoming a member.
     pub async fn client(&self) -> Result<&Client<M>, ClientError> {
-        if let Some(running) = self.state.running.get() {
+        if let Some(running) = self.parts.state.running.get() {
             return Ok(&running.handles().client);
         }
 
-        match timeout(self.state.request_timeout, self.state.started()).await {
+        match timeout(self.parts.state.request_timeout, self.parts.state.started()).await {
             Ok(Ok(running)) => Ok(&running.handles().client),
             Ok(Err(_)) => Err(ClientError::Rejected(Rejection::Stopped)),
             Err(_) => Err(ClientError::Rejected(Rejection::NoLeader)),
         }
     }
 
+    /// Returns a handle of the main group.
+    pub fn group(&self) -> Group<Machine<M>> {
+        Group::main(&self.parts.routing)
+    }
+
     /// Returns this node as a host, which creates and finds the groups of the kinds that were given
     /// to [`crate::Opener::kinds`]. It counts as a clone of this handle.
     pub fn host(&self) -> HostService {
-        HostService { state: Arc::clone(&self.state), _runner: Arc::clone(&self.runner) }
+        HostService { parts: Arc::clone(&self.parts), _runner: Arc::clone(&self.runner) }
     }
 
     /// Returns the low-level node, for snapshots, backups and command levels. It is `None` until
     /// this node is a member, which it is once [`Service::ready`] has returned.
     pub fn node(&self) -> Option<&Node<M>> {
-        self.state.node().map(|running| &*running.handles().node)
+        self.parts.state.node().map(|running| &*running.handles().node)
     }
 
     /// Returns this node's replica id, once it is a member. A node that lost its directory gets a
     /// new one.
     pub fn id(&self) -> Option<ReplicaId> {
-        self.state.format.get().map(|format| format.replica)
+        self.parts.state.format.get().map(|format| format.replica)
     }
 
     /// Returns the cluster's id, once this node is a member.
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.state.format.get().map(|format| format.cluster)
+        self.parts.state.format.get().map(|format| format.cluster)
     }
 
     /// Returns the leader's id, if one is known. It may have changed by the time it is used.
@@ -143,7 +151,7 @@ impl<M: StateMachine> Service<M> {
     /// Renders the node's metrics as Prometheus text, to be served as
     /// [`crate::metrics::CONTENT_TYPE`]. Until the node is a member they only cover its health.
     pub fn prometheus(&self) -> String {
-        self.state.prometheus()
+        self.parts.prometheus()
     }
 
     /// Runs `task` whenever this node is the leader, and cancels it when the leadership ends.
@@ -184,7 +192,7 @@ impl<M: StateMachine> Service<M> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        leading::spawn(Arc::clone(&self.state), GroupId::default(), task)
+        leading::spawn(Arc::clone(&self.parts.leader_tasks), GroupId::default(), task)
     }
 
     /// Changes the membership, on whichever node is the leader. See [`Node::reconfigure`].
@@ -196,7 +204,7 @@ impl<M: StateMachine> Service<M> {
     ///
     /// The error says whether the change may have been made.
     pub async fn reconfigure(&self, change: Change) -> Result<Changed, OperationError> {
-        forward::reconfigure(&self.state, change).await
+        forward::reconfigure(&self.parts.state, change).await
     }
 
     /// Sets a check for nodes that ask to join at an address that no member has. Without one, any
@@ -209,7 +217,7 @@ impl<M: StateMachine> Service<M> {
     where
         F: Future<Output = Result<(), String>> + Send + 'static,
     {
-        self.state.screen.get_or_init(|| {
+        self.parts.members.screen.get_or_init(|| {
             Box::new(move |running, address| {
                 Box::pin(screen(running.handles().node.client(), address))
             })
@@ -223,7 +231,7 @@ impl<M: StateMachine> Service<M> {
     ///
     /// Fails if there is no leader, or the target is not a connected voter that has caught up.
     pub async fn transfer(&self, to: Option<ReplicaId>) -> Result<Ballot, OperationError> {
-        forward::transfer(&self.state, to).await
+        forward::transfer(&self.parts.state, to).await
     }
 
     /// Stops the node gracefully, as [`Node::shutdown`] does: a leader first transfers leadership.
@@ -233,12 +241,21 @@ impl<M: StateMachine> Service<M> {
     ///
     /// Returns the cause if the node had stopped for another reason.
     pub async fn shutdown(&self) -> Result<(), ServiceError> {
-        self.state.shutdown().await
+        self.parts.state.shutdown().await
     }
 
     /// Waits until the node has stopped, and returns why. A node stops by itself if its disk fails,
     /// `apply` panics or it is removed from the cluster; the program should then exit. Cancel safe.
     pub async fn stopped(&self) -> ServiceError {
-        self.state.stopped().await
+        self.parts.state.stopped().await
+    }
+}
+
+impl<M: StateMachine<Query: DeserializeOwned, Answer: Serialize>> Service<M> {
+    /// Lets remote clients use the main group, and every created group that is not
+    /// [internal](crate::Kinds::internal), on the peers' port. [`crate::open`] does this already.
+    /// Further calls do nothing.
+    pub fn serve_clients(&self) {
+        gateway::serve_main::<M>(&self.parts.routing);
     }
 }

@@ -1,4 +1,7 @@
 //! Runs a task only while this node is the leader.
+//!
+//! This folder owns [`LeaderTasks`]. It runs the application's code, and may make a leader campaign
+//! again for a higher fencing token.
 
 mod supervisor;
 
@@ -12,8 +15,9 @@ use paxos_core::ids::GroupId;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-pub(super) use self::supervisor::Supervisor;
+use crate::metrics::Page;
 use crate::service::groups::{AnyNode, GroupError, Groups};
+use crate::service::leading::supervisor::Supervisor;
 use crate::service::lineage::tokens;
 use crate::service::state::State;
 use crate::status::Leadership;
@@ -22,7 +26,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How often a host without a replica looks whether one has arrived.
 const ARRIVAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// One period in which this node is the leader. See [`super::Service::while_leading`].
+/// One period in which this node is the leader. See [`crate::Service::while_leading`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Leading(Ballot);
 
@@ -42,7 +46,7 @@ impl Leading {
     }
 }
 
-/// A task registered with [`super::Service::while_leading`]. Dropping this does not cancel it.
+/// A task registered with [`crate::Service::while_leading`]. Dropping this does not cancel it.
 #[derive(Debug)]
 pub struct LeaderTask(AbortHandle);
 
@@ -53,18 +57,35 @@ impl LeaderTask {
     }
 }
 
-pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(
+/// The leaders' tasks of one host.
+pub(crate) struct LeaderTasks {
     state: Arc<State>,
+    supervisor: Supervisor,
+}
+
+impl LeaderTasks {
+    pub(crate) fn new(state: Arc<State>) -> Self {
+        Self { state, supervisor: Supervisor::default() }
+    }
+
+    pub(crate) fn metrics(&self) -> Page {
+        self.supervisor.metrics()
+    }
+}
+
+pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
+    tasks: Arc<LeaderTasks>,
     group: GroupId,
     mut task: impl FnMut(Leading) -> F + Send + 'static,
 ) -> LeaderTask {
-    spawn_boxed(state, group, Box::new(move |leading| task(leading).boxed()))
+    spawn_boxed(tasks, group, Box::new(move |leading| task(leading).boxed()))
 }
 
 type Task = Box<dyn FnMut(Leading) -> BoxFuture<'static, ()> + Send>;
 
-fn spawn_boxed(state: Arc<State>, group: GroupId, task: Task) -> LeaderTask {
+fn spawn_boxed(tasks: Arc<LeaderTasks>, group: GroupId, task: Task) -> LeaderTask {
     let run = async move {
+        let state = &tasks.state;
         let Some(groups) = state.started().await.ok().and_then(|_| state.groups.get()) else {
             return;
         };
@@ -72,14 +93,14 @@ fn spawn_boxed(state: Arc<State>, group: GroupId, task: Task) -> LeaderTask {
             biased;
             () = state.closing() => {}
             _ = state.stopped() => {}
-            () = follow_replicas(&state, groups, group, task) => {}
+            () = follow_replicas(&tasks, groups, group, task) => {}
         }
     };
     LeaderTask(tokio::spawn(run).abort_handle())
 }
 
 /// Follows each replica that this host runs of the group, or of its successor, until the group is retired.
-async fn follow_replicas(state: &State, groups: &Groups, group: GroupId, mut task: Task) {
+async fn follow_replicas(tasks: &LeaderTasks, groups: &Groups, group: GroupId, mut task: Task) {
     let current = || {
         let catalog = groups.catalog();
         let current = catalog.current_id(group);
@@ -92,14 +113,14 @@ async fn follow_replicas(state: &State, groups: &Groups, group: GroupId, mut tas
             tokio::select! {
                 biased;
                 _ = stopped.wait_for(Option::is_some) => {}
-                () = follow(state, group, &*node, &mut task) => {}
+                () = follow(tasks, group, &*node, &mut task) => {}
             }
         }
         sleep(ARRIVAL_PAUSE).await;
     }
 }
 
-async fn follow(state: &State, group: GroupId, node: &dyn AnyNode, task: &mut Task) {
+async fn follow(tasks: &LeaderTasks, group: GroupId, node: &dyn AnyNode, task: &mut Task) {
     let mut leadership = node.shared().leadership.subscribe();
     loop {
         let current = *leadership.borrow_and_update();
@@ -108,7 +129,7 @@ async fn follow(state: &State, group: GroupId, node: &dyn AnyNode, task: &mut Ta
                 while node.barrier().await.is_err() {
                     sleep(RETRY_PAUSE).await;
                 }
-                state.supervisor.run(&state.problems, group, || task(Leading(ballot))).await;
+                tasks.supervisor.run(&tasks.state.problems, group, || task(Leading(ballot))).await;
             }
             core::future::pending::<()>().await;
         };
@@ -117,7 +138,7 @@ async fn follow(state: &State, group: GroupId, node: &dyn AnyNode, task: &mut Ta
         tokio::select! {
             biased;
             () = ended => {}
-            floor = tokens::outdated(state, group, current) => {
+            floor = tokens::outdated(&tasks.state, group, current) => {
                 tokens::raise(&node.shared(), floor).await;
             }
             () = work => {}

@@ -30,7 +30,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// Supervises the leaders' tasks of one host.
 #[derive(Default)]
-pub(in crate::service) struct Supervisor {
+pub(crate) struct Supervisor {
     panics: AtomicU64,
     /// The last panic of each task that has had one recently, under a unique number.
     failures: Mutex<BTreeMap<u64, Problem>>,
@@ -72,7 +72,7 @@ impl Supervisor {
         }
     }
 
-    pub(in crate::service) fn metrics(&self) -> Page {
+    pub(crate) fn metrics(&self) -> Page {
         let mut page = Page::default();
         let panics = self.panics.load(Ordering::Relaxed);
         page.counter("paxos_leader_task_panics_total", "Panics of leaders' tasks.", panics);

@@ -1,19 +1,14 @@
 //! Decides when a node that has just started is ready for the first time.
 
-use core::time::Duration;
-
 use tokio::time::{sleep, timeout};
 
 use crate::service::backups;
-use crate::service::running::Running;
-use crate::service::state::{Phase, State};
-
-/// How often a starting node checks whether it has caught up.
-pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
+use crate::service::groups::any_replica::AnyReplica;
+use crate::service::state::{POLL_PAUSE, Phase, State};
 
 /// Marks the service as serving once its replica has its final role and has applied everything
 /// that was committed before, and a host's other replicas have too.
-pub(super) async fn catch_up(state: &State, node: &Running) {
+pub(super) async fn catch_up(state: &State, node: &AnyReplica) {
     let own_id = node.identity.replica;
     let is_settled = || match &node.memberships()[..] {
         [(Some(_), only)] => only.joining().iter().all(|joining| joining.id != own_id),
@@ -41,7 +36,7 @@ pub(super) async fn catch_up(state: &State, node: &Running) {
 
 /// Waits until a majority has confirmed a state that was rebuilt by replaying commands, which may
 /// have had another effect this time.
-async fn wait_for_comparison(node: &Running) {
+async fn wait_for_comparison(node: &AnyReplica) {
     let shared = node.shared();
     let is_compared = shared.standing.get().is_some() && node.membership().members().count() > 1;
     if !is_compared || shared.metrics().commands_applied == 0 {

@@ -1,51 +1,42 @@
 //! The life cycle of a service: open the directory, find a cluster, run the replica, stop.
 
-use core::hash::BuildHasher as _;
 use core::time::Duration;
-use std::hash::RandomState;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::Epoch;
 use paxos_core::port::Format;
-use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::admin::AdminServing;
 use crate::error::{StopReason, panic_message};
-use crate::problem::{Problem, Problems};
-use crate::service::admin::serve_admin;
-use crate::service::backup_schedule::{self, BackupMeters};
-use crate::service::backups::{self, DumpSlot, OpenImages};
-use crate::service::calls::{self, HandlerSlot};
-use crate::service::catch_up::catch_up;
-use crate::service::certificates::{self, Role};
-use crate::service::directory::{Directory, Record};
-use crate::service::discovery::Discovery;
+use crate::problem::Problem;
+use crate::service::backups::{self, schedule};
+use crate::service::blocking::blocking;
+use crate::service::control::certificates::{self, Role};
+use crate::service::control::network;
+use crate::service::directory::opened::{Opened, open_directory};
+use crate::service::directory::state_dir::is_unusable;
+use crate::service::directory::{Directory, Record, credentials, storage};
 use crate::service::error::ServiceError;
-use crate::service::gossip::{self, Gossip, LeaderHints};
-use crate::service::launch::Launch;
-use crate::service::leading::Supervisor;
+use crate::service::gossip;
+use crate::service::groups::any_replica::AnyReplica;
+use crate::service::groups::launch::Launch;
+use crate::service::lifecycle::catch_up::catch_up;
 use crate::service::lineage::first_start::FirstStart;
-use crate::service::lineage::rivals;
-use crate::service::opened::{Opened, open_directory};
-use crate::service::plan::Planner;
-use crate::service::profile::wall_millis;
+use crate::service::lineage::{conflict, rivals, start_checks};
+use crate::service::membership::plan::Planner;
+use crate::service::membership::{address, bootstrap, contact, rejoin, rotation, voters};
+use crate::service::protocol::profile::wall_millis;
 use crate::service::reporter::Reporter;
-use crate::service::rotation::{self, Rotation};
-use crate::service::routing::Routing;
-use crate::service::running::Running;
-use crate::service::startup;
-use crate::service::state::{Phase, State};
-use crate::service::state_dir::is_unusable;
-use crate::service::{
-    address, bootstrap, conflict, contact, credentials, network, rejoin, server, storage, voters,
-};
+use crate::service::server::admin::serve_admin;
+use crate::service::server::{Parts, calls, connections};
+use crate::service::state::Phase;
 use crate::settings::Settings;
 
 /// The pause after the directory could not be marked.
@@ -54,7 +45,7 @@ const MARK_PAUSE: Duration = Duration::from_secs(1);
 const LAST_ANSWER_DELAY: Duration = Duration::from_millis(200);
 
 /// Stops a service when it is dropped.
-pub(super) struct AbortOnDrop(AbortHandle);
+pub(crate) struct AbortOnDrop(AbortHandle);
 
 impl Drop for AbortOnDrop {
     fn drop(&mut self) {
@@ -64,7 +55,7 @@ impl Drop for AbortOnDrop {
 
 /// Owns what a service must release when it stops.
 struct Runner {
-    state: Arc<State>,
+    parts: Arc<Parts>,
     settings: Settings,
     opened: Opened,
     admin: Option<AdminServing>,
@@ -75,36 +66,36 @@ struct Runner {
 
 /// Announces the stop when it is dropped, also if the runner's task is aborted.
 struct StopGuard {
-    state: Arc<State>,
+    parts: Arc<Parts>,
     error: ServiceError,
 }
 
 impl Drop for StopGuard {
     fn drop(&mut self) {
-        if let Some(groups) = self.state.groups.get() {
+        if let Some(groups) = self.parts.state.groups.get() {
             groups.close();
             groups.host.abort();
         }
-        self.state.handler.close();
-        self.state.dump.close();
-        self.state.endpoint.close();
-        self.state.phase.send_replace(Phase::Stopped(self.error.clone()));
+        self.parts.handler.close();
+        self.parts.backups.dump.close();
+        self.parts.state.endpoint.close();
+        self.parts.state.phase.send_replace(Phase::Stopped(self.error.clone()));
     }
 }
 
 /// Opens the directory and the port, starts the replica if there is one, and spawns the task that
 /// does the rest. The future is boxed so that its code is not compiled again in each program.
-pub(super) fn start(settings: Settings, launch: Launch) -> BoxFuture<'static, Started> {
+pub(crate) fn start(settings: Settings, launch: Launch) -> BoxFuture<'static, Started> {
     open_or_rejoin(settings, launch).boxed()
 }
 
-type Started = Result<(Arc<State>, AbortOnDrop), ServiceError>;
+type Started = Result<(Arc<Parts>, AbortOnDrop), ServiceError>;
 
 async fn open_or_rejoin(mut settings: Settings, launch: Launch) -> Started {
     let Some(second) = launch.try_clone() else { return open_and_spawn(settings, launch).await };
     match open_and_spawn(settings.clone(), launch).await {
         Err(ServiceError::Start(cause)) if is_unusable(&cause) => {
-            rejoin::set_aside(&mut settings, second.has_catalog(), &cause).await?;
+            rejoin::set_aside(&mut settings, second.group_support(), &cause).await?;
             open_and_spawn(settings, second).await
         }
         started => started,
@@ -116,16 +107,16 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
     let given = settings.clone();
     let misread = blocking(move || credentials::check_literals(&given)).await?;
     let given = settings.clone();
-    let is_host = launch.main.is_none();
-    let has_catalog = launch.has_catalog();
-    let (opened, credentials) =
-        blocking(move || open_directory(&given, is_host, has_catalog)).await?;
+    let support = launch.group_support();
+    let (opened, credentials) = blocking(move || open_directory(&given, support)).await?;
     let (endpoint, listener) = network::bind(&settings, &opened, &credentials).await?;
-    let state = Arc::new(new_state(&settings, &opened, endpoint));
+    let parts = Arc::new(Parts::new(&settings, &opened, endpoint));
+    let state = &parts.state;
+
     let mut tasks = JoinSet::new();
-    tasks.spawn(server::serve(Arc::clone(&state), listener));
-    tasks.spawn(contact::run(Arc::clone(&state), Arc::clone(&opened.directory)));
-    tasks.spawn(voters::maintain(Arc::clone(&state)));
+    tasks.spawn(connections::serve(Arc::clone(&parts), listener));
+    tasks.spawn(contact::run(Arc::clone(&parts.members), Arc::clone(&opened.directory)));
+    tasks.spawn(voters::maintain(Arc::clone(&parts.members)));
     if let Some(saved) = opened.record.credentials.clone() {
         tasks.spawn(certificates::keep_current(
             credentials,
@@ -134,16 +125,17 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
             state.problems.clone(),
         ));
     }
-    tasks.spawn(backup_schedule::run(Arc::clone(&state), settings.backup.clone()));
-    tasks.spawn(rotation::follow(Arc::clone(&state)));
+    tasks.spawn(schedule::run(Arc::clone(&parts.backups), settings.backup.clone()));
+    tasks.spawn(rotation::follow(Arc::clone(&parts.members)));
     for problem in misread.into_iter().chain(opened.interrupted_recovery.clone()) {
         state.problems.report(problem);
     }
+
     let error = ServiceError::Stopped(StopReason::RuntimeDropped);
-    let stop_guard = StopGuard { state: Arc::clone(&state), error };
+    let stop_guard = StopGuard { parts: Arc::clone(&parts), error };
     let mut runner =
-        Runner { state: Arc::clone(&state), settings, opened, admin: None, tasks, stop_guard };
-    runner.admin = serve_admin(&state, &runner.settings, runner.opened.directory.path()).await?;
+        Runner { parts: Arc::clone(&parts), settings, opened, admin: None, tasks, stop_guard };
+    runner.admin = serve_admin(&parts, &runner.settings, runner.opened.directory.path()).await?;
 
     runner.check_directory().await?;
     let mut launch = Some(launch);
@@ -154,59 +146,7 @@ async fn open_and_spawn(mut settings: Settings, launch: Launch) -> Started {
         runner.tasks.shutdown().await;
         return Err(error);
     }
-    Ok((state, AbortOnDrop(tokio::spawn(runner.run(launch)).abort_handle())))
-}
-
-fn new_state(settings: &Settings, opened: &Opened, endpoint: ControlEndpoint) -> State {
-    let discovery = Discovery::new(settings, opened);
-    let mut format = opened.format.clone();
-    discovery.known().unstarted = format.take_if(|_| opened.record.is_unstarted);
-
-    State {
-        endpoint,
-        // `RandomState` is the standard library's only source of randomness.
-        process: RandomState::new().hash_one(0_u8),
-        key: opened.key.pin(),
-        codec: settings.codec.name(),
-        is_host: opened.record.is_host,
-        discovery,
-        opened_at: Instant::now(),
-        request_timeout: settings.node.request_timeout,
-        operation_timeout: settings.node.request_timeout.saturating_mul(3),
-        remote: settings.remote.clone(),
-        format: format.map_or_else(OnceLock::new, OnceLock::from),
-        running: OnceLock::new(),
-        groups: OnceLock::new(),
-        handler: HandlerSlot::default(),
-        dump: DumpSlot::default(),
-        open_images: OpenImages::default(),
-        recovering: tokio::sync::Mutex::default(),
-        routing: Routing::new(settings),
-        gossip: Gossip::new(),
-        leader_hints: LeaderHints::new(),
-        application_metrics: watch::Sender::default(),
-        rotation: Rotation::default(),
-        problems: Problems::default(),
-        supervisor: Supervisor::default(),
-        backup_meters: BackupMeters::default(),
-        clients: OnceLock::new(),
-        contacts: Mutex::default(),
-        admitting: tokio::sync::Mutex::default(),
-        screen: OnceLock::new(),
-        phase: watch::Sender::new(Phase::Waiting("looking for the peers".to_owned())),
-        closing: watch::Sender::new(false),
-    }
-}
-
-/// Runs disk work off the runtime's threads.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ServiceError> + Send + 'static,
-) -> Result<T, ServiceError> {
-    match spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(outcome) => outcome,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        Err(Err(_)) => Err(ServiceError::Stopped(StopReason::RuntimeDropped)),
-    }
+    Ok((parts, AbortOnDrop(tokio::spawn(runner.run(launch)).abort_handle())))
 }
 
 /// Marks the directory once the cluster has a second group, for the tools that read it offline.
@@ -234,7 +174,7 @@ impl Runner {
             ServiceError::Stopped,
         );
 
-        if let Some(groups) = self.state.groups.get() {
+        if let Some(groups) = self.parts.state.groups.get() {
             groups.close();
             groups.host.abort();
             // If the host has failed, group 0 knows only that it lost its transport or storage.
@@ -244,7 +184,7 @@ impl Runner {
             }
         }
 
-        if let Some(node) = self.state.node() {
+        if let Some(node) = self.parts.state.node() {
             node.stopped().await;
         }
         self.tasks.shutdown().await;
@@ -257,7 +197,7 @@ impl Runner {
         let recorded = self.opened.record.address.as_ref();
         if self.opened.may_be_copy
             && let Some(evidence) =
-                startup::find_original(&self.state, recorded, election_timeout).await
+                start_checks::find_original(&self.parts.state, recorded, election_timeout).await
         {
             return Err(ServiceError::Conflict(format!(
                 "{} is a copy of a running node's directory: {evidence}. To add a node, start it \
@@ -268,7 +208,7 @@ impl Runner {
 
         if self.opened.record.is_unstarted {
             let limit = self.settings.network.handshake_timeout * 2;
-            let deciding = startup::first_start(&self.state);
+            let deciding = start_checks::first_start(&self.parts.disputes);
             if let Ok(decision) = timeout(limit, deciding).await {
                 self.store_first_start(decision).await?;
             }
@@ -280,14 +220,14 @@ impl Runner {
     async fn store_first_start(&mut self, decision: FirstStart) -> Result<(), ServiceError> {
         let now = wall_millis(SystemTime::now());
         let recorded = decision.clone();
-        let recording = self.state.discovery.lineage.update(move |lineage| match recorded {
+        let recording = self.parts.state.discovery.lineage.update(move |lineage| match recorded {
             FirstStart::Run => lineage.raise_floor(0, now),
             FirstStart::Join { address } => lineage.joins_at = Some(address),
         });
         recording.await?;
 
         let directory = Arc::clone(&self.opened.directory);
-        let origin = self.state.discovery.known().origin;
+        let origin = self.parts.state.discovery.known().origin;
         let cluster = self.opened.record.cluster;
         blocking(move || match decision {
             FirstStart::Run => {
@@ -303,16 +243,16 @@ impl Runner {
 
         self.opened.record.origin = origin;
         self.opened.record.is_unstarted = false;
-        self.state.discovery.known().unstarted = None;
+        self.parts.state.discovery.known().unstarted = None;
         Ok(())
     }
 
     /// Waits until the directory holds a replica that may start. Returns false after a shutdown.
     async fn become_member(&mut self) -> Result<bool, ServiceError> {
-        let state = Arc::clone(&self.state);
+        let state = Arc::clone(&self.parts.state);
         if self.opened.record.is_unstarted {
             let decision = tokio::select! {
-                decision = startup::first_start(&state) => decision,
+                decision = start_checks::first_start(&self.parts.disputes) => decision,
                 () = state.closing() => return Ok(false),
             };
             self.store_first_start(decision).await?;
@@ -338,21 +278,21 @@ impl Runner {
     }
 
     /// Takes a running replica to its first readiness.
-    async fn become_ready(&self, running: &Running) {
-        let address = Some(address::confirm(&self.state, running, &self.settings).await);
+    async fn become_ready(&self, running: &AnyReplica) {
+        let address = Some(address::confirm(&self.parts.members, running, &self.settings).await);
         let mut record = self.opened.record.clone();
         if record.address != address {
             record.former_address = core::mem::replace(&mut record.address, address);
-            self.state.discovery.known().former_address.clone_from(&record.former_address);
+            self.parts.state.discovery.known().former_address.clone_from(&record.former_address);
             self.store_record(record).await;
         }
 
-        let format = self.state.format.get().expect("the replica runs");
+        let format = self.parts.state.format.get().expect("the replica runs");
         let mut joining = format.membership.joining().iter();
         let is_replacement = joining.any(|new| new.id == format.replica && new.replaces.is_some());
         let is_additional = self.opened.format.is_none() && !is_replacement;
-        voters::wait_for_role(&self.state, is_additional).await;
-        catch_up(&self.state, running).await;
+        voters::wait_for_role(&self.parts.state, is_additional).await;
+        catch_up(&self.parts.state, running).await;
 
         let directory = Arc::clone(&self.opened.directory);
         let cluster = format.cluster;
@@ -370,12 +310,16 @@ impl Runner {
         if let Err(error) = updated.await {
             let remedy = "free some disk space or correct the permissions, and restart this node";
             let cause = format!("the directory does not remember the current settings: {error}");
-            self.state.problems.report(Problem::warning("settings_not_stored", cause, remedy));
+            self.parts.state.problems.report(Problem::warning(
+                "settings_not_stored",
+                cause,
+                remedy,
+            ));
         }
     }
 
     async fn work(&mut self, launch: Option<Launch>) -> Result<StopReason, ServiceError> {
-        let state = Arc::clone(&self.state);
+        let state = Arc::clone(&self.parts.state);
         if let Some(launch) = launch {
             if !self.become_member().await? {
                 return Ok(StopReason::Shutdown);
@@ -384,7 +328,7 @@ impl Runner {
         }
 
         if state.node().is_none() {
-            let conflict = conflict::lost(&state).await;
+            let conflict = conflict::lost(&self.parts.disputes).await;
             return Err(conflict::concede(&state, &self.opened.directory, conflict).await);
         }
 
@@ -396,7 +340,7 @@ impl Runner {
                 groups.close();
                 groups.host.shutdown().await;
             }
-            conflict = conflict::lost(&state) => {
+            conflict = conflict::lost(&self.parts.disputes) => {
                 return Err(conflict::concede(&state, &self.opened.directory, conflict).await);
             }
             _ = running.stopped() => sleep(LAST_ANSWER_DELAY).await,
@@ -407,8 +351,8 @@ impl Runner {
 
     async fn create_replica(&mut self, format: Format) -> Result<(), ServiceError> {
         self.opened.record.cluster = Some(format.cluster);
-        self.opened.record.origin = self.state.discovery.known().origin;
-        self.opened.record.names = self.state.discovery.known().names.clone();
+        self.opened.record.origin = self.parts.state.discovery.known().origin;
+        self.opened.record.names = self.parts.state.discovery.known().names.clone();
 
         let directory = Arc::clone(&self.opened.directory);
         let settings = self.settings.clone();
@@ -419,25 +363,33 @@ impl Runner {
         let Format { cluster, replica, membership, .. } = &format;
         let verb = if membership.epoch() == Epoch::FIRST { "founded" } else { "joined" };
         tracing::info!("{verb} cluster {cluster} as {replica}");
-        self.state.format.set(format).expect("the replica is created once");
+        self.parts.state.format.set(format).expect("the replica is created once");
         Ok(())
     }
 
     /// Starts the replica, and makes it available unless its cluster has been replaced.
     async fn start_replica(&mut self, launch: Launch) -> Result<(), ServiceError> {
-        let format = self.state.format.get().expect("the directory holds a replica");
+        let format = self.parts.state.format.get().expect("the directory holds a replica");
         let storage =
             storage::open(&self.opened.directory, &self.settings, format, launch.has_catalog())
                 .await?;
-        let transport =
-            network::transport(&self.state, &self.settings, &self.opened.key, format).await?;
+        let (transport, handle) = network::transport(
+            &self.parts.state.endpoint,
+            &self.settings,
+            &self.opened.key,
+            format,
+        )
+        .await?;
+        if let Some(handle) = handle {
+            self.parts.members.transport.get_or_init(|| handle);
+        }
 
         let (running, groups) = launch.start(&self.settings, storage, transport).await?;
-        let state = &self.state;
+        let state = &self.parts.state;
         let groups = Arc::new(groups);
         if self.opened.has_run {
-            rivals::ask_before_serving(state, running.membership()).await;
-            if state.discovery.conflict.borrow().is_some() {
+            rivals::ask_before_serving(&self.parts.disputes, running.membership()).await;
+            if self.parts.disputes.has_lost() {
                 groups.host.abort();
                 groups.host.stopped().await;
                 return Ok(());
@@ -445,7 +397,8 @@ impl Runner {
         }
 
         groups.name_application(&running.shared());
-        let restoring = backups::begin_restore(state, &groups, &running, &self.opened.directory);
+        let restoring =
+            backups::begin_restore(&self.parts.backups, &groups, &running, &self.opened.directory);
         if let Some(restoring) = restoring.await? {
             self.tasks.spawn(restoring.finish());
         }
@@ -453,16 +406,20 @@ impl Runner {
         let groups = state.groups.get_or_init(|| groups);
         let switch = &groups.host.resources().switch;
         self.tasks.spawn(Arc::clone(groups).run());
-        self.tasks.spawn(calls::serve(Arc::clone(state), switch.clone()));
-        self.tasks.spawn(gossip::run(Arc::clone(state), switch.clone(), self.settings.clone()));
+        self.tasks.spawn(calls::serve(Arc::clone(&self.parts), switch.clone()));
+        self.tasks.spawn(gossip::run(
+            Arc::clone(&self.parts.gossip),
+            switch.clone(),
+            self.settings.clone(),
+        ));
         if !state.is_host {
             self.tasks.spawn(Arc::clone(groups).keep_main_group_drained());
             let directory = Arc::clone(&self.opened.directory);
             self.tasks.spawn(record_growth(groups.has_grown.subscribe(), directory));
         }
 
-        assert!(self.state.running.set(running).is_ok(), "the replica is started once");
-        self.state.phase.send_replace(Phase::CatchingUp);
+        assert!(self.parts.state.running.set(running).is_ok(), "the replica is started once");
+        self.parts.state.phase.send_replace(Phase::CatchingUp);
 
         // Only now, so that settings with which the replica cannot start are not remembered.
         self.store_record(self.opened.record.clone()).await;

@@ -4,37 +4,37 @@ use std::path::{Path, absolute};
 
 use paxos_core::ids::ClusterId;
 
-use super::first_start::Wait;
+use crate::service::lineage::first_start::Wait;
 use crate::settings::{AdminSocket, Settings};
 
 /// Words commands for one node.
-pub(in crate::service) struct Advice {
+pub(crate) struct Advice {
     /// The argument by which `paxosctl` finds the node, as a word of a shell.
     node: String,
 }
 
 impl Advice {
-    pub(in crate::service) fn for_running(settings: &Settings, dir: &Path) -> Self {
+    pub(crate) fn for_running(settings: &Settings, dir: &Path) -> Self {
         match &settings.admin {
             AdminSocket::At(socket) => Self::for_path(socket),
             AdminSocket::InDir | AdminSocket::Off => Self::for_path(dir),
         }
     }
 
-    pub(in crate::service) fn for_path(path: &Path) -> Self {
+    pub(crate) fn for_path(path: &Path) -> Self {
         let text = absolute(path).as_deref().unwrap_or(path).display().to_string();
         let is_plain =
             text.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter));
         Self { node: if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) } }
     }
 
-    pub(in crate::service) fn supersede(&self, clusters: &[ClusterId]) -> String {
+    pub(crate) fn supersede(&self, clusters: &[ClusterId]) -> String {
         let ids: Vec<_> = clusters.iter().map(ToString::to_string).collect();
         format!("`paxosctl supersede {} {}`", self.node, ids.join(" "))
     }
 
     /// Explains why a restored or recovered node has not started.
-    pub(in crate::service) fn explain(&self, wait: &Wait) -> String {
+    pub(crate) fn explain(&self, wait: &Wait) -> String {
         const JOIN: &str = "move this node's directory away, with any writes that only it has, and \
                             start it empty";
 

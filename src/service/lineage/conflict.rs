@@ -6,12 +6,15 @@ use std::sync::Arc;
 use futures::future::join_all;
 use tokio::time::timeout;
 
+use crate::service::blocking::blocking;
+use crate::service::control::exchange;
 use crate::service::directory::Directory;
 use crate::service::error::ServiceError;
-use crate::service::lineage::Advice;
-use crate::service::message::{self, Description, Request};
-use crate::service::profile::Rival;
-use crate::service::runner::blocking;
+use crate::service::lineage::Disputes;
+use crate::service::lineage::advice::Advice;
+use crate::service::protocol::description::Description;
+use crate::service::protocol::message::Request;
+use crate::service::protocol::profile::Rival;
 use crate::service::state::{Phase, State};
 
 /// How long a node that stops tries to tell the other members.
@@ -19,7 +22,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The reason why a node stops.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Conflict {
+pub(crate) enum Conflict {
     /// Another cluster prevails, by an order (rule J10) or without one (rule J15).
     Cluster { winner: Rival, is_ordered: bool },
     /// Another process runs this replica.
@@ -27,7 +30,7 @@ pub(super) enum Conflict {
 }
 
 /// Returns whether both serve as one replica, and `own` is the one that stops. Rule J11.
-pub(super) fn is_later_copy(own: &Description, other: &Description) -> bool {
+pub(crate) fn is_later_copy(own: &Description, other: &Description) -> bool {
     let serves = |node: &Description| node.view().is_some_and(|view| view.leader.is_some());
     own.is_copy_of(other) && serves(own) && serves(other) && started_later(own, other)
 }
@@ -43,15 +46,15 @@ fn started_later(own: &Description, other: &Description) -> bool {
 }
 
 /// Waits until this node has lost a conflict. Cancel safe.
-pub(super) async fn lost(state: &State) -> Conflict {
-    let mut conflicts = state.discovery.conflict.subscribe();
-    let conflict = conflicts.wait_for(Option::is_some).await.expect("`state` holds the sender");
+pub(crate) async fn lost(disputes: &Disputes) -> Conflict {
+    let mut conflicts = disputes.conflict.subscribe();
+    let conflict = conflicts.wait_for(Option::is_some).await.expect("`disputes` holds the sender");
     conflict.clone().expect("the wait ends with a conflict")
 }
 
 /// Keeps the directory from starting again, tells the other members, and returns the error with
 /// which the node stops.
-pub(super) async fn concede(
+pub(crate) async fn concede(
     state: &State,
     directory: &Arc<Directory>,
     conflict: Conflict,
@@ -105,7 +108,7 @@ pub(super) async fn concede(
         let members = view.membership.members().filter(|member| connected.contains(&member.id));
         let notices = members
             .filter_map(|member| member.addresses.first())
-            .map(|address| message::call(&state.endpoint, address, &request, NOTICE_TIMEOUT));
+            .map(|address| exchange::call(&state.endpoint, address, &request, NOTICE_TIMEOUT));
         drop(timeout(NOTICE_TIMEOUT, join_all(notices)).await);
     }
     error

@@ -11,14 +11,15 @@ use std::collections::BTreeSet;
 use paxos_core::ids::ClusterId;
 use paxos_core::membership::KeyPin;
 
-use super::{Lineage, Order, Sighting, is_outdated_contact};
-use crate::service::message::Description;
-use crate::service::plan::{Round, answers, has_address};
-use crate::service::profile::Source;
+use crate::service::lineage::verdict::is_outdated_contact;
+use crate::service::protocol::addresses::has_address;
+use crate::service::protocol::description::{Description, Round, answers};
+use crate::service::protocol::orders::{Lineage, Order, Sighting};
+use crate::service::protocol::profile::Source;
 
 /// What to do with a restored or recovered replica that has never run.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::service) enum FirstStart {
+pub(crate) enum FirstStart {
     Run,
     /// The node at this address already runs the same backup: join that one.
     Join {
@@ -28,7 +29,7 @@ pub(in crate::service) enum FirstStart {
 
 /// The reason why it does neither yet.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(in crate::service) enum Wait {
+pub(crate) enum Wait {
     /// The node at this address has the same backup, and starts first.
     Sibling { address: String },
     /// This cluster holds an order that names this node's.
@@ -40,7 +41,7 @@ pub(in crate::service) enum Wait {
 }
 
 /// Returns what `own`, which is empty or has not started, must record before it answers a caller.
-pub(in crate::service) fn sighting_of_caller(
+pub(crate) fn sighting_of_caller(
     own: &Description,
     address: &str,
     caller: &Description,
@@ -84,15 +85,15 @@ fn is_recovered_from(own: &Description, cluster: ClusterId) -> bool {
 }
 
 /// One round of probes by a node that has not started.
-pub(in crate::service) struct Inquiry {
-    pub(in crate::service) own: Description,
+pub(crate) struct Inquiry {
+    pub(crate) own: Description,
     /// Its own address answers as itself.
-    pub(in crate::service) round: Round,
+    pub(crate) round: Round,
     /// Its resolved peers.
-    pub(in crate::service) listed: Vec<String>,
-    pub(in crate::service) expected_peers: usize,
+    pub(crate) listed: Vec<String>,
+    pub(crate) expected_peers: usize,
     /// The sightings that it knew before the round. Any other may be newer than an answer.
-    pub(in crate::service) earlier: BTreeSet<(ClusterId, KeyPin)>,
+    pub(crate) earlier: BTreeSet<(ClusterId, KeyPin)>,
 }
 
 impl Inquiry {
@@ -111,7 +112,7 @@ impl Inquiry {
     }
 
     /// Records the data that the round has shown, and forgets what it has shown to be gone.
-    pub(in crate::service) fn record(&self, lineage: &mut Lineage) {
+    pub(crate) fn record(&self, lineage: &mut Lineage) {
         for (address, node) in self.related().filter(|(_, node)| node.process != self.own.process) {
             if let Some(sighting) = sighting(&self.own, address, node) {
                 if self.is_restored() && !node.is_unstarted() && self.listed.contains(address) {
@@ -148,7 +149,7 @@ impl Inquiry {
     }
 
     /// Decides from a lineage that includes this round and every caller that has been answered.
-    pub(in crate::service) fn decide(&self, lineage: &Lineage) -> Result<FirstStart, Wait> {
+    pub(crate) fn decide(&self, lineage: &Lineage) -> Result<FirstStart, Wait> {
         let own_cluster = self.own.cluster().expect("the directory holds a replica");
         let mut obstacles = Vec::new();
         let mut precedence = None;

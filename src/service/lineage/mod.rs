@@ -1,29 +1,103 @@
 //! Which cluster serves after a restore or a recovery (docs/protocol.md §20).
 //!
-//! A cluster replaces another only if an operator's recorded order names it.
+//! This folder owns [`Disputes`]. It may record orders, suspend the replicas and stop the node, but it
+//! deletes nothing. A cluster replaces another only if an operator's recorded order names it.
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `orders`, `store` | The orders, and the file that holds them |
 //! | `first_start`, `verdict` | Decide, without I/O, whether a node starts and whether it stops |
-//! | `rivals` | Acts on the verdicts of a running member |
+//! | `start_checks`, `rivals` | Probe for those decisions, and act on them |
+//! | `conflict` | Stops a node that has lost |
 //! | `supersede` | Records an explicit order |
 //! | `tokens` | Keeps fencing tokens rising |
 //! | `advice` | Words the operator's choices |
 
 mod advice;
+pub(super) mod conflict;
 pub(super) mod first_start;
-mod orders;
 pub(super) mod rivals;
-pub(super) mod store;
+pub(super) mod start_checks;
 pub(super) mod supersede;
 pub(super) mod tokens;
-mod verdict;
+pub(super) mod verdict;
 
-pub(super) use self::advice::Advice;
-use self::orders::Sighting;
-pub(super) use self::orders::{Lineage, Order};
-pub(super) use self::verdict::is_outdated_contact;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use paxos_core::ids::ClusterId;
+use paxos_core::membership::Membership;
+use tokio::sync::watch;
+
+use crate::service::lineage::advice::Advice;
+use crate::service::lineage::conflict::Conflict;
+use crate::service::protocol::description::Description;
+use crate::service::state::State;
+use crate::settings::Settings;
+
+/// The most other clusters that are remembered.
+const RIVALS_MAX: usize = 16;
+
+/// A node's knowledge of the clusters that compete with its own.
+pub(crate) struct Disputes {
+    state: Arc<State>,
+    advice: Advice,
+    /// One node of each other cluster that was met, most recent first.
+    rivals: Mutex<Vec<Description>>,
+    /// The newest membership that any member has reported.
+    newest_membership: Mutex<Option<Membership>>,
+    /// Set when the node must stop.
+    conflict: watch::Sender<Option<Conflict>>,
+}
+
+impl Disputes {
+    pub(crate) fn new(state: Arc<State>, settings: &Settings, dir: &Path) -> Self {
+        Self {
+            state,
+            advice: Advice::for_running(settings, dir),
+            rivals: Mutex::default(),
+            newest_membership: Mutex::default(),
+            conflict: watch::Sender::new(None),
+        }
+    }
+
+    fn rivals(&self) -> MutexGuard<'_, Vec<Description>> {
+        self.rivals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn forget_rivals(&self) {
+        self.rivals().clear();
+    }
+
+    fn note_rival(&self, node: &Description) {
+        let mut rivals = self.rivals();
+        rivals.retain(|known| known.cluster() != node.cluster());
+        rivals.insert(0, node.clone());
+        rivals.truncate(RIVALS_MAX);
+    }
+
+    /// Returns the node of `cluster` that was met last.
+    pub(crate) fn rival(&self, cluster: ClusterId) -> Option<Description> {
+        self.rivals().iter().find(|node| node.cluster() == Some(cluster)).cloned()
+    }
+
+    /// Records a membership of this cluster, and returns the newest so far.
+    fn note_membership(&self, membership: &Membership) -> Membership {
+        let mut newest = self.newest_membership.lock().unwrap_or_else(PoisonError::into_inner);
+        newest.take_if(|known| known.epoch() < membership.epoch());
+        newest.get_or_insert_with(|| membership.clone()).clone()
+    }
+
+    /// Asks the node to stop. The first reason counts.
+    pub(crate) fn stop(&self, conflict: Conflict) {
+        self.conflict.send_modify(|first| {
+            first.get_or_insert(conflict);
+        });
+    }
+
+    pub(crate) fn has_lost(&self) -> bool {
+        self.conflict.borrow().is_some()
+    }
+}
 
 #[cfg(test)]
 mod tests;

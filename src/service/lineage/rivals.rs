@@ -12,34 +12,36 @@ use paxos_core::ids::ClusterId;
 use paxos_core::membership::Membership;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::verdict::{Verdict, judge};
-use super::{Lineage, tokens};
 use crate::problem::Problem;
-use crate::service::conflict::Conflict;
-use crate::service::message::{self, Description, Standing};
-use crate::service::peers;
-use crate::service::plan::{Round, answers, canonical};
-use crate::service::profile::Rival;
+use crate::service::control::{exchange, peers};
+use crate::service::lineage::conflict::Conflict;
+use crate::service::lineage::verdict::{Verdict, judge};
+use crate::service::lineage::{Disputes, tokens};
+use crate::service::protocol::addresses::canonical;
+use crate::service::protocol::description::{Description, Round, Standing, answers};
+use crate::service::protocol::orders::Lineage;
+use crate::service::protocol::profile::Rival;
 use crate::service::state::State;
 
 /// How long a node of another cluster is probed and reported after it was last heard of.
-pub(in crate::service) const RIVAL_MEMORY: Duration = Duration::from_secs(5);
+pub(crate) const RIVAL_MEMORY: Duration = Duration::from_secs(5);
 /// How long silent peers delay the start of a member.
 const START_PATIENCE: Duration = Duration::from_millis(500);
 /// The pause between attempts to deliver explicit orders.
 const DELIVERY_INTERVAL: Duration = Duration::from_secs(3);
-pub(in crate::service) const OTHER_CLUSTER: &str = "other_cluster";
+pub(crate) const OTHER_CLUSTER: &str = "other_cluster";
 const CONTESTED: &str = "contested";
 
 /// Asks the peers of a restarted member once whether its cluster has been replaced, and if so
 /// requests the stop. `membership` is the newest in its log. Call it before clients can reach it.
-pub(in crate::service) async fn ask_before_serving(state: &State, membership: Membership) {
+pub(crate) async fn ask_before_serving(disputes: &Disputes, membership: Membership) {
+    let state = &disputes.state;
     let discovery = &state.discovery;
     let own_id = state.format.get().map(|format| format.replica);
     let others = membership.voters().iter().filter(|voter| Some(voter.id) != own_id);
     let mut addresses: BTreeSet<_> =
         others.flat_map(|voter| &voter.addresses).map(|address| canonical(address)).collect();
-    discovery.note_membership(&membership);
+    disputes.note_membership(&membership);
 
     let resolving = peers::resolve_for_member(&state.endpoint, &discovery.peers, &membership);
     if let Ok(resolved) = timeout(START_PATIENCE, resolving).await {
@@ -50,7 +52,7 @@ pub(in crate::service) async fn ask_before_serving(state: &State, membership: Me
     let own = state.describe();
     let deadline = Instant::now() + START_PATIENCE;
     let probe = async |address: String| {
-        let probe = message::describe(&state.endpoint, &address, None).await;
+        let probe = exchange::describe(&state.endpoint, &address, None).await;
         (address, probe)
     };
     let mut probes: FuturesUnordered<_> = addresses.into_iter().map(probe).collect();
@@ -61,21 +63,21 @@ pub(in crate::service) async fn ask_before_serving(state: &State, membership: Me
 
     for node in round.values().flatten() {
         if node.cluster() == own.cluster() {
-            learn_from_member(state, node).await;
+            learn_from_member(disputes, node).await;
         }
     }
     for (address, node) in answers(&round) {
         if node.cluster() != own.cluster() && !own.is_unrelated_to(node) {
-            meet(state, address, node, &round).await;
+            meet(disputes, address, node, &round).await;
         }
     }
 }
 
 /// Takes the orders, the membership and any refusal that a member of this cluster reports.
-pub(in crate::service) async fn learn_from_member(state: &State, node: &Description) {
+pub(crate) async fn learn_from_member(disputes: &Disputes, node: &Description) {
     let Some((view, profile)) = node.view().zip(node.profile.as_ref()) else { return };
-    let discovery = &state.discovery;
-    discovery.note_membership(&view.membership);
+    let discovery = &disputes.state.discovery;
+    disputes.note_membership(&view.membership);
     let contradiction = discovery.known().names.contradiction(&profile.names);
     if let Some(contradiction) = contradiction {
         tracing::warn!("{} has other names than this node: {contradiction}", view.replica);
@@ -88,33 +90,29 @@ pub(in crate::service) async fn learn_from_member(state: &State, node: &Descript
     }
     if let Some(rival) = &profile.contested_by
         && view.is_leader()
-        && node.process != state.process
+        && node.process != disputes.state.process
     {
         discovery.known().contest = Some((rival.clone(), Instant::now() + RIVAL_MEMORY));
     }
 }
 
 /// Acts on a node of another, related cluster. `round` has the latest answers to this node's probes.
-pub(in crate::service) async fn meet(
-    state: &State,
-    address: &str,
-    node: &Description,
-    round: &Round,
-) {
+pub(crate) async fn meet(disputes: &Disputes, address: &str, node: &Description, round: &Round) {
+    let state = &disputes.state;
     let Some(cluster) = node.cluster() else { return };
     let discovery = &state.discovery;
-    discovery.note_rival(node);
+    disputes.note_rival(node);
 
     let mut own = state.describe();
     let Standing::Member(view) = &mut own.standing else { return };
-    view.membership = discovery.note_membership(&view.membership);
+    view.membership = disputes.note_membership(&view.membership);
     let own_cluster = view.cluster;
 
     let listed = discovery.known().resolved_peers.clone();
     let rival = Rival { cluster, address: address.to_owned() };
     match judge(&own, node, round, &listed) {
-        Verdict::Obey => discovery.stop(Conflict::Cluster { winner: rival, is_ordered: true }),
-        Verdict::Yield => discovery.stop(Conflict::Cluster { winner: rival, is_ordered: false }),
+        Verdict::Obey => disputes.stop(Conflict::Cluster { winner: rival, is_ordered: true }),
+        Verdict::Yield => disputes.stop(Conflict::Cluster { winner: rival, is_ordered: false }),
         Verdict::Refuse => discovery.known().contest = Some((rival, Instant::now() + RIVAL_MEMORY)),
         Verdict::Continue => {
             let floor = node.lineage().map_or(0, |lineage| lineage.round_floor);
@@ -127,7 +125,7 @@ pub(in crate::service) async fn meet(
                 "that node was restored or recovered, and waits; its health gives the choices"
                     .into()
             } else {
-                remedy(state, own_cluster, cluster)
+                remedy(disputes, own_cluster, cluster)
             };
             state.problems.report(Problem::warning(
                 OTHER_CLUSTER,
@@ -143,9 +141,9 @@ fn cause(own: ClusterId, rival: &Rival) -> String {
     format!("the node at {address} belongs to cluster {}, but this node to {own}", rival.cluster)
 }
 
-fn remedy(state: &State, own: ClusterId, other: ClusterId) -> String {
-    let discovery = &state.discovery;
-    let is_named = discovery.rival(other).is_some_and(|node| node.order_for(own).is_some());
+fn remedy(disputes: &Disputes, own: ClusterId, other: ClusterId) -> String {
+    let discovery = &disputes.state.discovery;
+    let is_named = disputes.rival(other).is_some_and(|node| node.order_for(own).is_some());
     let choice = if discovery.lineage.borrow().supersedes(other) {
         "An order replaces the other. If this lasts, stop the nodes of the obsolete one".to_owned()
     } else if is_named {
@@ -154,14 +152,15 @@ fn remedy(state: &State, own: ClusterId, other: ClusterId) -> String {
              the writes that it lacks, run `paxosctl supersede DIR {own}` on one of its nodes"
         )
     } else {
-        let command = discovery.advice.supersede(&[other]);
+        let command = disputes.advice.supersede(&[other]);
         format!("To keep only this one, and give up the writes that it lacks, run {command}")
     };
     format!("if both clusters are wanted, give each its own peers or `cluster_name`. {choice}")
 }
 
 /// Makes every local replica refuse requests for as long as another cluster contests this one.
-pub(in crate::service) async fn enforce_contest(state: &State, own: ClusterId) {
+pub(crate) async fn enforce_contest(disputes: &Disputes, own: ClusterId) {
+    let state = &disputes.state;
     let Some((rival, until)) = state.discovery.known().contest.clone() else { return };
     let is_contested = until > Instant::now();
     for (_, shared) in state.groups.get().iter().flat_map(|groups| groups.host.started()) {
@@ -173,7 +172,7 @@ pub(in crate::service) async fn enforce_contest(state: &State, own: ClusterId) {
         state.problems.report(Problem::unready(
             CONTESTED,
             cause,
-            remedy(state, own, rival.cluster),
+            remedy(disputes, own, rival.cluster),
         ));
     } else {
         state.discovery.known().contest = None;
@@ -183,10 +182,10 @@ pub(in crate::service) async fn enforce_contest(state: &State, own: ClusterId) {
 }
 
 /// Keeps looking for the clusters that explicit orders name, which may not probe this one.
-pub(in crate::service) async fn deliver_orders(state: &State) {
+pub(crate) async fn deliver_orders(state: &State) {
     // Any other node may have the address by now, and must not take this for a contact.
     let deliver = async |cluster: ClusterId, address: String| {
-        let probe = message::describe(&state.endpoint, &address, None).await;
+        let probe = exchange::describe(&state.endpoint, &address, None).await;
         if probe.is_ok_and(|node| node.cluster() == Some(cluster)) {
             drop(state.introduce(&address).await);
         }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::service::control::{exchange, peers};
+use crate::service::lineage::Disputes;
 use crate::service::lineage::first_start::{FirstStart, Inquiry};
-use crate::service::message;
-use crate::service::peers;
-use crate::service::plan::{Round, canonical};
-use crate::service::profile::Origin;
+use crate::service::protocol::addresses::canonical;
+use crate::service::protocol::description::Round;
+use crate::service::protocol::profile::Origin;
 use crate::service::reporter::Reporter;
 use crate::service::state::{FOUNDING_DELAY, Phase, State};
 
@@ -21,7 +22,7 @@ const DISCONNECT_TIMEOUTS: u32 = 4;
 
 /// Looks for another process that runs this replica, and returns the evidence. `recorded` is the
 /// address at which the directory last ran. Rule J11.
-pub(super) async fn find_original(
+pub(crate) async fn find_original(
     state: &State,
     recorded: Option<&String>,
     election_timeout: Duration,
@@ -33,7 +34,7 @@ pub(super) async fn find_original(
         view.addresses().chain(recorded).chain(&state.discovery.peers).collect();
     let limit = state.endpoint.limits().handshake_timeout / 2;
     let probe = async |address: &String| {
-        let node = timeout(limit, message::describe(&state.endpoint, address, None)).await;
+        let node = timeout(limit, exchange::describe(&state.endpoint, address, None)).await;
         Some((address.clone(), node.ok()?.ok()?))
     };
 
@@ -62,7 +63,8 @@ pub(super) async fn find_original(
 }
 
 /// Waits until a restored or recovered node may go on. Rule J9. Cancel safe.
-pub(super) async fn first_start(state: &State) -> FirstStart {
+pub(crate) async fn first_start(disputes: &Disputes) -> FirstStart {
+    let state = &disputes.state;
     let discovery = &state.discovery;
     let mut reporter = Reporter::default();
     let mut addresses = BTreeSet::new();
@@ -80,7 +82,7 @@ pub(super) async fn first_start(state: &State) -> FirstStart {
         let asked = addresses.len();
         for node in round.values().flatten().filter(|node| node.process != state.process) {
             let Some(view) = node.view() else { continue };
-            discovery.note_rival(node);
+            disputes.note_rival(node);
             addresses.extend(view.leader_address().map(|address| canonical(address)));
         }
 
@@ -88,7 +90,7 @@ pub(super) async fn first_start(state: &State) -> FirstStart {
         let inquiry = Inquiry { own, round, listed, expected_peers, earlier: earlier.clone() };
         // Members that list this node call it within the delay.
         let is_complete = addresses.len() == asked && state.opened_at.elapsed() >= FOUNDING_DELAY;
-        match conclude(state, Arc::new(inquiry), is_complete).await {
+        match conclude(disputes, Arc::new(inquiry), is_complete).await {
             Ok(Some(decision)) => return decision,
             Ok(None) => {}
             Err(reason) => {
@@ -117,21 +119,21 @@ async fn probe_all(state: &State, addresses: &BTreeSet<String>) -> Round {
 
 /// Records a round, and returns the decision or the reason to wait. Cancel safe.
 async fn conclude(
-    state: &State,
+    disputes: &Disputes,
     inquiry: Arc<Inquiry>,
     may_run: bool,
 ) -> Result<Option<FirstStart>, String> {
-    let discovery = &state.discovery;
+    let discovery = &disputes.state.discovery;
     let recorded = Arc::clone(&inquiry);
     let recording = discovery.lineage.update(move |lineage| recorded.record(lineage));
     recording.await.map_err(|error| error.to_string())?;
 
     // A caller is either in this lineage, or is told that this node has started.
     let lineage = discovery.lineage.borrow();
-    let decision = inquiry.decide(&lineage).map_err(|wait| discovery.advice.explain(&wait))?;
+    let decision = inquiry.decide(&lineage).map_err(|wait| disputes.advice.explain(&wait))?;
     match decision {
         FirstStart::Run if !may_run => return Ok(None),
-        FirstStart::Run => announce_start(state),
+        FirstStart::Run => announce_start(&disputes.state),
         FirstStart::Join { .. } => {}
     }
     Ok(Some(decision))

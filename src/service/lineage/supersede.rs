@@ -5,14 +5,14 @@ use std::time::SystemTime;
 
 use paxos_core::ids::ClusterId;
 
-use super::{Lineage, Order};
 use crate::admin::SupersedeReport;
 use crate::service::directory::Directory;
+use crate::service::directory::opened::read_replica;
 use crate::service::error::ServiceError;
-use crate::service::message::{Description, View};
-use crate::service::opened::read_replica;
-use crate::service::profile::wall_millis;
-use crate::service::state::State;
+use crate::service::lineage::Disputes;
+use crate::service::protocol::description::{Description, View};
+use crate::service::protocol::orders::{Lineage, Order};
+use crate::service::protocol::profile::wall_millis;
 
 const NO_CLUSTER: &str = "this node is empty; give the order to a node whose data is to be kept";
 
@@ -50,14 +50,14 @@ pub fn supersede(dir: &Path, clusters: &[ClusterId]) -> Result<SupersedeReport, 
 }
 
 /// Like [`supersede`], on a node that runs or waits.
-pub(in crate::service) async fn answer(
-    state: &State,
+pub(crate) async fn answer(
+    disputes: &Disputes,
     clusters: &[ClusterId],
 ) -> Result<SupersedeReport, String> {
-    let discovery = &state.discovery;
-    let own = state.describe();
+    let discovery = &disputes.state.discovery;
+    let own = disputes.state.describe();
     let mut ordered = own.view().and(own.lineage()).ok_or(NO_CLUSTER)?.clone();
-    let rivals: Vec<_> = clusters.iter().filter_map(|cluster| discovery.rival(*cluster)).collect();
+    let rivals: Vec<_> = clusters.iter().filter_map(|cluster| disputes.rival(*cluster)).collect();
     let report = add_orders(&mut ordered, clusters, &rivals, own.is_unstarted())?;
 
     let stored = discovery.lineage.update(move |lineage| lineage.merge(&ordered)).await;

@@ -5,14 +5,14 @@ use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::sim::Rng;
 
-use super::first_start::{FirstStart, Inquiry, Wait, sighting_of_caller};
-use super::orders::{ROUND_FLOOR_MIN, Sighting, next_round_floor};
-use super::verdict::Verdict::{Continue, Obey, Refuse, Yield};
-use super::verdict::{Verdict, judge};
-use super::{Lineage, Order, is_outdated_contact};
-use crate::service::message::{Description, Standing, View};
-use crate::service::plan::Round;
-use crate::service::profile::{Origin, Profile, Source};
+use crate::service::lineage::first_start::{FirstStart, Inquiry, Wait, sighting_of_caller};
+use crate::service::lineage::verdict::Verdict::{self, Continue, Obey, Refuse, Yield};
+use crate::service::lineage::verdict::{is_outdated_contact, judge};
+use crate::service::protocol::description::{Description, Round, Standing, View};
+use crate::service::protocol::orders::{
+    Lineage, Order, ROUND_FLOOR_MIN, Sighting, next_round_floor,
+};
+use crate::service::protocol::profile::{Origin, Profile, Source};
 
 const OLD: ClusterId = ClusterId::new(1);
 const BACKUP: Source = Source::Backup { cluster: OLD, last: Slot::new(7) };

@@ -7,9 +7,9 @@ use std::time::SystemTime;
 use paxos_core::ids::GroupId;
 use tokio::time::sleep;
 
-use super::orders::{ROUND_FLOOR_MIN, next_round_floor};
 use crate::mailbox::Control;
-use crate::service::profile::wall_millis;
+use crate::service::protocol::orders::{ROUND_FLOOR_MIN, next_round_floor};
+use crate::service::protocol::profile::wall_millis;
 use crate::service::state::State;
 use crate::shared::Shared;
 use crate::status::Leadership;
@@ -18,11 +18,7 @@ const RAISE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Waits until this node leads with too low a round for a token, and returns the round to exceed.
 /// Cancel safe.
-pub(in crate::service) async fn outdated(
-    state: &State,
-    group: GroupId,
-    leadership: Leadership,
-) -> u64 {
+pub(crate) async fn outdated(state: &State, group: GroupId, leadership: Leadership) -> u64 {
     let Leadership::Leads(ballot) = leadership else { return core::future::pending().await };
     let mut lineage = state.discovery.lineage.subscribe();
     loop {
@@ -43,7 +39,7 @@ fn is_successor(state: &State, group: GroupId) -> bool {
 }
 
 /// Asks a leader to campaign again above `floor`, and gives it a moment.
-pub(in crate::service) async fn raise(node: &Shared, floor: u64) {
+pub(crate) async fn raise(node: &Shared, floor: u64) {
     node.request(Control::RaiseRound(floor));
     sleep(RAISE_PAUSE).await;
 }

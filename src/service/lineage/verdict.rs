@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Member;
 
-use super::Order;
-use crate::service::message::{Description, View};
-use crate::service::plan::{Round, answers, has_address};
-use crate::service::profile::Source;
+use crate::service::protocol::addresses::has_address;
+use crate::service::protocol::description::{Description, Round, View, answers};
+use crate::service::protocol::orders::Order;
+use crate::service::protocol::profile::Source;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Verdict {
@@ -192,7 +192,7 @@ impl Meeting<'_> {
 }
 
 /// Returns whether `member` contacts one of `addresses` only because its list of peers is outdated.
-pub(in crate::service) fn is_outdated_contact(member: &Description, addresses: &[String]) -> bool {
+pub(crate) fn is_outdated_contact(member: &Description, addresses: &[String]) -> bool {
     Side::of(member).is_some_and(|side| {
         let peers = side.peers();
         let members = peers.iter().filter(|peer| side.view.has_address(peer));

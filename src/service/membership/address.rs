@@ -10,12 +10,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::control;
 use crate::problem::Problem;
+use crate::service::control::{exchange, peers};
 use crate::service::error::OperationError;
-use crate::service::message::{self, Request, View};
-use crate::service::plan::{canonical, has_address};
-use crate::service::running::Running;
+use crate::service::groups::any_replica::AnyReplica;
+use crate::service::membership::{Members, forward};
+use crate::service::protocol::addresses::{canonical, has_address};
+use crate::service::protocol::description::View;
+use crate::service::protocol::message::{self, Request};
 use crate::service::state::State;
-use crate::service::{forward, peers};
 use crate::settings::Settings;
 
 const PROBLEM: &str = "address";
@@ -27,7 +29,7 @@ const QUIET_FOR: Duration = Duration::from_secs(2);
 ///
 /// Without `advertise`, `listen` counts only if it can be dialled and nothing suggests that the
 /// recorded address still leads here: a name may resolve to it, and one in `peers` may be a proxy.
-pub(super) fn moved_to(settings: &Settings, own: &Member) -> Option<String> {
+pub(crate) fn moved_to(settings: &Settings, own: &Member) -> Option<String> {
     let listen = || {
         let listen: SocketAddr = settings.listen.as_ref()?.parse().ok()?;
         let can_be_dialled = !listen.ip().is_unspecified() && listen.port() != 0;
@@ -41,7 +43,12 @@ pub(super) fn moved_to(settings: &Settings, own: &Member) -> Option<String> {
 }
 
 /// Waits until the membership has an address that leads to this node, and returns it. Cancel safe.
-pub(super) async fn confirm(state: &State, running: &Running, settings: &Settings) -> String {
+pub(crate) async fn confirm(
+    members: &Members,
+    running: &AnyReplica,
+    settings: &Settings,
+) -> String {
+    let state = &members.state;
     let mut failing_since = None;
     loop {
         if let Some(own) = state.view().as_ref().and_then(View::own) {
@@ -50,7 +57,7 @@ pub(super) async fn confirm(state: &State, running: &Running, settings: &Setting
 
         // Until the barrier, the membership may be outdated.
         if running.barrier().await.is_ok() {
-            match attempt(state, running, settings).await {
+            match attempt(members, running, settings).await {
                 Ok(Some(address)) => {
                     state.discovery.known().new_address = None;
                     state.problems.clear(PROBLEM);
@@ -72,10 +79,11 @@ pub(super) async fn confirm(state: &State, running: &Running, settings: &Setting
 
 /// Returns the address if it is recorded and works, or `None` after asking to record it.
 async fn attempt(
-    state: &State,
-    node: &Running,
+    members: &Members,
+    node: &AnyReplica,
     settings: &Settings,
 ) -> Result<Option<String>, String> {
+    let state = &members.state;
     let Some(view) = state.view() else { return Ok(None) };
     let Some(own) = view.own() else { return Ok(None) };
     let Some(recorded) = own.addresses.first() else { return Ok(None) };
@@ -89,7 +97,7 @@ async fn attempt(
                 return Ok(Some(address.clone()));
             }
 
-            match message::describe(&state.endpoint, address, None).await {
+            match exchange::describe(&state.endpoint, address, None).await {
                 Ok(description) if description.process == state.process => {
                     return Ok(Some(address.clone()));
                 }
@@ -105,7 +113,7 @@ async fn attempt(
 
     let Some(address) = new_address else {
         // Behind NAT, only others may be able to reach this node.
-        return match ask_members(state, &view, recorded).await {
+        return match ask_members(members, &view, recorded).await {
             Err(error) if !message::is_unknown_request(&error) => {
                 Err(format!("the cluster knows this node as {recorded}, but {error}"))
             }
@@ -113,7 +121,7 @@ async fn attempt(
         };
     };
 
-    let outcome = match ask_members(state, &view, &address).await {
+    let outcome = match ask_members(members, &view, &address).await {
         Ok(()) if view.is_leader() => record(node, &view, own, &address).await,
         Err(error)
             if message::is_unknown_request(&error) && is_own_address(state, &address).await =>
@@ -128,7 +136,7 @@ async fn attempt(
 }
 
 async fn is_own_address(state: &State, address: &str) -> bool {
-    let probe = message::describe(&state.endpoint, address, None).await;
+    let probe = exchange::describe(&state.endpoint, address, None).await;
     probe.is_ok_and(|node| node.process == state.process)
 }
 
@@ -144,16 +152,17 @@ async fn listed_address(state: &State) -> Option<String> {
 }
 
 /// Asks the leader to dial `address` and record it. The leader itself asks its connected peers.
-async fn ask_members(state: &State, view: &View, address: &str) -> Result<(), OperationError> {
+async fn ask_members(members: &Members, view: &View, address: &str) -> Result<(), OperationError> {
+    let state = &members.state;
     let leader = view.leader.ok_or(OperationError::Unavailable("no leader is known".to_owned()))?;
     let recipients = if view.is_leader() { state.connected() } else { vec![leader] };
     let request = Request::Move { address: address.to_owned(), process: state.process };
 
     let mut outcome = Ok(());
     for member in view.membership.members().filter(|member| recipients.contains(&member.id)) {
-        let found_at = state.discovery.known().found_at.get(&member.id).cloned();
+        let found_at = members.found_at().get(&member.id).cloned();
         for target in found_at.iter().chain(&member.addresses) {
-            let call = message::call(&state.endpoint, target, &request, state.operation_timeout);
+            let call = exchange::call(&state.endpoint, target, &request, state.operation_timeout);
             outcome = call.await.map(drop);
             if outcome.is_ok() {
                 return outcome;
@@ -164,15 +173,15 @@ async fn ask_members(state: &State, view: &View, address: &str) -> Result<(), Op
 }
 
 /// Answers [`Request::Move`].
-pub(super) async fn answer_move(
+pub(crate) async fn answer_move(
     state: &State,
-    node: &Running,
+    node: &AnyReplica,
     caller: &Caller,
     address: &str,
     process: u64,
 ) -> Result<(), OperationError> {
     let unavailable = OperationError::Unavailable;
-    let description = message::describe(&state.endpoint, address, None).await;
+    let description = exchange::describe(&state.endpoint, address, None).await;
     let description = description
         .map_err(|reason| unavailable(format!("a member cannot reach it there: {reason}")))?;
 
@@ -195,8 +204,8 @@ fn address_change(member: &Member, address: &str) -> Change {
 }
 
 /// Changes a member's address, on the leader.
-pub(super) async fn record(
-    node: &Running,
+pub(crate) async fn record(
+    node: &AnyReplica,
     view: &View,
     member: &Member,
     address: &str,

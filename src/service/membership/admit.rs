@@ -5,23 +5,26 @@ use core::time::Duration;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::{Change, KeyPin, Member, Membership};
 
+use crate::cluster::standby::is_standby;
+use crate::service::control::exchange;
 use crate::service::error::OperationError;
-use crate::service::plan::has_address;
-use crate::service::running::Running;
-use crate::service::state::{Phase, State};
-use crate::service::{message, voters};
-use crate::standby::is_standby;
+use crate::service::groups::any_replica::AnyReplica;
+use crate::service::membership::policy::as_standby;
+use crate::service::membership::{Members, voters};
+use crate::service::protocol::addresses::has_address;
+use crate::service::state::Phase;
 
 /// Adds the empty node that has `key` and listens at `address`, unless it is a member already.
-pub(super) async fn admit(
-    state: &State,
-    node: &Running,
+pub(crate) async fn admit(
+    members: &Members,
+    node: &AnyReplica,
     address: &str,
     key: KeyPin,
     as_observer: bool,
 ) -> Result<(), OperationError> {
+    let state = &members.state;
     let unavailable = |reason| Err(OperationError::Unavailable(reason));
-    let _admission_guard = state.admitting.lock().await;
+    let _admission_guard = members.admitting.lock().await;
     // The joiner must get a membership in which the only member's address is current.
     if node.membership().members().count() == 1
         && !matches!(*state.phase.borrow(), Phase::Restoring | Phase::Serving)
@@ -30,12 +33,12 @@ pub(super) async fn admit(
     }
 
     // Without this, a node with a wrong address in its settings could displace a healthy member.
-    match message::describe(&state.endpoint, address, None).await {
+    match exchange::describe(&state.endpoint, address, None).await {
         Ok(description) if description.key == key && description.view().is_none() => {}
         Ok(_) => return unavailable(format!("{address} leads to another node")),
         Err(reason) => return unavailable(format!("the leader cannot reach {address}: {reason}")),
     }
-    if let Some(screen) = state.screen.get()
+    if let Some(screen) = members.screen.get()
         && holder_of(&node.membership(), address).is_none()
     {
         screen(node, address.to_owned()).await.map_err(OperationError::Refused)?;
@@ -53,16 +56,16 @@ pub(super) async fn admit(
 
         let mut change = next_change(&membership, address, key).map_err(OperationError::Refused)?;
         if let Change::AddVoter(new) = &change {
-            let presence = voters::observe(state, &membership, Duration::ZERO);
+            let presence = voters::observe(members, &membership, Duration::ZERO);
             if as_observer {
                 change = Change::AddObserver(new.clone());
-            } else if !voters::policy(state).may_add(
+            } else if !voters::policy(members).may_add(
                 &membership,
                 &presence,
                 new,
                 node.identity.replica,
             ) {
-                change = Change::AddObserver(voters::as_standby(new));
+                change = Change::AddObserver(as_standby(new));
             }
         } else if as_observer && let Change::Replace { old, .. } = change {
             return Err(OperationError::Refused(format!(
@@ -96,7 +99,7 @@ pub(super) fn highest_id(membership: &Membership) -> ReplicaId {
 }
 
 /// Returns the next change toward a membership that includes the node.
-pub(super) fn next_change(
+pub(crate) fn next_change(
     membership: &Membership,
     address: &str,
     key: KeyPin,
@@ -116,7 +119,7 @@ pub(super) fn next_change(
         // An earlier node at this address was wiped before its promotion.
         Change::Remove(old)
     } else {
-        let new = if is_standby(holder) { voters::as_standby(&new) } else { new };
+        let new = if is_standby(holder) { as_standby(&new) } else { new };
         let others = membership.observers().iter().filter(|observer| observer.id != old);
         Change::Set {
             voters: membership.voters().to_vec(),

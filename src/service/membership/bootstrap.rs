@@ -7,12 +7,13 @@ use paxos_core::ids::{ClusterId, Epoch};
 use paxos_core::port::Format;
 use tokio::time::sleep;
 
+use crate::service::control::{exchange, peers};
 use crate::service::error::ServiceError;
-use crate::service::lineage::Lineage;
-use crate::service::message::{self, Description, Request, Response};
-use crate::service::peers;
-use crate::service::plan::{Planner, Round, Step};
-use crate::service::profile::{Origin, Source};
+use crate::service::membership::plan::{Planner, Step};
+use crate::service::protocol::description::{Description, Round};
+use crate::service::protocol::message::{Request, Response};
+use crate::service::protocol::orders::Lineage;
+use crate::service::protocol::profile::{Origin, Source};
 use crate::service::reporter::Reporter;
 use crate::service::state::{Phase, State};
 
@@ -23,7 +24,7 @@ const QUIET_FOR: Duration = Duration::from_secs(2);
 
 /// Runs until this empty node has a place in a cluster, and returns the format of its replica.
 /// Cancel safe.
-pub(super) async fn find_cluster(
+pub(crate) async fn find_cluster(
     state: &State,
     mut planner: Planner,
     as_observer: bool,
@@ -68,10 +69,10 @@ pub(super) async fn find_cluster(
             Step::Join { leader, address } => {
                 let request = Request::Join { address, key: state.key, as_observer };
                 let call =
-                    message::call(&state.endpoint, &leader, &request, state.operation_timeout);
+                    exchange::call(&state.endpoint, &leader, &request, state.operation_timeout);
                 let error = match call.await {
                     Ok((Response::Accepted, _)) => continue,
-                    other => message::failure(other),
+                    other => exchange::failure(other),
                 };
                 format!("the leader at {leader} has not added this node: {error}")
             }
@@ -114,11 +115,11 @@ async fn adopt_orders(state: &State, round: Round, cluster: ClusterId) -> Result
 async fn probe_all(state: &State, planner: &Planner) -> Round {
     let names = state.discovery.known().names.clone();
     let mut addresses = planner.addresses();
-    addresses.extend(state.contacts().iter().cloned());
+    addresses.extend(state.discovery.known().contacts.iter().cloned());
     addresses.extend(planner.advertised().map(str::to_owned));
 
     let probe = async |address: String| {
-        let mut probe = message::describe(&state.endpoint, &address, None).await;
+        let mut probe = exchange::describe(&state.endpoint, &address, None).await;
         // Behind NAT, a node may be unable to reach itself at the address that others use.
         if probe.is_err() && planner.advertised() == Some(&address) {
             probe = Ok(state.describe());
@@ -138,6 +139,6 @@ async fn probe_all(state: &State, planner: &Planner) -> Round {
     let round: Round = join_all(addresses.into_iter().map(probe)).await.into_iter().collect();
     let is_empty =
         |address: &String| matches!(round.get(address), Some(Ok(node)) if node.view().is_none());
-    state.contacts().retain(|address| !is_empty(address));
+    state.discovery.known().contacts.retain(|address| !is_empty(address));
     round
 }

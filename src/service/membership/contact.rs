@@ -13,14 +13,15 @@ use futures::stream::FuturesUnordered;
 use paxos_transport_quic::Carrier;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::service::conflict::Conflict;
+use crate::service::control::{exchange, peers};
 use crate::service::directory::Directory;
+use crate::service::lineage::conflict::{self, Conflict};
 use crate::service::lineage::rivals::{self, OTHER_CLUSTER, RIVAL_MEMORY};
-use crate::service::message::{self, Description, Standing, View};
-use crate::service::plan::{self, Round, canonical, has_address};
+use crate::service::membership::{Members, newcomers, plan};
+use crate::service::protocol::addresses::{canonical, has_address};
+use crate::service::protocol::description::{Description, Round, Standing, View};
 use crate::service::reporter::Reporter;
 use crate::service::state::State;
-use crate::service::{conflict, newcomers, peers};
 
 /// How often the member checks which others it is connected to.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -36,18 +37,19 @@ const ALIAS_INTERVAL: Duration = Duration::from_secs(30);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until it is cancelled.
-pub(super) async fn run(state: Arc<State>, directory: Arc<Directory>) {
+pub(crate) async fn run(members: Arc<Members>, directory: Arc<Directory>) {
     futures::join!(
-        probe_missing(&state, &directory),
-        keep_peers_resolved(&state),
-        rivals::deliver_orders(&state),
+        probe_missing(&members, &directory),
+        keep_peers_resolved(&members),
+        rivals::deliver_orders(&members.state),
     );
 }
 
 /// The addresses of other clusters' nodes, each with the time until which it is probed.
 type Rivals = BTreeMap<String, Instant>;
 
-async fn probe_missing(state: &State, directory: &Directory) {
+async fn probe_missing(members: &Members, directory: &Directory) {
+    let state = &members.state;
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut probes = FuturesUnordered::new();
@@ -70,7 +72,7 @@ async fn probe_missing(state: &State, directory: &Directory) {
             Some((address, probe)) = probes.next() => {
                 round.insert(String::clone(&address), probe);
                 if let Ok(node) = &round[&address] {
-                    let pause = examine(state, &address, node, &round, &mut rivals).await;
+                    let pause = examine(members, &address, node, &round, &mut rivals).await;
                     due.insert(address.clone(), Instant::now() + pause);
                     informed.insert(address);
                 }
@@ -81,17 +83,17 @@ async fn probe_missing(state: &State, directory: &Directory) {
         let is_running = state.node().is_some();
         let Some(view) = state.view() else { continue };
 
-        let callers = core::mem::take(&mut *state.discovery.callers());
+        let callers = core::mem::take(&mut *members.callers());
         for (address, node) in &callers {
-            examine(state, address, node, &round, &mut rivals).await;
+            examine(members, address, node, &round, &mut rivals).await;
         }
         let now = Instant::now();
         rivals.retain(|_, until| *until > now);
         if rivals.is_empty() {
-            state.discovery.known().rivals.clear();
+            members.disputes.forget_rivals();
             state.problems.clear(OTHER_CLUSTER);
         }
-        rivals::enforce_contest(state, view.cluster).await;
+        rivals::enforce_contest(&members.disputes, view.cluster).await;
 
         let mut missing = missing_addresses(state, &view);
         missing.extend(rivals.keys().cloned());
@@ -139,12 +141,13 @@ fn missing_addresses(state: &State, view: &View) -> BTreeSet<String> {
 
 /// Acts on the description of the node at `address`. Returns the time until its next probe.
 async fn examine(
-    state: &State,
+    members: &Members,
     address: &str,
     node: &Description,
     round: &Round,
     rivals: &mut Rivals,
 ) -> Duration {
+    let state = &members.state;
     let own = state.describe();
     // Restored nodes that list only one empty peer can meet only through it.
     if let Standing::Empty { contact: Some(contact), .. } = &node.standing
@@ -160,10 +163,10 @@ async fn examine(
 
     if their_view.cluster == view.cluster {
         if conflict::is_later_copy(&own, node) {
-            state.discovery.stop(Conflict::Identity { address: address.to_owned() });
+            members.disputes.stop(Conflict::Identity { address: address.to_owned() });
         }
-        rivals::learn_from_member(state, node).await;
-        note_location(state, view, node, address);
+        rivals::learn_from_member(&members.disputes, node).await;
+        note_location(members, view, node, address);
         newcomers::admit(state, view, their_view);
 
         if state.discovery.known().contest.is_some() {
@@ -176,7 +179,7 @@ async fn examine(
         return ANSWERED_INTERVAL;
     }
 
-    rivals::meet(state, address, node, round).await;
+    rivals::meet(&members.disputes, address, node, round).await;
 
     // Without an order, the two leaders decide.
     for address in their_view.leader_address().map(String::as_str).into_iter().chain([address]) {
@@ -187,21 +190,22 @@ async fn examine(
 
 /// Lets the transport dial a member where it was found. Keys are pinned, so a wrong address costs
 /// only a failed handshake.
-fn note_location(state: &State, view: &View, node: &Description, address: &str) {
+fn note_location(members: &Members, view: &View, node: &Description, address: &str) {
     let mut others = view.membership.members().filter(|member| member.id != view.replica);
     let Some(member) = others.find(|member| member.keys.contains(&node.key)) else { return };
     if has_address(member, address) {
         return;
     }
 
-    state.discovery.known().found_at.insert(member.id, address.to_owned());
-    if let Some(transport) = state.discovery.transport.get() {
+    members.found_at().insert(member.id, address.to_owned());
+    if let Some(transport) = members.transport.get() {
         transport.suggest_address(member.id, address);
     }
 }
 
 /// Follows the records of shared names, and looks for a copy of this node at its former address.
-async fn keep_peers_resolved(state: &State) {
+async fn keep_peers_resolved(members: &Members) {
+    let state = &members.state;
     let discovery = &state.discovery;
     while state.started().await.is_ok()
         && let Some(view) = state.view()
@@ -213,11 +217,11 @@ async fn keep_peers_resolved(state: &State) {
         // Any other node may have that address by now, and must not take this for a contact.
         let former_address = discovery.known().former_address.clone();
         if let Some(address) = former_address.filter(|address| !view.has_address(address))
-            && let Ok(node) = message::describe(&state.endpoint, &address, None).await
+            && let Ok(node) = exchange::describe(&state.endpoint, &address, None).await
             && state.describe().is_copy_of(&node)
             && let Ok(node) = state.introduce(&address).await
         {
-            discovery.note_caller(address, node);
+            members.note_caller(address, node);
         }
         sleep(RESOLVE_INTERVAL).await;
     }

@@ -14,43 +14,20 @@ use paxos_core::quorum::QuorumRule;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::{DecommissionReport, DecommissionStep};
+use crate::cluster::standby::is_standby;
 use crate::error::StopReason;
 use crate::service::error::OperationError;
-use crate::service::forward::{self, group_error};
 use crate::service::groups::{Command, Groups, RosterChange};
+use crate::service::membership::admit;
+use crate::service::membership::forward::{self, group_error};
 use crate::service::state::State;
-use crate::service::{HostService, admit};
-use crate::standby::is_standby;
 
 /// The longest time for which [`DecommissionStep::Wait`] holds its report.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-impl HostService {
-    /// Moves all replicas off these hosts, removes them from the cluster, and waits for that. Unlike
-    /// [`HostService::remove_host`], it leaves no group short of a replica meanwhile.
-    ///
-    /// It does nothing for a former member, whose machine may have joined again under a new id.
-    ///
-    /// # Errors
-    ///
-    /// Refused if too few hosts would remain for a group's replicas, if the level has not been raised
-    /// after an upgrade, or if an operator cancels it. Repeating the call is safe.
-    ///
-    /// # Cancel safety
-    ///
-    /// The cluster goes on if the future is dropped.
-    pub async fn decommission(&self, hosts: &[ReplicaId]) -> Result<(), OperationError> {
-        let mut step = DecommissionStep::Start;
-        while !run(&self.state, hosts, step).await?.remaining.is_empty() {
-            step = DecommissionStep::Wait;
-        }
-        Ok(())
-    }
-}
-
 /// Carries out one step, and reports the progress.
-pub(super) async fn run(
+pub(crate) async fn run(
     state: &State,
     hosts: &[ReplicaId],
     step: DecommissionStep,

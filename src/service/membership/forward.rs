@@ -1,35 +1,31 @@
 //! Membership changes and leadership transfers from any node: a follower sends them to the leader.
 
 use core::time::Duration;
-use std::sync::Arc;
 
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Epoch, ReplicaId};
 use paxos_core::membership::{Change, Membership};
 use paxos_core::output::Halt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::{DecommissionReport, DecommissionStep, Forward, GroupAdmin};
 use crate::error::{ReconfigureError, StopReason, TransferError};
 use crate::node::control;
-use crate::service::decommission;
+use crate::service::control::exchange;
 use crate::service::error::OperationError;
 use crate::service::groups::GroupError;
-use crate::service::message::{self, Request, Response};
-use crate::service::running::Running;
+use crate::service::groups::any_replica::AnyReplica;
+use crate::service::protocol::message::{Request, Response};
 use crate::service::state::State;
 use crate::status::Changed;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Changes the membership, wherever the leader is.
-pub(super) async fn reconfigure(state: &State, change: Change) -> Result<Changed, OperationError> {
+pub(crate) async fn reconfigure(state: &State, change: Change) -> Result<Changed, OperationError> {
     let expected = state.node().and_then(|node| node.membership().changed(change.clone()).ok());
     let error = match on_leader(state, &Request::Change(change)).await {
         Ok(Response::Changed(changed)) => return Ok(changed),
-        other => message::failure(other),
+        other => exchange::failure(other),
     };
     // A removed node stops, and may take the answer with it.
     if let (OperationError::Unknown(_), Some(node), Some(expected)) =
@@ -43,7 +39,7 @@ pub(super) async fn reconfigure(state: &State, change: Change) -> Result<Changed
 }
 
 /// Waits until this node knows that `expected` is in effect.
-async fn observe(node: &Running, expected: &Membership) -> Changed {
+async fn observe(node: &AnyReplica, expected: &Membership) -> Changed {
     loop {
         let status = node.status();
         let epoch = expected.epoch();
@@ -64,13 +60,13 @@ async fn observe(node: &Running, expected: &Membership) -> Changed {
 }
 
 /// Transfers leadership, wherever the leader is.
-pub(super) async fn transfer(
+pub(crate) async fn transfer(
     state: &State,
     to: Option<ReplicaId>,
 ) -> Result<Ballot, OperationError> {
     match on_leader(state, &Request::Transfer(to)).await {
         Ok(Response::Transferred(ballot)) => Ok(ballot),
-        other => Err(message::failure(other)),
+        other => Err(exchange::failure(other)),
     }
 }
 
@@ -103,7 +99,7 @@ async fn attempt(state: &State, request: &Request) -> Result<Response, Operation
     let member = members.find(|member| member.id == leader).ok_or_else(no_leader)?;
     let mut outcome = Err(no_leader());
     for address in &member.addresses {
-        let call = message::call(&state.endpoint, address, request, state.operation_timeout);
+        let call = exchange::call(&state.endpoint, address, request, state.operation_timeout);
         outcome = call.await.map(|(response, _)| response);
         if !outcome.as_ref().is_err_and(OperationError::is_retryable) {
             break;
@@ -113,9 +109,9 @@ async fn attempt(state: &State, request: &Request) -> Result<Response, Operation
 }
 
 /// Runs a change or a transfer on this node, which should be the leader.
-pub(super) async fn execute(
+pub(crate) async fn execute(
     state: &State,
-    node: &Running,
+    node: &AnyReplica,
     request: Request,
 ) -> Result<Response, OperationError> {
     let operation = async {
@@ -152,9 +148,9 @@ pub(super) async fn execute(
 
 /// Refuses a change that would cost a group its quorum or a replica. Returns the epoch
 /// for which that was checked.
-pub(super) async fn check_groups(
+pub(crate) async fn check_groups(
     state: &State,
-    node: &Running,
+    node: &AnyReplica,
     change: &Change,
 ) -> Result<Option<Epoch>, OperationError> {
     let Some(groups) = state.catalog_groups() else { return Ok(None) };
@@ -196,30 +192,4 @@ fn transfer_error(error: TransferError) -> OperationError {
         }
     };
     kind(error.to_string())
-}
-
-/// Lets the admin endpoint of a follower accept changes and transfers.
-pub(super) struct AdminForward(pub(super) Arc<State>);
-
-impl Forward for AdminForward {
-    fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>> {
-        reconfigure(&self.0, change).map(|result| result.map_err(|error| error.to_string())).boxed()
-    }
-
-    fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>> {
-        transfer(&self.0, to).map(|result| result.map_err(|error| error.to_string())).boxed()
-    }
-
-    fn decommission(
-        &self,
-        hosts: Vec<ReplicaId>,
-        step: DecommissionStep,
-    ) -> BoxFuture<'_, Result<DecommissionReport, String>> {
-        let running = async move { decommission::run(&self.0, &hosts, step).await };
-        running.map(|result| result.map_err(|error| error.to_string())).boxed()
-    }
-
-    fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {
-        self.0.groups.get().map(|groups| Arc::clone(groups) as Arc<dyn GroupAdmin>)
-    }
 }

@@ -4,11 +4,11 @@
 
 use paxos_core::membership::{Member, Membership};
 
-use crate::service::message::View;
+use crate::service::protocol::description::View;
 use crate::service::state::State;
 
 /// Lets the transport link to the members that `theirs` has and `own` is yet to learn of.
-pub(super) fn admit(state: &State, own: &View, theirs: &View) {
+pub(crate) fn admit(state: &State, own: &View, theirs: &View) {
     let Some(groups) = state.groups.get() else { return };
     let members = newcomers(own, theirs);
     if members.is_empty() {

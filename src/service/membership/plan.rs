@@ -2,7 +2,7 @@
 //!
 //! docs/protocol.md §20 states the rules and why they are safe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -12,15 +12,13 @@ use paxos_core::port::Format;
 use paxos_transport_quic::listen_address;
 use ring::digest::{Context, SHA256};
 
-use crate::service::message::{Description, Probe, Standing, View};
-use crate::service::profile::Profile;
-
-/// The answers of one round of probes, by address.
-pub(super) type Round = BTreeMap<String, Probe>;
+use crate::service::protocol::addresses::{canonical, has_address};
+use crate::service::protocol::description::{Description, Round, Standing, View, answers};
+use crate::service::protocol::profile::Profile;
 
 /// An empty node's next step.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// Probe again at once.
     Probe,
     /// Probe again after a pause. Holds the reason, for the log.
@@ -37,7 +35,7 @@ pub(super) enum Step {
 
 /// An empty node's settings, and its memory from one round to the next.
 #[derive(Clone, Debug)]
-pub(super) struct Planner {
+pub(crate) struct Planner {
     process: u64,
     key: KeyPin,
     codec: String,
@@ -54,19 +52,8 @@ pub(super) struct Planner {
     proposed: Option<Format>,
 }
 
-/// Returns the form in which addresses are compared and stored.
-pub(super) fn canonical(address: &str) -> String {
-    address
-        .parse()
-        .map_or_else(|_| address.to_ascii_lowercase(), |socket: SocketAddr| socket.to_string())
-}
-
-pub(super) fn has_address(member: &Member, address: &str) -> bool {
-    member.addresses.iter().any(|known| canonical(known) == canonical(address))
-}
-
 impl Planner {
-    pub(super) fn new(own: &Description, listen: &str, advertise: Option<&str>) -> Self {
+    pub(crate) fn new(own: &Description, listen: &str, advertise: Option<&str>) -> Self {
         let Standing::Empty { founders, .. } = &own.standing else {
             unreachable!("only an empty node plans");
         };
@@ -97,12 +84,12 @@ impl Planner {
     }
 
     /// Returns the addresses to probe in the next round.
-    pub(super) fn addresses(&self) -> BTreeSet<String> {
+    pub(crate) fn addresses(&self) -> BTreeSet<String> {
         self.founders.iter().chain(&self.members).cloned().collect()
     }
 
     /// Decides the next step. The probes of `round` must have started after the previous call.
-    pub(super) fn step(&mut self, round: &Round) -> Step {
+    pub(crate) fn step(&mut self, round: &Round) -> Step {
         let proposed = self.proposed.take();
         let members: Vec<_> = answers(round).filter(|(_, node)| node.view().is_some()).collect();
         if !members.is_empty() {
@@ -367,10 +354,6 @@ impl Planner {
              of peers, or set `advertise` (PAXOS_ADVERTISE)"
         ))
     }
-}
-
-pub(super) fn answers(round: &Round) -> impl Iterator<Item = (&String, &Description)> {
-    round.iter().filter_map(|(address, probe)| Some((address, probe.as_ref().ok()?)))
 }
 
 /// Derives the cluster id from the founders, so that they compute the same one. Rule J2.

@@ -19,14 +19,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::has_quorum;
 use crate::error::StartError;
+use crate::service::blocking::blocking;
+use crate::service::control::{exchange, network, peers};
+use crate::service::directory::opened::{GroupSupport, Opened, open_directory};
 use crate::service::error::{OperationError, ServiceError};
-use crate::service::forward::group_error;
-use crate::service::message::{self, Request, Response};
-use crate::service::opened::{Opened, open_directory};
-use crate::service::runner::blocking;
-use crate::service::running::Running;
+use crate::service::groups::any_replica::AnyReplica;
+use crate::service::membership::forward::group_error;
+use crate::service::protocol::message::{Request, Response};
 use crate::service::state::State;
-use crate::service::{network, peers};
 use crate::settings::Settings;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -35,14 +35,13 @@ const PATIENCE_TIMEOUTS: u32 = 2;
 
 /// Empties the directory if the cluster can rebuild this node, and adds to `settings` what only the
 /// directory remembered. Otherwise changes nothing.
-pub(super) async fn set_aside(
+pub(crate) async fn set_aside(
     settings: &mut Settings,
-    has_catalog: bool,
+    support: GroupSupport,
     cause: &StartError,
 ) -> Result<(), ServiceError> {
     let given = settings.clone();
-    let (opened, credentials) =
-        blocking(move || open_directory(&given, false, has_catalog)).await?;
+    let (opened, credentials) = blocking(move || open_directory(&given, support)).await?;
     let (endpoint, _listener) = network::bind(settings, &opened, &credentials).await?;
     let permission = ask_peers(&endpoint, settings, &opened).await;
     endpoint.close();
@@ -86,10 +85,10 @@ async fn ask_peers(
     let started_at = Instant::now();
     let ask = |address: String| async move {
         loop {
-            match message::call(endpoint, &address, request, patience).await {
+            match exchange::call(endpoint, &address, request, patience).await {
                 Ok((Response::Accepted, _)) => return Ok(()),
                 _ if started_at.elapsed() < patience => {}
-                other => return Err(format!("{address}: {}", message::failure(other))),
+                other => return Err(format!("{address}: {}", exchange::failure(other))),
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -105,9 +104,9 @@ async fn ask_peers(
 }
 
 /// Succeeds if every group has a live quorum without the member `replica`.
-pub(super) async fn check_replaceable(
+pub(crate) async fn check_replaceable(
     state: &State,
-    node: &Running,
+    node: &AnyReplica,
     cluster: ClusterId,
     replica: ReplicaId,
 ) -> Result<(), OperationError> {

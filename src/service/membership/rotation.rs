@@ -19,31 +19,35 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::problem::Problem;
-use crate::service::state::State;
+use crate::service::membership::Members;
 
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 const PROBLEM: &str = "secret_change";
 
 /// Whether each member had the previous secret when it last answered.
 #[derive(Default)]
-pub(super) struct Rotation(Mutex<BTreeMap<ReplicaId, bool>>);
+pub(crate) struct Rotation(Mutex<BTreeMap<ReplicaId, bool>>);
 
 /// Runs until it is cancelled. Returns at once without a previous secret.
-pub(super) async fn follow(state: Arc<State>) {
-    if !state.endpoint.credentials().has_previous_secret() || state.started().await.is_err() {
+pub(crate) async fn follow(members: Arc<Members>) {
+    if !members.state.endpoint.credentials().has_previous_secret()
+        || members.state.started().await.is_err()
+    {
         return;
     }
     loop {
-        refresh(&state).await;
+        refresh(&members).await;
         sleep(CHECK_PAUSE).await;
     }
 }
 
 /// Asks the members that are not known to have switched, and decides on the previous secret.
-pub(super) async fn refresh(state: &State) {
+pub(crate) async fn refresh(members: &Members) {
+    let state = &members.state;
     let Some(node) = state.node() else { return };
     let membership = node.membership();
-    let behind = state.rotation.refresh(&state.endpoint, node.identity.replica, &membership).await;
+    let behind =
+        members.rotation.refresh(&state.endpoint, node.identity.replica, &membership).await;
     if behind.is_empty() {
         return state.problems.clear(PROBLEM);
     }

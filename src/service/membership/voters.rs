@@ -1,125 +1,33 @@
-//! Decides which members vote (rules J12 and J14), and which are removed.
+//! Makes the automatic changes of the membership, as the [`Policy`] decides them.
 
-mod spread;
-
-use core::cmp::Reverse;
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use paxos_core::ids::ReplicaId;
-use paxos_core::membership::{Change, Member, Membership, OBSERVERS_MAX};
+use paxos_core::membership::{Change, Membership};
 use paxos_core::quorum::QuorumRule;
 use tokio::time::sleep;
 
+use crate::cluster::standby::is_standby;
 use crate::node::control;
 use crate::problem::Problem;
+use crate::service::control::exchange;
 use crate::service::error::OperationError;
-use crate::service::groups::Roster;
-use crate::service::plan::has_address;
+use crate::service::groups::any_replica::AnyReplica;
+use crate::service::membership::policy::Policy;
+use crate::service::membership::{Members, forward};
+use crate::service::protocol::presence::Presence;
 use crate::service::reporter::Reporter;
-use crate::service::running::Running;
 use crate::service::state::State;
-use crate::service::{forward, message};
-use crate::settings::Settings;
-use crate::standby::{is_standby, marker};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The fewest voters that survive a failure. No automatic change reduces the voters below this.
-const VOTERS_MIN: usize = 3;
-/// How long a member that `peers` does not list runs before the quorum may depend on it.
-const PROBATION: Duration = Duration::from_secs(300);
-/// Election timeouts for which a voter is down before a standby takes its vote.
-const REPLACE_TIMEOUTS: u32 = 10;
-/// The most hosts, beyond which standbys that stay down are removed to make room.
-const HOSTS_MAX: usize = 64;
 const PROBLEM: &str = "awaiting_replacement";
 
-fn unmarked(member: &Member) -> Member {
-    let keys = member.keys.iter().copied().filter(|key| *key != marker(member.id));
-    Member { keys: keys.collect(), ..member.clone() }
-}
-
-pub(super) fn as_standby(member: &Member) -> Member {
-    let mut standby = unmarked(member);
-    standby.keys.push(marker(member.id));
-    standby
-}
-
-/// For how long each member has been up, or down, as the leader saw it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Presence(BTreeMap<ReplicaId, (bool, Duration)>);
-
-impl Presence {
-    /// Records which members are up, `elapsed` after the previous call.
-    pub(super) fn observe(&mut self, membership: &Membership, up: &[ReplicaId], elapsed: Duration) {
-        let observed = membership.members().map(|member| {
-            let is_up = up.contains(&member.id);
-            let earlier = self.time(member.id, is_up);
-            (member.id, (is_up, earlier.map_or(Duration::ZERO, |time| time + elapsed)))
-        });
-        self.0 = observed.collect();
-    }
-
-    /// Returns the members that have been down for at least `time`.
-    pub(super) fn down_for(&self, time: Duration) -> Vec<ReplicaId> {
-        self.0.keys().copied().filter(|id| self.time(*id, false) >= Some(time)).collect()
-    }
-
-    fn time(&self, id: ReplicaId, is_up: bool) -> Option<Duration> {
-        self.0.get(&id).filter(|(was_up, _)| *was_up == is_up).map(|(_, time)| *time)
-    }
-
-    fn is_up_for(&self, member: &Member, time: Duration) -> bool {
-        self.time(member.id, true) >= Some(time)
-    }
-
-    /// Returns whether a member that awaits its promotion is up.
-    fn is_promotion_near(&self, membership: &Membership) -> bool {
-        membership.joining().iter().any(|new| self.time(new.id, true).is_some())
-    }
-
-    fn is_down_for(&self, member: &Member, time: Duration) -> bool {
-        self.time(member.id, false) >= Some(time)
-    }
-}
-
-/// The strength of a member's claim to a vote, weakest first. Rule J14.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Claim {
-    Joiner,
-    /// One of the three oldest members.
-    Senior,
-    /// A record of a shared name in `peers`. A mistaken scale-up may be among those too.
-    Resolved {
-        is_senior: bool,
-    },
-    Listed,
-}
-
-fn is_senior(membership: &Membership, id: ReplicaId) -> bool {
-    membership.members().filter(|other| other.id < id).count() < VOTERS_MIN
-}
-
-/// The settings that govern automatic changes. The leader's apply.
-#[derive(Clone, Debug)]
-pub(super) struct Policy {
-    peers: Vec<String>,
-    resolved_peers: Vec<String>,
-    voters_max: usize,
-    replace_after: Duration,
-    remove_after: Option<Duration>,
-    /// `None` unless the cluster has an elastic catalog.
-    roster: Option<Roster>,
-    /// The leaving hosts that no group uses any more.
-    emptied: Vec<ReplicaId>,
-}
-
 /// Returns this node's policy, with what its catalog says about the hosts.
-pub(super) fn policy(state: &State) -> Policy {
-    let mut policy = state.discovery.policy.clone();
-    policy.resolved_peers.clone_from(&state.discovery.known().resolved_peers);
-    let catalog = state.catalog_groups().map(|groups| groups.catalog());
+pub(super) fn policy(members: &Members) -> Policy {
+    let mut policy = members.policy.clone();
+    policy.resolved_peers.clone_from(&members.state.discovery.known().resolved_peers);
+    let catalog = members.state.catalog_groups().map(|groups| groups.catalog());
     let Some(catalog) = catalog.filter(|catalog| catalog.is_elastic()) else { return policy };
 
     let roster = policy.roster.insert(catalog.roster().clone());
@@ -130,277 +38,40 @@ pub(super) fn policy(state: &State) -> Policy {
     policy
 }
 
-impl Policy {
-    pub(super) fn of(settings: &Settings) -> Self {
-        let replace_after = settings.config.election_timeout.saturating_mul(REPLACE_TIMEOUTS);
-        Self {
-            peers: settings.peers.clone(),
-            resolved_peers: Vec::new(),
-            voters_max: settings.voters_max,
-            replace_after: replace_after.min(settings.remove_after.unwrap_or(Duration::MAX)),
-            remove_after: settings.remove_after,
-            roster: None,
-            emptied: Vec::new(),
-        }
-    }
-
-    fn lists(&self, member: &Member) -> bool {
-        self.peers.iter().any(|peer| has_address(member, peer))
-    }
-
-    fn lists_any(&self, membership: &Membership) -> bool {
-        membership.members().any(|member| self.lists(member))
-    }
-
-    fn claim(&self, membership: &Membership, member: &Member, leader: ReplicaId) -> Claim {
-        // The list of a leader that joined later must not demote the members that it joined.
-        let is_leader_senior = is_senior(membership, leader);
-        let is_senior = is_senior(membership, member.id);
-
-        if self.lists(member) || is_senior && !is_leader_senior && self.lists_any(membership) {
-            Claim::Listed
-        } else if self.resolved_peers.iter().any(|peer| has_address(member, peer)) {
-            Claim::Resolved { is_senior }
-        } else if is_senior {
-            Claim::Senior
-        } else {
-            Claim::Joiner
-        }
-    }
-
-    /// Returns the voter to demote first. It is never the leader, so leaders with different lists
-    /// cannot demote each other in turn.
-    fn weakest_voter<'a>(
-        &self,
-        membership: &'a Membership,
-        leader: ReplicaId,
-    ) -> Option<&'a Member> {
-        let others = membership.voters().iter().filter(|voter| voter.id != leader);
-        others.min_by_key(|voter| (self.claim(membership, voter, leader), Reverse(voter.id)))
-    }
-
-    /// Returns the standbys that are up, strongest claim first.
-    fn live_standbys<'a>(
-        &self,
-        membership: &'a Membership,
-        presence: &Presence,
-        leader: ReplicaId,
-    ) -> Vec<&'a Member> {
-        let mut standbys: Vec<_> = membership.observers().iter().collect();
-        standbys.retain(|host| is_standby(host) && presence.is_up_for(host, Duration::ZERO));
-        standbys.sort_by_key(|host| Reverse(self.claim(membership, host, leader)));
-        standbys
-    }
-
-    /// Returns the exchanges of a voter for a standby with a stronger claim. Rule J14.
-    fn reclaims(
-        &self,
-        membership: &Membership,
-        presence: &Presence,
-        leader: ReplicaId,
-    ) -> Vec<(Change, String)> {
-        let weakest = self.weakest_voter(membership, leader);
-        let Some(voter) = weakest.filter(|_| !presence.is_promotion_near(membership)) else {
-            return Vec::new();
-        };
-
-        let reclaim = |standby: &Member| {
-            let line =
-                format!("give the vote of {}, which is not listed, to {}", voter.id, standby.id);
-            (exchange(membership, Some(voter), Some(standby)), line)
-        };
-        let mut standbys = self.live_standbys(membership, presence, leader);
-        standbys.retain(|standby| {
-            self.claim(membership, standby, leader) > self.claim(membership, voter, leader)
-        });
-        standbys.into_iter().map(reclaim).collect()
-    }
-
-    /// Returns whether `new` may become an additional voter now.
-    pub(super) fn may_add(
-        &self,
-        membership: &Membership,
-        presence: &Presence,
-        new: &Member,
-        leader: ReplicaId,
-    ) -> bool {
-        let voters = membership.voters();
-        let additions = membership.joining().iter().filter(|joining| joining.replaces.is_none());
-        let total = voters.len() + additions.count() + 1;
-        // Further hosts are promoted in a pair, once their zones are known.
-        if let Some(roster) = &self.roster
-            && (total > VOTERS_MIN || roster.leaving.contains(&new.id))
-        {
-            return false;
-        }
-
-        let are_all_up = voters.iter().all(|voter| presence.is_up_for(voter, Duration::ZERO));
-
-        let proven = voters.iter().chain([new]).filter(|member| {
-            // A joiner may list itself, and then win an election.
-            let is_own_entry = member.id == leader && !is_senior(membership, leader);
-            presence.is_up_for(member, PROBATION) || self.lists(member) && !is_own_entry
-        });
-        are_all_up && total <= self.voters_max && proven.count().max(VOTERS_MIN) > total / 2
-    }
-
-    /// Returns the changes that are due, most urgent first, each with a line for the log.
-    fn due_changes(
-        &self,
-        membership: &Membership,
-        presence: &Presence,
-        leader: ReplicaId,
-    ) -> Vec<(Change, String)> {
-        let voters = membership.voters();
-        let joining = membership.joining();
-        let mut changes = Vec::new();
-
-        // Any other rule was written by an operator, for particular voters.
-        let is_majority = *membership.quorums().rule() == QuorumRule::Majority;
-        if is_majority {
-            changes.extend(self.promotions(membership, presence, leader));
-        }
-        if is_majority && self.roster.is_none() {
-            changes.extend(self.reclaims(membership, presence, leader));
-        }
-        if let Some(roster) = &self.roster {
-            let may_change_voters = is_majority && spread::is_steady(membership, presence, roster);
-            if may_change_voters {
-                let change = spread::change(membership, presence, roster, leader, self);
-                let line = "spread three or five voters over the hosts";
-                changes.extend(change.map(|change| (change, line.to_owned())));
-            }
-            // A leaving voter first hands its vote to a standby, if it can.
-            changes.extend(self.departures(membership, may_change_voters && changes.is_empty()));
-        } else if is_majority
-            && voters.len() > self.voters_max.max(VOTERS_MIN)
-            && voters.iter().all(|voter| presence.is_up_for(voter, Duration::ZERO))
-            && let Some(surplus) = self.weakest_voter(membership, leader)
-        {
-            let line = format!("make {} a standby, because of `voters_max`", surplus.id);
-            changes.push((exchange(membership, Some(surplus), None), line));
-        }
-
-        let is_crowded = match self.roster {
-            Some(_) => membership.members().count() > HOSTS_MAX,
-            None => membership.observers().len() > OBSERVERS_MAX / 2,
-        };
-        let may_lose_voter = is_majority && voters.len() > VOTERS_MIN;
-        for member in voters.iter().filter(|_| may_lose_voter).chain(membership.observers()) {
-            let is_candidate = is_standby(member) || joining.iter().any(|new| new.id == member.id);
-            let limit = self.remove_after.or((is_crowded && is_candidate).then_some(PROBATION));
-            if limit.is_some_and(|limit| presence.is_down_for(member, limit)) {
-                let line = format!("remove {}, which stays down", member.id);
-                changes.push((Change::Remove(member.id), line));
-            }
-        }
-
-        // An operator has promoted a standby. If it is demoted later, it must stay an observer.
-        for voter in voters.iter().filter(|voter| is_standby(voter)) {
-            let line = format!("record that {} is no longer a standby", voter.id);
-            changes.push((Change::Addresses(unmarked(voter)), line));
-        }
-        changes
-    }
-
-    /// Returns the removals of the hosts that have been emptied. Rule G6.
-    fn departures(&self, membership: &Membership, may_lose_voter: bool) -> Vec<(Change, String)> {
-        let voters = membership.voters().iter().filter(|_| may_lose_voter);
-        let hosts = voters.chain(membership.observers()).rev().map(|host| host.id);
-        hosts
-            .filter(|id| self.emptied.contains(id))
-            .map(|id| (Change::Remove(id), format!("remove {id}, which is decommissioned")))
-            .collect()
-    }
-
-    fn promotions(
-        &self,
-        membership: &Membership,
-        presence: &Presence,
-        leader: ReplicaId,
-    ) -> Vec<(Change, String)> {
-        let has_successor = |voter: &Member| {
-            let mut joining = membership.joining().iter();
-            joining
-                .any(|new| new.replaces == Some(voter.id) && presence.time(new.id, true).is_some())
-        };
-        let mut voters = membership.voters().iter();
-        let dead = voters
-            .find(|voter| presence.is_down_for(voter, self.replace_after) && !has_successor(voter));
-
-        let promotion = |standby: &Member| {
-            let line = match dead {
-                Some(dead) => {
-                    format!("give the vote of {}, which is down, to {}", dead.id, standby.id)
-                }
-                None if self.may_add(membership, presence, standby, leader) => {
-                    format!("promote {}", standby.id)
-                }
-                None => return None,
-            };
-            Some((exchange(membership, dead, Some(standby)), line))
-        };
-
-        let mut standbys = self.live_standbys(membership, presence, leader);
-        if let Some(roster) = &self.roster {
-            let staying = membership.voters().iter().filter(|voter| Some(*voter) != dead);
-            let staying: Vec<_> = staying.map(|voter| voter.id).collect();
-            standbys.sort_by_key(|host| {
-                (!roster.is_eligible(host.id), roster.zone_peers(host.id, &staying))
-            });
-        }
-        standbys.into_iter().filter_map(promotion).collect()
-    }
-}
-
-/// Returns the change that makes `demoted` a standby and `promoted` a voter, in one step.
-fn exchange(
-    membership: &Membership,
-    demoted: Option<&Member>,
-    promoted: Option<&Member>,
-) -> Change {
-    let voters = membership.voters().iter().filter(|voter| Some(*voter) != demoted);
-    let observers = membership.observers().iter().filter(|observer| Some(*observer) != promoted);
-    Change::Set {
-        voters: voters.cloned().chain(promoted.map(unmarked)).collect(),
-        observers: observers.cloned().chain(demoted.map(as_standby)).collect(),
-        rule: QuorumRule::Majority,
-    }
-}
-
 /// Updates and returns the leader's record of who is up.
-pub(super) fn observe(state: &State, membership: &Membership, elapsed: Duration) -> Presence {
-    let up = state.up_members();
-    let mut known = state.discovery.known();
-    known.presence.observe(membership, &up, elapsed);
-    known.presence.clone()
+pub(crate) fn observe(members: &Members, membership: &Membership, elapsed: Duration) -> Presence {
+    let up = members.state.up_members();
+    let mut presence = members.presence();
+    presence.observe(membership, &up, elapsed);
+    presence.clone()
 }
 
 /// Makes the changes that are due while this node leads. Runs until it is cancelled.
-pub(super) async fn maintain(state: Arc<State>) {
+pub(crate) async fn maintain(members: Arc<Members>) {
+    let state = &members.state;
     let Ok(node) = state.started().await else { return };
     let mut reporter = Reporter::default();
     loop {
         sleep(CHECK_INTERVAL).await;
         if !node.watch().borrow().is_leader {
-            state.discovery.known().presence = Presence::default();
+            *members.presence() = Presence::default();
             continue;
         }
 
         // Counting intervals keeps a pause of this process from passing for a member's absence.
         let membership = node.membership();
-        let presence = observe(&state, &membership, CHECK_INTERVAL);
-        let policy = policy(&state);
+        let presence = observe(&members, &membership, CHECK_INTERVAL);
+        let policy = policy(&members);
         for (change, line) in policy.due_changes(&membership, &presence, node.identity.replica) {
             if let Change::Remove(id) = change
                 && !policy.emptied.contains(&id)
-                && is_running(&state, &membership, id).await
+                && is_running(state, &membership, id).await
             {
-                state.discovery.known().presence.0.remove(&id);
+                members.presence().forget(id);
                 continue;
             }
 
-            match make_change(&state, node, &membership, change).await {
+            match make_change(state, node, &membership, change).await {
                 Ok(()) => {
                     tracing::info!("changed the membership to {line}");
                     break;
@@ -416,14 +87,14 @@ pub(super) async fn maintain(state: Arc<State>) {
 async fn is_running(state: &State, membership: &Membership, id: ReplicaId) -> bool {
     let Some(member) = membership.members().find(|member| member.id == id) else { return false };
     let Some(address) = member.addresses.first() else { return false };
-    let probe = message::describe(&state.endpoint, address, None).await;
+    let probe = exchange::describe(&state.endpoint, address, None).await;
     probe.is_ok_and(|node| member.keys.contains(&node.key))
 }
 
 /// Makes an automatic change, unless it endangers a group or `membership` is no longer the newest.
 pub(super) async fn make_change(
     state: &State,
-    node: &Running,
+    node: &AnyReplica,
     membership: &Membership,
     change: Change,
 ) -> Result<(), OperationError> {
@@ -435,7 +106,7 @@ pub(super) async fn make_change(
 
 /// Waits while a member is down whose place this node has yet to take, so that a rollout does not
 /// stop another one. `is_additional` says that it has just joined at a new address. Cancel safe.
-pub(super) async fn wait_for_role(state: &State, is_additional: bool) {
+pub(crate) async fn wait_for_role(state: &State, is_additional: bool) {
     while let Some(problem) = awaited_replacement(state, is_additional) {
         state.problems.report(problem);
         sleep(CHECK_INTERVAL).await;
@@ -463,6 +134,3 @@ fn awaited_replacement(state: &State, is_additional: bool) -> Option<Problem> {
         "start that host. If it is gone, run `paxosctl remove`, or wait for `host.dead_after`";
     Some(Problem::unready(PROBLEM, cause, remedy))
 }
-
-#[cfg(test)]
-mod tests;

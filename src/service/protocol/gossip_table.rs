@@ -13,8 +13,10 @@ use std::hash::RandomState;
 use paxos_core::ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 
-use crate::service::gossip::LOAD_BYTES_MAX;
-use crate::service::gossip::version::{Version, VersionVector};
+use crate::service::protocol::version_vector::{Version, VersionVector};
+
+/// The size limit of the report given to [`crate::HostService::publish_load`].
+pub const LOAD_BYTES_MAX: usize = 64 << 10;
 
 /// The size of the entries in one message. CBOR may double it, and a control message holds 1 MiB.
 const ENTRIES_BYTES_MAX: usize = 384 << 10;
@@ -22,41 +24,41 @@ const ADDRESS_BYTES_MAX: usize = 255;
 
 /// The data that one host publishes.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     version: Version,
-    pub(super) address: String,
+    pub(crate) address: String,
     /// Whether the host asks for the address to be recorded in the membership.
-    pub(super) has_moved: bool,
-    pub(super) load: Vec<u8>,
+    pub(crate) has_moved: bool,
+    pub(crate) load: Vec<u8>,
 }
 
 /// A request or a reply: the sender's digest, and entries that the receiver lacks.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(in crate::service) struct Update {
-    pub(super) digest: VersionVector,
-    pub(super) entries: Vec<(ReplicaId, Entry)>,
+pub(crate) struct Update {
+    pub(crate) digest: VersionVector,
+    pub(crate) entries: Vec<(ReplicaId, Entry)>,
 }
 
 #[derive(Debug)]
-pub(super) struct Table {
+pub(crate) struct Table {
     own: Entry,
     others: BTreeMap<ReplicaId, Entry>,
 }
 
 impl Table {
-    pub(super) fn new(boot: u64) -> Self {
+    pub(crate) fn new(boot: u64) -> Self {
         let own = Entry { version: Version { boot, counter: 0 }, ..Entry::default() };
         Self { own, others: BTreeMap::new() }
     }
 
-    pub(super) fn set_load(&mut self, load: &[u8]) {
+    pub(crate) fn set_load(&mut self, load: &[u8]) {
         if self.own.load != load {
             self.own.load = load.to_vec();
             self.own.version.counter += 1;
         }
     }
 
-    pub(super) fn set_address(&mut self, address: &str, has_moved: bool) {
+    pub(crate) fn set_address(&mut self, address: &str, has_moved: bool) {
         if (self.own.address.as_str(), self.own.has_moved) != (address, has_moved) {
             address.clone_into(&mut self.own.address);
             self.own.has_moved = has_moved;
@@ -65,18 +67,18 @@ impl Table {
     }
 
     /// Returns a host's entry. Here and below, `own` is this host's id.
-    pub(super) fn entry(&self, own: ReplicaId, host: ReplicaId) -> Option<&Entry> {
+    pub(crate) fn entry(&self, own: ReplicaId, host: ReplicaId) -> Option<&Entry> {
         if host == own { Some(&self.own) } else { self.others.get(&host) }
     }
 
     /// Forgets the hosts that fail the test.
-    pub(super) fn retain(&mut self, is_host: impl Fn(ReplicaId) -> bool) {
+    pub(crate) fn retain(&mut self, is_host: impl Fn(ReplicaId) -> bool) {
         self.others.retain(|host, _| is_host(*host));
     }
 
     /// Returns the message for a peer that has `peer_digest`. If that is unknown, it holds no
     /// entries.
-    pub(super) fn update_for(&self, own: ReplicaId, peer_digest: Option<&VersionVector>) -> Update {
+    pub(crate) fn update_for(&self, own: ReplicaId, peer_digest: Option<&VersionVector>) -> Update {
         let versions = self.others.iter().map(|(host, entry)| (*host, entry.version));
         let digest: VersionVector = versions.chain([(own, self.own.version)]).collect();
         let mut hosts =
@@ -95,7 +97,7 @@ impl Table {
     }
 
     /// Takes the newer entries of a peer's message, and returns the answer to it.
-    pub(super) fn merge(&mut self, own: ReplicaId, update: Update) -> Update {
+    pub(crate) fn merge(&mut self, own: ReplicaId, update: Update) -> Update {
         if let Some(peer_version) =
             update.digest.get(own).filter(|peer_version| *peer_version > self.own.version)
         {

@@ -15,12 +15,12 @@ const FLOOR_STEP: u64 = 100;
 /// A clock that is behind the previous floor by less than this, a minute, is taken to be right.
 const CLOCK_TOLERANCE: u64 = 6000;
 /// The lowest floor, and the step between two floors if the clock is behind.
-pub(super) const ROUND_FLOOR_MIN: u64 = 1 << 24;
+pub(crate) const ROUND_FLOOR_MIN: u64 = 1 << 24;
 /// Keeps a token within 63 bits, whatever the clock says.
 const ROUND_FLOOR_MAX: u64 = 1 << 46;
 
 /// Returns a round above those used since the floor `previous`, given the wall time. Rule B12.
-pub(super) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
+pub(crate) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
     let elapsed = now_millis.saturating_sub(FLOOR_EPOCH_MILLIS) / MILLIS_PER_ROUND;
     let from_clock = u64::try_from(elapsed).unwrap_or(0).min(ROUND_FLOOR_MAX);
     if from_clock + CLOCK_TOLERANCE >= previous.max(ROUND_FLOOR_MIN) {
@@ -32,41 +32,41 @@ pub(super) fn next_round_floor(previous: u64, now_millis: i64) -> u64 {
 
 /// An operator's decision to give up a cluster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(in crate::service) struct Order {
-    pub(in crate::service) cluster: ClusterId,
+pub(crate) struct Order {
+    pub(crate) cluster: ClusterId,
     /// The member whose directory was recovered, if one was.
-    pub(in crate::service) survivor: Option<ReplicaId>,
+    pub(crate) survivor: Option<ReplicaId>,
     /// Whether `paxosctl supersede` gave it to the very cluster that holds it.
-    pub(in crate::service) is_explicit: bool,
+    pub(crate) is_explicit: bool,
     /// Where to deliver an explicit order.
-    pub(in crate::service) addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
 }
 
 impl Order {
-    pub(in crate::service) fn restore(cluster: ClusterId) -> Self {
+    pub(crate) fn restore(cluster: ClusterId) -> Self {
         Self { cluster, survivor: None, is_explicit: false, addresses: Vec::new() }
     }
 
-    pub(super) fn recovery(cluster: ClusterId, survivor: ReplicaId) -> Self {
+    pub(crate) fn recovery(cluster: ClusterId, survivor: ReplicaId) -> Self {
         Self { survivor: Some(survivor), ..Self::restore(cluster) }
     }
 
-    pub(super) fn explicit(cluster: ClusterId, addresses: Vec<String>) -> Self {
+    pub(crate) fn explicit(cluster: ClusterId, addresses: Vec<String>) -> Self {
         Self { is_explicit: true, addresses, ..Self::restore(cluster) }
     }
 }
 
 /// A node that was seen with the data of another cluster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(in crate::service) struct Sighting {
-    pub(in crate::service) cluster: ClusterId,
-    pub(in crate::service) key: KeyPin,
-    pub(in crate::service) address: String,
+pub(crate) struct Sighting {
+    pub(crate) cluster: ClusterId,
+    pub(crate) key: KeyPin,
+    pub(crate) address: String,
 }
 
 impl Sighting {
     /// Identifies the replica, at whichever address.
-    pub(in crate::service) fn id(&self) -> (ClusterId, KeyPin) {
+    pub(crate) fn id(&self) -> (ClusterId, KeyPin) {
         (self.cluster, self.key)
     }
 }
@@ -74,35 +74,35 @@ impl Sighting {
 /// The contents of `lineage.json`, which a node also tells its peers.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
-pub(in crate::service) struct Lineage {
+pub(crate) struct Lineage {
     /// The cluster that holds the orders, or `None` on an empty node.
-    pub(in crate::service) cluster: Option<ClusterId>,
+    pub(crate) cluster: Option<ClusterId>,
     /// At most one for each cluster, newest first.
-    pub(in crate::service) orders: Vec<Order>,
+    pub(crate) orders: Vec<Order>,
     /// Tells apart backups with equal origins, if the cluster was restored from one.
-    pub(in crate::service) contents: Option<String>,
+    pub(crate) contents: Option<String>,
     /// The lowest round that gives a fencing token.
-    pub(in crate::service) round_floor: u64,
+    pub(crate) round_floor: u64,
     /// What this node saw while it was empty or had not started.
-    pub(in crate::service) seen: Vec<Sighting>,
+    pub(crate) seen: Vec<Sighting>,
     /// The node for which this one gave up its copy of a backup, until it has joined that node.
-    pub(in crate::service) joins_at: Option<String>,
+    pub(crate) joins_at: Option<String>,
     /// The cluster whose order stopped this node.
-    pub(in crate::service) superseded_by: Option<ClusterId>,
+    pub(crate) superseded_by: Option<ClusterId>,
 }
 
 impl Lineage {
-    pub(in crate::service) fn order_for(&self, cluster: ClusterId) -> Option<&Order> {
+    pub(crate) fn order_for(&self, cluster: ClusterId) -> Option<&Order> {
         self.orders.iter().find(|order| order.cluster == cluster)
     }
 
     /// Returns whether an explicit order names `cluster`.
-    pub(in crate::service) fn supersedes(&self, cluster: ClusterId) -> bool {
+    pub(crate) fn supersedes(&self, cluster: ClusterId) -> bool {
         self.order_for(cluster).is_some_and(|order| order.is_explicit)
     }
 
     /// Adds an order, or extends the one for the same cluster.
-    pub(in crate::service) fn add(&mut self, order: Order) {
+    pub(crate) fn add(&mut self, order: Order) {
         if let Some(known) = self.orders.iter_mut().find(|known| known.cluster == order.cluster) {
             known.survivor = known.survivor.or(order.survivor);
             known.is_explicit |= order.is_explicit;
@@ -116,12 +116,12 @@ impl Lineage {
     }
 
     /// Returns whether it has anything that the other members need.
-    pub(in crate::service) fn is_worth_sharing(&self) -> bool {
+    pub(crate) fn is_worth_sharing(&self) -> bool {
         !self.orders.is_empty() || self.round_floor > 0
     }
 
     /// Adds what another member of the same cluster has recorded.
-    pub(in crate::service) fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         if other.cluster != self.cluster {
             return;
         }
@@ -138,7 +138,7 @@ impl Lineage {
 
     /// Returns the lineage of `cluster`, which starts from this one's data. No order stays explicit,
     /// because the new cluster may be a drill.
-    pub(in crate::service) fn inherited_by(&self, cluster: ClusterId) -> Self {
+    pub(crate) fn inherited_by(&self, cluster: ClusterId) -> Self {
         let others = self.orders.iter().filter(|order| order.cluster != cluster);
         let orders =
             others.map(|order| Order { survivor: order.survivor, ..Order::restore(order.cluster) });
@@ -151,20 +151,20 @@ impl Lineage {
     }
 
     /// Returns the part that holds for an empty node.
-    pub(in crate::service) fn of_empty_node(&self) -> Self {
+    pub(crate) fn of_empty_node(&self) -> Self {
         Self { seen: self.seen.clone(), joins_at: self.joins_at.clone(), ..Self::default() }
     }
 
     /// Raises the floor above the tokens of this cluster, and of another with the floor `other`.
-    pub(in crate::service) fn raise_floor(&mut self, other: u64, now_millis: i64) {
+    pub(crate) fn raise_floor(&mut self, other: u64, now_millis: i64) {
         self.round_floor = next_round_floor(self.round_floor.max(other), now_millis);
     }
 
-    pub(super) fn has_seen(&self, cluster: ClusterId) -> bool {
+    pub(crate) fn has_seen(&self, cluster: ClusterId) -> bool {
         self.seen.iter().any(|sighting| sighting.cluster == cluster)
     }
 
-    pub(in crate::service) fn see(&mut self, sighting: Sighting) {
+    pub(crate) fn see(&mut self, sighting: Sighting) {
         let is_new = self.seen.iter().all(|known| known.id() != sighting.id());
         if is_new && self.seen.len() < SIGHTINGS_MAX {
             self.seen.push(sighting);

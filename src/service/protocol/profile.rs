@@ -7,39 +7,39 @@ use std::time::SystemTime;
 use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 
-use crate::service::lineage::Lineage;
+use crate::service::protocol::orders::Lineage;
 use crate::settings::Settings;
 
 /// Milliseconds since the Unix epoch, on one node's clock.
-pub(super) type Millis = i64;
+pub(crate) type Millis = i64;
 
 /// Clocks that differ by less are taken to agree, so that both sides compare the same numbers
 /// whatever the network's delay.
 const CLOCK_TOLERANCE: Millis = 10_000;
 
-pub(super) fn millis(duration: Duration) -> Millis {
+pub(crate) fn millis(duration: Duration) -> Millis {
     duration.as_millis().try_into().unwrap_or(Millis::MAX)
 }
 
-pub(super) fn wall_millis(time: SystemTime) -> Millis {
+pub(crate) fn wall_millis(time: SystemTime) -> Millis {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, millis)
 }
 
 /// The optional names of a cluster and of its application.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
-pub(super) struct Names {
-    pub(super) cluster: Option<String>,
-    pub(super) application: Option<String>,
+pub(crate) struct Names {
+    pub(crate) cluster: Option<String>,
+    pub(crate) application: Option<String>,
 }
 
 impl Names {
-    pub(super) fn of(settings: &Settings) -> Self {
+    pub(crate) fn of(settings: &Settings) -> Self {
         Self { cluster: settings.cluster_name.clone(), application: settings.application.clone() }
     }
 
     /// Takes each missing name from `other`.
-    pub(super) fn or(&self, other: &Self) -> Self {
+    pub(crate) fn or(&self, other: &Self) -> Self {
         Self {
             cluster: self.cluster.as_ref().or(other.cluster.as_ref()).cloned(),
             application: self.application.as_ref().or(other.application.as_ref()).cloned(),
@@ -47,7 +47,7 @@ impl Names {
     }
 
     /// Describes a name that is not the same in `other`, as a clause about that side.
-    pub(super) fn difference(&self, other: &Self) -> Option<String> {
+    pub(crate) fn difference(&self, other: &Self) -> Option<String> {
         let shown = |name: &Option<String>| match name {
             Some(name) => format!("{name:?}"),
             None => "unset".to_owned(),
@@ -62,22 +62,22 @@ impl Names {
     }
 
     /// Like [`Names::difference`], but only for names that both sides have.
-    pub(super) fn contradiction(&self, other: &Self) -> Option<String> {
+    pub(crate) fn contradiction(&self, other: &Self) -> Option<String> {
         self.or(other).difference(&other.or(self))
     }
 }
 
 /// When and how a cluster began. A joining node copies it from a member.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Origin {
-    pub(super) founded_at: Millis,
-    pub(super) source: Source,
+pub(crate) struct Origin {
+    pub(crate) founded_at: Millis,
+    pub(crate) source: Source,
 }
 
 /// The data that a cluster began with.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Source {
+pub(crate) enum Source {
     Empty,
     /// A backup of `cluster`, up to `last`.
     Backup {
@@ -90,43 +90,43 @@ pub(super) enum Source {
 
 /// Another cluster, and the address of one of its nodes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Rival {
-    pub(super) cluster: ClusterId,
-    pub(super) address: String,
+pub(crate) struct Rival {
+    pub(crate) cluster: ClusterId,
+    pub(crate) address: String,
 }
 
 /// The part of a node's description that nodes of release 0.2 do not send.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
-pub(super) struct Profile {
-    pub(super) names: Names,
+pub(crate) struct Profile {
+    pub(crate) names: Names,
     /// Its configured peers, sorted.
-    pub(super) peers: Vec<String>,
+    pub(crate) peers: Vec<String>,
     /// Whether its settings forbid founding.
-    pub(super) only_joins: bool,
-    pub(super) now: Millis,
-    pub(super) started_at: Millis,
+    pub(crate) only_joins: bool,
+    pub(crate) now: Millis,
+    pub(crate) started_at: Millis,
     /// `None` if it is empty, or an earlier release founded its cluster.
-    pub(super) origin: Option<Origin>,
+    pub(crate) origin: Option<Origin>,
     /// `None` if it runs release 0.3.
-    pub(super) lineage: Option<Lineage>,
+    pub(crate) lineage: Option<Lineage>,
     /// The cluster because of which it refuses requests.
-    pub(super) contested_by: Option<Rival>,
+    pub(crate) contested_by: Option<Rival>,
     /// Whether it was restored or recovered, and its replica has never run.
-    pub(super) is_unstarted: bool,
+    pub(crate) is_unstarted: bool,
     /// The members that it is connected to.
-    pub(super) connected: Vec<ReplicaId>,
+    pub(crate) connected: Vec<ReplicaId>,
 }
 
 impl Profile {
     /// Converts a time on the clock of `other` to this node's clock.
-    pub(super) fn local_time(&self, other: &Self, time: Millis) -> Millis {
+    pub(crate) fn local_time(&self, other: &Self, time: Millis) -> Millis {
         let offset = self.now.saturating_sub(other.now);
         if offset.saturating_abs() < CLOCK_TOLERANCE { time } else { time.saturating_add(offset) }
     }
 
     /// Returns the origin of `other`, on this node's clock.
-    pub(super) fn origin_of(&self, other: &Self) -> Option<Origin> {
+    pub(crate) fn origin_of(&self, other: &Self) -> Option<Origin> {
         let origin = other.origin?;
         Some(Origin { founded_at: self.local_time(other, origin.founded_at), ..origin })
     }

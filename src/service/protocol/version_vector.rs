@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 
 /// The version of one host's entry, ordered by boot and then by counter. Only that host advances it.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-pub(super) struct Version {
+pub(crate) struct Version {
     /// Increases with each start of the host.
-    pub(super) boot: u64,
+    pub(crate) boot: u64,
     /// Counts the changes of the entry during a boot.
-    pub(super) counter: u64,
+    pub(crate) counter: u64,
 }
 
 /// The newest known [`Version`] of each host's entry. A missing host is older than any version.
 ///
 /// Vectors are partially ordered: each of two may be ahead of the other, for different hosts.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct VersionVector(BTreeMap<ReplicaId, Version>);
+pub(crate) struct VersionVector(BTreeMap<ReplicaId, Version>);
 
 impl VersionVector {
-    pub(super) fn get(&self, host: ReplicaId) -> Option<Version> {
+    pub(crate) fn get(&self, host: ReplicaId) -> Option<Version> {
         self.0.get(&host).copied()
     }
 

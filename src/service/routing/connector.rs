@@ -24,14 +24,15 @@ use crate::problem::Problems;
 use crate::remote::client::RemoteClient;
 use crate::remote::client::channel::Connection;
 use crate::remote::client::options::RemoteOptions;
-use crate::service::certificates::{self, Role};
-use crate::service::credentials;
+use crate::service::blocking::blocking;
+use crate::service::control::certificates::{self, Role};
+use crate::service::control::{exchange, network};
+use crate::service::directory::credentials;
 use crate::service::error::ServiceError;
-use crate::service::message::{self, Description, Request, Response, View, WATCH_TIMEOUT};
-use crate::service::network;
-use crate::service::profile::Names;
+use crate::service::protocol::description::{Description, View};
+use crate::service::protocol::message::{Request, Response, WATCH_TIMEOUT};
+use crate::service::protocol::profile::Names;
 use crate::service::routing::{NO_MAIN_GROUP, command_codec, remote_options};
-use crate::service::runner::blocking;
 use crate::settings::{Settings, SettingsError};
 
 /// The pause after asking all members.
@@ -41,12 +42,12 @@ const LINGER: Duration = Duration::from_millis(1500);
 
 /// The groups that a client connects for.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Wanted {
+pub(crate) enum Wanted {
     MainGroup,
     AnyGroup,
 }
 
-pub(super) async fn connect<M: StateMachine>(
+pub(crate) async fn connect<M: StateMachine>(
     settings: Settings,
 ) -> Result<RemoteClient<M>, ServiceError> {
     let codec = command_codec::<M>(settings.codec);
@@ -54,7 +55,7 @@ pub(super) async fn connect<M: StateMachine>(
     Ok(RemoteClient::new(Arc::new(connection), codec, options.request_timeout))
 }
 
-pub(super) async fn open(
+pub(crate) async fn open(
     settings: Settings,
     wanted: Wanted,
 ) -> Result<(Connection, RemoteOptions), ServiceError> {
@@ -141,7 +142,7 @@ fn probe(
     addresses: impl Iterator<Item = String>,
 ) -> FuturesUnordered<impl Future<Output = (String, Result<Description, String>)>> {
     let probe = |address: String| async move {
-        let probe = message::describe(endpoint, &address, None).await;
+        let probe = exchange::describe(endpoint, &address, None).await;
         (address, probe)
     };
     addresses.map(probe).collect()
@@ -186,7 +187,7 @@ impl Members {
         let address =
             membership.members().find(|member| member.id == replica)?.addresses.first()?;
         let request = Request::Watch(membership.epoch());
-        let call = message::call(&self.endpoint, address, &request, WATCH_TIMEOUT * 2).await;
+        let call = exchange::call(&self.endpoint, address, &request, WATCH_TIMEOUT * 2).await;
         let (Response::Description(node), _) = call.ok()? else { return None };
         self.update(&node).then_some(())
     }
@@ -243,9 +244,9 @@ impl Members {
         let limit = self.endpoint.limits().handshake_timeout;
         let mut failure = "it is no longer a member".to_owned();
         for address in member.map(|member| member.addresses).unwrap_or_default() {
-            let error = match message::call(&self.endpoint, &address, &request, limit).await {
+            let error = match exchange::call(&self.endpoint, &address, &request, limit).await {
                 Ok((Response::Accepted, link)) => return Ok(link),
-                other => message::failure(other),
+                other => exchange::failure(other),
             };
             failure = format!("{address}: {error}");
         }

@@ -1,9 +1,11 @@
 //! Serves remote clients: the main group on this node's replica, and others through the router.
 
 use core::any::type_name;
+use core::task::{Context, Poll};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use paxos_core::port::{ClientLink, ClientListener};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
@@ -11,18 +13,15 @@ use tokio::sync::mpsc;
 use super::frame::{Description, Origin};
 use super::router::Router;
 use super::versions::LogId;
-use super::{MAIN_GROUP, MAIN_KIND, NO_MAIN_GROUP};
+use super::{MAIN_GROUP, NO_MAIN_GROUP, Routing};
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
 use crate::remote::client::routed::Route as _;
 use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec, Requester};
 use crate::remote::server::serve;
 use crate::remote::wire::{Operation, Outcome, Request};
-use crate::service::handle::Service;
-use crate::service::host_service::HostService;
-use crate::service::running::Running;
-use crate::service::server::ClientQueue;
-use crate::service::state::State;
+use crate::service::groups::MAIN_KIND;
+use crate::service::groups::any_replica::AnyReplica;
 
 /// The most links of remote clients that wait to be served.
 const CLIENT_BACKLOG: usize = 16;
@@ -32,45 +31,37 @@ const MAIN_NOT_SERVED: &str =
 /// The parts of serving the main group that depend on its type.
 pub(super) struct MainGroup {
     machine_name: &'static str,
-    executor: fn(&Running) -> Box<dyn Executor>,
+    executor: fn(&AnyReplica) -> Box<dyn Executor>,
 }
 
-impl<M: StateMachine<Query: DeserializeOwned, Answer: Serialize>> Service<M> {
-    /// Lets remote clients use the main group, and every created group that is not
-    /// [internal](crate::Kinds::internal), on the peers' port. [`crate::open`] does this already.
-    /// Further calls do nothing.
-    pub fn serve_clients(&self) {
-        self.state.routing.main.get_or_init(|| MainGroup {
-            machine_name: type_name::<M>(),
-            executor: |running| {
-                Box::new(NodeExecutor::new(&running.handles::<M>().node, Some(QueryCodec::new())))
-            },
-        });
-        start(&self.state);
-    }
+/// Like [`serve_clients`], with the main group, which must run `M`.
+pub(crate) fn serve_main<M: StateMachine<Query: DeserializeOwned, Answer: Serialize>>(
+    routing: &Arc<Routing>,
+) {
+    routing.main.get_or_init(|| MainGroup {
+        machine_name: type_name::<M>(),
+        executor: |running| {
+            Box::new(NodeExecutor::new(&running.handles::<M>().node, Some(QueryCodec::new())))
+        },
+    });
+    serve_clients(routing);
 }
 
-impl HostService {
-    /// Lets the clients of [`crate::connect_host`] use every created group that is not
-    /// [internal](crate::Kinds::internal). Call it on every host, right after
-    /// [`crate::Opener::host`]. Further calls do nothing.
-    pub fn serve_clients(&self) {
-        start(&self.state);
-    }
-}
-
-fn start(state: &Arc<State>) {
+/// Starts to serve remote clients, unless that has been done.
+pub(crate) fn serve_clients(routing: &Arc<Routing>) {
     let (sender, links) = mpsc::channel(CLIENT_BACKLOG);
-    if state.clients.set(sender).is_err() {
+    if routing.clients.set(sender).is_err() {
         return;
     }
 
-    let state = Arc::clone(state);
+    let routing = Arc::clone(routing);
     tokio::spawn(async move {
+        let state = &routing.state;
         let Ok(running) = state.started().await else { return };
-        let gateway = Arc::new(Gateway { state: Arc::clone(&state), main: OnceLock::new() });
+        let gateway = Arc::new(Gateway { routing: Arc::clone(&routing), main: OnceLock::new() });
         let listener = Box::new(ClientQueue(links));
-        match serve(running.identity, running.shared(), gateway, listener, state.remote.clone()) {
+        let options = routing.serve_options.clone();
+        match serve(running.identity, running.shared(), gateway, listener, options) {
             Ok(_serving) => drop(state.stopped().await),
             Err(error) => tracing::error!(%error, "cannot serve remote clients"),
         }
@@ -78,7 +69,7 @@ fn start(state: &Arc<State>) {
 }
 
 struct Gateway {
-    state: Arc<State>,
+    routing: Arc<Routing>,
     main: OnceLock<Box<dyn Executor>>,
 }
 
@@ -86,13 +77,13 @@ struct Gateway {
 impl Executor for Gateway {
     async fn execute(&self, request: Request, requester: Requester) -> Outcome {
         if let Some(group) = request.group.filter(|group| *group != MAIN_GROUP) {
-            let state = Arc::clone(&self.state);
-            let router = Router { state, origin: Origin::RemoteClient, bucket: requester.bucket };
+            let routing = Arc::clone(&self.routing);
+            let router = Router { routing, origin: Origin::RemoteClient, bucket: requester.bucket };
             return router.attempt(group, request.operation, request.timeout).await;
         }
 
-        let Some((main, running)) = self.state.routing.main.get().zip(self.state.node()) else {
-            let reason = if self.state.is_host { NO_MAIN_GROUP } else { MAIN_NOT_SERVED };
+        let Some((main, running)) = self.routing.main.get().zip(self.routing.state.node()) else {
+            let reason = if self.routing.state.is_host { NO_MAIN_GROUP } else { MAIN_NOT_SERVED };
             // A client that names no group may be too old to know `GroupRefused`.
             let refusal =
                 if request.group.is_some() { Rejection::GroupRefused } else { Rejection::Codec };
@@ -113,5 +104,14 @@ impl Executor for Gateway {
 
     fn can_route(&self) -> bool {
         true
+    }
+}
+
+/// The links of remote clients, after their control request.
+struct ClientQueue(mpsc::Receiver<Box<dyn ClientLink>>);
+
+impl ClientListener for ClientQueue {
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<dyn ClientLink>>> {
+        self.0.poll_recv(cx)
     }
 }

@@ -9,7 +9,7 @@ use futures::future::Either;
 use paxos_core::ids::{GroupId, ReplicaId, SessionId};
 
 use super::target::{Hosted, Pinned, Target};
-use super::{GroupType, MAIN_GROUP};
+use super::{GroupType, MAIN_GROUP, Routing};
 use crate::error::ClientError;
 use crate::machine::StateMachine;
 use crate::node::Node;
@@ -17,7 +17,6 @@ use crate::remote::client::session::random_id;
 use crate::request::{Applied, Delivery, SessionRequest};
 use crate::service::groups::GroupError;
 use crate::service::leading::{self, LeaderTask, Leading};
-use crate::service::state::State;
 
 /// A handle of one group, wherever its replicas are. Cheap to clone.
 ///
@@ -70,13 +69,13 @@ impl<T: GroupType> Group<T> {
     }
 
     /// Returns a handle of the main group, which must run `T`.
-    pub(in crate::service) fn main(state: &Arc<State>) -> Self {
-        Self::new(MAIN_GROUP, Target::Pinned(Pinned::new(state, None, None)))
+    pub(crate) fn main(routing: &Arc<Routing>) -> Self {
+        Self::new(MAIN_GROUP, Target::Pinned(Pinned::new(routing, None, None)))
     }
 
     /// Returns a handle that uses only this replica.
-    pub(in crate::service) fn pinned(state: &Arc<State>, node: Arc<Node<T::Machine>>) -> Self {
-        Self::new(node.identity.group, Target::Pinned(Pinned::new(state, Some(node), None)))
+    pub(crate) fn pinned(routing: &Arc<Routing>, node: Arc<Node<T::Machine>>) -> Self {
+        Self::new(node.identity.group, Target::Pinned(Pinned::new(routing, Some(node), None)))
     }
 
     /// Returns the group's id, which is 0 for the main group.
@@ -205,8 +204,8 @@ impl<T: GroupType> Group<T> {
         F: Future<Output = ()> + Send + 'static,
     {
         match &*self.target {
-            Target::Pinned(Pinned { state, .. }) | Target::Hosted(Hosted { state, .. }) => {
-                Ok(leading::spawn(Arc::clone(state), self.id, task))
+            Target::Pinned(Pinned { routing, .. }) | Target::Hosted(Hosted { routing, .. }) => {
+                Ok(leading::spawn(Arc::clone(&routing.leader_tasks), self.id, task))
             }
             Target::Remote(_) => Err(GroupError::Refused(
                 "a remote client never leads; call `while_leading` on the hosts".to_owned(),
@@ -219,7 +218,7 @@ impl<T: GroupType> Group<T> {
     pub fn leader(&self) -> Option<ReplicaId> {
         match (self.target.replica(), &*self.target) {
             (Some(replica), _) => replica.shared.leader_host(),
-            (None, Target::Hosted(hosted)) => hosted.state.routing.hint(self.id),
+            (None, Target::Hosted(hosted)) => hosted.routing.hint(self.id),
             (None, _) => None,
         }
     }

@@ -19,9 +19,9 @@ use crate::remote::client::calls::Timeouts;
 use crate::remote::client::channel::{Channel, Connection};
 use crate::remote::client::routed::{RoutedChannel, Sessions};
 use crate::remote::wire::Operation;
-use crate::service::connector::{self, Wanted};
 use crate::service::error::ServiceError;
 use crate::service::groups::GroupError;
+use crate::service::routing::connector::{self, Wanted};
 use crate::settings::{Codec, Settings};
 
 /// Half of the requests that a link carries by default, so that a group without a leader leaves
@@ -91,7 +91,7 @@ impl HostClient {
     }
 
     /// Connects to the main group, without checking its type.
-    pub(in crate::service) async fn connect_main<T: GroupType>(
+    pub(crate) async fn connect_main<T: GroupType>(
         settings: Settings,
     ) -> Result<Group<T>, ServiceError> {
         let client = Self::connect(settings, Wanted::MainGroup).await?;

@@ -1,14 +1,18 @@
 //! The [`Group`] handle, and the way of its requests to a replica (protocol.md, "Routing").
 //!
+//! This folder owns [`Routing`]. It may send requests to replicas and to other hosts, and changes no
+//! membership and no file.
+//!
 //! A handle's `target` is the local replica if there is one. Otherwise each attempt goes to the
 //! `router`, which picks a host, and there to `serve`. A remote client's attempts reach the router
 //! of its host through the `gateway`.
 
+pub(super) mod connector;
 mod frame;
-mod gateway;
+pub(super) mod gateway;
 mod group;
 mod host_client;
-mod lookup;
+pub(super) mod lookup;
 mod reads;
 mod router;
 mod serve;
@@ -23,7 +27,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
-use tokio::sync::Semaphore;
+use paxos_core::port::ClientLink;
+use tokio::sync::{Semaphore, mpsc};
 
 use self::gateway::MainGroup;
 pub use self::group::Group;
@@ -37,11 +42,12 @@ use crate::machine::StateMachine;
 use crate::remote::client::calls::Timeouts;
 use crate::remote::client::options::RemoteOptions;
 use crate::remote::client::routed::Sessions;
+use crate::remote::server::options::ServeOptions;
+use crate::service::leading::LeaderTasks;
+use crate::service::state::State;
 use crate::settings::{Codec, Settings};
 
 const MAIN_GROUP: GroupId = GroupId::new(0);
-/// The kind of the main group, for [`HostClient::group_of_kind`].
-pub(super) const MAIN_KIND: &str = "main";
 pub(super) const NO_MAIN_GROUP: &str = "the cluster was started with `Opener::host` and has no \
                                         main group; ask a host or `connect_host` for a group from \
                                         1 up";
@@ -49,19 +55,30 @@ pub(super) const NO_MAIN_GROUP: &str = "the cluster was started with `Opener::ho
 const HINTS_MAX: usize = 1 << 16;
 
 /// A host's state for routing.
-pub(super) struct Routing {
+pub(crate) struct Routing {
+    state: Arc<State>,
+    leader_tasks: Arc<LeaderTasks>,
     sessions: Sessions,
     /// The host to try first for each group, which is usually its leader.
     hints: Mutex<BTreeMap<GroupId, ReplicaId>>,
     /// Set once remote clients may use the main group.
     main: OnceLock<MainGroup>,
     codec: Codec,
+    serve_options: ServeOptions,
+    /// Takes the links of remote clients, once they are served.
+    pub(super) clients: OnceLock<mpsc::Sender<Box<dyn ClientLink>>>,
 }
 
 impl Routing {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(
+        state: Arc<State>,
+        leader_tasks: Arc<LeaderTasks>,
+        settings: &Settings,
+    ) -> Self {
         let timeouts = Timeouts::of(&remote_options(settings, ClusterId::new(0)));
         Self {
+            state,
+            leader_tasks,
             sessions: Sessions::new(
                 timeouts,
                 settings.node.requests_max.min(Semaphore::MAX_PERMITS),
@@ -69,6 +86,8 @@ impl Routing {
             hints: Mutex::default(),
             main: OnceLock::new(),
             codec: settings.codec,
+            serve_options: settings.remote.clone(),
+            clients: OnceLock::new(),
         }
     }
 

@@ -14,21 +14,20 @@ use paxos_core::ids::{GroupId, ReplicaId};
 use tokio::time::timeout_at;
 
 use super::frame::{self, Origin, Reply};
-use super::serve;
+use super::{Routing, serve};
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::pipeline::admission::ClientBucket;
 use crate::remote::client::routed::Route;
 use crate::remote::wire::{Operation, Outcome, Request};
 use crate::remote::{GRACE, after};
-use crate::service::calls;
+use crate::service::control::calls;
 use crate::service::groups::{GroupError, Groups};
-use crate::service::state::State;
 use crate::shared::Closing;
 use crate::switch::{CALL_BYTES_MAX, CallError};
 
 /// The [`Route`] of a host, for its own handles or for one remote client.
 pub(super) struct Router {
-    pub(super) state: Arc<State>,
+    pub(super) routing: Arc<Routing>,
     pub(super) origin: Origin,
     /// The caller's fair share of a local replica.
     pub(super) bucket: ClientBucket,
@@ -38,7 +37,8 @@ pub(super) struct Router {
 impl Route for Router {
     async fn attempt(&self, group: GroupId, operation: Operation, timeout: Duration) -> Outcome {
         let deadline = after(Instant::now(), timeout);
-        let groups = self.state.groups.get().filter(|groups| groups.hosts.closing() == Closing::No);
+        let groups =
+            self.routing.state.groups.get().filter(|groups| groups.hosts.closing() == Closing::No);
         let groups = groups.ok_or(ClientError::Rejected(Rejection::Stopped))?;
         let group = groups.current_id(group);
         let hosts = self.hosts(groups, group, deadline).await.map_err(ClientError::Rejected)?;
@@ -69,7 +69,7 @@ impl Route for Router {
                 // A local replica reaches the leader by itself.
                 leader.filter(|_| host != groups.host.id()).unwrap_or(host)
             };
-            self.state.routing.set_hint(group, next);
+            self.routing.set_hint(group, next);
             return outcome;
         }
         Err(ClientError::Rejected(rejection))
@@ -92,7 +92,7 @@ impl Router {
             Ok(Err(error)) => return Err(Rejection::GroupRefused(error.to_string())),
         };
 
-        let first = self.state.routing.hint(group).unwrap_or_else(|| groups.host.id());
+        let first = self.routing.hint(group).unwrap_or_else(|| groups.host.id());
         let position = hosts.iter().position(|host| *host == first);
         hosts.rotate_left(position.unwrap_or(0));
         Ok(hosts)

@@ -18,7 +18,7 @@ use crate::switch::{CALL_BYTES_MAX, Incoming};
 use crate::wire::call_frame::CallKind;
 
 /// Answers another host's routed call.
-pub(in crate::service) async fn answer_call(groups: Arc<Groups>, call: Incoming) {
+pub(crate) async fn answer_call(groups: Arc<Groups>, call: Incoming) {
     let switch = &groups.host.resources().switch;
     let Some((origin, request)) = frame::decode_request(&call.request.body) else {
         return switch.answer(&call, Err(CallKind::NotServed));

@@ -11,6 +11,7 @@ use futures::future::Either;
 use paxos_core::ids::{ClusterId, GroupId};
 use tokio::time::timeout;
 
+use super::Routing;
 use super::lookup::running_node;
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
@@ -40,7 +41,7 @@ pub(super) struct Remote<M: StateMachine> {
 
 /// One local replica, for good.
 pub(super) struct Pinned<M: StateMachine> {
-    pub(super) state: Arc<State>,
+    pub(super) routing: Arc<Routing>,
     timeout: Option<Duration>,
     /// Empty only for the main group, until it has started.
     replica: OnceLock<Arc<Replica<M>>>,
@@ -48,7 +49,7 @@ pub(super) struct Pinned<M: StateMachine> {
 
 /// A created group, whose replicas move between hosts.
 pub(super) struct Hosted<M: StateMachine> {
-    pub(super) state: Arc<State>,
+    pub(super) routing: Arc<Routing>,
     pub(super) routed: RemoteClient<M>,
     pub(super) channel: Arc<RoutedChannel>,
     group: GroupId,
@@ -77,12 +78,12 @@ impl<M: StateMachine> Target<M> {
         match self {
             Self::Pinned(pinned) => {
                 let node = pinned.replica.get().map(|replica| Arc::clone(&replica.node));
-                Self::Pinned(Pinned::new(&pinned.state, node, Some(timeout)))
+                Self::Pinned(Pinned::new(&pinned.routing, node, Some(timeout)))
             }
-            Self::Hosted(Hosted { state, routed, channel, group, .. }) => {
+            Self::Hosted(Hosted { routing, routed, channel, group, .. }) => {
                 let routed = routed.clone().with_timeout(timeout);
                 Self::Hosted(Hosted::new(
-                    Arc::clone(state),
+                    Arc::clone(routing),
                     *group,
                     routed,
                     Arc::clone(channel),
@@ -193,13 +194,13 @@ pub(super) fn needs_other_replica<T>(outcome: &Result<T, ClientError>) -> bool {
 impl<M: StateMachine> Pinned<M> {
     /// Pins `node`, or the main group's replica if it is `None`.
     pub(super) fn new(
-        state: &Arc<State>,
+        routing: &Arc<Routing>,
         node: Option<Arc<Node<M>>>,
         timeout: Option<Duration>,
     ) -> Self {
         let replica = node.map(|node| Replica::new(Arc::clone(&node), node.client(), timeout));
         Self {
-            state: Arc::clone(state),
+            routing: Arc::clone(routing),
             timeout,
             replica: replica.map(OnceLock::from).unwrap_or_default(),
         }
@@ -207,7 +208,7 @@ impl<M: StateMachine> Pinned<M> {
 
     fn replica(&self) -> Option<&Arc<Replica<M>>> {
         self.replica.get().or_else(|| {
-            let main = self.state.node()?.handles();
+            let main = self.routing.state.node()?.handles();
             let replica =
                 || Replica::new(Arc::clone(&main.node), main.client.clone(), self.timeout);
             Some(self.replica.get_or_init(replica))
@@ -219,8 +220,8 @@ impl<M: StateMachine> Pinned<M> {
             return Ok(replica);
         }
 
-        let limit = self.timeout.unwrap_or(self.state.request_timeout);
-        let waited = Box::pin(timeout(limit, self.state.started())).await;
+        let limit = self.timeout.unwrap_or(self.routing.state.request_timeout);
+        let waited = Box::pin(timeout(limit, self.routing.state.started())).await;
         let rejection = if waited.is_ok() { Rejection::Stopped } else { Rejection::NoLeader };
         self.replica().ok_or(ClientError::Rejected(rejection))
     }
@@ -228,19 +229,20 @@ impl<M: StateMachine> Pinned<M> {
 
 impl<M: StateMachine> Hosted<M> {
     pub(super) fn new(
-        state: Arc<State>,
+        routing: Arc<Routing>,
         group: GroupId,
         routed: RemoteClient<M>,
         channel: Arc<RoutedChannel>,
         timeout: Option<Duration>,
     ) -> Self {
-        Self { state, routed, channel, group, timeout, replica: RwLock::new(None) }
+        Self { routing, routed, channel, group, timeout, replica: RwLock::new(None) }
     }
 
     /// Fails unless the group's kind serves queries. That is checked also with a local replica, so that
     /// the mistake does not first show when that moves away.
     pub(super) fn check_queries(&self) -> Result<(), ClientError> {
-        let codec = self.state.groups.get().and_then(|groups| groups.kinds.query_codec::<M>());
+        let codec =
+            self.routing.state.groups.get().and_then(|groups| groups.kinds.query_codec::<M>());
         codec
             .map(drop)
             .ok_or_else(|| ClientError::Rejected(Rejection::Answer(NO_QUERIES.to_owned())))
@@ -252,7 +254,7 @@ impl<M: StateMachine> Hosted<M> {
             return known;
         }
 
-        let node = running_node(&self.state, self.group);
+        let node = running_node(&self.routing.state, self.group);
         let found = node.map(|node| Replica::new(Arc::clone(&node), node.client(), self.timeout));
         if known.is_some() || found.is_some() {
             self.replica.write().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
@@ -271,7 +273,8 @@ impl<M: StateMachine> Hosted<M> {
             return Ok(replica);
         }
 
-        let rejection = Box::pin(wait_for_start(&self.state, self.group, self.timeout)).await;
+        let rejection =
+            Box::pin(wait_for_start(&self.routing.state, self.group, self.timeout)).await;
         self.replica().ok_or(rejection)
     }
 }

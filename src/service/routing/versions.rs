@@ -143,10 +143,11 @@ fn groups(state: &State) -> &Groups {
 
 impl<M: StateMachine> Target<M> {
     fn log_of(&self, replica: &Replica<M>) -> LogId {
-        let (Self::Pinned(Pinned { state, .. }) | Self::Hosted(Hosted { state, .. })) = self else {
+        let (Self::Pinned(Pinned { routing, .. }) | Self::Hosted(Hosted { routing, .. })) = self
+        else {
             unreachable!("a remote client has no replica");
         };
-        LogId::of(groups(state), replica.node.identity.group)
+        LogId::of(groups(&routing.state), replica.node.identity.group)
     }
 
     /// Returns the cluster, and the log to which requests go now. A remote client asks a replica,
@@ -160,9 +161,9 @@ impl<M: StateMachine> Target<M> {
                 }
                 Ok((replica.node.identity.cluster, self.log_of(replica)))
             }
-            Self::Hosted(Hosted { state, .. }) => {
-                let format = state.format.get().expect("a started host is a member");
-                let groups = groups(state);
+            Self::Hosted(Hosted { routing, .. }) => {
+                let format = routing.state.format.get().expect("a started host is a member");
+                let groups = groups(&routing.state);
                 Ok((format.cluster, LogId::of(groups, groups.current_id(group))))
             }
             Self::Remote(remote) if group == MAIN_GROUP => Ok((remote.cluster, LogId::MAIN)),

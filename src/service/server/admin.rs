@@ -12,17 +12,17 @@ use crate::admin::{
 use crate::backup::Progress;
 use crate::service::backups;
 use crate::service::error::ServiceError;
-use crate::service::forward::AdminForward;
 use crate::service::lineage::supersede;
-use crate::service::state::State;
+use crate::service::membership::admin::AdminForward;
+use crate::service::server::Parts;
 use crate::settings::{AdminSocket, Settings};
 
 /// The name under which `paxosctl` looks for the socket in a node's directory.
 const ADMIN_SOCKET: &str = "admin.sock";
 
 /// Opens the admin socket. Only one that the settings name is required.
-pub(super) async fn serve_admin(
-    state: &Arc<State>,
+pub(crate) async fn serve_admin(
+    parts: &Arc<Parts>,
     settings: &Settings,
     dir: &Path,
 ) -> Result<Option<AdminServing>, ServiceError> {
@@ -32,7 +32,7 @@ pub(super) async fn serve_admin(
         AdminSocket::At(path) => (path.clone(), true),
     };
 
-    match AdminServing::open(AdminOptions::socket(path), state.clone()).await {
+    match AdminServing::open(AdminOptions::socket(path), parts.clone()).await {
         Ok(serving) => Ok(Some(serving)),
         Err(error) if is_required => Err(ServiceError::Admin(error.to_string())),
         Err(error) => {
@@ -42,16 +42,17 @@ pub(super) async fn serve_admin(
     }
 }
 
-impl Target for State {
+impl Target for Parts {
     fn handler(self: Arc<Self>) -> Result<Arc<Handler>, Fault> {
-        let waiting = || Fault { code: FaultCode::Waiting, reason: self.health().to_string() };
-        let node = self.node().ok_or_else(waiting)?;
-        let forward = Box::new(AdminForward(Arc::clone(&self)));
+        let waiting =
+            || Fault { code: FaultCode::Waiting, reason: self.state.health().to_string() };
+        let node = self.state.node().ok_or_else(waiting)?;
+        let forward = Box::new(AdminForward(Arc::clone(&self.state)));
         Ok(Arc::new(node.admin_handler(forward)))
     }
 
     fn health_report(&self) -> HealthReport {
-        self.report()
+        self.state.report()
     }
 
     fn metrics(&self) -> String {
@@ -65,9 +66,9 @@ impl Target for State {
     ) -> BoxFuture<'static, Answer> {
         async move {
             let answer = if let Request::Supersede { clusters } = &request {
-                supersede::answer(&self, clusters).await.map(Answer::Superseded)
+                supersede::answer(&self.disputes, clusters).await.map(Answer::Superseded)
             } else {
-                backups::answer_admin(&self, request, &progress).await
+                backups::answer_admin(&self.backups, request, &progress).await
             };
             answer.unwrap_or_else(|reason| Answer::Error(Fault { code: FaultCode::Failed, reason }))
         }

@@ -11,13 +11,13 @@ use ring::digest::{SHA256, digest};
 ///
 /// All instances of a program usually share a certificate, and must not share one client's limits.
 /// With a secret, each client has a key of its own anyway.
-pub(super) struct PerClient {
+pub(crate) struct PerClient {
     link: Box<dyn ClientLink>,
     key: KeyPin,
 }
 
 impl PerClient {
-    pub(super) fn new(link: Box<dyn ClientLink>) -> Self {
+    pub(crate) fn new(link: Box<dyn ClientLink>) -> Self {
         let client = [&link.key().unwrap_or_default()[..], link.remote().as_bytes()].concat();
         let key = digest(&SHA256, &client).as_ref().try_into().expect("SHA-256 has 32 bytes");
         Self { link, key }

@@ -1,54 +1,57 @@
 //! Answers the control connections of other nodes and of remote clients.
 
 use core::future::poll_fn;
-use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io;
 use std::sync::Arc;
 
 use paxos_core::ids::{Epoch, ReplicaId};
-use paxos_core::port::{ClientLink, ClientListener};
+use paxos_core::port::ClientLink;
 use paxos_transport_quic::{Caller, ControlListener, ControlStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::service::client_link::PerClient;
-use crate::service::conflict::Conflict;
+use crate::service::control::exchange;
 use crate::service::error::OperationError;
-use crate::service::message::{self, Request, Response, WATCH_TIMEOUT};
-use crate::service::plan::canonical;
-use crate::service::profile::Rival;
-use crate::service::running::Running;
+use crate::service::gossip;
+use crate::service::groups::any_replica::AnyReplica;
+use crate::service::lineage::conflict::Conflict;
+use crate::service::membership::{Members, address, admit, forward, rejoin, rotation};
+use crate::service::protocol::addresses::canonical;
+use crate::service::protocol::message::{Request, Response, WATCH_TIMEOUT};
+use crate::service::protocol::profile::Rival;
+use crate::service::server::Parts;
+use crate::service::server::client_link::PerClient;
 use crate::service::state::State;
-use crate::service::{address, admit, forward, gossip, rejoin, rotation};
 
 /// How often a watch looks at the membership: as often as the driver publishes it by default.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers connections until it is cancelled. The endpoint limits their number.
-pub(super) async fn serve(state: Arc<State>, mut listener: ControlListener) {
+pub(crate) async fn serve(parts: Arc<Parts>, mut listener: ControlListener) {
     let mut connections = JoinSet::new();
     while let Some(stream) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        let state = Arc::clone(&state);
+        let parts = Arc::clone(&parts);
         connections.spawn(async move {
             let remote = stream.link.remote();
-            let limit = state.operation_timeout.saturating_mul(2).max(WATCH_TIMEOUT * 2);
-            if let Ok(Err(error)) = timeout(limit, answer(&state, stream)).await {
+            let limit = parts.state.operation_timeout.saturating_mul(2).max(WATCH_TIMEOUT * 2);
+            if let Ok(Err(error)) = timeout(limit, answer(&parts, stream)).await {
                 tracing::debug!(remote, %error, "a control connection failed");
             }
         });
     }
 }
 
-async fn answer(state: &State, stream: ControlStream) -> io::Result<()> {
+async fn answer(parts: &Parts, stream: ControlStream) -> io::Result<()> {
+    let state = &parts.state;
     let ControlStream { mut link, caller, .. } = stream;
-    let request = timeout(state.request_timeout, message::read(&mut *link)).await?;
+    let request = timeout(state.request_timeout, exchange::read(&mut *link)).await?;
     let outcome = match request {
-        Ok(Request::Client(replica)) => match client_queue(state, replica) {
+        Ok(Request::Client(replica)) => match client_queue(parts, replica) {
             Ok(queue) => {
-                message::write(&mut *link, &Response::Accepted).await?;
+                exchange::write(&mut *link, &Response::Accepted).await?;
                 // Fails only if the node has stopped.
                 drop(queue.send(Box::new(PerClient::new(link))).await);
                 return Ok(());
@@ -57,7 +60,10 @@ async fn answer(state: &State, stream: ControlStream) -> io::Result<()> {
         },
         Ok(Request::Describe { member, caller: description }) => {
             if let Some(address) = member.filter(|address| caller.may_be_node_at(address)) {
-                state.note_contact(canonical(&address), description.map(|boxed| *boxed)).await;
+                parts
+                    .members
+                    .note_contact(canonical(&address), description.map(|boxed| *boxed))
+                    .await;
             }
             Ok(Response::Description(Box::new(state.describe())))
         }
@@ -70,23 +76,24 @@ async fn answer(state: &State, stream: ControlStream) -> io::Result<()> {
             Ok(Response::Description(Box::new(state.describe())))
         }
         Ok(Request::Gossip { cluster, address, update }) if caller.may_be_node_at(&address) => {
-            gossip::answer_control(state, cluster, update).map(Response::Gossip)
+            gossip::answer_control(&parts.gossip, cluster, update).map(Response::Gossip)
         }
         Ok(Request::Gossip { address, .. }) => {
             Err(not_a_node_at(&address.escape_debug().to_string()))
         }
-        Ok(request) => on_replica(state, &caller, request).await,
+        Ok(request) => on_replica(parts, &caller, request).await,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Err(OperationError::Refused(error.to_string()))
         }
         Err(error) => return Err(error),
     };
-    message::write(&mut *link, &outcome.unwrap_or_else(Response::Failed)).await
+    exchange::write(&mut *link, &outcome.unwrap_or_else(Response::Failed)).await
 }
 
 /// Waits until this node knows a membership after `known`.
 async fn later_membership(state: &State, known: Epoch) {
-    let epoch = |node: &Running| node.shared().published(|published| published.membership.epoch());
+    let epoch =
+        |node: &AnyReplica| node.shared().published(|published| published.membership.epoch());
     while state.node().is_none_or(|node| epoch(node) <= known) {
         sleep(WATCH_PAUSE).await;
     }
@@ -94,14 +101,15 @@ async fn later_membership(state: &State, known: Epoch) {
 
 /// Handles a request that only a node may make.
 async fn on_replica(
-    state: &State,
+    parts: &Parts,
     caller: &Caller,
     request: Request,
 ) -> Result<Response, OperationError> {
+    let state = &parts.state;
     let node = state.node().ok_or_else(not_started)?;
     if let Request::Join { address, key, as_observer } = request {
-        check_joiner(state, caller, &address).await?;
-        admit::admit(state, node, &canonical(&address), key, as_observer).await?;
+        check_joiner(&parts.members, caller, &address).await?;
+        admit::admit(&parts.members, node, &canonical(&address), key, as_observer).await?;
         return Ok(Response::Accepted);
     }
     if let Request::Move { address, process } = request {
@@ -122,7 +130,7 @@ async fn on_replica(
         let is_overruled = state.discovery.lineage.borrow().supersedes(winner);
         if node.identity.cluster == cluster && is_current && !is_overruled {
             let winner = Rival { cluster: winner, address };
-            state.discovery.stop(Conflict::Cluster { winner, is_ordered: bound_in.is_some() });
+            parts.disputes.stop(Conflict::Cluster { winner, is_ordered: bound_in.is_some() });
         }
         return Ok(Response::Accepted);
     }
@@ -134,10 +142,14 @@ async fn on_replica(
 }
 
 /// Checks that the caller's credentials allow it to join at `address`.
-async fn check_joiner(state: &State, caller: &Caller, address: &str) -> Result<(), OperationError> {
+async fn check_joiner(
+    members: &Members,
+    caller: &Caller,
+    address: &str,
+) -> Result<(), OperationError> {
     // The last member may have switched to the new secret a moment ago.
     if caller.has_only_previous_secret() {
-        rotation::refresh(state).await;
+        rotation::refresh(members).await;
     }
     let refused = |reason| not_a_node_at(&format!("{}: {reason}", address.escape_debug()));
     caller.check_node_at(address).map_err(refused)
@@ -145,15 +157,15 @@ async fn check_joiner(state: &State, caller: &Caller, address: &str) -> Result<(
 
 /// Returns the queue for a client that asked for `replica`.
 fn client_queue(
-    state: &State,
+    parts: &Parts,
     replica: ReplicaId,
 ) -> Result<&mpsc::Sender<Box<dyn ClientLink>>, OperationError> {
-    let own = state.node().ok_or_else(not_started)?.identity.replica;
+    let own = parts.state.node().ok_or_else(not_started)?.identity.replica;
     if own != replica {
         return Err(OperationError::Unavailable(format!("this is {own}, not {replica}")));
     }
     let refused = || "this node serves no remote clients: call `serve_clients` on it".to_owned();
-    state.clients.get().ok_or_else(|| OperationError::Refused(refused()))
+    parts.routing.clients.get().ok_or_else(|| OperationError::Refused(refused()))
 }
 
 fn not_a_node_at(host: &str) -> OperationError {
@@ -162,13 +174,4 @@ fn not_a_node_at(host: &str) -> OperationError {
 
 fn not_started() -> OperationError {
     OperationError::Unavailable("the node has not started its replica yet".to_owned())
-}
-
-/// The links of remote clients, after their control request.
-pub(super) struct ClientQueue(pub(super) mpsc::Receiver<Box<dyn ClientLink>>);
-
-impl ClientListener for ClientQueue {
-    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<dyn ClientLink>>> {
-        self.0.poll_recv(cx)
-    }
 }

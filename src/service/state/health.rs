@@ -2,17 +2,13 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use tokio::time::{Instant, sleep};
 
-use crate::admin::{Diagnosis, HealthReport, node_page};
-use crate::metrics::{MetricKind, Page};
+use crate::admin::{Diagnosis, HealthReport};
 use crate::problem::Problem;
-use crate::service::catch_up::POLL_PAUSE;
-use crate::service::certificates;
 use crate::service::error::ServiceError;
-use crate::service::state::{Phase, State};
+use crate::service::state::{POLL_PAUSE, Phase, State};
 
 /// How long a refusal must last before `ready` fails, since a member may just have been rolled back.
 const REFUSAL_GRACE: Duration = Duration::from_secs(3);
@@ -67,7 +63,7 @@ impl fmt::Display for Health {
 impl State {
     /// Waits until the service is ready. Fails if it stops first, or if no voter can repair its
     /// changed replay. Cancel safe.
-    pub(super) async fn ready(&self) -> Result<(), ServiceError> {
+    pub(crate) async fn ready(&self) -> Result<(), ServiceError> {
         let mut phase = self.phase.subscribe();
         let mut refused_since = None;
         while !self.health().is_ready() {
@@ -88,7 +84,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn health(&self) -> Health {
+    pub(crate) fn health(&self) -> Health {
         let phase = self.phase.borrow().clone();
         match phase {
             Phase::Stopped(error) => return Health::Stopped(error.to_string()),
@@ -111,7 +107,7 @@ impl State {
         }
     }
 
-    pub(super) fn report(&self) -> HealthReport {
+    pub(crate) fn report(&self) -> HealthReport {
         let phase = self.phase.borrow().clone();
         let mut report = self.report_in(&phase);
         if let Some(groups) = self.groups.get().and_then(|groups| groups.dependent_groups()) {
@@ -176,44 +172,4 @@ impl State {
         }
         report
     }
-
-    pub(super) fn prometheus(&self) -> String {
-        let mut page = gauges(&self.report());
-        page.merge(certificates::metrics(self.endpoint.credentials()));
-
-        // A host's totals come first, so that they replace the main group's metrics of the same name.
-        if let Some(groups) = self.catalog_groups() {
-            page.merge(groups.metrics());
-        }
-        if let Some(main) = self.node().filter(|_| !self.is_host) {
-            page.merge(node_page(main.identity, &main.shared()));
-        }
-
-        if self.node().is_some() {
-            page.merge(self.supervisor.metrics());
-        }
-        page.merge(self.backup_meters.metrics());
-        page.to_string() + self.application_metrics.borrow().as_str()
-    }
-}
-
-/// Renders the gauges of the report. They have no `replica` label, which an empty node lacks.
-fn gauges(report: &HealthReport) -> Page {
-    let mut page = Page::default();
-    let problems: BTreeSet<_> =
-        report.problems.iter().map(|problem| (&problem.name, problem.severity)).collect();
-    if !problems.is_empty() {
-        let metric = page.metric("paxos_problem", MetricKind::Gauge, "1 for each current problem.");
-        for (name, severity) in problems {
-            metric.sample(&[("name", name), ("severity", &severity.to_string())], 1);
-        }
-    }
-
-    for (name, help, value) in [
-        ("paxos_can_stop", "Whether the other voters are a quorum.", report.can_stop),
-        ("paxos_ready", "Whether the node serves requests.", report.ready),
-    ] {
-        page.gauge(name, help, u8::from(value));
-    }
-    page
 }

@@ -1,24 +1,25 @@
 //! Changes of credentials, and credentials that allow less than everything.
 
+use core::time::Duration;
+use std::fs;
+use std::time::UNIX_EPOCH;
 
-use core::time::{Duration};
-use std::{fs};
-use std::time::{UNIX_EPOCH};
-
-use paxos_core::ids::{ReplicaId};
-use paxos_core::membership::{Change};
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::Change;
 use paxos_transport_quic::{ControlEndpoint, Identity};
-use rcgen::{CertificateParams, date_time_ymd};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{CertificateParams, date_time_ymd};
 
-use crate::service::{AppNode, Opener, network, open};
-use crate::service::credentials::{resolve};
-use crate::service::message::{Request, call, describe, failure};
-use crate::settings::{Secret, Settings};
-use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, waits_because};
 use super::credentials::{Pki, with_secret};
-use super::support::groups::{kinds};
+use super::support::groups::kinds;
 use super::support::nodes::{alone, connected};
+use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, waits_because};
+use crate::service::control::exchange::{call, describe, failure};
+use crate::service::control::network;
+use crate::service::directory::credentials::resolve;
+use crate::service::protocol::message::Request;
+use crate::service::{AppNode, Opener, open};
+use crate::settings::{Secret, Settings};
 
 pub(super) fn dialer(settings: &Settings) -> ControlEndpoint {
     let (credentials, _) = resolve(settings, None, &Identity::generate().unwrap()).unwrap();

@@ -10,7 +10,8 @@ use super::support::nodes::{alone, connected};
 use super::{Site, count, eventually};
 use crate::backup::Backup;
 use crate::error::{ClientError, Rejection};
-use crate::service::message::{self, Request, WATCH_TIMEOUT};
+use crate::service::control::exchange;
+use crate::service::protocol::message::{Request, WATCH_TIMEOUT};
 use crate::service::restore;
 
 #[tokio::test]
@@ -49,7 +50,7 @@ async fn watch_ends_when_its_client_leaves() {
     for _ in 0..WATCHES {
         let mut link =
             eventually("a link", async || endpoint.connect(&site.addresses[0]).await.ok()).await;
-        message::write(&mut *link, &request).await.unwrap();
+        exchange::write(&mut *link, &request).await.unwrap();
     }
     let ended = eventually("the end", async || (tasks() < before + WATCHES / 2).then_some(()));
     timeout(WATCH_TIMEOUT / 2, ended).await.expect("the watches end before their timeout");

@@ -9,9 +9,11 @@ use paxos_core::port::Format;
 use paxos_transport_quic::{ClusterCredentials, ControlEndpoint, Identity};
 
 use super::{Site, Words, count, eventually, has_voters, ready, say};
+use crate::service::control::exchange;
 use crate::service::directory::{Directory, Record};
-use crate::service::message::{self, Description, Request, Response, Standing};
 use crate::service::open;
+use crate::service::protocol::description::{Description, Standing};
+use crate::service::protocol::message::{Request, Response};
 
 /// The last step that a node completed before it crashed.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -48,9 +50,9 @@ fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinH
 
     let answering = tokio::spawn(async move {
         while let Some(mut stream) = listener.accept().await {
-            if message::read::<Request>(&mut *stream.link).await.is_ok() {
+            if exchange::read::<Request>(&mut *stream.link).await.is_ok() {
                 let response = Response::Description(Box::new(own.clone()));
-                drop(message::write(&mut *stream.link, &response).await);
+                drop(exchange::write(&mut *stream.link, &response).await);
             }
         }
     });
@@ -102,10 +104,10 @@ async fn resumes_after(reached: Reached, joins: bool) {
                 as_observer: false,
             };
             let limit = Duration::from_secs(10);
-            drop(message::call(&endpoint, &site.addresses[leader], &request, limit).await);
+            drop(exchange::call(&endpoint, &site.addresses[leader], &request, limit).await);
         }
 
-        let view = message::describe(&endpoint, &site.addresses[leader], None).await.ok()?;
+        let view = exchange::describe(&endpoint, &site.addresses[leader], None).await.ok()?;
         let view = view.view()?.clone();
         let replica = view.membership.members().find(|member| member.keys == [key.pin()])?.id;
         let group = GroupId::default();

@@ -13,8 +13,9 @@ use tokio::time::timeout;
 
 use super::support::groups::{add, create, kinds, total};
 use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, say, waits_because};
-use crate::service::credentials::resolve;
-use crate::service::message::{Request, call, failure};
+use crate::service::control::exchange::{call, failure};
+use crate::service::directory::credentials::resolve;
+use crate::service::protocol::message::Request;
 use crate::service::{HostService, Opener, connect, open};
 use crate::settings::{Credentials, Secret, Settings};
 

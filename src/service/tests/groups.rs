@@ -1,17 +1,16 @@
 //! Hosts of many groups.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use std::sync::{Arc};
-use std::sync::atomic::{AtomicBool};
+use futures::future::join_all;
+use paxos_core::ids::ReplicaId;
 
-use futures::future::{join_all};
-use paxos_core::ids::{ReplicaId};
-
-use crate::app::{Replicated};
-use crate::service::{GroupError, HostService, Opener, OperationError};
-use crate::service::groups::{Command};
-use super::{*};
 use super::support::groups::{Counter, add, create, group, kinds, settled, sum_of, total};
+use super::*;
+use crate::app::Replicated;
+use crate::service::groups::Command;
+use crate::service::{GroupError, HostService, Opener, OperationError};
 
 /// Waits until the host's log holds exactly group 0 and these.
 async fn stores(host: &HostService, numbers: impl IntoIterator<Item = u64>) {

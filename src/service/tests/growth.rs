@@ -95,7 +95,9 @@ async fn application_can_neither_read_nor_write_the_entries_of_the_catalog() {
     let mut commands = node.node().unwrap().commands_from(crate::Slot::new(1));
     create(&node.host(), [7], "sum").await;
 
-    let CommandKind::InSession { session, request } = crate::catalog::ENTRY else { unreachable!() };
+    let CommandKind::InSession { session, request } = crate::machine::catalog::ENTRY else {
+        unreachable!()
+    };
     let name = SessionRequest { session, request, acknowledged_below: request };
     let client = node.node().unwrap().client();
     let forged = client.execute_in_session(name, "forged".to_owned()).await;

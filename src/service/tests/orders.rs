@@ -40,7 +40,7 @@ async fn follow_advice(node: &AppNode<Words>) {
         arguments.split([' ', '`']).nth(1)?.parse::<ClusterId>().ok()
     };
     let cluster = eventually("the command", printed).await;
-    supersede::answer(&node.state, &[cluster]).await.unwrap();
+    supersede::answer(&node.parts.disputes, &[cluster]).await.unwrap();
 }
 
 async fn token(leader: &AppNode<Words>) -> u64 {
@@ -98,7 +98,7 @@ async fn late_restored_node_waits_for_its_siblings_and_joins_them() {
 
     let late = site.open(2).await;
     waits_because(&late, "only 1 of 3 peers").await;
-    let mistyped = supersede::answer(&late.state, &[ClusterId::new(7)]).await.unwrap_err();
+    let mistyped = supersede::answer(&late.parts.disputes, &[ClusterId::new(7)]).await.unwrap_err();
     assert!(mistyped.contains("knows no cluster"), "{mistyped}");
 
     let _early = join_all((0..2).map(|node| site.open_ready(node))).await;

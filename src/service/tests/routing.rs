@@ -14,7 +14,7 @@ use crate::error::{ClientError, Rejection};
 use crate::remote::client::routed::Route as _;
 use crate::remote::wire::Operation;
 use crate::request::{Consistency, SessionRequest};
-use crate::service::connector::{self, Wanted};
+use crate::service::routing::connector::{self, Wanted};
 use crate::service::{
     Group, GroupError, HostService, Kinds, Machine, Opener, connect, connect_host,
 };
@@ -113,7 +113,7 @@ async fn increments_through_a_host_without_a_replica_apply_once_during_moves_and
         load.progress().await;
         // The remote client is linked to the leader of group 0.
         let victim =
-            if round == 0 { gateway.state.view().unwrap().leader } else { routed.leader() };
+            if round == 0 { gateway.parts.state.view().unwrap().leader } else { routed.leader() };
         let victim = victim.filter(|id| Some(*id) != gateway.id()).unwrap_or(voters[0]);
         let index = ids.iter().position(|id| *id == victim).unwrap();
 

@@ -15,7 +15,7 @@ use super::access::dialer;
 use super::credentials::Pki;
 use super::support::nodes::{alone, connected};
 use super::*;
-use crate::service::message::describe;
+use crate::service::control::exchange::describe;
 
 /// Starts a node while another program has the same port of the other protocol.
 async fn start_beside_other_program(

@@ -6,8 +6,8 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Level;
 
 use super::Applier;
-use crate::catalog;
 use crate::error::StopReason;
+use crate::machine::catalog;
 use crate::machine::{SnapshotError, StateMachine};
 use crate::mailbox::{Image, ImageResult, WorkerEvent};
 use crate::snapshot::image;

@@ -16,8 +16,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::audit::{Depth, Replayable};
-use crate::catalog::CatalogMachine;
 use crate::codec::CommandCodec;
+use crate::machine::catalog::CatalogMachine;
 use crate::machine::{Batch, StateMachine};
 use crate::mailbox::{Control, OpenSnapshot, PageRequest};
 use crate::shared::Shared;

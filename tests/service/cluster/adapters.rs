@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use paxos::memory::{MemoryNetwork, MemoryTransport};
-use paxos::service::{open, Opener};
+use paxos::service::{Opener, open};
 use paxos::settings::Settings;
 use paxos_core::durable::{Durable, WriteBatch};
 use paxos_core::ids::{Incarnation, ReplicaId};

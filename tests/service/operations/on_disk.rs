@@ -461,9 +461,8 @@ async fn sync_that_fails_from_damage_rebuilds_the_replica() {
 async fn faulty_release_does_not_cost_the_original_files() {
     let mut site = Site::new(&[MAIN]).await;
     let dir = site.dir(2, MAIN).await;
-    let never_opens = |settings| {
-        paxos::Opener::new(settings).on_disk::<DiskSum>(|_| Err(ErrorKind::NotFound.into()))
-    };
+    let never_opens =
+        |settings| Opener::new(settings).on_disk::<DiskSum>(|_| Err(ErrorKind::NotFound.into()));
     let error = site.cluster.open_with(2, never_opens).await.unwrap_err().to_string();
     assert!(error.contains("an empty directory fails too"), "{error}");
     assert!(dir.join(FILE).exists());
@@ -474,7 +473,7 @@ async fn faulty_release_does_not_cost_the_original_files() {
     let original = site.cluster.dir(2).join("replaced-replica").join(relative);
     for _ in 0..2 {
         let starting =
-            site.cluster.restart_with(2, |settings| paxos::Opener::new(settings).on_disk(is_ahead));
+            site.cluster.restart_with(2, |settings| Opener::new(settings).on_disk(is_ahead));
         starting.await.unwrap_err();
         assert!(original.join(FILE).exists());
     }

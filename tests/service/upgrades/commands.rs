@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use paxos::app::{App, Context};
 use paxos::error::{ClientError, Rejection};
 use paxos::request::SessionRequest;
-use paxos::service::{AppNode, HostService, Kinds, ServiceError, TestCluster, connect, Opener};
+use paxos::service::{AppNode, HostService, Kinds, Opener, ServiceError, TestCluster, connect};
 use paxos::settings::Settings;
 use paxos_core::ids::{GroupId, RequestNumber};
 use serde::{Deserialize, Serialize};

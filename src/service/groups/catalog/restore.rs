@@ -19,7 +19,7 @@ use crate::service::groups::GroupError;
 const SUCCESSOR_BASE: u64 = 5_000_000_000;
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-pub(in crate::service) enum RestoreStage {
+pub(crate) enum RestoreStage {
     /// The first host is listing the groups of the backup.
     Listing,
     /// The application is loading its dump.
@@ -29,14 +29,14 @@ pub(in crate::service) enum RestoreStage {
 
 /// What a restored catalog needs to know about a group.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(in crate::service) struct GroupSpec {
-    pub(in crate::service) group: GroupId,
-    pub(in crate::service) kind: String,
-    pub(in crate::service) replicas: usize,
+pub(crate) struct GroupSpec {
+    pub(crate) group: GroupId,
+    pub(crate) kind: String,
+    pub(crate) replicas: usize,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(in crate::service) enum RestoreStep {
+pub(crate) enum RestoreStep {
     Enter(RestoreStage),
     /// Records the retired ids of the backup, each with its successor if it has one.
     Retired(Vec<(GroupId, Option<GroupId>)>),
@@ -80,20 +80,20 @@ impl Restores {
 }
 
 impl Catalog {
-    pub(in crate::service) fn restore_stage(&self) -> Option<RestoreStage> {
+    pub(crate) fn restore_stage(&self) -> Option<RestoreStage> {
         self.restores.stage
     }
 
-    pub(in crate::service) fn is_restoring(&self) -> bool {
+    pub(crate) fn is_restoring(&self) -> bool {
         self.restores.stage.is_some_and(|stage| stage < RestoreStage::Done)
     }
 
-    pub(in crate::service) fn host_count(&self) -> usize {
+    pub(crate) fn host_count(&self) -> usize {
         self.listed_hosts().count()
     }
 
     /// Returns the id of the group's last successor, or its own.
-    pub(in crate::service) fn current_id(&self, mut group: GroupId) -> GroupId {
+    pub(crate) fn current_id(&self, mut group: GroupId) -> GroupId {
         while let Some(successor) = self.restores.successors.get(&group) {
             group = *successor;
         }
@@ -101,11 +101,11 @@ impl Catalog {
     }
 
     /// Returns the group whose successor this is.
-    pub(in crate::service) fn predecessor(&self, group: GroupId) -> Option<GroupId> {
+    pub(crate) fn predecessor(&self, group: GroupId) -> Option<GroupId> {
         self.restores.successors.iter().find(|(_, new)| **new == group).map(|(old, _)| *old)
     }
 
-    pub(in crate::service) fn specs(&self) -> Vec<GroupSpec> {
+    pub(crate) fn specs(&self) -> Vec<GroupSpec> {
         let spec = |(group, entry): (_, &Entry)| GroupSpec {
             group,
             kind: entry.kind.clone(),
@@ -115,13 +115,13 @@ impl Catalog {
     }
 
     /// Returns the retired ids, each with its successor if it has one.
-    pub(in crate::service) fn retired_ids(&self) -> Vec<(GroupId, Option<GroupId>)> {
+    pub(crate) fn retired_ids(&self) -> Vec<(GroupId, Option<GroupId>)> {
         let successor = |group| self.restores.successors.get(group).copied();
         self.retired.iter().map(|group| (*group, successor(group))).collect()
     }
 
     /// Returns the ids that a successor can get, in ascending order.
-    pub(in crate::service) fn unused_ids(&self) -> impl Iterator<Item = GroupId> {
+    pub(crate) fn unused_ids(&self) -> impl Iterator<Item = GroupId> {
         (SUCCESSOR_BASE + 1..u64::MAX).map(GroupId::new).filter(|group| self.is_unused(*group))
     }
 

@@ -15,7 +15,7 @@ use paxos_core::membership::{Change, Joining, Member, Membership};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Entry};
-use crate::replica_ids::{RETURNED_ID_MIN, host_in, host_of, member_on, replica_in};
+use crate::cluster::replica_ids::{RETURNED_ID_MIN, host_in, host_of, member_on, replica_in};
 
 /// The host of each id that has been given out, from [`RETURNED_ID_MIN`] up.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -149,7 +149,7 @@ impl Catalog {
     }
 
     /// Returns the host of a replica of any group.
-    pub(in crate::service) fn host_of(&self, replica: ReplicaId) -> ReplicaId {
+    pub(crate) fn host_of(&self, replica: ReplicaId) -> ReplicaId {
         let index = replica.number().checked_sub(RETURNED_ID_MIN.number());
         let owner = index.and_then(|index| self.id_owners.0.get(usize::from(index)));
         owner.copied().filter(|_| !self.loads.contains_key(&replica)).unwrap_or(replica)

@@ -11,7 +11,7 @@ use crate::admin::has_quorum;
 use crate::service::groups::GroupError;
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(in crate::service) enum RosterChange {
+pub(crate) enum RosterChange {
     Register { host: ReplicaId, zone: Option<String> },
     Dead { host: ReplicaId, is_dead: bool },
     Leave(BTreeSet<ReplicaId>),
@@ -20,35 +20,35 @@ pub(in crate::service) enum RosterChange {
 
 /// What an elastic catalog knows about the hosts. A host without a zone shares none with another.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(in crate::service) struct Roster {
+pub(crate) struct Roster {
     /// The `host.zone` of each host that has registered.
-    pub(in crate::service) zones: BTreeMap<ReplicaId, Option<String>>,
-    pub(in crate::service) dead: BTreeSet<ReplicaId>,
+    pub(crate) zones: BTreeMap<ReplicaId, Option<String>>,
+    pub(crate) dead: BTreeSet<ReplicaId>,
     /// The hosts that are being decommissioned.
-    pub(in crate::service) leaving: BTreeSet<ReplicaId>,
+    pub(crate) leaving: BTreeSet<ReplicaId>,
 }
 
 impl Roster {
-    pub(in crate::service) fn zone(&self, host: ReplicaId) -> Option<&str> {
+    pub(crate) fn zone(&self, host: ReplicaId) -> Option<&str> {
         self.zones.get(&host)?.as_deref()
     }
 
-    pub(in crate::service) fn zone_count(&self) -> usize {
+    pub(crate) fn zone_count(&self) -> usize {
         self.zones.values().flatten().collect::<BTreeSet<_>>().len()
     }
 
     /// Returns whether a host is to give up its replicas.
-    pub(in crate::service) fn is_excluded(&self, host: ReplicaId) -> bool {
+    pub(crate) fn is_excluded(&self, host: ReplicaId) -> bool {
         self.dead.contains(&host) || self.leaving.contains(&host)
     }
 
     /// Returns whether a host has registered, and is neither dead nor leaving.
-    pub(in crate::service) fn is_eligible(&self, host: ReplicaId) -> bool {
+    pub(crate) fn is_eligible(&self, host: ReplicaId) -> bool {
         self.zones.contains_key(&host) && !self.is_excluded(host)
     }
 
     /// Counts the `hosts`, other than `host`, that are in its zone.
-    pub(in crate::service) fn zone_peers<'a>(
+    pub(crate) fn zone_peers<'a>(
         &self,
         host: ReplicaId,
         hosts: impl IntoIterator<Item = &'a ReplicaId>,
@@ -61,7 +61,7 @@ impl Roster {
     }
 
     /// Returns a zone without which the voters have no quorum.
-    pub(in crate::service) fn critical_zone(&self, membership: &Membership) -> Option<&str> {
+    pub(crate) fn critical_zone(&self, membership: &Membership) -> Option<&str> {
         let mut zones = membership.voters().iter().filter_map(|voter| self.zone(voter.id));
         zones.find(|zone| !has_quorum(membership, |host| self.zone(host) != Some(zone)))
     }
@@ -76,7 +76,7 @@ impl Roster {
 impl Catalog {
     /// Returns whether the rules of library level 1 apply. Until then, the catalog places groups and
     /// serializes itself exactly as release 0.2 does.
-    pub(in crate::service) fn is_elastic(&self) -> bool {
+    pub(crate) fn is_elastic(&self) -> bool {
         self.roster.is_some()
     }
 
@@ -87,14 +87,14 @@ impl Catalog {
     }
 
     /// Returns the roster, which is empty until the upgrade.
-    pub(in crate::service) fn roster(&self) -> &Roster {
+    pub(crate) fn roster(&self) -> &Roster {
         static EMPTY: Roster =
             Roster { zones: BTreeMap::new(), dead: BTreeSet::new(), leaving: BTreeSet::new() };
         self.roster.as_ref().unwrap_or(&EMPTY)
     }
 
     /// Counts the groups of which each host is a member or a target. Omits the hosts with none.
-    pub(in crate::service) fn replica_counts(&self) -> BTreeMap<ReplicaId, usize> {
+    pub(crate) fn replica_counts(&self) -> BTreeMap<ReplicaId, usize> {
         let mut counts = BTreeMap::new();
         for entry in self.groups.values() {
             let members = entry.membership.members().map(|member| &member.id);
@@ -124,10 +124,7 @@ impl Catalog {
     }
 
     /// Requires enough other hosts for the replicas on `hosts` and on those that are leaving.
-    pub(in crate::service) fn check_room_without(
-        &self,
-        hosts: &BTreeSet<ReplicaId>,
-    ) -> Result<(), GroupError> {
+    pub(crate) fn check_room_without(&self, hosts: &BTreeSet<ReplicaId>) -> Result<(), GroupError> {
         let roster = self.roster();
         let leaving = &roster.leaving | hosts;
         let stays = |host: &ReplicaId| !leaving.contains(host) && !roster.dead.contains(host);

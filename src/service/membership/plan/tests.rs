@@ -4,7 +4,7 @@ use paxos_core::membership::Change;
 use paxos_core::sim::Rng;
 
 use super::*;
-use crate::service::admit::next_change;
+use crate::service::membership::admit::next_change;
 
 const PEERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 

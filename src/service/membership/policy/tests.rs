@@ -174,6 +174,7 @@ fn joiner_gets_an_unused_id_after_more_removals_than_a_membership_remembers() {
         membership = membership.changed(change).unwrap();
     }
 
-    let change = crate::service::admit::next_change(&membership, "new:1", [0; 32]).unwrap();
+    let change =
+        crate::service::membership::admit::next_change(&membership, "new:1", [0; 32]).unwrap();
     assert!(membership.changed(change).unwrap().contains(id(65)));
 }

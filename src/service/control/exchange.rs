@@ -1,0 +1,107 @@
+//! Sends and receives the messages of control connections.
+//!
+//! A connection carries one request and one response, each a length and that many bytes of CBOR.
+
+use core::future::poll_fn;
+use core::time::Duration;
+use std::io;
+
+use paxos_core::port::ClientLink;
+use paxos_transport_quic::ControlEndpoint;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use crate::service::error::OperationError;
+use crate::service::protocol::description::{Description, Probe};
+use crate::service::protocol::message::{Request, Response, decode};
+
+/// The size limit of a message: more than the largest membership needs.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Asks the node at `address` for its description, within a bounded time. `introduction` is the
+/// address and the description of the member that asks.
+pub(crate) async fn describe(
+    endpoint: &ControlEndpoint,
+    address: &str,
+    introduction: Option<(String, Box<Description>)>,
+) -> Probe {
+    let (member, caller) = introduction.unzip();
+    let limit = endpoint.limits().handshake_timeout * 2;
+    match call(endpoint, address, &Request::Describe { member, caller }, limit).await {
+        Ok((Response::Description(description), _)) => Ok(*description),
+        other => Err(failure(other).to_string()),
+    }
+}
+
+/// Sends a request and returns the response and the open connection.
+///
+/// Fails as [`OperationError::Unavailable`] if the request was certainly not sent, and with the
+/// other side's error if it answers with one.
+pub(crate) async fn call(
+    endpoint: &ControlEndpoint,
+    address: &str,
+    request: &Request,
+    limit: Duration,
+) -> Result<(Response, Box<dyn ClientLink>), OperationError> {
+    let connected = timeout(endpoint.limits().handshake_timeout * 2, endpoint.connect(address));
+    let mut link = match connected.await {
+        Ok(Ok(link)) => link,
+        Ok(Err(error)) => return Err(OperationError::Unavailable(error.to_string())),
+        Err(_) => return Err(OperationError::Unavailable("timed out connecting".to_owned())),
+    };
+    let exchange = async {
+        write(&mut *link, request).await?;
+        read(&mut *link).await
+    };
+
+    match timeout(limit, exchange).await {
+        Ok(Ok(Response::Failed(error))) => Err(error),
+        Ok(Ok(response)) => Ok((response, link)),
+        Ok(Err(error)) => Err(OperationError::Unknown(error.to_string())),
+        Err(_) => Err(OperationError::Unknown(format!("no answer within {limit:?}"))),
+    }
+}
+
+/// Returns the error of a call that did not end with the response that its request succeeds with.
+pub(crate) fn failure<T>(outcome: Result<T, OperationError>) -> OperationError {
+    let mismatch = || OperationError::Unknown("the answer does not match the request".to_owned());
+    outcome.err().unwrap_or_else(mismatch)
+}
+
+pub(crate) async fn write(link: &mut dyn ClientLink, message: &impl Serialize) -> io::Result<()> {
+    let mut bytes = vec![0; 4];
+    ciborium::into_writer(message, &mut bytes).map_err(io::Error::other)?;
+    let length = u32::try_from(bytes.len() - 4).map_err(io::Error::other)?;
+    bytes[..4].copy_from_slice(&length.to_le_bytes());
+
+    let mut rest = &bytes[..];
+    while !rest.is_empty() {
+        rest = &rest[poll_fn(|cx| link.poll_write(cx, rest)).await?..];
+    }
+    Ok(())
+}
+
+/// Reads exactly one message, so that the link can go on with another protocol.
+pub(crate) async fn read<T: DeserializeOwned>(link: &mut dyn ClientLink) -> io::Result<T> {
+    let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
+    let prefix = read_exact(link, 4).await?.try_into().expect("four bytes were read");
+    let length = u32::from_le_bytes(prefix) as usize;
+    if length > MESSAGE_BYTES_MAX {
+        return Err(invalid(format!("a message of {length} bytes exceeds {MESSAGE_BYTES_MAX}")));
+    }
+    decode(&read_exact(link, length).await?).map_err(invalid)
+}
+
+async fn read_exact(link: &mut dyn ClientLink, length: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let mut buffer = [0; 1024];
+    while bytes.len() < length {
+        let wanted = buffer.len().min(length - bytes.len());
+        match poll_fn(|cx| link.poll_read(cx, &mut buffer[..wanted])).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => bytes.extend_from_slice(&buffer[..count]),
+        }
+    }
+    Ok(bytes)
+}

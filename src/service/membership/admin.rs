@@ -1,0 +1,44 @@
+//! The admin requests that change the members or the leader.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use paxos_core::ballot::Ballot;
+use paxos_core::ids::ReplicaId;
+use paxos_core::membership::Change;
+
+use crate::admin::{DecommissionReport, DecommissionStep, Forward, GroupAdmin};
+use crate::service::membership::{decommission, forward};
+use crate::service::state::State;
+use crate::status::Changed;
+
+/// Lets the admin endpoint of a follower accept changes and transfers.
+pub(crate) struct AdminForward(pub(crate) Arc<State>);
+
+impl Forward for AdminForward {
+    fn reconfigure(&self, change: Change) -> BoxFuture<'_, Result<Changed, String>> {
+        forward::reconfigure(&self.0, change)
+            .map(|result| result.map_err(|error| error.to_string()))
+            .boxed()
+    }
+
+    fn transfer(&self, to: Option<ReplicaId>) -> BoxFuture<'_, Result<Ballot, String>> {
+        forward::transfer(&self.0, to)
+            .map(|result| result.map_err(|error| error.to_string()))
+            .boxed()
+    }
+
+    fn decommission(
+        &self,
+        hosts: Vec<ReplicaId>,
+        step: DecommissionStep,
+    ) -> BoxFuture<'_, Result<DecommissionReport, String>> {
+        let running = async move { decommission::run(&self.0, &hosts, step).await };
+        running.map(|result| result.map_err(|error| error.to_string())).boxed()
+    }
+
+    fn groups(&self) -> Option<Arc<dyn GroupAdmin>> {
+        self.0.groups.get().map(|groups| Arc::clone(groups) as Arc<dyn GroupAdmin>)
+    }
+}

@@ -1,0 +1,51 @@
+//! Joins the metrics of all parts into one page.
+
+use std::collections::BTreeSet;
+
+use crate::admin::{HealthReport, node_page};
+use crate::metrics::{MetricKind, Page};
+use crate::service::control::certificates;
+use crate::service::server::Parts;
+
+impl Parts {
+    pub(crate) fn prometheus(&self) -> String {
+        let state = &self.state;
+        let mut page = gauges(&state.report());
+        page.merge(certificates::metrics(state.endpoint.credentials()));
+
+        // A host's totals come first, so that they replace the main group's metrics of the same name.
+        if let Some(groups) = state.catalog_groups() {
+            page.merge(groups.metrics());
+        }
+        if let Some(main) = state.node().filter(|_| !state.is_host) {
+            page.merge(node_page(main.identity, &main.shared()));
+        }
+
+        if state.node().is_some() {
+            page.merge(self.leader_tasks.metrics());
+        }
+        page.merge(self.backups.metrics());
+        page.to_string() + self.application_metrics.borrow().as_str()
+    }
+}
+
+/// Renders the gauges of the report. They have no `replica` label, which an empty node lacks.
+fn gauges(report: &HealthReport) -> Page {
+    let mut page = Page::default();
+    let problems: BTreeSet<_> =
+        report.problems.iter().map(|problem| (&problem.name, problem.severity)).collect();
+    if !problems.is_empty() {
+        let metric = page.metric("paxos_problem", MetricKind::Gauge, "1 for each current problem.");
+        for (name, severity) in problems {
+            metric.sample(&[("name", name), ("severity", &severity.to_string())], 1);
+        }
+    }
+
+    for (name, help, value) in [
+        ("paxos_can_stop", "Whether the other voters are a quorum.", report.can_stop),
+        ("paxos_ready", "Whether the node serves requests.", report.ready),
+    ] {
+        page.gauge(name, help, u8::from(value));
+    }
+    page
+}

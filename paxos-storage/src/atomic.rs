@@ -15,7 +15,7 @@ pub enum Access {
     Private,
     /// The process's user, and this mode less the umask.
     Mode(u32),
-    /// The old file's mode, and its owner if the process may give files away. Without an old file,
+    /// The old file's mode and owner, as far as the process may set them. Without an old file,
     /// as [`File::create`] sets them.
     Unchanged,
 }

@@ -1,4 +1,4 @@
-//! The service's way to run disk work.
+//! Keeps the service's disk work from blocking the runtime.
 
 use tokio::task::spawn_blocking;
 

@@ -161,9 +161,11 @@ impl Runner {
             .args(words)
             .current_dir(&self.tree)
             .env("CARGO_TARGET_DIR", &self.target)
-            .env("CARGO_TERM_COLOR", "never")
-            // Build time dominates a run, and mutants need no debug info.
-            .env("CARGO_PROFILE_DEV_DEBUG", "0");
+            .env("CARGO_TERM_COLOR", "never");
+        // Build time dominates a run, and small units let rustc reuse most of the last build.
+        for package in ["paxos-core", "paxos-storage"] {
+            cargo.args(["--config", &format!("profile.dev.package.{package}.codegen-units=256")]);
+        }
         if self.skips_optimisation {
             cargo.args(["--config", "profile.dev.package.paxos-core.opt-level=0"]);
         }

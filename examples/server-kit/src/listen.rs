@@ -47,7 +47,7 @@ pub fn remembered(dir: &Path, option: &str) -> Option<String> {
 pub fn remember(dir: &Path, option: &str, value: &str) {
     let file = dir.join(option);
     if remembered(dir, option).unwrap_or_default() != value
-        && let Err(error) = fs::write(&file, value)
+        && let Err(error) = replace_file(&file, value)
     {
         tracing::warn!(%error, "cannot remember --{option} in {}", file.display());
     }
@@ -73,8 +73,16 @@ fn keep_protections(dir: &Path, protections: &Protections) -> Result<(), String>
         return Ok(());
     }
 
+    replace_file(&file, &text).map_err(|error| format!("cannot write {}: {error}", file.display()))
+}
+
+fn replace_file(file: &Path, text: &str) -> io::Result<()> {
     let temporary = file.with_extension("tmp");
-    let parts = [text.as_bytes()];
-    write_atomically(&file, &temporary, &parts, Access::Unchanged, Fsync::FileAndDirectory)
-        .map_err(|error| format!("cannot write {}: {error}", file.display()))
+    write_atomically(
+        file,
+        &temporary,
+        &[text.as_bytes()],
+        Access::Unchanged,
+        Fsync::FileAndDirectory,
+    )
 }

@@ -1,7 +1,8 @@
 //! Backup, restore and forced recovery of a cluster with any number of groups.
 //!
-//! This folder owns [`Backups`]. It may use destinations, fill an empty or stopped node's directory, and
-//! list or replace groups in the catalog.
+//! This folder owns [`Backups`]. It may use destinations, call other hosts, and fill an empty or
+//! stopped node's directory. On a running host it creates replicas, changes the catalog and the
+//! level, and deletes the files of a finished restore.
 //!
 //! | Operation | While the hosts are stopped | While they run |
 //! |---|---|---|

@@ -1,7 +1,7 @@
 //! Starts and stops a service.
 //!
-//! This folder owns the directory's lock and the background tasks. It may use every part, and decides
-//! only their order.
+//! This folder owns the directory's lock and the background tasks. It starts the parts in order,
+//! creates the node's replica, deletes a replaced one, and decides when the node is first ready.
 
 mod catch_up;
 pub(super) mod runner;

@@ -1,7 +1,7 @@
 //! Which cluster serves after a restore or a recovery (docs/protocol.md §20).
 //!
 //! This folder owns [`Disputes`]. It may record orders, suspend the replicas and stop the node, but it
-//! deletes nothing. A cluster replaces another only if an operator's recorded order names it.
+//! deletes no data. A cluster replaces another only if an operator's recorded order names it.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | `conflict` | Stops a node that has lost |
 //! | `supersede` | Records an explicit order |
 //! | `tokens` | Keeps fencing tokens rising |
-//! | `advice` | Words the operator's choices |
+//! | `advice` | Writes the advice for operators |
 
 mod advice;
 pub(super) mod conflict;

@@ -1,6 +1,7 @@
 //! Who the members are: founding, joining, moving, voting and leaving (docs/protocol.md §20).
 //!
-//! This folder owns [`Members`]. It may probe other nodes and change group 0's membership, and
+//! This folder owns [`Members`]. It may probe other nodes, and change group 0's membership and the
+//! catalog's hosts. It passes other clusters and copies of this node to `lineage`.
 //! `rejoin` may set this node's replica aside. `plan` and `policy` decide without I/O.
 
 pub(super) mod address;

@@ -1,7 +1,7 @@
-//! The [`Group`] handle, and the way of its requests to a replica (protocol.md, "Routing").
+//! The [`Group`] handle, and how its requests reach a replica (protocol.md, "Routing").
 //!
-//! This folder owns [`Routing`]. It may send requests to replicas and to other hosts, and changes no
-//! membership and no file.
+//! This folder owns [`Routing`]. It may send requests to replicas and to other hosts, connect a
+//! remote client, and start leaders' tasks. It changes no membership and no file.
 //!
 //! A handle's `target` is the local replica if there is one. Otherwise each attempt goes to the
 //! `router`, which picks a host, and there to `serve`. A remote client's attempts reach the router

@@ -89,7 +89,15 @@ impl<T: Transport> Transport for Narrow<T> {
 /// Starts three nodes with one command per batch and no retransmission in time to repair a loss.
 /// Returns them with the leader's index.
 async fn start(reports_drained: bool, links: &SharedLinks) -> (Cluster, usize) {
-    let config = Config { batch_bytes_max: 4096, retransmit_interval: 2 * PATIENCE, ..config() };
+    start_with(config(), reports_drained, links).await
+}
+
+async fn start_with(
+    config: Config,
+    reports_drained: bool,
+    links: &SharedLinks,
+) -> (Cluster, usize) {
+    let config = Config { batch_bytes_max: 4096, retransmit_interval: 2 * PATIENCE, ..config };
     let (network, mut nodes) = (MemoryNetwork::new(), Vec::new());
     for place in 0..3 {
         let transport = Narrow {
@@ -137,7 +145,9 @@ async fn narrow_lanes_lose_no_accept_or_forwarded_command() {
 #[tokio::test]
 async fn full_lane_to_one_follower_does_not_hold_up_the_others() {
     let links = SharedLinks::default();
-    let (cluster, leader) = start(true, &links).await;
+    // The answer to a repeated fetch replaces the one that is held, which counts as a drop.
+    let config = Config { fetch_timeout: 2 * PATIENCE, ..config() };
+    let (cluster, leader) = start_with(config, true, &links).await;
     let slow = (leader + 1) % 3;
     links.lock().unwrap().stuck.insert(id(slow));
     burst_is_applied(cluster.node(leader)).await;

@@ -172,6 +172,8 @@ async fn rolling_upgrade_to_a_new_price_keeps_the_past() {
 async fn releases_that_differ_on_a_new_command_wait_for_the_third_voter() {
     let cluster = sold(3).await;
     let first = cluster.restart(0, New::default()).await.unwrap();
+    // Until its repair is confirmed it replays from the start, and loses the dispute at once.
+    confirmed(&shared(&first)).await;
     cluster.stop(1).await;
     eventually("a command", async || first.execute(()).await.ok()).await;
     until("the dispute", || first.health().to_string().contains("keep-state")).await;

@@ -265,7 +265,7 @@ fn raise_hint(newest: &StatusReport, reports: &[&StatusReport]) -> Option<String
     (known > raised).then(|| {
         format!(
             "every member supports level {known}, but the log is at level {raised}: \
-             run paxosctl raise --level {known}"
+             run paxosctl raise --level {known} DIR"
         )
     })
 }

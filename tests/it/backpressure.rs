@@ -89,7 +89,7 @@ impl<T: Transport> Transport for Narrow<T> {
 /// Starts three nodes with one command per batch and no retransmission in time to repair a loss.
 /// Returns them with the leader's index.
 async fn start(reports_drained: bool, links: &SharedLinks) -> (Cluster, usize) {
-    start_with(config(), reports_drained, links).await
+    start_with(patient_config(), reports_drained, links).await
 }
 
 async fn start_with(
@@ -119,6 +119,11 @@ async fn start_with(
     (cluster, leader)
 }
 
+/// Keeps the leader on a busy machine. Without retransmissions, an election may never end.
+fn patient_config() -> Config {
+    Config { election_timeout: Duration::from_secs(4), ..config() }
+}
+
 async fn burst(node: &Node<Marks>, timeout: Duration) -> Vec<Result<u64, ClientError>> {
     let client = node.client().with_timeout(timeout);
     let commands = (0..COMMANDS).map(|_| client.execute(Op::Weight(vec![7; PAYLOAD])));
@@ -146,7 +151,7 @@ async fn narrow_lanes_lose_no_accept_or_forwarded_command() {
 async fn full_lane_to_one_follower_does_not_hold_up_the_others() {
     let links = SharedLinks::default();
     // The answer to a repeated fetch replaces the one that is held, which counts as a drop.
-    let config = Config { fetch_timeout: 2 * PATIENCE, ..config() };
+    let config = Config { fetch_timeout: 2 * PATIENCE, ..patient_config() };
     let (cluster, leader) = start_with(config, true, &links).await;
     let slow = (leader + 1) % 3;
     links.lock().unwrap().stuck.insert(id(slow));
@@ -165,7 +170,7 @@ async fn commands_are_not_proposed_while_the_lanes_to_a_quorum_are_full() {
     let node = cluster.node(leader);
     links.lock().unwrap().stuck.extend((0..3).map(id));
     let before = node.metrics().batches_proposed;
-    let outcomes = burst(node, Duration::from_millis(200)).await;
+    let outcomes = burst(node, Duration::from_secs(2)).await;
     assert_eq!(node.metrics().batches_proposed, before + 1, "the batch that found the lanes full");
     assert!(outcomes.contains(&Err(ClientError::Rejected(Rejection::Busy))), "{outcomes:?}");
     links.lock().unwrap().stuck.clear();

@@ -514,7 +514,8 @@ fn drops_message_with_any_implausible_number() {
 /// compare with.
 #[test]
 fn leader_unable_to_fetch_reported_prefix_steps_down_within_one_timeout() {
-    let (mut harness, config) = (Harness::new(1, 3), Config::default());
+    let mut harness = Harness::new(1, 3);
+    let config = Config::default();
     let own = harness.campaign(&[2, 3]);
     harness.sync();
     harness.receive(id(2), promise(own, 1, slot(9), Vec::new()));

@@ -152,7 +152,8 @@ fn r7_lease_requires_the_voters_of_the_next_slot() {
     // The last slot of the old voters is chosen.
     harness.receive(id(2), accepted(own, 2, 8));
     assert_eq!((harness.committed(), harness.replica.status().lease_until), (slot(8), None));
-    let (rounds, answered) = (harness.replica.counters().read_rounds, harness.reads_ready.len());
+    let rounds = harness.replica.counters().read_rounds;
+    let answered = harness.reads_ready.len();
     let waits = harness.replica.read(harness.now).unwrap();
     harness.drain();
     assert_eq!(harness.replica.counters().read_rounds, rounds + 1);
@@ -215,7 +216,8 @@ fn leader_steps_down_if_new_voters_are_leased_to_another() {
             let lost = vec![PromiseEntry { slot: slot(9), state }];
             harness.receive(id(4), promise(own, 9, slot(8), lost));
         }
-        let (waits_since, config) = (harness.now, Config::default());
+        let waits_since = harness.now;
+        let config = Config::default();
         while harness.role() == Role::Leader {
             harness.pass(config.heartbeat_interval);
             harness.sync();

@@ -439,7 +439,8 @@ impl World {
     }
 
     pub(super) fn read(&mut self, at: ReplicaId) {
-        let (known, now) = (self.checker.known, self.local(at));
+        let known = self.checker.known;
+        let now = self.local(at);
         let before = self.replica(at).counters().lease_reads;
         if let Ok(ticket) = self.replica(at).read(now) {
             self.nodes.get_mut(&at).unwrap().reads.insert(ticket, known);
@@ -452,7 +453,8 @@ impl World {
     }
 
     fn read_quorum(&mut self, at: ReplicaId) {
-        let (known, now) = (self.checker.known, self.local(at));
+        let known = self.checker.known;
+        let now = self.local(at);
         if let Ok(ticket) = self.replica(at).read_quorum(now) {
             self.nodes.get_mut(&at).unwrap().quorum_reads.insert(ticket, known);
         }

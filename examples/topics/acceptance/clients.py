@@ -17,7 +17,6 @@ import confluent_kafka
 import kafka
 from cluster import Cluster, take
 from servers import PATIENCE
-
 from wire import Partition
 
 Produce = Callable[[str, list[bytes]], object]

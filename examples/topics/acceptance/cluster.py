@@ -21,7 +21,6 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 from servers import PATIENCE, Servers, T, persist, wait_until
-
 from wire import EARLIEST, LATEST, RETRIABLE, Connection, Partition, Retriable
 
 # The clients log each lost connection, which the checks cause on purpose.

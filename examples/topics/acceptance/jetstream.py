@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from typing import Any
 
 from servers import Servers, persist
-
 from wire import Retriable
 
 

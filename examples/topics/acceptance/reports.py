@@ -5,14 +5,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+import wire
 from clients import pipe
 from cluster import Cluster, persist_call, take
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_INVALID, Consumer, TopicPartition
 from servers import PATIENCE, wait_until
-from workload import Workload
-
-import wire
 from wire import Connection, Partition, Refused, Retriable
+from workload import Workload
 
 
 class Writer:

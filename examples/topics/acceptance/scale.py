@@ -10,7 +10,6 @@ from typing import Any
 from cluster import Cluster, running
 from confluent_kafka import KafkaError
 from servers import PATIENCE, wait_until
-
 from wire import LATEST, Partition
 
 PADDING = os.urandom(1016)

@@ -18,10 +18,9 @@ from tempfile import TemporaryDirectory
 from threading import Event
 
 import jetstream
+import wire
 from cluster import Cluster, running
 from servers import Servers
-
-import wire
 from wire import Connection, Partition, Retriable
 
 RECORD_BYTES = 1024

@@ -15,9 +15,8 @@ from typing import Any, Self
 from cluster import Cluster, check_error, persist_call
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
-from servers import PATIENCE, wait_until
-
 from history import History, Reading, anomalies
+from servers import PATIENCE, wait_until
 from wire import Partition, Retriable
 
 # Each producer is named after its compression.

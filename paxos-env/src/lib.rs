@@ -1,0 +1,20 @@
+#![doc = include_str!("../README.md")]
+
+pub mod fs;
+pub mod names;
+pub mod random;
+#[cfg(feature = "sim")]
+pub mod sim;
+pub mod thread;
+pub mod time;
+
+/// Returns whether this thread is running a simulated process.
+#[inline]
+pub fn is_simulated() -> bool {
+    #[cfg(feature = "sim")]
+    if sim::current().is_some() {
+        return true;
+    }
+
+    false
+}

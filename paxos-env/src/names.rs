@@ -1,0 +1,24 @@
+//! Name resolution, and the machine's identity.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+
+/// Looks up `host:port`. Blocks, unless the process is simulated.
+pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    #[cfg(feature = "sim")]
+    if let Some(process) = crate::sim::current() {
+        return process.resolve(name);
+    }
+
+    Ok(name.to_socket_addrs()?.collect())
+}
+
+/// Returns a text that identifies the machine and its current boot. Fails outside Linux.
+pub fn boot_id() -> io::Result<String> {
+    #[cfg(feature = "sim")]
+    if let Some(process) = crate::sim::current() {
+        return Ok(process.boot_id());
+    }
+
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
+}

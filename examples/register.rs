@@ -5,6 +5,7 @@
 //! Here they take turns and messages are function calls, which leaves the essential part: what must
 //! be on disk before each reply.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::path::PathBuf;

@@ -13,6 +13,7 @@
 //! address is not assigned to a local interface, add `.listen("[::]:7200")` to the transport
 //! options. Install a `tracing` subscriber to see why a peer is unreachable.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::{env, error::Error, fs, path::Path, time::Duration};

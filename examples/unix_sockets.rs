@@ -1,5 +1,7 @@
 //! A cluster over a carrier of your own: Unix sockets. The library adds TLS, founding and joining.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
+
 use std::{io, path::PathBuf};
 
 use tokio::net::{UnixListener, UnixStream};

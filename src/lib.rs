@@ -126,6 +126,8 @@
 //! go in order to the apply task, which calls the state machine once per batch and replies to the
 //! callers.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files and clocks"))]
+
 #[cfg(all(unix, feature = "ctl"))]
 pub mod admin;
 #[cfg(feature = "service")]
@@ -161,6 +163,7 @@ pub mod time;
 
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
 mod audit;
+mod blocking;
 mod clock;
 mod compat;
 mod driver;

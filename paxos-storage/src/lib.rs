@@ -32,6 +32,8 @@
 //! The design follows the Write-Ahead Log, Segmented Log and Low-Water Mark patterns of *Patterns
 //! of Distributed Systems*. The on-disk format is in docs/formats/log.md.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files and clocks"))]
+
 #[cfg(not(unix))]
 compile_error!(
     "paxos-storage (the feature `wal` of multi-paxos) needs a Unix file system, and only Linux is \

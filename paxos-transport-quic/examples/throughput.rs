@@ -5,6 +5,7 @@
 //! [quic|tcp|tcp-plain]]`
 #![allow(clippy::print_stdout, reason = "it is a program that prints its measurement")]
 #![allow(clippy::cast_precision_loss, reason = "rates are printed with two digits")]
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
 use std::error::Error;
 use std::future::poll_fn;

@@ -31,6 +31,8 @@
 //! # Ok(()) }
 //! ```
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files and clocks"))]
+
 mod admission;
 mod authority;
 mod bind;

@@ -27,6 +27,7 @@
 //! a [`Caller`] of your own. The commands are really applied, so use a cluster whose data you can
 //! discard.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss, reason = "figures are shown rounded")]
 
 mod caller;

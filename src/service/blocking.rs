@@ -1,7 +1,6 @@
 //! Keeps the service's disk work from blocking the runtime.
 
-use tokio::task::spawn_blocking;
-
+use crate::blocking::spawn_blocking;
 use crate::error::StopReason;
 use crate::service::error::ServiceError;
 

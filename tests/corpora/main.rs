@@ -3,6 +3,8 @@
 //! To pin a fuzzer finding, add its input to fuzz/corpus under a descriptive name. To run a subset,
 //! use `CORPUS=<target>/<file> cargo test --test corpora`; a prefix also works.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
+
 #[path = "../../fuzz/src/targets/mod.rs"]
 mod targets;
 

@@ -1,5 +1,6 @@
 //! Checks that the documents match the code, and enforces the style rules that no lint covers.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod architecture;

@@ -1,5 +1,6 @@
 //! Integration tests of the public API, mostly over the in-memory transport.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod admin;

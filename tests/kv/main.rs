@@ -1,6 +1,7 @@
 //! Tests of the `kv` example: its components over an unreplicated map, and the program itself as
 //! processes that are killed, paused and misconfigured.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(
     clippy::wildcard_enum_match_arm,
     reason = "an unexpected reply is a failed test, whatever its kind"

@@ -2,6 +2,7 @@
 //!
 //! The tests share a process. One that measures it must call `testkit::in_child_process`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
 mod backups;
 mod clients;

@@ -10,6 +10,7 @@
 //!
 //! `chaos --help` lists the options and exit codes.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod capabilities;

@@ -21,6 +21,7 @@
 //! - Stdout carries only messages. Everything else goes to stderr.
 //! - Malformed input never ends the program, but a halted replica does.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::print_stderr, reason = "Maelstrom collects standard error as the node's log")]
 
 mod node;

@@ -9,6 +9,7 @@
 //! Exits with 1 if a seed fails or a large run never triggers a required fault, and with 2 if the
 //! arguments are invalid.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod arguments;

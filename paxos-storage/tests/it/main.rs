@@ -1,6 +1,8 @@
 //! Tests of the storages' public API, on the simulated and the real file system. Prefixes such as
 //! `p20` and `t14` name cases in `tests/docs/coverage.toml` at the repository root.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
+
 mod repair;
 mod suite;
 mod support;

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "a test picks the events that it waits for")]
 #![allow(clippy::duplicate_mod, reason = "each carrier has the tests of its own")]
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 
 #[path = "."]
 mod quic {

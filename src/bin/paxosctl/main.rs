@@ -3,6 +3,8 @@
 //! To add a verb, declare it in `verbs`, give it an example in `cli`, and implement it in its own
 //! module. Every error is reported as one line on standard error.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
+
 mod alarm;
 mod args;
 mod ask;

@@ -3,6 +3,8 @@
 //! The reports come from `paxos_storage::report`. The directory is never changed, and an error is
 //! one line on standard error.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
+
 mod cli;
 
 use std::fmt;

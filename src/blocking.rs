@@ -1,5 +1,6 @@
 //! Runs work on tokio's blocking pool, which a simulated process does not have.
 
+#[cfg(feature = "sim")]
 use paxos_env::thread::{Work, simulated_delay};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -27,14 +28,19 @@ fn spawn_boxed<T: Send + 'static>(
     runtime: &Handle,
     work: Box<dyn FnOnce() -> T + Send>,
 ) -> JoinHandle<T> {
-    if cfg!(feature = "sim")
-        && let Some(delay) = simulated_delay(Work::Blocking)
-    {
+    #[cfg(feature = "sim")]
+    if paxos_env::is_simulated() {
         return runtime.spawn(async move {
-            tokio::time::sleep(delay).await;
+            simulate_delay(Work::Blocking).await;
             work()
         });
     }
 
     runtime.spawn_blocking(work)
+}
+
+/// Lets the other tasks of a simulated process run for as long as `work` takes.
+#[cfg(feature = "sim")]
+pub(crate) async fn simulate_delay(work: Work) {
+    tokio::time::sleep(simulated_delay(work).unwrap_or_default()).await;
 }

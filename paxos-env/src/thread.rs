@@ -33,6 +33,14 @@ pub fn sleep(duration: Duration) {
     }
 }
 
+/// Like [`std::thread::yield_now`]. A simulated process has no other thread to yield to.
+#[inline]
+pub fn yield_now() {
+    if !crate::is_simulated() {
+        std::thread::yield_now();
+    }
+}
+
 /// Runs `job` on a new thread. A simulated process runs it at once, so it must not wait for the caller.
 pub fn spawn<T: Send + 'static>(
     name: impl Into<String>,

@@ -9,6 +9,8 @@
 //! - An existing file is replaced only if it is a socket with no listener.
 //! - Only the file that was created here is removed.
 
+#![expect(clippy::disallowed_methods, reason = "a simulated process has no admin socket")]
+
 use std::os::unix::fs::{
     DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _,
 };

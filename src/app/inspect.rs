@@ -114,10 +114,16 @@ pub(super) fn summarize_restored<T: Serialize + DeserializeOwned>(
 pub(super) fn program<T: 'static>() -> Option<u64> {
     static EXECUTABLE: LazyLock<Option<u64>> = LazyLock::new(|| hash_executable().ok());
     let mut digest = Digest::new();
-    ((*EXECUTABLE)?, TypeId::of::<T>(), type_name::<T>()).hash(&mut digest);
+    // A seed must give the same run in every build.
+    if !paxos_env::is_simulated() {
+        ((*EXECUTABLE)?, TypeId::of::<T>()).hash(&mut digest);
+    }
+
+    type_name::<T>().hash(&mut digest);
     Some(digest.finish())
 }
 
+#[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
 fn hash_executable() -> io::Result<u64> {
     // On Linux this is the running program even if an upgrade has replaced its file.
     let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
@@ -126,16 +132,21 @@ fn hash_executable() -> io::Result<u64> {
     Ok(fields::hash_bytes(&bytes))
 }
 
-/// Returns the CPU time of this thread.
-#[cfg(target_os = "linux")]
+/// Returns the CPU time of this thread. Computing takes no time in a simulated process.
 pub(crate) fn cpu_time() -> Duration {
+    if paxos_env::is_simulated() { Duration::ZERO } else { real_cpu_time() }
+}
+
+#[cfg(target_os = "linux")]
+fn real_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()
 }
 
 /// Returns elapsed time, which is an upper bound on CPU time.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn cpu_time() -> Duration {
+#[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
+fn real_cpu_time() -> Duration {
     static START: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
     START.elapsed()
 }

@@ -6,10 +6,11 @@
 use core::any::Any;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
+use std::io;
 use std::sync::{Arc, RwLock, RwLockReadGuard, TryLockError};
-use std::{io, thread};
 
 use paxos_core::ids::{LogClock, Slot};
+use paxos_env::thread;
 
 use super::image::{self, NESTING_MAX};
 use super::inspect::{cpu_time, encode, program, summarize, summarize_restored};

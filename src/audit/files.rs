@@ -1,10 +1,10 @@
 //! The files that a replica keeps under `audit/GROUP/` in its data directory.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use paxos_core::ids::GroupId;
+use paxos_env::fs::{self, File};
 
 /// What a file holds after a power loss that follows its replacement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -2,16 +2,16 @@
 //! See docs/formats/app.md for the layout.
 
 use core::sync::atomic::{AtomicBool, Ordering};
-use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use paxos_core::ids::{GroupId, Slot};
+use paxos_env::fs::{self, File};
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use super::{AuditDir, Durability, Evidence, Provenance};
+use crate::blocking::spawn_blocking;
 use crate::problem::{Problem, Problems};
 
 const VERSION: u8 = 1;

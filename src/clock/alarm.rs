@@ -16,10 +16,12 @@ use crate::clock::{Alarm, SystemClock};
 /// Returns the most precise alarm available, already expired.
 pub(crate) fn of(clock: SystemClock) -> Box<dyn Alarm> {
     #[cfg(target_os = "linux")]
-    match precise::Precise::new(clock) {
-        Ok(alarm) => return Box::new(alarm),
-        Err(error) => {
-            tracing::warn!(%error, "cannot create a timerfd: heartbeats may be up to 2 ms late");
+    if !paxos_env::is_simulated() {
+        match precise::Precise::new(clock) {
+            Ok(alarm) => return Box::new(alarm),
+            Err(error) => {
+                tracing::warn!(%error, "cannot create a timerfd: heartbeats may be up to 2 ms late");
+            }
         }
     }
     Box::new(Coarse::new(clock))

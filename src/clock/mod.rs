@@ -5,11 +5,10 @@
 
 use core::fmt::Debug;
 use core::task::{Context, Poll};
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use paxos_core::ids::{LogClock, Time};
+use paxos_env::{random, time};
 
 mod alarm;
 
@@ -46,7 +45,7 @@ pub(crate) struct SystemClock {
 impl SystemClock {
     /// Creates a clock whose monotonic time starts at zero.
     pub(crate) fn start() -> Self {
-        Self { origin: Instant::now() }
+        Self { origin: time::now() }
     }
 
     /// Converts `time` to a tokio instant.
@@ -55,7 +54,7 @@ impl SystemClock {
         let far = Duration::from_secs(3600);
         let since = time.since(Time::ZERO);
         let instant = self.origin.checked_add(since);
-        instant.unwrap_or_else(|| Instant::now() + far).into()
+        instant.unwrap_or_else(|| time::now() + far).into()
     }
 }
 
@@ -95,12 +94,12 @@ impl Clock for CoarseClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> Time {
-        Time::ZERO.after(self.origin.elapsed())
+        Time::ZERO.after(time::since(self.origin))
     }
 
     /// Returns zero if the system time is before 1970.
     fn wall(&self) -> LogClock {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since = time::system_now().duration_since(UNIX_EPOCH).unwrap_or_default();
         LogClock::from_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
@@ -109,6 +108,6 @@ impl Clock for SystemClock {
     }
 
     fn seed(&self) -> u64 {
-        RandomState::new().hash_one(Instant::now())
+        random::next_u64()
     }
 }

@@ -177,6 +177,7 @@ impl Supervisor {
     }
 
     /// Makes [`crate::Node::stopped`] wait for the threads, which hold the directory's lock.
+    #[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
     fn wait_without_runtime(&mut self) {
         let mut threads = core::mem::take(&mut self.threads);
         let guard = self.shared.delay_end();
@@ -210,7 +211,8 @@ impl Drop for Supervisor {
         if let Some(recorder) = self.recorder.take() {
             recorder.finish_without_runtime();
         }
-        if !self.threads.is_empty() {
+        // The workers of a simulated process are tasks, which end with the runtime.
+        if !self.threads.is_empty() && !paxos_env::is_simulated() {
             self.wait_without_runtime();
         }
         self.shared.stopped.send_replace(Some(reason));

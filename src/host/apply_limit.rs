@@ -74,6 +74,7 @@ impl ApplyLimit {
         })
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a simulated process has one worker")]
     fn poll(
         &self,
         cx: &mut Context<'_>,

@@ -16,6 +16,7 @@ pub(super) struct ApplyThread {
 
 impl ApplyThread {
     /// Starts the thread. Its tasks use the timers and sockets of `runtime`.
+    #[expect(clippy::disallowed_methods, reason = "not started in a simulated process")]
     pub(super) fn start(runtime: Handle) -> io::Result<Self> {
         let (tasks_tx, mut tasks_rx) = mpsc::unbounded_channel();
         let tasks = stream::poll_fn(move |cx| tasks_rx.poll_recv(cx));

@@ -8,8 +8,8 @@ use core::pin::Pin;
 use core::task::Poll;
 use core::time::Duration;
 use std::sync::Arc;
-use std::time::Instant;
 
+use paxos_env::time;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -32,10 +32,10 @@ async fn poll_until<F: Future<Output = ()>>(
     mut is_over: impl FnMut(Duration) -> bool,
 ) -> bool {
     poll_fn(|cx| {
-        let begin = Instant::now();
+        let begin = time::now();
         match task.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(true),
-            Poll::Pending if is_over(begin.elapsed()) => Poll::Ready(false),
+            Poll::Pending if is_over(time::since(begin)) => Poll::Ready(false),
             Poll::Pending => Poll::Pending,
         }
     })
@@ -87,6 +87,7 @@ where
         let (turn_guard, dropped) = oneshot::channel::<()>();
         let runtime = Handle::current();
 
+        #[expect(clippy::disallowed_methods, reason = "no poll is slow in simulated time")]
         let turn = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             let mut was_slow = false;

@@ -20,6 +20,7 @@ use std::task::Wake;
 use std::time::Instant;
 
 use futures::future::BoxFuture;
+use paxos_env::time;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -159,7 +160,7 @@ impl Rounds {
 
     fn enqueue(self: &Arc<Self>, task: Arc<Task>) {
         let mut state = lock(&self.state);
-        state.queue.push_back((task, Instant::now()));
+        state.queue.push_back((task, time::now()));
 
         if state.runners < self.runners_max && state.queue.len() > state.runners * QUEUED_PER_RUNNER
         {
@@ -197,7 +198,7 @@ impl Rounds {
     /// their longest wait.
     fn step_queued(self: &Arc<Self>) -> (usize, Duration) {
         self.is_stalled.store(false, Ordering::Relaxed);
-        let begin = Instant::now();
+        let begin = time::now();
         let mut state = lock(&self.state);
         state.open_rounds.push(begin);
         let queued = state.queue.len();
@@ -213,7 +214,7 @@ impl Rounds {
             if task.step() {
                 self.enqueue(task);
             }
-            if begin.elapsed() >= ROUND_MAX {
+            if time::since(begin) >= ROUND_MAX {
                 break;
             }
         }
@@ -246,7 +247,7 @@ impl Rounds {
     /// blocked. Returns `true` once for each round that has been stuck for `limit`.
     pub(super) fn check(self: &Arc<Self>, limit: Duration) -> bool {
         let mut state = lock(&self.state);
-        let stuck = state.open_rounds.extract_if(.., |begin| begin.elapsed() > limit).count();
+        let stuck = state.open_rounds.extract_if(.., |begin| time::since(*begin) > limit).count();
 
         if !core::mem::take(&mut state.has_progressed) && state.runners > 0 {
             drop(state);

@@ -68,7 +68,7 @@ impl Scheduler {
         let main_rounds = Rounds::new(runtime.clone(), ());
         let workers = runtime.metrics().num_workers();
         let apply_limit = (workers > 1).then(|| ApplyLimit::new(workers));
-        let needs_thread = workers == 1 && options.apply_thread;
+        let needs_thread = workers == 1 && options.apply_thread && !paxos_env::is_simulated();
         let apply_thread = needs_thread.then(|| ApplyThread::start(runtime.clone()));
         let apply_thread = apply_thread.transpose().map_err(StartError::Thread)?;
 
@@ -82,6 +82,7 @@ impl Scheduler {
                 switch: switch.clone(),
                 config: config.clone(),
             };
+            #[expect(clippy::disallowed_methods, reason = "a simulated process has one worker")]
             let thread = std::thread::Builder::new().name("paxos-watchdog".to_owned());
             thread.spawn(move || watchdog.run(&stop_rx)).map_err(StartError::Thread)?;
         }

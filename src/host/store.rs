@@ -1,10 +1,11 @@
 //! The storage side of a host: one journal and two snapshot threads for all its groups.
 //!
 //! `queues` holds what each group has submitted, `journal` runs it on the storage, and `snapshots`
-//! is the pool of snapshot threads.
+//! is the pool of snapshot threads. In a simulated process, tasks take the place of the threads.
 
 mod journal;
 mod queues;
+mod signal;
 mod snapshots;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,8 @@
 //! line (docs/formats/traces.md). When disabled, tracing costs one comparison per event. It never
 //! changes events or blocks the node.
 
+#![expect(clippy::disallowed_methods, reason = "a trace always goes to a real file")]
+
 use core::fmt::Debug;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};

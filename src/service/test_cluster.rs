@@ -11,6 +11,7 @@ use futures::future::{BoxFuture, try_join_all};
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::Format;
+use paxos_env::fs;
 use paxos_storage::private;
 use tokio::time::{sleep, timeout};
 
@@ -232,7 +233,11 @@ impl TestCluster {
             self.stop(index).await;
         }
 
-        if indexes.any(|index| self.dir(index).exists()) { Ok(()) } else { self.format().await }
+        if indexes.any(|index| fs::is_present(self.dir(index))) {
+            Ok(())
+        } else {
+            self.format().await
+        }
     }
 
     /// Stops a node, frees its port and returns its settings.
@@ -325,8 +330,8 @@ impl Drop for TestCluster {
         self.nodes().clear();
         // Nodes stop in the background. After the rename they cannot create further files.
         let deleted = self.root.with_extension("deleted");
-        let _ = std::fs::rename(&self.root, &deleted);
-        let _ = std::fs::remove_dir_all(deleted);
+        let _ = fs::rename(&self.root, &deleted);
+        let _ = fs::remove_dir_all(deleted);
     }
 }
 

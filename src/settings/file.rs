@@ -1,9 +1,9 @@
 //! Reads text files as editors save them, and turns TOML into entries.
 
-use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use paxos_env::fs::File;
 use toml::de::{DeTable, DeValue};
 
 use super::apply::Entry;

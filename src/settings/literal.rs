@@ -100,7 +100,7 @@ fn is_path(text: &str) -> bool {
         .iter()
         .any(|root| text.strip_prefix(root).is_some_and(is_words));
     let has_directory = text.contains('/') && is_words(text) && !text.contains(char::is_uppercase);
-    (is_rooted && !is_base64) || has_directory || Path::new(text).exists()
+    (is_rooted && !is_base64) || has_directory || paxos_env::fs::is_present(text)
 }
 
 fn is_name_character(character: char) -> bool {

@@ -39,7 +39,10 @@ impl Secret {
     /// Panics if the operating system provides no random numbers.
     pub fn generate_text() -> String {
         let mut bytes = [0_u8; 32];
-        SystemRandom::new().fill(&mut bytes).expect("the operating system provides random numbers");
+        #[expect(clippy::disallowed_methods, reason = "a simulated process uses its seed")]
+        let generator = SystemRandom::new();
+        paxos_env::random::fill(&mut bytes, |bytes| generator.fill(bytes))
+            .expect("the operating system provides random numbers");
         bytes.map(|byte| format!("{byte:02x}")).concat()
     }
 

@@ -3,6 +3,7 @@
 //! The tests check the trait's documented contract and use only the trait. The caller supplies
 //! anything else, such as an impostor or a way to silence a replica.
 
+#![expect(clippy::disallowed_methods, reason = "the suite tests real adapters in real time")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "a test names what it waits for")]
 
 use core::future::poll_fn;

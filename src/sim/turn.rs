@@ -57,6 +57,7 @@ pub(super) fn outside_runtime<T: Send>(run: impl FnOnce() -> T + Send) -> T {
     if tokio::runtime::Handle::try_current().is_err() {
         return run();
     }
+    #[expect(clippy::disallowed_methods, reason = "the simulator itself needs a real thread")]
     let joined = std::thread::scope(|scope| scope.spawn(run).join());
     joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -19,6 +19,7 @@ use paxos_core::session::{Bounds, SessionTable};
 use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
 use paxos_core::value::Level;
 
+use crate::blocking::spawn_blocking;
 use crate::machine::{SnapshotError, SnapshotStream};
 
 const MAGIC: [u8; 8] = *b"PAXIMAGE";
@@ -262,9 +263,9 @@ pub(crate) fn stream(
             return Some((piece, Some(reading)));
         }
 
-        let read = tokio::task::spawn_blocking(move || (reading.next(), reading)).await;
+        let read = spawn_blocking(move || (reading.next(), reading)).await;
         // The state machine has just consumed a piece; let other threads have the CPU.
-        std::thread::yield_now();
+        paxos_env::thread::yield_now();
 
         match read {
             Ok((piece, reading)) => Some((piece?, Some(reading))),

@@ -1,7 +1,9 @@
 //! Clocks with a known error, and commit wait.
 
 use core::time::Duration;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
+
+use paxos_env::time;
 
 use crate::time::Timestamp;
 
@@ -47,7 +49,7 @@ impl SystemClock {
 
 impl BoundedClock for SystemClock {
     fn now(&self) -> Interval {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since = time::system_now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Interval::around(Timestamp::ZERO.after(since), self.bound)
     }
 }

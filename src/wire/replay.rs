@@ -64,7 +64,12 @@ impl Stack {
 
 /// Runs `work` within the current runtime, if any, and waits for it. Uses the current stack if the
 /// system refuses a thread.
+#[expect(clippy::disallowed_methods, reason = "a simulated process returns early")]
 fn on_large_stack<T: Send>(mut work: impl FnMut() -> T + Send) -> T {
+    if paxos_env::is_simulated() {
+        return work();
+    }
+
     let runtime = Handle::try_current().ok();
     let joined = thread::scope(|scope| {
         let builder = thread::Builder::new().name("paxos-deep-command".to_owned());

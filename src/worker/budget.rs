@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use paxos_core::durable::Write;
 use paxos_core::ids::GroupId;
 use paxos_core::port::{DiskSpace, Headroom, Storage};
+use paxos_env::time;
 
 use crate::metrics::Meters;
 
@@ -53,7 +54,7 @@ impl LogBudget {
     /// Returns how long an idle journal may wait. It then refreshes the storage's report with an
     /// empty write.
     pub(crate) fn timeout(&self) -> Option<Duration> {
-        self.check_at.map(|at| at.saturating_duration_since(Instant::now()))
+        self.check_at.map(|at| at.saturating_duration_since(time::now()))
     }
 
     fn bytes_max(&self) -> u64 {
@@ -110,7 +111,7 @@ impl LogBudget {
             _ => {}
         }
 
-        let now = Instant::now();
+        let now = time::now();
         let is_full = storage.room() == DiskSpace::Full;
         self.check_at = (is_low || is_full).then(|| now + CHECK_INTERVAL);
 

@@ -10,12 +10,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc as std_mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use paxos_core::durable::WriteBatch;
 use paxos_core::ids::{Slot, Time};
 use paxos_core::output::LoadTicket;
 use paxos_core::port::{Blocking, LoadRange, Recovered, SnapshotStore, Storage};
+use paxos_env::time;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{StartError, StopReason, panic_message};
@@ -134,6 +135,7 @@ impl Journal {
 
     /// Recovers the storage, starting its thread if it needs one. The thread reports to
     /// `events_tx`.
+    #[expect(clippy::disallowed_methods, reason = "simulated processes run hosts instead")]
     pub(crate) async fn start(
         mut storage: Box<dyn Storage>,
         nonce: u32,
@@ -214,10 +216,10 @@ impl StorageWorker {
         let result = match job {
             Job::Persist(batches) => {
                 let is_empty = batches.is_empty();
-                let started_at = Instant::now();
+                let started_at = time::now();
                 let result = self.storage.persist(batches);
                 if !is_empty {
-                    self.meters.sync.record_duration(started_at.elapsed());
+                    self.meters.sync.record_duration(time::since(started_at));
                 }
                 result.map(|proofs| WorkerEvent::Durable(proofs, self.storage.room()))
             }
@@ -291,7 +293,7 @@ fn serve(
 
         if only_reads {
             // Catch-up reads hit the page cache and never block, so yield explicitly.
-            std::thread::yield_now();
+            paxos_env::thread::yield_now();
         }
     }
 }

@@ -8,14 +8,16 @@
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::{fs, io};
 
 use bytes::Bytes;
 use paxos_core::ids::{ClusterId, ReplicaId, Slot};
+use paxos_env::fs;
 use tokio::sync::Semaphore;
 
 use crate::audit::{AuditDir, Capture, Durability, Replayable};
+use crate::blocking::spawn_blocking;
 use crate::problem::Problem;
 use crate::shared::Shared;
 use crate::worker::thread::{on_thread, on_thread_blocking};
@@ -76,7 +78,7 @@ impl Recorder {
             fs::remove_dir(dir.path())
         };
         // There may be no record, or other files. No later replica reads a record that is left.
-        let _ = tokio::task::spawn_blocking(remove).await;
+        let _ = spawn_blocking(remove).await;
     }
 
     /// Reads the record, unless there is none or it belongs to an earlier replica or cluster.
@@ -163,7 +165,9 @@ impl Recorder {
     /// Records the state of a node that has stopped.
     pub(crate) async fn finish(self: Arc<Self>) {
         if self.is_outdated() {
-            let _permit = FINISHING.acquire().await;
+            // Simulated processes would share the permits.
+            let _permit =
+                if paxos_env::is_simulated() { None } else { Some(FINISHING.acquire().await) };
             warn_on_failure(on_thread(move || self.store_last(Durability::OldOrNew)).await);
         }
     }

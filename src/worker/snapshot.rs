@@ -290,7 +290,7 @@ const STEP_BYTES: usize = 32 << 10;
 fn write_by_steps(writer: &mut dyn SnapshotWriter, bytes: &[u8]) -> Result<(), StorageError> {
     for step in bytes.chunks(STEP_BYTES) {
         writer.write(step)?;
-        std::thread::yield_now();
+        paxos_env::thread::yield_now();
     }
     Ok(())
 }
@@ -299,6 +299,7 @@ fn write_by_steps(writer: &mut dyn SnapshotWriter, bytes: &[u8]) -> Result<(), S
 pub(crate) type Started = (Box<dyn JobQueue<SnapshotJob>>, oneshot::Receiver<()>);
 
 /// Starts the thread. It ends when its queue closes.
+#[expect(clippy::disallowed_methods, reason = "simulated processes run hosts instead")]
 pub(crate) fn start(
     store: Box<dyn SnapshotStore>,
     group: GroupId,

@@ -13,16 +13,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use paxos_core::ids::GroupId;
 use paxos_core::port::{Blocking, Format, Recovered, Storage, StorageError};
 use paxos_core::value::Value;
+#[cfg(feature = "sim")]
+use paxos_env::thread::Work;
+use paxos_env::time;
 use tokio::sync::{oneshot, watch};
 
 use super::queues::{GroupCommit, Queues, Reply, Stored};
+use super::signal::Signal;
 use super::{Identity, SNAPSHOTS_MAX, lock, refusal};
+#[cfg(feature = "sim")]
+use crate::blocking::simulate_delay;
 use crate::cluster::replica_ids::{host_in, is_returned};
 use crate::error::{StartError, StopReason, panic_message};
 use crate::host::error::HostError;
@@ -39,7 +45,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 pub(in crate::host) struct SharedJournal {
     queues: Mutex<Queues>,
     /// Signalled when an idle journal thread has work.
-    work: Condvar,
+    work: Signal,
     /// `None` before recovery and after the end.
     worker: Mutex<Option<Worker>>,
     /// Held while waiting for `worker`, so that a busy journal thread cannot starve a caller.
@@ -71,7 +77,7 @@ impl SharedJournal {
     ) -> Result<(Arc<Self>, Identity), StartError> {
         let journal = Arc::new(Self {
             queues: Mutex::default(),
-            work: Condvar::new(),
+            work: Signal::default(),
             worker: Mutex::new(None),
             turnstile: Mutex::new(()),
             blocking: storage.blocking(),
@@ -86,25 +92,46 @@ impl SharedJournal {
         }
 
         let (first, recovered) = oneshot::channel();
-        let own = Arc::clone(&journal);
-        let body = move || {
-            let result = own.recover(worker, nonce);
+        let recover = move |journal: &Self| {
+            let result = journal.recover(worker, nonce);
             let is_recovered = result.is_ok();
             // If the caller has gone, it closed the journal.
             let _ = first.send(result);
-            while is_recovered && own.run_round() {
-                own.wait_for_work();
-            }
+            is_recovered
         };
-
-        let thread = std::thread::Builder::new().name("paxos-journal".to_owned());
-        thread.spawn(body).map_err(StartError::Thread)?;
+        Arc::clone(&journal).spawn(recover).map_err(StartError::Thread)?;
 
         let mut unclaimed = Unclaimed(Some(Arc::clone(&journal)));
         let panicked = |_| StartError::Thread(std::io::Error::other("it panicked in recovery"));
         let identity = recovered.await.map_err(panicked)??;
         unclaimed.0 = None;
         Ok((journal, identity))
+    }
+
+    /// Starts the thread, which runs rounds if `recover` succeeds.
+    fn spawn(
+        self: Arc<Self>,
+        recover: impl FnOnce(&Self) -> bool + Send + 'static,
+    ) -> std::io::Result<()> {
+        #[cfg(feature = "sim")]
+        if paxos_env::is_simulated() {
+            tokio::spawn(async move {
+                simulate_delay(Work::Journal).await;
+                let is_recovered = recover(&self);
+                while is_recovered && self.run_round() {
+                    self.wait_for_work_as_task().await;
+                }
+            });
+            return Ok(());
+        }
+
+        let body = move || {
+            let is_recovered = recover(&self);
+            while is_recovered && self.run_round() {
+                self.wait_for_work();
+            }
+        };
+        paxos_env::thread::spawn("paxos-journal", body).map(drop)
     }
 
     fn recover(&self, mut worker: Worker, nonce: u32) -> Result<Identity, StartError> {
@@ -138,7 +165,7 @@ impl SharedJournal {
         drop(queues);
 
         match self.blocking {
-            Blocking::Device if is_idle => self.work.notify_one(),
+            Blocking::Device if is_idle => self.work.notify_all(),
             Blocking::Device => {}
             Blocking::Never => while self.run_round() && self.is_due() {},
         }
@@ -165,19 +192,33 @@ impl SharedJournal {
         queues.has_work() || queues.is_closing
     }
 
+    fn idle_timeout(&self) -> Option<Duration> {
+        self.worker().as_ref().and_then(|worker| worker.budget.timeout())
+    }
+
     fn wait_for_work(&self) {
-        let timeout = self.worker().as_ref().and_then(|worker| worker.budget.timeout());
+        let timeout = self.idle_timeout();
         let mut queues = self.queues();
         while !queues.is_ready() {
             queues.is_idle = true;
-            if let Some(timeout) = timeout {
-                (queues, _) =
-                    self.work.wait_timeout(queues, timeout).unwrap_or_else(PoisonError::into_inner);
+            queues = self.work.wait(queues, timeout);
+            if timeout.is_some() {
                 break;
             }
-            queues = self.work.wait(queues).unwrap_or_else(PoisonError::into_inner);
         }
         queues.is_idle = false;
+    }
+
+    #[cfg(feature = "sim")]
+    async fn wait_for_work_as_task(&self) {
+        if !self.queues().is_ready() {
+            self.queues().is_idle = true;
+            self.work.wait_as_task(self.idle_timeout()).await;
+            self.queues().is_idle = false;
+        }
+
+        // Messages overtake the write meanwhile, and a crash loses it.
+        simulate_delay(Work::Journal).await;
     }
 
     /// Runs one round. Returns `false` once the journal has ended.
@@ -267,7 +308,7 @@ impl Worker {
         }
         if has_read && !has_written && self.storage.blocking() == Blocking::Device {
             // Catch-up reads hit the page cache and never block, so yield explicitly.
-            std::thread::yield_now();
+            paxos_env::thread::yield_now();
         }
         Ok(())
     }
@@ -283,10 +324,10 @@ impl Worker {
         }
 
         let is_empty = batches.is_empty();
-        let begin = Instant::now();
+        let begin = time::now();
         let mut proofs = self.storage.persist(batches)?.into_iter();
         if !is_empty {
-            self.meters.sync.record_duration(begin.elapsed());
+            self.meters.sync.record_duration(time::since(begin));
         }
 
         self.budget.on_written(bytes);

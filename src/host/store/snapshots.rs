@@ -16,19 +16,25 @@ use core::fmt;
 use core::task::{Context, Poll, Waker};
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::Wake;
 use std::thread::Scope;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use paxos_core::ids::GroupId;
+use paxos_core::ids::{GroupId, Time};
 use paxos_core::port::SnapshotStore;
+#[cfg(feature = "sim")]
+use paxos_env::thread::Work;
+use paxos_env::time;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
+use super::signal::Signal;
 use super::{SNAPSHOTS_MAX, lock};
+#[cfg(feature = "sim")]
+use crate::blocking::simulate_delay;
 use crate::clock::Clock;
 use crate::error::{StartError, StopReason, panic_message};
 use crate::mailbox::{JobQueue, SnapshotEvent, SnapshotJob, WorkerEvent};
@@ -61,7 +67,7 @@ pub(super) struct SnapshotPool {
 
 struct Pool {
     state: Mutex<State>,
-    work: Condvar,
+    work: Signal,
     helpers: Semaphore,
     clock: Arc<dyn Clock>,
 }
@@ -126,7 +132,7 @@ impl SnapshotPool {
 
         let pool = Arc::new(Pool {
             state,
-            work: Condvar::new(),
+            work: Signal::default(),
             helpers: Semaphore::new(HELPERS_MAX),
             clock,
         });
@@ -135,12 +141,21 @@ impl SnapshotPool {
         for order in [[Line::Jobs, Line::Images], [Line::Images, Line::Jobs]] {
             let pool = Arc::clone(&started.pool);
             let running = started.threads.subscribe();
+
+            #[cfg(feature = "sim")]
+            if paxos_env::is_simulated() {
+                tokio::spawn(async move {
+                    pool.serve_as_task(order).await;
+                    drop(running);
+                });
+                continue;
+            }
+
             let body = move || {
                 pool.serve(order);
                 drop(running);
             };
-            let thread = std::thread::Builder::new().name("paxos-snapshots".to_owned());
-            thread.spawn(body).map_err(StartError::Thread)?;
+            paxos_env::thread::spawn("paxos-snapshots", body).map_err(StartError::Thread)?;
         }
         Ok(started)
     }
@@ -221,6 +236,25 @@ impl State {
         has_joined
     }
 
+    /// Takes a turn that is due. Otherwise returns how long the rate holds back the next image, if
+    /// one is in line.
+    fn take_next(
+        &mut self,
+        order: [Line; 2],
+        now: Time,
+    ) -> Result<(GroupId, Box<Task>, Turn), Option<Duration>> {
+        for line in order {
+            if (line == Line::Jobs || self.pace.is_free(now))
+                && let Some(turn) = self.take(line)
+            {
+                return Ok(turn);
+            }
+        }
+
+        let has_image = !self.lines[Line::Images as usize].is_empty();
+        Err(has_image.then(|| self.pace.free_at().since(now)))
+    }
+
     /// Takes the turn of the first group in a line. A group that is busy rejoins it afterwards.
     fn take(&mut self, line: Line) -> Option<(GroupId, Box<Task>, Turn)> {
         loop {
@@ -242,6 +276,7 @@ impl State {
 }
 
 impl Pool {
+    #[expect(clippy::disallowed_methods, reason = "a simulated process uses tasks")]
     fn serve(&self, order: [Line; 2]) {
         std::thread::scope(|scope| {
             while let Some((id, task, turn)) = self.next_turn(order) {
@@ -258,15 +293,36 @@ impl Pool {
 
                 self.run_turn(id, task, turn);
                 // Heartbeats must not wait for snapshots on a machine with few cores.
-                std::thread::yield_now();
+                paxos_env::thread::yield_now();
             }
         });
 
+        self.discard_groups();
+    }
+
+    #[cfg(feature = "sim")]
+    async fn serve_as_task(&self, order: [Line; 2]) {
+        while !lock(&self.state).is_closed {
+            let next = lock(&self.state).take_next(order, self.clock.now());
+            match next {
+                Ok((id, task, turn)) => {
+                    simulate_delay(Work::Snapshot).await;
+                    self.run_turn(id, task, turn);
+                }
+                Err(timeout) => self.work.wait_as_task(timeout).await,
+            }
+        }
+
+        self.discard_groups();
+    }
+
+    fn discard_groups(&self) {
         let groups = core::mem::take(&mut lock(&self.state).groups);
         groups.into_values().for_each(discard);
     }
 
     /// Starts a thread for the one turn that is sent to it, if the limit and the system allow it.
+    #[expect(clippy::disallowed_methods, reason = "a simulated process uses tasks")]
     fn start_helper<'scope>(
         &'scope self,
         scope: &'scope Scope<'scope, '_>,
@@ -302,21 +358,10 @@ impl Pool {
     fn next_turn(&self, order: [Line; 2]) -> Option<(GroupId, Box<Task>, Turn)> {
         let mut state = lock(&self.state);
         while !state.is_closed {
-            let now = self.clock.now();
-            for line in order {
-                if (line == Line::Jobs || state.pace.is_free(now))
-                    && let Some(turn) = state.take(line)
-                {
-                    return Some(turn);
-                }
+            match state.take_next(order, self.clock.now()) {
+                Ok(turn) => return Some(turn),
+                Err(timeout) => state = self.work.wait(state, timeout),
             }
-
-            state = if state.lines[Line::Images as usize].is_empty() {
-                self.work.wait(state).unwrap_or_else(PoisonError::into_inner)
-            } else {
-                let wait = state.pace.free_at().since(now);
-                self.work.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0
-            };
         }
         None
     }
@@ -380,7 +425,7 @@ impl Task {
     }
 
     fn write_image(&mut self) -> Progress {
-        let begin = Instant::now();
+        let begin = time::now();
         let failed = self.make.take().and_then(|make| self.worker.work(make));
         self.tell(failed);
 
@@ -400,7 +445,7 @@ impl Task {
             });
             self.tell(event);
 
-            if bytes >= TURN_BYTES || begin.elapsed() >= TURN_TIME {
+            if bytes >= TURN_BYTES || time::since(begin) >= TURN_TIME {
                 break;
             }
         }

@@ -2,10 +2,10 @@
 
 use core::time::Duration;
 use std::sync::Arc;
-use std::time::Instant;
 
 use async_trait::async_trait;
 use paxos_core::port::ClientConnector;
+use paxos_env::time;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout_at;
 
@@ -53,7 +53,7 @@ impl Connection {
             first: Some(first),
             greeted_at: None,
             rejection: None,
-            swept_at: Instant::now(),
+            swept_at: time::now(),
         };
         tokio::spawn(reconnector.run());
 
@@ -73,7 +73,7 @@ impl Channel for Connection {
         let permit = permit.ok_or(ClientError::Rejected(Rejection::Busy))?;
 
         let is_read = matches!(kind, CallKind::Read(..));
-        let deadline = after(Instant::now(), timeout);
+        let deadline = after(time::now(), timeout);
         let progress = Progress::new();
         let guard = Withdraw(progress.clone());
         let (answer, answered) = oneshot::channel();

@@ -8,8 +8,6 @@
 
 use core::future::poll_fn;
 use core::time::Duration;
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher as _;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,6 +15,7 @@ use std::time::Instant;
 use paxos_core::ids::ReplicaId;
 use paxos_core::pacing::{Backoff, Throttle};
 use paxos_core::port::{ClientConnector, ClientLink};
+use paxos_env::{random, time};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, sleep_until};
 
@@ -102,7 +101,7 @@ impl Reconnector {
             };
             tracing::debug!(replica = replica.number(), %reason, "link to a node failed");
 
-            let served = self.greeted_at.is_some_and(|begin| begin.elapsed() >= STABLE_AFTER);
+            let served = self.greeted_at.is_some_and(|begin| time::since(begin) >= STABLE_AFTER);
             avoided = (!served).then_some(replica);
             if served {
                 backoff.reset();
@@ -122,7 +121,7 @@ impl Reconnector {
                 return;
             }
 
-            if warnings.admit(Instant::now(), WARNING_INTERVAL) {
+            if warnings.admit(time::now(), WARNING_INTERVAL) {
                 let error = ConnectError::Unreachable(failures);
                 tracing::warn!(%error, "the client has lost its cluster, and keeps trying");
             }
@@ -171,9 +170,9 @@ impl Reconnector {
         others: &[ReplicaId],
     ) -> End {
         let mut buffer = vec![0; READ_BYTES];
-        let greeting_deadline = after(Instant::now(), self.options.attempt_timeout);
+        let greeting_deadline = after(time::now(), self.options.attempt_timeout);
         loop {
-            let now = Instant::now();
+            let now = time::now();
             self.calls.fill(now);
 
             let was_greeted = self.calls.welcome().is_some();
@@ -235,13 +234,13 @@ impl Reconnector {
                 // Small writes succeed even if the node is not reading, so only a partial write
                 // counts as progress.
                 if self.calls.out().is_some_and(|out| !out.is_empty()) {
-                    self.calls.record_io(Instant::now());
+                    self.calls.record_io(time::now());
                 }
                 Ok(())
             }
             Ok(LinkIo::Read(0)) => Err("the node closed the link".to_owned()),
             Ok(LinkIo::Read(count)) => {
-                let fed = self.calls.feed(&buffer[..count], Instant::now());
+                let fed = self.calls.feed(&buffer[..count], time::now());
                 fed.map_err(|error| error.to_string())
             }
             Err(error) => Err(error.to_string()),
@@ -265,7 +264,7 @@ impl Reconnector {
     }
 
     fn sweep(&mut self) {
-        self.swept_at = Instant::now();
+        self.swept_at = time::now();
         self.calls.sweep(self.swept_at);
     }
 }
@@ -282,6 +281,6 @@ fn redirect_target(
 /// Returns a random duration between half of `pause` and all of it.
 fn with_jitter(pause: Duration) -> Duration {
     // `RandomState` is the standard library's only source of randomness.
-    let random = RandomState::new().hash_one(0_u8) as u16;
+    let random = random::next_u64() as u16;
     pause / 2 + pause / 2 * u32::from(random) / u32::from(u16::MAX)
 }

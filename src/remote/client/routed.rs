@@ -17,6 +17,7 @@ use std::time::Instant;
 use async_trait::async_trait;
 use paxos_core::ids::{GroupId, SessionTtl};
 use paxos_core::pacing::Backoff;
+use paxos_env::time;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout_at};
 
@@ -138,7 +139,7 @@ pub(crate) struct RoutedChannel {
 #[async_trait]
 impl Channel for RoutedChannel {
     async fn call(&self, kind: CallKind, timeout: Duration) -> Outcome {
-        let deadline = after(Instant::now(), timeout);
+        let deadline = after(time::now(), timeout);
         let permit = timeout_at(deadline.into(), self.session.in_flight.acquire()).await;
         let _permit = permit.map_err(|_| ClientError::Rejected(Rejection::Busy))?;
 
@@ -171,7 +172,7 @@ impl RoutedChannel {
             }
 
             self.session.state().lost(ticket.number);
-            if Instant::now() >= deadline {
+            if time::now() >= deadline {
                 return outcome;
             }
         }
@@ -187,7 +188,7 @@ impl RoutedChannel {
         let ttl = SessionTtl::from_duration(self.timeouts.session_ttl);
         loop {
             let Some(session) = self.session.state().start_open() else { return Ok(()) };
-            let limit = deadline.min(after(Instant::now(), self.timeouts.attempt));
+            let limit = deadline.min(after(time::now(), self.timeouts.attempt));
             let outcome = self.send(Operation::Open(session, ttl), limit).await;
             self.session.state().answered(outcome.is_ok());
 
@@ -196,7 +197,7 @@ impl RoutedChannel {
                 Err(ClientError::Rejected(rejection)) => rejection,
                 Err(_) => Rejection::NoLeader,
             };
-            if !is_transient(&rejection) || Instant::now() + PAUSE_MAX >= deadline {
+            if !is_transient(&rejection) || time::now() + PAUSE_MAX >= deadline {
                 return Err(rejection);
             }
             sleep(PAUSE_MAX).await;
@@ -209,7 +210,7 @@ impl RoutedChannel {
         let mut uncertainty = None;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let left = deadline.saturating_duration_since(time::now());
             let timeout = if is_repeatable { left.min(self.timeouts.attempt) } else { left };
             let outcome = self.route.attempt(self.group, operation.clone(), timeout).await;
 
@@ -234,7 +235,7 @@ impl RoutedChannel {
                 }
                 (outcome, _) => return outcome,
             };
-            if !may_retry || Instant::now() + backoff.pause() >= deadline {
+            if !may_retry || time::now() + backoff.pause() >= deadline {
                 return Err(error);
             }
 

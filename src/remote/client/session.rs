@@ -8,18 +8,17 @@
 //! - A number that may still be sent is never acknowledged.
 
 use std::collections::BTreeSet;
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher as _;
 
 use paxos_core::ids::{RequestNumber, SessionId};
+use paxos_env::random;
 
 use crate::remote::wire::SESSION_ID_MASK;
 use crate::request::SessionRequest;
 
 /// Returns a random session id in the range of remote clients.
 pub(crate) fn random_id() -> SessionId {
-    // `RandomState` is the standard library's only source of randomness.
-    let [high, low] = [RandomState::new(), RandomState::new()].map(|keys| keys.hash_one(0_u8));
+    let high = random::next_u64();
+    let low = random::next_u64();
     SessionId::new((u128::from(high) << 64 | u128::from(low)) & SESSION_ID_MASK)
 }
 

@@ -11,6 +11,7 @@ use futures::stream::FuturesUnordered;
 use paxos_core::ballot::Ballot;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
+use paxos_env::time;
 use tokio::time::sleep_until;
 
 use crate::error::{ClientError, Rejection};
@@ -73,7 +74,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
     let mut stopped = server.shared.stopped.subscribe();
     let mut has_stopped = false;
     let key = link.key();
-    let greeting_deadline = after(Instant::now(), server.options.greeting_timeout);
+    let greeting_deadline = after(time::now(), server.options.greeting_timeout);
 
     // The time by which the client must read some of its pending answers.
     let mut stall_deadline = None;
@@ -94,7 +95,7 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
         }
 
         let has_output = !conn.out().is_empty();
-        let stall = after(Instant::now(), server.options.stall_timeout);
+        let stall = after(time::now(), server.options.stall_timeout);
         stall_deadline = has_output.then(|| stall_deadline.unwrap_or(stall));
 
         let limit = stall_deadline.or((!conn.is_greeted()).then_some(greeting_deadline));
@@ -167,7 +168,7 @@ impl Server {
         let group = request.group.unwrap_or(self.identity.group);
         let is_open = matches!(request.operation, Operation::Open(..));
         let opened_max = self.options.sessions_per_minute_max;
-        if is_open && !self.counts.may_open(key, group, opened_max, Instant::now()) {
+        if is_open && !self.counts.may_open(key, group, opened_max, time::now()) {
             return (number, Err(ClientError::Rejected(Rejection::Busy)));
         }
 

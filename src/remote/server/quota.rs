@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use paxos_core::ids::GroupId;
 use paxos_core::membership::KeyPin;
+use paxos_env::time;
 
 use crate::remote::server::options::ServeOptions;
 
@@ -97,7 +98,7 @@ impl Quota {
         options: &ServeOptions,
     ) -> Option<Self> {
         let mut by_key = counts.by_key();
-        let now = Instant::now();
+        let now = time::now();
         // Remember a disconnected key until its rate limit window ends.
         by_key.retain(|_, usage| usage.links > 0 || now.duration_since(usage.since) < MINUTE);
 

@@ -3,10 +3,11 @@
 use core::time::Duration;
 use std::time::SystemTime;
 
+use paxos_env::time;
 use paxos_transport_quic::{ClusterCredentials, Identity};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::blocking::spawn_blocking;
 use crate::metrics::Page;
 use crate::problem::{Problem, Problems};
 use crate::service::directory::SavedCredentials;
@@ -93,7 +94,7 @@ impl Files {
 fn expiry_problem(identity: &Identity) -> Option<Problem> {
     let expiry = identity.expires_at().filter(|_| identity.needs_renewal())?;
     let time = humantime::format_rfc3339_seconds(expiry);
-    let cause = if expiry < SystemTime::now() {
+    let cause = if expiry < time::system_now() {
         format!("the certificate expired at {time}, so remote clients, joins and a restart fail")
     } else {
         format!("the certificate expires at {time}")

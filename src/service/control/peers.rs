@@ -90,6 +90,10 @@ async fn leads_to_several(
 
 /// Returns whether the record is an address of this machine, other than loopback.
 fn is_own_interface(record: &str) -> bool {
+    if paxos_env::is_simulated() {
+        return false;
+    }
+
     record.parse().is_ok_and(|address: SocketAddr| {
         !address.ip().is_loopback() && TcpListener::bind((address.ip(), 0)).is_ok()
     })

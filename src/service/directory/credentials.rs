@@ -1,9 +1,9 @@
 //! Turns the configured or remembered credentials into those of a control endpoint.
 
-use std::fs::File;
 use std::io::Read as _;
 use std::path::{self, Path};
 
+use paxos_env::fs::File;
 use paxos_transport_quic::{ClusterCredentials, Identity, IdentityError};
 
 use crate::problem::Problem;

@@ -5,10 +5,10 @@
 //! - A change is durable before any peer or decision sees it.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::SystemTime;
 
 use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
+use paxos_env::time;
 use tokio::sync::watch;
 
 use crate::backup::recover::kept_clusters;
@@ -95,7 +95,7 @@ pub(crate) fn load(
     }
     if directory.conflict()?.is_none() && lineage.superseded_by.take().is_some() {
         // The operator has gone back to this cluster, after the other may have handed out tokens.
-        lineage.raise_floor(0, wall_millis(SystemTime::now()));
+        lineage.raise_floor(0, wall_millis(time::system_now()));
     }
 
     // A full disk must not keep a member from starting. The traces are still there next time.

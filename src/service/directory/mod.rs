@@ -24,15 +24,15 @@ pub(super) mod opened;
 pub(super) mod state_dir;
 pub(super) mod storage;
 
-use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
+use paxos_env::fs::{self, File, Permissions, TryLockError};
+use paxos_env::thread::sleep;
+use paxos_env::time;
 use paxos_storage::atomic::{self, Access, Fsync};
 use paxos_storage::{Wal, WalOptions, private};
 use paxos_transport_quic::Identity;
@@ -103,7 +103,7 @@ pub(crate) struct Record {
 impl Record {
     /// Returns this record for the first member of a restored or recovered cluster.
     pub(crate) fn unstarted(self, cluster: ClusterId, source: Source) -> Self {
-        let origin = Origin { founded_at: wall_millis(SystemTime::now()), source };
+        let origin = Origin { founded_at: wall_millis(time::system_now()), source };
         Self { cluster: Some(cluster), origin: Some(origin), is_unstarted: true, ..self }
     }
 }
@@ -154,7 +154,7 @@ impl Directory {
     pub(crate) fn lock(path: &Path) -> Result<Self, ServiceError> {
         let failed = |reason: &dyn core::fmt::Display| ServiceError::directory(path, reason);
         create_durably(path).map_err(|error| failed(&format!("cannot create it: {error}")))?;
-        if !path.is_dir() {
+        if !fs::is_dir(path) {
             return Err(failed(&"it is not a directory"));
         }
 
@@ -170,7 +170,7 @@ impl Directory {
     }
 
     pub(crate) fn holds_replica(path: &Path) -> bool {
-        path.join(REPLICA).exists()
+        fs::is_present(path.join(REPLICA))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -192,7 +192,7 @@ impl Directory {
 
     /// Returns `None` unless the replica was created for a storage adapter.
     fn adapter_record(&self) -> Result<Option<AdapterRecord>, ServiceError> {
-        let exists = self.path.join(REPLICA).join(ADAPTER_RECORD).try_exists();
+        let exists = fs::exists(self.path.join(REPLICA).join(ADAPTER_RECORD));
         let exists = exists.map_err(|error| self.damaged(ADAPTER_RECORD, &error))?;
         exists.then(|| self.read_json(ADAPTER_RECORD)).transpose()
     }
@@ -244,7 +244,7 @@ impl Directory {
 
     /// Returns the key of a directory that holds no replica, generating it on the first call.
     pub(crate) fn pending_key(&self) -> Result<Identity, ServiceError> {
-        if let Some(found) = FOREIGN_LOGS.iter().find(|log| self.path.join(log).exists()) {
+        if let Some(found) = FOREIGN_LOGS.iter().find(|log| fs::is_present(self.path.join(log))) {
             return Err(self.failed(&format!(
                 "it holds a log ({found}) that `paxos::open` did not create; start it as before, or \
                  choose an empty directory"
@@ -324,7 +324,7 @@ impl Directory {
     /// Identifies the directory and the machine's current boot. While it stays the same, the lock
     /// shows that the previous process has ended.
     fn location(&self) -> Option<String> {
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = paxos_env::names::boot_id().ok()?;
         let metadata = fs::metadata(&self.path).ok()?;
         Some(format!("{} {} {}", boot.trim(), metadata.dev(), metadata.ino()))
     }
@@ -339,7 +339,7 @@ impl Directory {
 
     /// Makes this the directory of an empty node, and keeps the replica's files under another name.
     pub(crate) fn set_replica_aside(&self) -> Result<(), ServiceError> {
-        let name = if self.path.join(REPLACED).exists() { REPLACED_AGAIN } else { REPLACED };
+        let name = if fs::is_present(self.path.join(REPLACED)) { REPLACED_AGAIN } else { REPLACED };
         delete(&self.path.join(REPLACED_AGAIN));
         fs::rename(self.path.join(REPLICA), self.path.join(name))
             .and_then(|()| sync_dir(&self.path))
@@ -363,7 +363,7 @@ impl Directory {
     }
 
     fn has_file(&self, name: &str) -> Result<bool, ServiceError> {
-        self.path.join(self.home()).join(name).try_exists().map_err(|error| self.failed(&error))
+        fs::exists(self.path.join(self.home()).join(name)).map_err(|error| self.failed(&error))
     }
 
     fn remove_file(&self, name: &str) -> Result<(), ServiceError> {
@@ -411,7 +411,7 @@ impl Directory {
     }
 
     pub(crate) fn has_grown(&self) -> bool {
-        self.path.join(REPLICA).join(GROWN).exists()
+        fs::is_present(self.path.join(REPLICA).join(GROWN))
     }
 
     pub(crate) fn mark_grown(&self) -> Result<(), ServiceError> {
@@ -489,7 +489,7 @@ pub(crate) fn mark_as_restoring(dir: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn write_json(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> {
-    let is_restoring = name == RECORD && dir.join(RESTORE_PLAN).try_exists()?;
+    let is_restoring = name == RECORD && fs::exists(dir.join(RESTORE_PLAN))?;
     let version = if is_restoring { RESTORING_VERSION } else { VERSION };
     write_atomically(
         dir,
@@ -512,7 +512,7 @@ fn write_atomically(dir: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
 
 /// Creates a directory and its missing parents, each durably.
 pub(crate) fn create_durably(dir: &Path) -> io::Result<()> {
-    if dir.exists() {
+    if fs::is_present(dir) {
         return Ok(());
     }
 
@@ -520,7 +520,7 @@ pub(crate) fn create_durably(dir: &Path) -> io::Result<()> {
     parent.map_or(Ok(()), create_durably)?;
     match private::create_dir(dir) {
         // Another node created a common parent.
-        Err(error) if error.kind() == ErrorKind::AlreadyExists && dir.is_dir() => {}
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && fs::is_dir(dir) => {}
         created => created?,
     }
     sync_dir(parent.unwrap_or(Path::new(".")))

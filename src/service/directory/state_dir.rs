@@ -9,19 +9,19 @@ use core::fmt;
 use core::ops::Deref;
 use core::time::Duration;
 use std::collections::BTreeSet;
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_env::fs;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::backup::state_files::{
     DAMAGED, OWNER, UNUSABLE, cluster_dir, delete, mark_as_managed, owner_line, replica_dir,
 };
+use crate::blocking::spawn_blocking;
 use crate::error::{StartError, StopReason};
 use crate::host::{GroupBuilder, Host, HostError};
 use crate::machine::StateMachine;
@@ -124,7 +124,7 @@ impl StateDir {
 
     /// Reports a required file that is missing. Blocks on the disk.
     fn check_required(&self) {
-        let is_missing = |file: &Path| file.try_exists().is_ok_and(|exists| !exists);
+        let is_missing = |file: &Path| fs::exists(file).is_ok_and(|exists| !exists);
         let is_still_missing = |file: &Path| {
             let status = self.status();
             status.required.contains(file) && is_missing(file)

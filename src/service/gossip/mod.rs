@@ -8,10 +8,8 @@
 mod addresses;
 mod leaders;
 
-use core::hash::BuildHasher as _;
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::hash::RandomState;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
@@ -20,6 +18,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use paxos_core::ids::{ClusterId, ReplicaId};
 use paxos_core::port::Format;
+use paxos_env::{random, time};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::service::control::{calls, exchange};
@@ -73,7 +72,7 @@ pub(super) struct SharedTable(Mutex<Table>);
 
 impl SharedTable {
     fn new() -> Self {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = time::system_now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Self(Mutex::new(Table::new(u64::try_from(now.as_micros()).unwrap_or_default())))
     }
 
@@ -152,7 +151,7 @@ async fn send_over_link(
 }
 
 fn choose<T>(items: &[T]) -> Option<&T> {
-    let random = RandomState::new().hash_one(0_u8);
+    let random = random::next_u64();
     items.get(random.checked_rem(items.len() as u64)? as usize)
 }
 

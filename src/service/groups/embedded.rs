@@ -2,15 +2,14 @@
 //!
 //! See rules G1 and G2 in protocol.md.
 
-use core::hash::BuildHasher as _;
 use std::collections::BTreeMap;
-use std::hash::RandomState;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use paxos_core::ids::ClusterId;
 use paxos_core::value::{CommandKind, Level};
+use paxos_env::random;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, oneshot};
@@ -158,7 +157,7 @@ impl<M: StateMachine> CatalogLog for MainLog<M> {
         }
 
         // `RandomState` is the standard library's only source of randomness.
-        let number = RandomState::new().hash_one(0_u8);
+        let number = random::next_u64();
         let entry = self.catalog.encode(&(number, command)).expect("a command can be encoded");
         let (caller, mut outcome) = oneshot::channel();
         self.catalog.callers().insert(number, caller);

@@ -3,17 +3,18 @@
 use core::time::Duration;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::Epoch;
 use paxos_core::port::Format;
+use paxos_env::time;
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::admin::AdminServing;
+use crate::blocking::spawn_blocking;
 use crate::error::{StopReason, panic_message};
 use crate::problem::Problem;
 use crate::service::backups::{self, schedule};
@@ -218,7 +219,7 @@ impl Runner {
 
     /// Stores the decision about a restored replica, before it runs.
     async fn store_first_start(&mut self, decision: FirstStart) -> Result<(), ServiceError> {
-        let now = wall_millis(SystemTime::now());
+        let now = wall_millis(time::system_now());
         let recorded = decision.clone();
         let recording = self.parts.state.discovery.lineage.update(move |lineage| match recorded {
             FirstStart::Run => lineage.raise_floor(0, now),

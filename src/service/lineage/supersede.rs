@@ -1,9 +1,9 @@
 //! Records an operator's explicit order that this node's cluster replaces others.
 
 use std::path::Path;
-use std::time::SystemTime;
 
 use paxos_core::ids::ClusterId;
+use paxos_env::time;
 
 use crate::admin::SupersedeReport;
 use crate::service::directory::Directory;
@@ -112,6 +112,6 @@ fn add_orders(
     }
 
     let floors = rivals.iter().filter_map(Description::lineage).map(|theirs| theirs.round_floor);
-    lineage.raise_floor(floors.max().unwrap_or(0), wall_millis(SystemTime::now()));
+    lineage.raise_floor(floors.max().unwrap_or(0), wall_millis(time::system_now()));
     Ok(SupersedeReport { cluster: own, unknown })
 }

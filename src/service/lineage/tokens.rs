@@ -2,9 +2,9 @@
 //! Rule B12.
 
 use core::time::Duration;
-use std::time::SystemTime;
 
 use paxos_core::ids::GroupId;
+use paxos_env::time;
 use tokio::time::sleep;
 
 use crate::mailbox::Control;
@@ -24,7 +24,7 @@ pub(crate) async fn outdated(state: &State, group: GroupId, leadership: Leadersh
     loop {
         let floor = lineage.borrow_and_update().round_floor;
         if ballot.round() < ROUND_FLOOR_MIN && is_successor(state, group) {
-            return next_round_floor(floor, wall_millis(SystemTime::now()));
+            return next_round_floor(floor, wall_millis(time::system_now()));
         }
         if ballot.round() < floor {
             return floor;
@@ -46,7 +46,7 @@ pub(crate) async fn raise(node: &Shared, floor: u64) {
 
 /// Lets this cluster's tokens overtake those of one that served in its place, with the floor `other`.
 pub(super) async fn raise_floor(state: &State, other: u64) {
-    let now = wall_millis(SystemTime::now());
+    let now = wall_millis(time::system_now());
     let raising = state.discovery.lineage.update(move |lineage| lineage.raise_floor(other, now));
     if let Err(error) = raising.await {
         tracing::error!(%error, "cannot raise the fencing tokens above another cluster's");

@@ -6,11 +6,10 @@
 //! - A host that hears of a higher version of its own entry takes a boot above it. So its entry
 //!   prevails even if its clock went back across a restart.
 
-use core::hash::BuildHasher as _;
 use std::collections::BTreeMap;
-use std::hash::RandomState;
 
 use paxos_core::ids::ReplicaId;
+use paxos_env::random;
 use serde::{Deserialize, Serialize};
 
 use crate::service::protocol::version_vector::{Version, VersionVector};
@@ -84,8 +83,7 @@ impl Table {
         let mut hosts =
             peer_digest.map(|peer_digest| digest.ahead_of(peer_digest)).unwrap_or_default();
         // In random order, so that the size limit starves no host.
-        let random = RandomState::new();
-        hosts.sort_by_key(|host| random.hash_one(host));
+        hosts.sort_by_cached_key(|_| random::next_u64());
 
         let mut bytes = 0;
         let entries = hosts.into_iter().filter_map(|host| {

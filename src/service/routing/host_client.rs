@@ -4,9 +4,9 @@ use core::any::type_name;
 use core::fmt;
 use core::time::Duration;
 use std::sync::Arc;
-use std::time::Instant;
 
 use paxos_core::ids::{ClusterId, GroupId};
+use paxos_env::time;
 
 use super::frame::Description;
 use super::target::{Remote, Target};
@@ -143,7 +143,7 @@ impl HostClient {
         expected: Expected<'_>,
     ) -> Result<Arc<RoutedChannel>, GroupError> {
         let routed = self.sessions.channel(group, self.connection.clone());
-        match routed.send(Operation::Describe, after(Instant::now(), self.timeout)).await {
+        match routed.send(Operation::Describe, after(time::now(), self.timeout)).await {
             Ok(done) => expected.check(group, &done.payload).map_err(GroupError::Refused)?,
             // A node of an older release serves its main group, but cannot describe it.
             Err(ClientError::Rejected(Rejection::NotRouted)) if group == MAIN_GROUP => {}

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_env::time;
 use tokio::time::timeout_at;
 
 use super::frame::{self, Origin, Reply};
@@ -36,7 +37,7 @@ pub(super) struct Router {
 #[async_trait]
 impl Route for Router {
     async fn attempt(&self, group: GroupId, operation: Operation, timeout: Duration) -> Outcome {
-        let deadline = after(Instant::now(), timeout);
+        let deadline = after(time::now(), timeout);
         let groups =
             self.routing.state.groups.get().filter(|groups| groups.hosts.closing() == Closing::No);
         let groups = groups.ok_or(ClientError::Rejected(Rejection::Stopped))?;
@@ -45,7 +46,7 @@ impl Route for Router {
 
         let mut rejection = Rejection::Unreachable;
         for (index, host) in hosts.iter().copied().enumerate() {
-            let timeout = deadline.saturating_duration_since(Instant::now());
+            let timeout = deadline.saturating_duration_since(time::now());
             let request =
                 Request { number: 0, timeout, group: Some(group), operation: operation.clone() };
             let reply = timeout_at((deadline + GRACE).into(), self.send(groups, host, request));

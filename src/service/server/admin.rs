@@ -26,6 +26,10 @@ pub(crate) async fn serve_admin(
     settings: &Settings,
     dir: &Path,
 ) -> Result<Option<AdminServing>, ServiceError> {
+    if paxos_env::is_simulated() {
+        return Ok(None);
+    }
+
     let (path, is_required) = match &settings.admin {
         AdminSocket::Off => return Ok(None),
         AdminSocket::InDir => (dir.join(ADMIN_SOCKET), false),

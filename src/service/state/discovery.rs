@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::port::Format;
+use paxos_env::time;
 use tokio::time::Instant;
 
 use crate::service::directory::lineage_store::LineageStore;
@@ -67,7 +67,7 @@ impl Discovery {
             lineage: LineageStore::new(&opened.directory, opened.lineage.clone()),
             only_joins: !settings.founding || settings.observer,
             started: Instant::now(),
-            started_at: wall_millis(SystemTime::now()),
+            started_at: wall_millis(time::system_now()),
             known: Mutex::new(known),
         }
     }

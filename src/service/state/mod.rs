@@ -6,15 +6,14 @@
 mod discovery;
 pub(super) mod health;
 
-use core::hash::BuildHasher as _;
 use core::time::Duration;
-use std::hash::RandomState;
 use std::sync::{Arc, OnceLock};
 
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::Format;
+use paxos_env::random;
 use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -81,7 +80,7 @@ impl State {
         Self {
             endpoint,
             // `RandomState` is the standard library's only source of randomness.
-            process: RandomState::new().hash_one(0_u8),
+            process: random::next_u64(),
             key: opened.key.pin(),
             codec: settings.codec.name(),
             is_host: opened.record.is_host,

@@ -307,7 +307,7 @@ impl<W: Waiter> ApplyInbox<W> {
     pub(super) async fn yield_now(&mut self) {
         if self.clock.now().since(self.slice_started_at) >= TIME_SLICE {
             tokio::task::yield_now().await;
-            std::thread::yield_now();
+            paxos_env::thread::yield_now();
             self.slice_started_at = self.clock.now();
         }
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
+use futures::{FutureExt as _, TryStreamExt as _};
 use paxos_core::ids::Slot;
 use paxos_core::session::{Bounds, SessionTable};
 use paxos_core::value::{self, Value};
@@ -37,8 +37,14 @@ pub(super) struct Rerun<M: StateMachine> {
 impl<M: StateMachine> Rerun<M> {
     /// Returns the digest of the state that the log gives after `through`, if it can be replayed.
     pub(super) async fn digest(self, through: Slot) -> Option<u64> {
-        let runtime = Handle::current();
-        let digest = on_thread(move || runtime.block_on(self.run(through))).await;
+        let replay = async move { self.run(through).await }.boxed();
+        let digest = if paxos_env::is_simulated() {
+            replay.await
+        } else {
+            let runtime = Handle::current();
+            on_thread(move || runtime.block_on(replay)).await
+        };
+
         digest.inspect_err(|error| tracing::warn!(%error, "cannot replay the disputed slots")).ok()
     }
 

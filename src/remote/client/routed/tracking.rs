@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use paxos_core::ids::{GroupId, Slot};
+use paxos_env::time;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
@@ -122,7 +123,7 @@ impl RoutedChannel {
         operation: Operation,
         timeout: Duration,
     ) -> Result<Versioned<Bytes>, ClientError> {
-        let deadline = after(Instant::now(), timeout);
+        let deadline = after(time::now(), timeout);
         let channel = Arc::clone(self);
         // Dropping the set cancels the read.
         let mut task = JoinSet::new();
@@ -178,7 +179,7 @@ impl RoutedChannel {
             });
             let Some(awaited) = awaited else { return };
 
-            let deadline = after(Instant::now(), self.timeouts.attempt);
+            let deadline = after(time::now(), self.timeouts.attempt);
             match self.send_versioned(Operation::Wait(awaited), deadline).await {
                 Ok(reached) => tracking.advance(reached.next_version()),
                 Err(ClientError::Rejected(rejection)) if is_transient(&rejection) => {

@@ -132,7 +132,17 @@ fn service_decisions_do_no_io() {
     let mut faults = Vec::new();
     for source in sources {
         let code = code_without_tests(&source);
-        let found = [".await", "tokio::", "std::fs", "std::thread", "::now()", ".elapsed()"];
+        let found = [
+            ".await",
+            "tokio::",
+            "::fs",
+            "::thread",
+            "fs::",
+            "::now()",
+            "system_now()",
+            "time::since",
+            ".elapsed()",
+        ];
         for text in found.into_iter().filter(|text| code.contains(text)) {
             faults.push(format!("{}: {text}", source.path));
         }

@@ -70,6 +70,7 @@ pub(crate) fn all() -> Vec<Source> {
         "fuzz/src",
         "fuzz/fuzz_targets",
         "paxos-core",
+        "paxos-env",
         "paxos-storage",
         "paxos-transport-quic",
     ] {

@@ -11,6 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::authority::Authority;
 use crate::certificate::{Chain, Rejection};
+use crate::clock::unix_now;
 use crate::close::Close;
 use crate::pin::{fingerprint, pin_of};
 use crate::wire::Code;
@@ -83,7 +84,7 @@ impl SharedClients {
     /// Checks a client again after its handshake, as the allowed clients may have changed.
     pub(crate) fn recheck(&self, client: &Credentials) -> Result<(), Close> {
         let chain = (&client.certificate, &client.intermediates[..]);
-        let checked = self.check(&client.pin, chain, UnixTime::now());
+        let checked = self.check(&client.pin, chain, unix_now());
         checked.map_err(|why| Close::ours(Code::Key, why.to_string()))
     }
 

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use paxos_core::ids::ReplicaId;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -87,8 +87,8 @@ pub(crate) fn reachable(address: &str, replica: ReplicaId, members: &Addresses) 
 }
 
 fn resolves_to_loopback(address: &str) -> bool {
-    let resolved = address.to_socket_addrs();
-    resolved.is_ok_and(|mut all| all.any(|at| at.ip().to_canonical().is_loopback()))
+    let resolved = paxos_env::names::resolve(address);
+    resolved.is_ok_and(|all| all.iter().any(|at| at.ip().to_canonical().is_loopback()))
 }
 
 /// Binds a UDP socket to every address of `name`.
@@ -103,7 +103,7 @@ pub(crate) fn each<S>(
     bind: impl Fn(SocketAddr) -> io::Result<S>,
 ) -> Result<Vec<S>, QuicError> {
     let unresolved = |source| QuicError::Address { address: name.to_owned(), source };
-    let mut addresses: Vec<SocketAddr> = name.to_socket_addrs().map_err(unresolved)?.collect();
+    let mut addresses = paxos_env::names::resolve(name).map_err(unresolved)?;
     addresses.sort_unstable();
     addresses.dedup();
 

@@ -4,10 +4,8 @@
 //! (M. Brooker, "Exponential Backoff And Jitter").
 
 use core::future::poll_fn;
-use core::hash::{BuildHasher as _, Hasher as _};
 use core::task::Poll;
 use core::time::Duration;
-use std::collections::hash_map::RandomState;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -44,13 +42,7 @@ pub(crate) struct Backoff {
 impl Backoff {
     pub(crate) fn new(limits: &Limits) -> Self {
         let (shortest, longest) = limits.backoff;
-        Self {
-            shortest,
-            longest,
-            last: shortest,
-            // Hash keys are the standard library's only source of randomness.
-            random: RandomState::new().build_hasher().finish() | 1,
-        }
+        Self { shortest, longest, last: shortest, random: paxos_env::random::next_u64() | 1 }
     }
 
     pub(crate) fn reset(&mut self) {
@@ -82,7 +74,7 @@ impl Failures {
     pub(crate) fn log(&mut self, close: &Close, say: impl FnOnce(&str)) {
         let quiet = close.code == Some(Code::Superseded)
             || close.is_refusal()
-            || !self.0.admit(Instant::now(), FAILURE_LOG_INTERVAL);
+            || !self.0.admit(paxos_env::time::now(), FAILURE_LOG_INTERVAL);
         if quiet {
             tracing::debug!(reason = %close.text, "not linked");
         } else {

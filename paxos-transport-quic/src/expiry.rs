@@ -6,10 +6,10 @@
 
 use core::time::Duration;
 
-use rustls::pki_types::UnixTime;
 use tokio::task::AbortHandle;
 
 use crate::certificate::{Validity, timestamp};
+use crate::clock::unix_now;
 use crate::identity::Identity;
 
 const NOTICE_SECONDS_MAX: u64 = 30 * 24 * 3600;
@@ -58,7 +58,7 @@ impl Identity {
     /// Returns whether a supplied certificate has expired, or is in the last quarter of its lifetime
     /// and expires within 30 days.
     pub fn needs_renewal(&self) -> bool {
-        let now = UnixTime::now().as_secs();
+        let now = unix_now().as_secs();
         self.validity().is_some_and(|validity| state(validity, now).0 != State::Valid)
     }
 }
@@ -69,7 +69,7 @@ async fn watch(identity: Identity, owner: String) {
     loop {
         let mut pause = CHECK_SECONDS;
         if let Some(validity) = identity.validity() {
-            let now = UnixTime::now().as_secs();
+            let now = unix_now().as_secs();
             let (state, lasts) = state(validity, now);
             let repeat = state != State::Valid && now.abs_diff(logged_at) >= REPEAT_SECONDS;
             if logged != Some((validity, state)) || repeat {

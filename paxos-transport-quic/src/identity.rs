@@ -9,13 +9,13 @@
 //! - Every handshake uses the identity's current key.
 
 use core::fmt;
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, SystemTime};
 
 use paxos_core::membership::KeyPin;
+use paxos_env::fs::{self, File, OpenOptions};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
@@ -26,7 +26,7 @@ use rustls::sign::CertifiedKey;
 use crate::certificate::{SERVER_NAME, Validity};
 use crate::error::{CryptoCause, CryptoError, FILE_BYTES_MAX, IdentityError};
 use crate::pin::{fingerprint, pin_of, public_key_of};
-use crate::{pem_text, private_key};
+use crate::{ed25519, pem_text, private_key};
 
 /// The private key of a replica or client, with a self-signed or supplied certificate.
 ///
@@ -77,8 +77,13 @@ pub(crate) fn generate(error: rcgen::Error) -> IdentityError {
 impl Identity {
     /// Generates a key, without writing it to a file.
     pub fn generate() -> Result<Self, IdentityError> {
-        let key = KeyPair::generate().map_err(generate)?;
-        Self::from_key(key)
+        let key = if paxos_env::is_simulated() {
+            // Cluster ids derive from keys, and ECDSA signatures are random even in length.
+            ed25519::key_of(&core::array::from_fn(|_| paxos_env::random::next_u64() as u8))
+        } else {
+            KeyPair::generate()
+        };
+        Self::from_key(key.map_err(generate)?)
     }
 
     /// Reads a file as [`Identity::from_pem`] does. Symbolic links are followed. The file's group
@@ -298,7 +303,7 @@ fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.mode(0o600);
     let mut file = options.open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
@@ -306,7 +311,7 @@ fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 #[cfg(unix)]
 fn refuse_exposed(path: &Path, metadata: &fs::Metadata) -> Result<(), IdentityError> {
-    let mode = std::os::unix::fs::PermissionsExt::mode(&metadata.permissions()) & 0o7777;
+    let mode = metadata.mode() & 0o7777;
     let forbidden = mode & 0o027;
     if forbidden == 0 { Ok(()) } else { Err(IdentityError::Exposed { path: path.into(), mode }) }
 }

@@ -228,7 +228,7 @@ impl Shared {
         let reason = &close.text;
         let mut warnings = self.warnings.lock().expect("no holder of this lock panics");
         let interval = self.limits.refused_interval;
-        if close.is_about_certificate() && warnings.admit(Instant::now(), interval) {
+        if close.is_about_certificate() && warnings.admit(paxos_env::time::now(), interval) {
             drop(warnings);
             if close.by_peer {
                 tracing::warn!(%remote, reason, "a client refused this node's certificate");

@@ -170,7 +170,7 @@ impl Peer {
             Some(link) => {
                 // Both were dialled before either side could know of the other's connection.
                 let at_once = link.dialled_by != candidate.dialled_by
-                    && link.installed.elapsed() < limits.handshake_timeout * 2;
+                    && paxos_env::time::since(link.installed) < limits.handshake_timeout * 2;
                 if at_once
                     && link.connection.close_reason().is_none()
                     && link.dialled_by > candidate.dialled_by
@@ -213,7 +213,7 @@ impl Peer {
             bulk_in: None,
             bulk_out: None,
             bulk_to: None,
-            installed: Instant::now(),
+            installed: paxos_env::time::now(),
         };
 
         let old = slot.take();

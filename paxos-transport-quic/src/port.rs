@@ -109,7 +109,12 @@ impl Port {
     }
 
     pub(crate) fn resolves_names(&self) -> bool {
-        self.custom.is_none() || self.has(Carrier::Quic)
+        self.streams_use_ip() || self.has(Carrier::Quic)
+    }
+
+    /// The carrier of a simulated process stands for TCP, so it is given IP addresses too.
+    fn streams_use_ip(&self) -> bool {
+        self.custom.is_none() || paxos_env::is_simulated()
     }
 
     pub(crate) fn tcp_address(&self) -> Option<SocketAddr> {
@@ -128,11 +133,22 @@ impl Port {
         ip_address: &str,
     ) -> Result<(), QuicError> {
         if let Some(custom) = &self.custom {
-            let port = Arc::clone(self);
-            let serving =
-                custom.serve(address, Box::new(move |socket| port.accept(socket, NO_ADDRESS)));
-            let failed = |source| QuicError::Socket { address: address.to_owned(), source };
-            self.listeners().push(serving.map_err(failed)?);
+            let serve = |address: &str| {
+                let port = Arc::clone(self);
+                custom.serve(address, Box::new(move |socket| port.accept(socket, NO_ADDRESS)))
+            };
+            if self.streams_use_ip() {
+                for (bound, serving) in
+                    bind::each(ip_address, |at| Ok((at, serve(&at.to_string())?)))?
+                {
+                    self.tcp_address.get_or_init(|| bound);
+                    self.listeners().push(serving);
+                }
+            } else {
+                let failed = |source| QuicError::Socket { address: address.to_owned(), source };
+                let serving = serve(address).map_err(failed)?;
+                self.listeners().push(serving);
+            }
         } else {
             for listener in bind::each(ip_address, |at| tcp::listen(at, &self.limits))? {
                 if let Ok(bound) = listener.local_addr() {
@@ -247,7 +263,7 @@ impl Port {
         if self.resolves_names() {
             match resolve::lookup(address).await {
                 Ok(found) => remotes = found,
-                Err(_) if self.custom.is_some() => {}
+                Err(_) if !self.streams_use_ip() => {}
                 Err(error) => {
                     return Err(Close::lost(format!("its name cannot be resolved: {error}")));
                 }
@@ -255,6 +271,10 @@ impl Port {
         }
 
         let mut routes = match &self.custom {
+            Some(custom) if self.streams_use_ip() => remotes
+                .iter()
+                .map(|remote| Route::Stream(Target::Simulated(custom, *remote)))
+                .collect(),
             Some(custom) => vec![Route::Stream(Target::Custom(custom, address))],
             None => remotes.iter().map(|remote| Route::Stream(Target::Tcp(*remote))).collect(),
         };

@@ -18,7 +18,6 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::Wake;
 use std::thread;
-use std::time::Instant;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -175,6 +174,7 @@ impl Monitor {
         let monitor = Self { new_tasks: Arc::default(), late_tx };
         let new_tasks = Arc::clone(&monitor.new_tasks);
 
+        #[expect(clippy::disallowed_methods, reason = "simulated runtimes have no monitor")]
         let builder = thread::Builder::new().name("paxos-priority".to_owned());
         if let Err(error) = builder.spawn(move || run(&new_tasks, &late_rx)) {
             tracing::warn!(%error, "cannot start a thread: overload may delay heartbeats");
@@ -200,8 +200,8 @@ fn run(new_tasks: &Mutex<Vec<Weak<Task>>>, late_rx: &Receiver<Arc<Task>>) {
             }
         }
 
-        let next_check = Instant::now() + interval;
-        while let Some(remaining) = next_check.checked_duration_since(Instant::now())
+        let next_check = paxos_env::time::now() + interval;
+        while let Some(remaining) = next_check.checked_duration_since(paxos_env::time::now())
             && let Ok(task) = late_rx.recv_timeout(remaining)
         {
             task.poll_off_runtime();

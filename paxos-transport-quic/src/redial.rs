@@ -4,7 +4,6 @@
 //! flooded with attempts.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use paxos_core::pacing::Throttle;
 use tokio::time::timeout;
@@ -26,16 +25,16 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
     let mut failures = Failures::default();
     loop {
         if *linked.borrow_and_update() {
-            let since = Instant::now();
+            let connected_at = paxos_env::time::now();
             // Cannot fail: this task holds the peer, which owns the sender.
             let _ = linked.wait_for(|linked| !linked).await;
-            if since.elapsed() >= shared.limits.stable_after {
+            if paxos_env::time::since(connected_at) >= shared.limits.stable_after {
                 backoff.reset();
             }
         } else if !shared.is_predecessor(peer.id) {
             if peer.take_shut_down() {
                 // A peer that announced its shutdown is expected to be away for a while.
-                failures = Failures(Throttle::started_at(Instant::now()));
+                failures = Failures(Throttle::started_at(paxos_env::time::now()));
             }
 
             peer.set_dialling(true);

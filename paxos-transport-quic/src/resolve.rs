@@ -4,7 +4,7 @@
 //! dropped. Each lookup therefore runs on its own detached thread.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 
 use tokio::sync::oneshot;
 
@@ -16,9 +16,9 @@ pub(crate) async fn lookup(name: &str) -> io::Result<Vec<SocketAddr>> {
 
     let name = name.to_owned();
     let (sender, result) = oneshot::channel();
-    std::thread::Builder::new().name("paxos-resolve".to_owned()).spawn(move || {
+    paxos_env::thread::spawn("paxos-resolve", move || {
         // The caller may have given up.
-        let _ = sender.send(name.to_socket_addrs().map(Iterator::collect));
+        let _ = sender.send(paxos_env::names::resolve(&name));
     })?;
     result.await.map_err(io::Error::other)?
 }

@@ -101,7 +101,7 @@ impl Socket {
         let _ =
             self.errors.0.send((remote, format!("this machine cannot send from {local}: {error}")));
         let mut warnings = self.warnings.lock().expect("no holder of this lock panics");
-        if warnings.admit(Instant::now(), LOG_INTERVAL) {
+        if warnings.admit(paxos_env::time::now(), LOG_INTERVAL) {
             tracing::warn!(%local, %remote, %error, "the kernel refused to send a packet");
         }
     }

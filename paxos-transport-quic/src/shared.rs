@@ -271,7 +271,7 @@ impl Shared {
         self.counts.handshakes_refused.fetch_add(1, Ordering::Relaxed);
 
         let kind = Reported { peer, code, by_peer: close.by_peer };
-        let now = Instant::now();
+        let now = paxos_env::time::now();
         if self.is_part_of_replacement(peer, close, now) {
             return tracing::debug!(reason = %close.text, "a member is being replaced");
         }

@@ -32,6 +32,7 @@ use crate::authority::Authority;
 use crate::bind;
 use crate::bind::Addresses;
 use crate::certificate::{self, Chain, Rejection};
+use crate::clock::{WallClock, unix_now};
 use crate::close::NEW_REPLICA_HINT;
 use crate::credentials::ClusterCredentials;
 use crate::error::{QuicError, RosterError};
@@ -134,8 +135,7 @@ impl Roster {
         let pin = identity.pin();
         let wrong_key = || QuicError::OwnKey { replica, fingerprint: fingerprint(&pin) };
         let certificates = identity.certificates();
-        let verdict =
-            certificates.split_first().map(|chain| self.judge(&pin, chain, UnixTime::now()));
+        let verdict = certificates.split_first().map(|chain| self.judge(&pin, chain, unix_now()));
         if matches!(verdict, Some(Ok(owner)) if owner == replica) {
             return Ok(());
         }
@@ -296,7 +296,7 @@ pub(crate) fn server_tls(
     let control = trust.control().map(|control| (ALPN_CONTROL, control.identity().clone()));
     let shown = CertResolver { identity: identity.clone(), form: trust.form(), control };
     let verifier = Arc::new(Verifier { trust, provider: Arc::clone(&provider) });
-    let mut config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_details(provider, Arc::new(WallClock))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(shown));
@@ -337,7 +337,7 @@ pub(crate) fn dial_tls(
     let provider = provider();
     let shown = CertResolver { identity: identity.clone(), form: trust.form(), control: None };
     let verifier = Arc::new(Verifier { trust, provider: Arc::clone(&provider) });
-    let mut config = ClientConfig::builder_with_provider(provider)
+    let mut config = ClientConfig::builder_with_details(provider, Arc::new(WallClock))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
@@ -351,7 +351,7 @@ pub(crate) fn dial_tls(
 /// Returns a cryptographically random number.
 pub(crate) fn random() -> Result<u128, Error> {
     let mut bytes = [0; 16];
-    provider().secure_random.fill(&mut bytes)?;
+    paxos_env::random::fill(&mut bytes, |bytes| provider().secure_random.fill(bytes))?;
     Ok(u128::from_le_bytes(bytes))
 }
 

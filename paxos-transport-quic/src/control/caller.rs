@@ -1,10 +1,11 @@
 //! The process at the other end of an accepted control connection, and what it may do.
 
 use paxos_core::membership::Member;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 
 use crate::bind;
 use crate::certificate::Chain;
+use crate::clock::unix_now;
 use crate::credentials::{ClusterCredentials, NotANode};
 use crate::pin::pin_of;
 
@@ -25,7 +26,7 @@ impl Caller {
     /// Like [`Caller::may_be_node_at`], with the reason why not.
     pub fn check_node_at(&self, address: &str) -> Result<(), NotANode> {
         let host = bind::host_of(address);
-        let verified = self.credentials.verify_node(self.chain(), UnixTime::now(), &host);
+        let verified = self.credentials.verify_node(self.chain(), unix_now(), &host);
         verified.map_err(|why| NotANode(why.to_string()))
     }
 
@@ -40,7 +41,7 @@ impl Caller {
     /// Returns whether it was admitted only because the previous secret is accepted.
     pub fn has_only_previous_secret(&self) -> bool {
         self.credentials.has_previous_secret()
-            && self.credentials.policy().verify_caller(self.chain(), UnixTime::now()).is_err()
+            && self.credentials.policy().verify_caller(self.chain(), unix_now()).is_err()
     }
 
     fn chain(&self) -> Chain<'_> {

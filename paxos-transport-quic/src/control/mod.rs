@@ -26,7 +26,7 @@ use paxos_core::pacing::Throttle;
 use paxos_core::port::ClientLink;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig};
 use quinn::{ClientConfig, Connection, Endpoint, VarInt};
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
@@ -36,6 +36,7 @@ pub use self::options::ControlOptions;
 use self::recheck::{ConnectionHandle, Recheck};
 use crate::carrier::Carrier;
 use crate::client::Stream;
+use crate::clock::unix_now;
 use crate::closable::Sockets;
 use crate::close::Close;
 use crate::credentials::ClusterCredentials;
@@ -298,7 +299,7 @@ impl ControlEndpoint {
         let certificates = connection.certificates;
         let no_key = || DialError("it presented no key".to_owned());
         let (first, key) = certificates.first().zip(stream.key()).ok_or_else(no_key)?;
-        let verified = credentials.policy().verify_node((first, &[]), UnixTime::now(), None);
+        let verified = credentials.policy().verify_node((first, &[]), unix_now(), None);
         Ok(SecretInUse { key, is_previous: verified.is_err() })
     }
 
@@ -435,7 +436,7 @@ impl Admission {
     fn check(&self, certificates: &[CertificateDer<'_>]) -> Result<OwnedSemaphorePermit, Close> {
         let chain = certificates.split_first();
         let chain = chain.ok_or_else(|| Close::ours(Code::Key, "it presented no key"))?;
-        let is_node = self.credentials.verify_caller(chain, UnixTime::now());
+        let is_node = self.credentials.verify_caller(chain, unix_now());
         let is_node = is_node.map_err(|why| Close::ours(Code::Key, why.to_string()))?;
 
         let permit = Arc::clone(&self.connections[usize::from(is_node)]).try_acquire_owned();
@@ -465,7 +466,8 @@ impl Admission {
     fn log_failure(&self, remote: SocketAddr, close: &Close) {
         let remote = bind::unmapped(remote);
         let reason = &close.text;
-        let is_due = || lock(&self.warnings).admit(Instant::now(), self.limits.refused_interval);
+        let is_due =
+            || lock(&self.warnings).admit(paxos_env::time::now(), self.limits.refused_interval);
         if close.code != Some(Code::Key) || !is_due() {
             return tracing::debug!(%remote, reason, "a control connection failed");
         }

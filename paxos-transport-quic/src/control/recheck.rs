@@ -2,10 +2,11 @@
 
 use core::time::Duration;
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::clock::unix_now;
 use crate::credentials::{Accepted, ClusterCredentials};
 use crate::port::Port;
 use crate::stream_carrier::BoxFuture;
@@ -97,8 +98,8 @@ impl Recheck {
         loop {
             let _ = timeout(CHECK_INTERVAL, self.changes.changed()).await;
             let verified = match &self.host {
-                Some(host) => self.credentials.verify_node(chain, UnixTime::now(), host),
-                None => self.credentials.verify_caller(chain, UnixTime::now()).map(drop),
+                Some(host) => self.credentials.verify_node(chain, unix_now(), host),
+                None => self.credentials.verify_caller(chain, unix_now()).map(drop),
             };
             if let Err(why) = verified {
                 return why.to_string();

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use self::policy::Policy;
 use crate::certificate::{Chain, Rejection};
+use crate::clock::unix_now;
 use crate::error::IdentityError;
 use crate::identity::{self, Identity};
 use crate::{authority, pem_text};
@@ -95,7 +96,7 @@ impl ClusterCredentials {
         policy: Policy,
         derived: Option<Arc<str>>,
     ) -> Result<Self, IdentityError> {
-        let verified = policy.verify_caller(own_chain(&identity.certificates()), UnixTime::now());
+        let verified = policy.verify_caller(own_chain(&identity.certificates()), unix_now());
         verified.map_err(|why| IdentityError::Certificate { what: why.to_string() })?;
 
         let accepted = Accepted { policy: Arc::new(policy), includes_previous: false };
@@ -153,7 +154,7 @@ impl ClusterCredentials {
     /// Like [`ClusterCredentials::is_node`], with the reason why not.
     pub fn check_node(&self) -> Result<(), NotANode> {
         let certificates = self.identity.certificates();
-        match self.policy().verify_node(own_chain(&certificates), UnixTime::now(), None) {
+        match self.policy().verify_node(own_chain(&certificates), unix_now(), None) {
             Err(Rejection::Usage(_)) => Err(NotANode(
                 "the certificate is a client's: a node's must allow serverAuth".into(),
             )),

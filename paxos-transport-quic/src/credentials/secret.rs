@@ -12,7 +12,8 @@ use rcgen::{
     PKCS_ED25519, PublicKeyData, SignatureAlgorithm,
 };
 use ring::hkdf::{HKDF_SHA256, Salt};
-use rustls::pki_types::PrivatePkcs8KeyDer;
+
+use crate::ed25519::key_of;
 
 const SALT: &[u8] = b"multi-paxos shared secret";
 const INFO: &[u8] = b"certificate authority 1";
@@ -21,10 +22,6 @@ const CLIENT_INFO: &[u8] = b"client authority 1";
 const CLIENT_AUTHORITY_NAME: &str = "multi-paxos client secret";
 const CLIENT_PREFIX: &str = "paxos-client-";
 const HOLDER_NAME: &str = "control.paxos.internal";
-/// The PKCS#8 encoding of an Ed25519 private key, up to its 32-byte seed (RFC 8410 §7).
-const PKCS8_PREFIX: [u8; 16] = [
-    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
-];
 
 /// An Ed25519 public key.
 struct PublicKey(Vec<u8>);
@@ -95,11 +92,6 @@ fn seed(secret: &[u8], info: &[u8]) -> [u8; 32] {
     let expanded = extracted.expand(&[info], HKDF_SHA256).and_then(|okm| okm.fill(&mut seed));
     expanded.expect("HKDF-SHA256 yields 32 bytes");
     seed
-}
-
-fn key_of(seed: &[u8; 32]) -> Result<KeyPair, rcgen::Error> {
-    let encoded = PrivatePkcs8KeyDer::from([&PKCS8_PREFIX[..], seed].concat());
-    KeyPair::from_pkcs8_der_and_sign_algo(&encoded, &PKCS_ED25519)
 }
 
 #[cfg(test)]

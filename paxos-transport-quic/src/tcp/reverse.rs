@@ -42,7 +42,7 @@ impl ReverseSockets {
     /// Keeps the socket of an authenticated member, in place of its previous one.
     pub(crate) fn put(&self, member: ReplicaId, roster: &Roster, socket: Socket) {
         let addresses = roster.addresses(member).to_vec();
-        let offer = Offer { addresses, socket: Some(socket), changed_at: Instant::now() };
+        let offer = Offer { addresses, socket: Some(socket), changed_at: paxos_env::time::now() };
         self.offers().insert(member, offer);
         self.arrived.notify_waiters();
     }
@@ -68,7 +68,7 @@ impl ReverseSockets {
         };
         let is_usable = |offer: &Offer| {
             offer.addresses.iter().any(is_same)
-                && (offer.socket.is_some() || offer.changed_at.elapsed() < patience)
+                && (offer.socket.is_some() || paxos_env::time::since(offer.changed_at) < patience)
         };
         self.offers().iter().rfind(|(_, offer)| is_usable(offer)).map(|(member, _)| *member)
     }
@@ -91,7 +91,7 @@ impl ReverseSockets {
         let mut offers = self.offers();
         let offer = offers.get_mut(&member)?;
         let socket = offer.socket.take()?;
-        offer.changed_at = Instant::now();
+        offer.changed_at = paxos_env::time::now();
         Some(socket)
     }
 }

@@ -17,6 +17,8 @@ pub(crate) const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::U
 pub(crate) enum Target<'a> {
     Tcp(SocketAddr),
     Custom(&'a CustomCarrier, &'a str),
+    /// TCP in a simulated process.
+    Simulated(&'a CustomCarrier, SocketAddr),
     /// A socket that the member has opened to this process.
     Reverse(&'a ReverseSockets, ReplicaId),
 }
@@ -31,18 +33,21 @@ impl Target<'_> {
                 Ok(Box::new(stream))
             }
             Self::Custom(carrier, address) => carrier.connect(address).await,
+            Self::Simulated(carrier, remote) => carrier.connect(&remote.to_string()).await,
             Self::Reverse(sockets, member) => sockets.take(member).await,
         }
     }
 
     pub(crate) fn remote(self) -> SocketAddr {
-        if let Self::Tcp(remote) = self { remote } else { NO_ADDRESS }
+        if let Self::Tcp(remote) | Self::Simulated(_, remote) = self { remote } else { NO_ADDRESS }
     }
 
     /// Returns the failure of an attempt that took too long.
     pub(crate) fn timed_out(self) -> Close {
         Close::lost(match self {
-            Self::Tcp(_) => "no answer: is it running, and is TCP open between here and there?",
+            Self::Tcp(_) | Self::Simulated(..) => {
+                "no answer: is it running, and is TCP open between here and there?"
+            }
             Self::Custom(..) | Self::Reverse(..) => "no answer: is it running?",
         })
     }

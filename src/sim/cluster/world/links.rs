@@ -1,0 +1,92 @@
+//! Which machine has which address, and whether and how fast one reaches another.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use paxos_core::sim::Rng;
+
+/// The start of a range that is reserved for tests (RFC 2544).
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+
+pub(super) type MachineId = usize;
+
+pub(super) struct Interface {
+    pub(super) address: IpAddr,
+    pub(super) is_on: bool,
+}
+
+pub(super) struct Links {
+    rng: Rng,
+    /// Indexed by [`MachineId`].
+    pub(super) interfaces: Vec<Interface>,
+    addresses_used: u32,
+    blocked: BTreeSet<(MachineId, MachineId)>,
+    shortest_delay: u64,
+    longest_delay: u64,
+    extra_delays: BTreeMap<(MachineId, MachineId), u64>,
+}
+
+impl Links {
+    pub(super) fn new(rng: Rng) -> Self {
+        Self {
+            rng,
+            interfaces: Vec::new(),
+            addresses_used: 0,
+            blocked: BTreeSet::new(),
+            shortest_delay: 1,
+            longest_delay: 3,
+            extra_delays: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn new_address(&mut self) -> IpAddr {
+        self.addresses_used += 1;
+        Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + self.addresses_used).into()
+    }
+
+    pub(super) fn add_machine(&mut self) -> MachineId {
+        let address = self.new_address();
+        self.interfaces.push(Interface { address, is_on: true });
+        self.interfaces.len() - 1
+    }
+
+    /// Returns the machine that `address` means on machine `from`.
+    pub(super) fn holder(&self, from: MachineId, address: IpAddr) -> Option<MachineId> {
+        if address.is_loopback() || address.is_unspecified() {
+            return Some(from);
+        }
+        self.interfaces.iter().position(|interface| interface.address == address)
+    }
+
+    pub(super) fn reaches(&self, from: MachineId, to: MachineId) -> bool {
+        from == to || (self.interfaces[to].is_on && !self.blocked.contains(&(from, to)))
+    }
+
+    /// Draws a one-way delay, which is never zero.
+    pub(super) fn delay(&mut self, from: MachineId, to: MachineId) -> u64 {
+        let extra = self.extra_delays.get(&(from, to)).unwrap_or(&0);
+        self.rng.between(self.shortest_delay, self.longest_delay) + extra
+    }
+
+    pub(super) fn set_delay(&mut self, shortest: u64, longest: u64) {
+        self.shortest_delay = shortest.max(1);
+        self.longest_delay = longest.max(self.shortest_delay);
+    }
+
+    pub(super) fn set_extra_delay(&mut self, from: MachineId, to: MachineId, extra: u64) {
+        self.extra_delays.insert((from, to), extra);
+    }
+
+    pub(super) fn block(&mut self, from: MachineId, to: MachineId) {
+        self.blocked.insert((from, to));
+    }
+
+    pub(super) fn unblock(&mut self, from: MachineId, to: MachineId) {
+        self.blocked.remove(&(from, to));
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.blocked.clear();
+        self.extra_delays.clear();
+    }
+}

@@ -1,0 +1,293 @@
+//! Simulated machines, processes and a network, all stepped by one thread from one seed.
+//!
+//! Each process is a paused tokio runtime. The world always runs the process that is due first,
+//! until it is idle (docs/adr/0078). Times without a type are milliseconds since the world began.
+//!
+//! # Invariants
+//!
+//! - Tasks run in the order of the world's time, whichever process they belong to.
+//! - Nothing that a process does after it is killed or loses power reaches a disk, the network or a
+//!   [`Task`].
+//! - No lock of the world is held while a process's code runs.
+//!
+//! The `Instant`s of two processes are unrelated, so use a node's handle only in its own process.
+
+mod carrier;
+mod executor;
+mod failure;
+mod links;
+mod log;
+mod machine;
+mod names;
+mod network;
+mod process;
+mod task;
+#[cfg(test)]
+mod tests;
+mod trace;
+
+use core::fmt::Display;
+use core::time::Duration;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use paxos_core::sim::Rng;
+
+pub(crate) use self::carrier::SimCarrier;
+pub(crate) use self::failure::WorldFailure;
+pub(crate) use self::machine::Machine;
+use self::names::Names;
+use self::network::Network;
+pub(crate) use self::process::{FrozenClock, Process};
+pub(crate) use self::task::Task;
+use self::trace::Trace;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn millis(duration: Duration) -> u64 {
+    duration.as_millis() as u64
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WorldOptions {
+    /// Prints the processes' logs from this level on to standard error.
+    pub(crate) log: Option<tracing::Level>,
+    /// Keeps the text of each event, for [`World::events`].
+    pub(crate) keeps_events: bool,
+    /// Lets the world go on after a panic in a process.
+    pub(crate) tolerates_panics: bool,
+}
+
+/// A handle of a world. Dropping the first handle kills all processes.
+pub(crate) struct World {
+    shared: Arc<Shared>,
+    is_owner: bool,
+}
+
+struct Shared {
+    options: WorldOptions,
+    log: Option<tracing::Dispatch>,
+    now: AtomicU64,
+    rng: Mutex<Rng>,
+    /// Those that have not ended, oldest first.
+    processes: Mutex<Vec<Process>>,
+    main_process: Mutex<Option<Process>>,
+    network: Mutex<Network>,
+    names: Mutex<Names>,
+    trace: Mutex<Trace>,
+    failure: Mutex<Option<WorldFailure>>,
+}
+
+impl World {
+    /// Whether a seed always gives the same trace. Tokio accepts a seed only with this flag.
+    pub(crate) const IS_REPEATABLE: bool = cfg!(tokio_unstable);
+
+    pub(crate) fn new(seed: u64) -> Self {
+        Self::with_options(seed, WorldOptions::default())
+    }
+
+    pub(crate) fn with_options(seed: u64, options: WorldOptions) -> Self {
+        failure::watch_panics();
+
+        let mut rng = Rng::new(seed);
+        let shared = Shared {
+            options,
+            log: options.log.map(log::dispatch),
+            now: AtomicU64::new(0),
+            network: Mutex::new(Network::new(rng.fork())),
+            rng: Mutex::new(rng),
+            processes: Mutex::default(),
+            main_process: Mutex::default(),
+            names: Mutex::default(),
+            trace: Mutex::new(Trace::new(options.keeps_events)),
+            failure: Mutex::default(),
+        };
+        Self { shared: Arc::new(shared), is_owner: true }
+    }
+
+    /// Returns the time since the world began.
+    pub(crate) fn now(&self) -> Duration {
+        Duration::from_millis(self.now_millis())
+    }
+
+    fn now_millis(&self) -> u64 {
+        self.shared.now.load(Relaxed)
+    }
+
+    fn fork_rng(&self) -> Rng {
+        lock(&self.shared.rng).fork()
+    }
+
+    fn network(&self) -> MutexGuard<'_, Network> {
+        lock(&self.shared.network)
+    }
+
+    /// Adds a machine with an empty disk, a new address, and a DNS record for `name`.
+    pub(crate) fn add_machine(&self, name: impl Into<String>) -> Machine {
+        let machine = Machine::new(self.clone(), name.into());
+        self.set_name(machine.name(), &[machine.address()]);
+        machine
+    }
+
+    /// Returns an address that no machine has had.
+    pub(crate) fn new_address(&self) -> IpAddr {
+        self.network().links.new_address()
+    }
+
+    /// Replaces the DNS records of `name`.
+    pub(crate) fn set_name(&self, name: &str, addresses: &[IpAddr]) {
+        self.record(format_args!("{name} resolves to {addresses:?}"));
+        lock(&self.shared.names).set(name, addresses);
+    }
+
+    /// Returns the process of [`World::block_on`], which has a machine of its own.
+    pub(crate) fn main_process(&self) -> Process {
+        let mut main_process = lock(&self.shared.main_process);
+        main_process.get_or_insert_with(|| self.add_machine("main").start("main")).clone()
+    }
+
+    /// Runs the processes for `duration`, or until one fails.
+    pub(crate) fn run_for(&self, duration: Duration) -> Result<(), WorldFailure> {
+        let end = self.now_millis() + millis(duration);
+        while let Some(process) = self.advance(end)? {
+            process.take_turn(None);
+        }
+
+        self.shared.now.store(end, Relaxed);
+        Ok(())
+    }
+
+    /// Runs `future` in the main process, and the other processes beside it, until it ends or a
+    /// process fails.
+    pub(crate) fn block_on<F: Future>(&self, future: F) -> Result<F::Output, WorldFailure> {
+        use futures::FutureExt as _;
+
+        let main_process = self.main_process();
+        let mut outcome = None;
+        let future = core::panic::AssertUnwindSafe(Box::pin(future)).catch_unwind();
+        let mut body = executor::Body::new(Box::pin(async { outcome = Some(future.await) }));
+
+        let ended = loop {
+            assert!(main_process.is_running(), "the main process has ended");
+            match self.advance(if body.is_finished() { 0 } else { u64::MAX }) {
+                Ok(Some(process)) if process == main_process => process.take_turn(Some(&mut body)),
+                Ok(Some(process)) => process.take_turn(None),
+                ended => break ended,
+            }
+        };
+        main_process.enter(|| drop(body));
+
+        let output = outcome.transpose().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        ended.map(|_| output.expect("the main process is not frozen"))
+    }
+
+    /// Moves the time on to the next turn before `end`, and returns whose it is.
+    fn advance(&self, end: u64) -> Result<Option<Process>, WorldFailure> {
+        if let Some(failure) = lock(&self.shared.failure).take() {
+            return Err(failure);
+        }
+
+        let processes = lock(&self.shared.processes);
+        let next = processes.iter().min_by_key(|process| process.due());
+        let Some(next) = next.filter(|next| next.due() < end) else { return Ok(None) };
+        self.shared.now.store(next.due(), Relaxed);
+        Ok(Some(next.clone()))
+    }
+
+    fn fail(&self, failure: WorldFailure) {
+        lock(&self.shared.failure).get_or_insert(failure);
+    }
+
+    /// Adds an event to the trace.
+    pub(crate) fn record(&self, event: impl Display) {
+        let event = event.to_string();
+        if self.shared.log.is_some() {
+            log::print(self.now_millis(), &event);
+        }
+        lock(&self.shared.trace).record(self.now_millis(), &event, &event);
+    }
+
+    /// Returns a hash of all events so far, with their times.
+    pub(crate) fn trace_hash(&self) -> u64 {
+        lock(&self.shared.trace).hash()
+    }
+
+    /// Returns all events so far, if [`WorldOptions::keeps_events`] is set.
+    pub(crate) fn events(&self) -> Vec<String> {
+        lock(&self.shared.trace).events()
+    }
+}
+
+/// Network faults.
+impl World {
+    /// Holds back everything that `from` sends to `to`.
+    pub(crate) fn block(&self, from: &Machine, to: &Machine) {
+        self.record(format_args!("{from} cannot reach {to}"));
+        self.network().links.block(from.id(), to.id());
+    }
+
+    pub(crate) fn unblock(&self, from: &Machine, to: &Machine) {
+        self.record(format_args!("{from} can reach {to}"));
+        self.network().links.unblock(from.id(), to.id());
+        self.network().retransmit(self.now_millis());
+    }
+
+    /// Blocks both directions between the two sides. Other machines still reach both.
+    pub(crate) fn partition(&self, side: &[Machine], other_side: &[Machine]) {
+        for machine in side {
+            for other in other_side {
+                self.block(machine, other);
+                self.block(other, machine);
+            }
+        }
+    }
+
+    /// Ends all blocks and link delays.
+    pub(crate) fn heal(&self) {
+        self.record("the network heals");
+        self.network().links.heal();
+        self.network().retransmit(self.now_millis());
+    }
+
+    /// Sets the range of the one-way delay between machines.
+    pub(crate) fn set_delay(&self, shortest: Duration, longest: Duration) {
+        self.record(format_args!("the network takes {shortest:?} to {longest:?}"));
+        self.network().links.set_delay(millis(shortest), millis(longest));
+    }
+
+    pub(crate) fn set_link_delay(&self, from: &Machine, to: &Machine, extra: Duration) {
+        self.record(format_args!("{from} takes {extra:?} longer to reach {to}"));
+        self.network().links.set_extra_delay(from.id(), to.id(), millis(extra));
+    }
+
+    /// Fails the open connections between two machines, at both ends.
+    pub(crate) fn reset_connections(&self, machine: &Machine, other: &Machine) {
+        self.record(format_args!("connections between {machine} and {other} are reset"));
+        self.network().reset_between(machine.id(), other.id());
+    }
+
+    /// Makes the open connections between two machines deliver nothing more, not even their end.
+    pub(crate) fn silence_connections(&self, machine: &Machine, other: &Machine) {
+        self.record(format_args!("connections between {machine} and {other} go silent"));
+        self.network().silence(machine.id(), Some(other.id()));
+    }
+}
+
+impl Clone for World {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), is_owner: false }
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        if self.is_owner {
+            let processes = lock(&self.shared.processes).clone();
+            processes.iter().for_each(Process::kill);
+            lock(&self.shared.main_process).take();
+        }
+    }
+}

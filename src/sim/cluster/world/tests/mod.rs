@@ -1,0 +1,9 @@
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+mod network;
+mod nodes;
+mod processes;
+
+use core::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);

@@ -1,0 +1,137 @@
+//! Real nodes, hosts and clients in a world.
+
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::SECOND;
+use crate::sim::cluster::world::{Machine, SimCarrier, Task, World, WorldOptions};
+use crate::{App, Context, GroupId, Kinds, Settings};
+
+#[derive(Default, Deserialize, Serialize)]
+struct Counter(u64);
+
+impl App for Counter {
+    type Command = u64;
+    type Reply = u64;
+
+    fn apply(&mut self, _: &Context, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+}
+
+/// Adds three machines that share the name `nodes`.
+fn add_machines(world: &World) -> [Machine; 3] {
+    let machines = ["a", "b", "c"].map(|name| world.add_machine(name));
+    world.set_name("nodes", &machines.each_ref().map(Machine::address));
+    machines
+}
+
+fn settings() -> Settings {
+    let secret: crate::Secret = "the secret of a cluster that is only simulated".parse().unwrap();
+    let mut settings = Settings::new("/data", ["nodes:7000"], secret);
+    settings.expected_peers = 3;
+    settings.wal.segment_bytes = 256 << 10;
+    settings.listen("0.0.0.0:7000").carrier(SimCarrier)
+}
+
+/// Leaves a value to the current process, until that ends.
+fn keep(value: impl Send + 'static) {
+    tokio::spawn(async move {
+        let _value = value;
+        core::future::pending::<()>().await;
+    });
+}
+
+fn finish<T>(world: &World, future: impl Future<Output = T>) -> T {
+    world.block_on(async { timeout(60 * SECOND, future).await }).unwrap().unwrap()
+}
+
+fn start_node(machine: &Machine) -> Task<()> {
+    machine.start("node").spawn(async {
+        let node = crate::open(settings(), Counter::default()).await.unwrap();
+        node.serve_clients();
+        node.ready().await.unwrap();
+        keep(node);
+    })
+}
+
+/// Starts a node on each machine, and increments the counter from another.
+fn start_and_increment(world: &World, machines: &[Machine]) -> u64 {
+    finish(world, async {
+        futures::future::join_all(machines.iter().map(start_node)).await;
+        crate::connect::<Counter>(settings()).await.unwrap().execute(1).await.unwrap()
+    })
+}
+
+fn events_of_power_loss(seed: u64) -> Vec<String> {
+    let options = WorldOptions { keeps_events: true, ..WorldOptions::default() };
+    let world = World::with_options(seed, options);
+    let machines = add_machines(&world);
+    assert_eq!(start_and_increment(&world, &machines), 1);
+
+    machines.iter().for_each(Machine::cut_power);
+    assert_eq!(start_and_increment(&world, &machines), 2);
+    world.events()
+}
+
+#[test]
+fn cluster_survives_power_loss_with_a_trace_that_depends_only_on_the_seed() {
+    let on_other_thread = std::thread::spawn(|| events_of_power_loss(1));
+    let of_other_seed = events_of_power_loss(2);
+    let events = events_of_power_loss(1);
+    let repeated = on_other_thread.join().unwrap();
+
+    assert_ne!(events, of_other_seed);
+    if World::IS_REPEATABLE {
+        assert_eq!(events.iter().zip(&repeated).find(|(event, other)| event != other), None);
+        assert_eq!(events.len(), repeated.len());
+    }
+}
+
+#[test]
+fn hosts_create_a_group_and_serve_it() {
+    let world = World::new(1);
+    let group = GroupId::new(1);
+    let hosts = add_machines(&world).map(|machine| {
+        machine.start("host").spawn(async move {
+            let kinds = Kinds::new().app("counter", |_| Counter::default());
+            let host = crate::open_host(settings(), kinds).await.unwrap();
+            host.serve_clients();
+            host.ready().await.unwrap();
+            host.create(group, "counter").await.unwrap();
+            keep(host);
+        })
+    });
+
+    let total = finish(&world, async {
+        futures::future::join_all(hosts).await;
+        let client = crate::connect_host(settings()).await.unwrap();
+        client.group::<Counter>(group).await.unwrap().execute(5).await.unwrap()
+    });
+    assert_eq!(total, 5);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn running_nodes_hold_no_thread_and_no_descriptor() {
+    const IS_ALONE: &str = "TEST_RUNS_ALONE";
+
+    // Other tests start threads and open files, so this one repeats itself in a process of its own.
+    if std::env::var_os(IS_ALONE).is_none() {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        command.arg("running_nodes_hold_no_thread_and_no_descriptor").env(IS_ALONE, "1");
+        let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        assert!(output.contains(" 1 passed"), "{output}");
+        return;
+    }
+
+    let count =
+        || ["/proc/self/task", "/proc/self/fd"].map(|dir| std::fs::read_dir(dir).unwrap().count());
+    let before = count();
+
+    let world = World::new(1);
+    assert_eq!(start_and_increment(&world, &add_machines(&world)), 1);
+    world.run_for(5 * SECOND).unwrap();
+    assert_eq!(count(), before);
+}

@@ -19,7 +19,12 @@ fn transact<L: AsRef<str>>(client: &mut Client, lines: &[L]) -> Answer {
 
 #[test]
 fn a_transaction_is_one_log_command_with_the_replies_of_its_commands_run_singly() {
-    const COMMANDS: [&str; 20] = [
+    const COMMANDS: [&str; 25] = [
+        "INCRBY @ 1.5",
+        "SET @ 1 EX 0",
+        "SET @ 1 NX XX",
+        "MSET @ 1 b",
+        "EVAL x -1",
         "SET @ 5 GET EXAT 4000000000",
         "GETEX @ PERSIST",
         "EXPIRE @ -1 XX",
@@ -47,7 +52,7 @@ fn a_transaction_is_one_log_command_with_the_replies_of_its_commands_run_singly(
     for _ in 0..300 {
         let line = |_| {
             let key = ["a", "b", "c", "d"][rng.below(4) as usize];
-            COMMANDS[rng.below(20) as usize].replace('@', key)
+            COMMANDS[rng.below(25) as usize].replace('@', key)
         };
         let lines: Vec<_> = (0..6).map(line).collect();
         let expected = lines.iter().map(|line| single.say(line).unwrap()).collect();
@@ -86,8 +91,8 @@ fn a_refused_command_aborts_the_transaction_and_keeps_the_connection() {
     let set = |bytes| format!("SET b {}", "v".repeat(bytes));
     let refused = [
         vec!["FLY".into()],
-        vec!["SET b 1 EX 0".into()],
-        vec!["WATCH a".into()],
+        vec!["MSET b".into()],
+        vec!["CLIENT FLY".into()],
         vec![set(2 << 20)],
         vec![set(VALUE_BYTES_MAX); 4],
         // Within the limits of a transaction, but over the server's budget.
@@ -99,6 +104,19 @@ fn a_refused_command_aborts_the_transaction_and_keeps_the_connection() {
         assert_eq!(client.say("DBSIZE").unwrap(), Answer::Integer(0));
     }
     server.stop(4 << 20);
+}
+
+#[test]
+fn a_misplaced_watch_keeps_the_transaction_and_a_malformed_exec_discards_it() {
+    let server = Server::start();
+    let mut client = server.client();
+    let replies = transact(&mut client, &["INCR n", "WATCH a"]);
+    assert_eq!(replies, Answer::Array(vec![Answer::Integer(1)]));
+
+    let reply = transact(&mut client, &["INCR n", "EXEC now"]);
+    assert_eq!(reply, Answer::Error("ERR EXEC without MULTI".into()));
+    assert_eq!(client.say("GET n").unwrap(), Answer::bulk("1"));
+    server.stop(BUFFERS_BYTES_MAX);
 }
 
 #[test]

@@ -33,6 +33,11 @@ FLUSHDB X|EXEC|DISCARD|UNWATCH|WATCH|SELECT X|AUTH A|AUTH A B C|SCRIPT|SCRIPT LO
 SCRIPT FLUSH|SCRIPT FLUSH X|SCRIPT LOAD return(1)|SCRIPT EXISTS sha X|EVALSHA sha 0|EVAL X -1
 EVALSHA_RO sha 1 key|EVAL X 2 key|EVAL X X|EVAL_RO return(redis.call('del','a')) 0
 """
+MISTAKES = """
+INCRBY key 1.5|SET key value EX 0|MSET key value key|PING A B|SCAN X|FLUSHDB X|SELECT X|SELECT 99
+AUTH A|AUTH A B|HELLO 9|SCRIPT KILL|SCRIPT FLUSH X|SCRIPT LOAD|EVAL X -1|CONFIG GET|COMMAND COUNT X
+WATCH key|WATCH|MULTI X|DISCARD X|EXEC X
+"""
 CHOICES = {
     "key": ["a", "b", "c", "d"],
     "value": ["1", "1", "-7", "x", "", "9223372036854775807", "\xff\r\n"],
@@ -78,10 +83,8 @@ class Round:
         self.lifetimes = self.random.sample(range(200_000, 10**9, 200_000), 2000)
         self.ours = Wire(cluster.ports[0])
         self.theirs = Wire(cluster.spare_port)
-        self.checker = Wire(cluster.spare_port)
         self.history = [f"seed {seed}"]
 
-        self.checker.call("SELECT", "1")
         for wire in self.ours, self.theirs:
             wire.call("HELLO", str(2 + seed % 2))
         self.compare(["FLUSHALL"], ["SCRIPT", "FLUSH"])
@@ -106,13 +109,8 @@ class Round:
             words[at : at + 1] = self.random.choice([[], ["?"], ["-3"], ["?", "?"]])
         return words
 
-    def valid_command(self) -> list[str]:
-        """Documented: a bad option aborts a transaction, whereas Redis queues it."""
-        while True:
-            words = self.command()
-            self.checker.call("FLUSHDB")
-            if words[0].startswith("B") or self.checker.call(*words)[0] != "-":
-                return words
+    def mistake(self) -> list[str]:
+        return list(self.fill(self.random.choice(templates(MISTAKES))))
 
     def script(self) -> list[str]:
         commands = [self.command() for _ in range(4)]
@@ -138,12 +136,14 @@ class Round:
         if self.random.random() < 0.6:
             self.compare(list(self.fill("WATCH key key")), self.command())
         makers: list[Callable[[], list[str]]] = [
-            self.valid_command,
+            self.command,
+            self.damaged_command,
+            self.mistake,
             self.script,
             lambda: ["GET"],
             lambda: ["UNWATCH"],
         ]
-        queued = [make() for make in self.random.choices(makers, [40, 4, 1, 1], k=4)]
+        queued = [make() for make in self.random.choices(makers, [30, 8, 6, 4, 1, 1], k=4)]
         self.compare(["MULTI"], *queued, self.random.choice([["EXEC"]] * 9 + [["DISCARD"]]))
 
     def compare(self, *pipeline: list[str]) -> None:

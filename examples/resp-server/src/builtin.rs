@@ -50,7 +50,10 @@ pub fn parse(program: &str, name: &[u8], arguments: &mut [Bytes]) -> Result<Buil
         }
         b"QUIT" => return Ok(Builtin::Close(Reply::OK)),
         b"MULTI" => return alone(Builtin::Multi),
-        b"EXEC" => return alone(Builtin::Exec),
+        b"EXEC" => {
+            let discarded = "EXECABORT Transaction discarded because of:";
+            return alone(Builtin::Exec).map_err(|error| error.replacen("ERR", discarded, 1));
+        }
         b"DISCARD" => return alone(Builtin::Discard),
         b"RESET" => return alone(Builtin::Reset),
         b"TIME" => return alone(Builtin::Reply(time(wall_clock()))),
@@ -91,6 +94,7 @@ fn command(program: &str, arguments: &[Bytes]) -> Result<Reply, String> {
     match arguments.first().map(|sub| uppercase(sub, &mut upper)) {
         None | Some(b"INFO" | b"LIST") => Ok(Reply::Array(Vec::new())),
         Some(b"DOCS") => Ok(Reply::Map(Vec::new())),
+        Some(b"COUNT") if arguments.len() > 1 => Err(wrong_number(b"COMMAND|COUNT")),
         Some(b"COUNT") => Ok(Reply::Integer(0)),
         Some(_) => Err(unknown_subcommand(program, &arguments[0], "COMMAND")),
     }
@@ -112,7 +116,8 @@ fn config(program: &str, arguments: &[Bytes]) -> Result<Reply, String> {
             }
             Ok(Reply::Map(pairs))
         }
-        None | Some(b"GET") => Err(wrong_number(b"CONFIG")),
+        Some(b"GET") => Err(wrong_number(b"CONFIG|GET")),
+        None => Err(wrong_number(b"CONFIG")),
         Some(_) => Err(unknown_subcommand(program, &arguments[1], "CONFIG")),
     }
 }

@@ -12,6 +12,41 @@ use crate::resp::Reply;
 /// The memory that an argument takes besides its bytes, with its share of operation and reply.
 const ARGUMENT_OVERHEAD_BYTES: usize = 256;
 
+/// What a request that cannot be executed does to an open transaction.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ErrorEffect {
+    /// It is queued, and its error is one item of the reply to `EXEC`.
+    FailsAlone,
+    /// It is refused, and `EXEC` applies nothing.
+    Aborts,
+    /// It is refused, and acts as `DISCARD`.
+    Discards,
+}
+
+impl ErrorEffect {
+    /// Classifies the error reply to a request of this many words.
+    ///
+    /// Before Redis queues a command, it checks only its name, its arity and the client's login. A
+    /// request over one of this server's limits aborts too, because Redis would have applied it.
+    pub fn of(error: &str, words: usize) -> Self {
+        if let Some(command) = error.strip_prefix("ERR wrong number of arguments for ") {
+            // The arity of these is a minimum, and they check the rest when they run.
+            let is_variadic =
+                ["'mset'", "'ping'", "'lpop'", "'rpop'"].iter().any(|it| command.starts_with(it));
+            return if is_variadic && words > 2 { Self::FailsAlone } else { Self::Aborts };
+        }
+
+        let aborting = ["ERR unknown ", "ERR Protocol error", "NOAUTH", "TOOLARGE"];
+        if aborting.iter().any(|start| error.starts_with(start)) {
+            Self::Aborts
+        } else if error.starts_with("EXECABORT") {
+            Self::Discards
+        } else {
+            Self::FailsAlone
+        }
+    }
+}
+
 /// The commands queued since `MULTI`.
 #[derive(Debug)]
 pub struct Queue<T> {
@@ -49,6 +84,13 @@ impl<T> Queue<T> {
             self.commands.push(command);
         }
         Reply::Simple("QUEUED")
+    }
+
+    /// Queues a command that [fails alone](ErrorEffect::FailsAlone), and returns the immediate reply.
+    pub fn push_error(&mut self, error: String, command: impl FnOnce(Reply) -> T) -> Reply {
+        // The request may not have been retained.
+        self.arguments += 1;
+        self.push(command(Reply::Error(error)))
     }
 
     fn reserve(&mut self) -> Result<(), Failure> {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use resp_server::budget::Budget;
 use resp_server::connection::{Connection, Handler, Next};
 use resp_server::jobs::{Runner, Step};
+use resp_server::multi::ErrorEffect;
 use resp_server::resp::Reply;
 use resp_server::script::ScriptCommand;
 use resp_server::server::{self, Shared};
@@ -83,6 +84,7 @@ impl<B: Backend> Handler for MapHandler<B> {
     const SERVER: &'static str = "multi-paxos kv";
 
     fn plan(&mut self, request: Result<&mut Vec<Bytes>, String>) -> Option<Next> {
+        let words = request.as_ref().map_or(0, |arguments| arguments.len());
         let request = match request {
             Ok(arguments) => {
                 if let Some(transaction) = &mut self.transaction {
@@ -92,6 +94,12 @@ impl<B: Backend> Handler for MapHandler<B> {
             }
             Err(error) => Request::ready(Reply::Error(error)),
         };
+
+        if let Request::Command(_, Deferred::Ready(Reply::Error(error))) = request {
+            let reply = self.refuse(error, words);
+            self.plan.push(Planned::Reply(Deferred::Ready(reply)));
+            return None;
+        }
         self.plan_request(request)
     }
 
@@ -135,14 +143,27 @@ impl<B: Backend> Handler for MapHandler<B> {
 }
 
 impl<B: Backend> MapHandler<B> {
+    /// Returns the immediate reply to a request of this many words that cannot be executed.
+    fn refuse(&mut self, error: String, words: usize) -> Reply {
+        match (ErrorEffect::of(&error, words), &mut self.transaction) {
+            (ErrorEffect::FailsAlone, Some(transaction)) => {
+                let queued = |reply| Queued::Command(None, Deferred::Ready(reply));
+                return transaction.push_error(error, queued);
+            }
+            (ErrorEffect::Aborts, Some(transaction)) => transaction.abort(),
+            (ErrorEffect::Discards, transaction) => {
+                *transaction = None;
+                self.watch = None;
+            }
+            (ErrorEffect::FailsAlone | ErrorEffect::Aborts, None) => {}
+        }
+        Reply::Error(error)
+    }
+
     /// Plans the reply to one request. Returns what follows if that completes the plan.
     fn plan_request(&mut self, request: Request) -> Option<Next> {
         let error = |text: &str| Deferred::Ready(Reply::Error(text.into()));
         let reply = match (request, &mut self.transaction) {
-            (Request::Command(_, reply @ Deferred::Ready(Reply::Error(_))), Some(transaction)) => {
-                transaction.abort();
-                reply
-            }
             (Request::Command(op, reply), Some(transaction)) => {
                 Deferred::Ready(transaction.push(Queued::Command(op, reply)))
             }
@@ -150,10 +171,7 @@ impl<B: Backend> MapHandler<B> {
                 Deferred::Ready(transaction.push(Queued::Script(Box::new(script))))
             }
             (Request::Script(script), None) => return Some(self.plan_alone(Task::Script(script))),
-            (Request::Watch(_), Some(transaction)) => {
-                transaction.abort();
-                error("ERR WATCH inside MULTI is not allowed")
-            }
+            (Request::Watch(_), Some(_)) => error("ERR WATCH inside MULTI is not allowed"),
             (Request::Watch(keys), None) => return Some(self.plan_alone(Task::Watch(keys))),
             (Request::Unwatch, Some(_)) => return self.plan_request(Request::ready(Reply::OK)),
             (Request::Command(Some(Op::Read(read)), Deferred::Outcome(shape)), None)

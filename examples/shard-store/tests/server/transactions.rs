@@ -33,7 +33,7 @@ fn exec_applies_nothing_after_a_conflict_or_a_refused_command() {
         check(&mut other, "SET flag 1 => OK");
         check(&mut client, "MULTI => OK\nEXEC => []");
     }
-    for refused in ["GET", "SCAN 0", "SELECT 1", "WATCH a"] {
+    for refused in ["GET", "SCAN 0", "SELECT 1", "LPOP"] {
         check_pipelined(&mut client, &format!("{TRANSFER}\n{refused} => -ERR\nEXEC => -EXECABORT"));
     }
     let long_key = "k".repeat(9000);

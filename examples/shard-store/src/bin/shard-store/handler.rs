@@ -20,7 +20,7 @@ use resp_server::builtin::Builtin;
 use resp_server::connection::{Connection, Handler, Next};
 use resp_server::failure::Failure;
 use resp_server::jobs::{self, Job};
-use resp_server::multi::Queue;
+use resp_server::multi::{ErrorEffect, Queue};
 use resp_server::resp::Reply;
 use resp_server::script::ScriptCommand;
 use resp_server::session::SessionCommand;
@@ -77,7 +77,8 @@ enum Step {
     Watch(Vec<Key>),
     /// A `WATCH` that could not be parsed, with its error.
     FailedWatch(String),
-    Unwatch,
+    /// With its reply.
+    Unwatch(Reply),
     AllowStaleReads(bool),
     Reset,
 }
@@ -135,6 +136,7 @@ impl Handler for StoreHandler {
     const SERVER: &'static str = "multi-paxos shard-store";
 
     fn plan(&mut self, request: Result<&mut Vec<Bytes>, String>) -> Option<Next> {
+        let words = request.as_ref().map_or(0, |arguments| arguments.len());
         let is_watch = request
             .as_ref()
             .is_ok_and(|words| words.len() > 1 && words[0].eq_ignore_ascii_case(b"WATCH"));
@@ -147,10 +149,14 @@ impl Handler for StoreHandler {
 
         let next =
             matches!(request, Ok(Request::Builtin(Builtin::Close(_)))).then_some(Next::Close);
-        let step = request.and_then(|request| self.step(request)).unwrap_or_else(|error| {
-            self.transaction.iter_mut().for_each(Queue::abort);
-            if is_watch { Step::FailedWatch(error) } else { Step::error(error) }
-        });
+        let step = match request {
+            Ok(request) => self.step(request).unwrap_or_else(|error| {
+                self.transaction.iter_mut().for_each(Queue::abort);
+                Step::error(error)
+            }),
+            Err(error) if is_watch => Step::FailedWatch(error),
+            Err(error) => self.refuse(error, words),
+        };
         self.plan.push_back(step);
         next
     }
@@ -192,9 +198,9 @@ impl Handler for StoreHandler {
                     self.has_failed_watch = true;
                     Reply::Error(error)
                 }
-                Step::Unwatch => {
+                Step::Unwatch(reply) => {
                     self.unwatch();
-                    Reply::OK
+                    reply
                 }
                 Step::Select(database) => {
                     connection.session.database = database as u8;
@@ -228,6 +234,25 @@ impl StoreHandler {
         }
     }
 
+    /// Returns the step for a request of this many words that could not be parsed.
+    fn refuse(&mut self, error: String, words: usize) -> Step {
+        match (ErrorEffect::of(&error, words), &mut self.transaction) {
+            (ErrorEffect::FailsAlone, Some(transaction)) => {
+                let queued = |reply| Queued::Command(Command::Ready(reply));
+                Step::ready(transaction.push_error(error, queued))
+            }
+            (ErrorEffect::Aborts, Some(transaction)) => {
+                transaction.abort();
+                Step::error(error)
+            }
+            (ErrorEffect::Discards, transaction) => {
+                *transaction = None;
+                Step::Unwatch(Reply::Error(error))
+            }
+            (ErrorEffect::FailsAlone | ErrorEffect::Aborts, None) => Step::error(error),
+        }
+    }
+
     /// Returns the step for a request. An error aborts the open transaction.
     fn step(&mut self, request: Request) -> Result<Step, String> {
         let is_open = self.transaction.is_some();
@@ -244,12 +269,12 @@ impl StoreHandler {
             // `EXEC` checks the watched keys before this would run, and then forgets them.
             Request::Unwatch if is_open => Command::Ready(Reply::OK),
             Request::Watch(_) if is_open => {
-                return Err("ERR WATCH inside MULTI is not allowed".into());
+                return Ok(Step::error("ERR WATCH inside MULTI is not allowed"));
             }
             Request::Scan(_) | Request::Select(_) | Request::AllowStaleReads(_) if is_open => {
                 return Err("ERR Command not allowed inside a transaction".into());
             }
-            Request::Unwatch => return Ok(Step::Unwatch),
+            Request::Unwatch => return Ok(Step::Unwatch(Reply::OK)),
             Request::Watch(keys) => return Ok(Step::Watch(keys)),
             Request::Scan(scan) => return Ok(Step::Scan(scan)),
             Request::AllowStaleReads(allows) => return Ok(Step::AllowStaleReads(allows)),
@@ -269,7 +294,7 @@ impl StoreHandler {
             }
             Request::Builtin(Builtin::Discard) => {
                 self.transaction.take().ok_or("ERR DISCARD without MULTI")?;
-                return Ok(Step::Unwatch);
+                return Ok(Step::Unwatch(Reply::OK));
             }
             Request::Builtin(Builtin::Reset) => {
                 self.transaction = None;

@@ -1,28 +1,40 @@
 //! An in-memory file system with power loss and fault injection, for the simulator and tests.
 //!
 //! The real log runs on [`SimFs`] unchanged. The corruption faults follow "Redundancy Does Not
-//! Imply Fault Tolerance" (FAST 2017).
+//! Imply Fault Tolerance" (FAST 2017). A whole node runs on it through [`ProcessFs`].
 //!
 //! # Invariants
 //!
 //! - The same calls and seeds give the same results.
 //! - Successfully fsynced data survives a crash, unless the disk was told to lie.
 //! - Each unsynced 512-byte sector and each unsynced name change survives or not independently.
+//!   Only a name change of a [`ProcessFs`] also keeps the earlier ones that made it possible.
 //! - Losing a directory loses its contents.
 
+mod contents;
 mod crash;
 mod device;
 mod files;
+mod inode;
+mod machine;
+mod names;
+mod posix;
+mod process;
+mod transfer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use device::{Disk, Effect, Fault, Inode, Random, lock};
+use contents::Contents;
+use device::{Disk, Effect, Fault, Random, lock};
+use inode::Inode;
 
 pub use crash::SimWal;
 pub use files::{SimFile, SimLock};
+pub use machine::Deletion;
+pub use process::ProcessFs;
 
 /// The size of an atomic write.
 pub const SECTOR_LEN: usize = 512;
@@ -58,6 +70,10 @@ impl SimFs {
         Self::default()
     }
 
+    fn from_disk(disk: Disk) -> Self {
+        Self { disk: Arc::new(Mutex::new(disk)) }
+    }
+
     fn disk(&self) -> MutexGuard<'_, Disk> {
         lock(&self.disk)
     }
@@ -66,9 +82,9 @@ impl SimFs {
     #[must_use]
     pub fn fork(&self) -> Self {
         let mut disk = self.disk().clone();
-        disk.generation += 1;
-        disk.locks.clear();
-        Self { disk: Arc::new(Mutex::new(disk)) }
+        let power = disk.power;
+        disk.end_process();
+        Self::from_disk(Disk { power, deletions: Vec::new(), ..disk })
     }
 
     /// Simulates a power loss. Locks and handles become invalid, and `seed` selects which unsynced
@@ -180,7 +196,7 @@ impl SimFs {
     }
 
     /// Like [`SimFs::set_capacity`], but also reports the limit as the disk's size. A log that starts
-    /// afterwards adapts to it, for which it reads the real clock.
+    /// afterwards adapts to it, for which it reads the clock.
     pub fn set_total_bytes(&self, bytes: u64) {
         self.set_capacity(Some(bytes));
         self.disk().total_bytes = Some(bytes);
@@ -204,13 +220,13 @@ impl SimFs {
 
     /// Returns the paths of all files.
     pub fn files(&self) -> Vec<PathBuf> {
-        self.disk().names.keys().map(PathBuf::from).collect()
+        self.disk().names.files.keys().map(PathBuf::from).collect()
     }
 
     /// Returns the last path, in sort order, with this extension.
     fn last_file(&self, extension: &str) -> Option<PathBuf> {
         let disk = self.disk();
-        let mut paths = disk.names.keys().rev().map(Path::new);
+        let mut paths = disk.names.files.keys().rev().map(Path::new);
         let has_it = |path: &&Path| path.extension().is_some_and(|found| found == extension);
         paths.find(has_it).map(Path::to_owned)
     }
@@ -218,24 +234,24 @@ impl SimFs {
     /// Returns the contents of a file, if it exists.
     pub fn contents(&self, path: impl AsRef<Path>) -> Option<Vec<u8>> {
         let disk = self.disk();
-        let inode = disk.names.get(path.as_ref().as_os_str())?;
-        Some(disk.inodes[*inode].cache.to_vec())
+        let inode = disk.names.file(path.as_ref())?;
+        Some(disk.inodes[inode].cache.to_vec())
     }
 
     /// Returns the start and end offsets of a file's last write.
     pub fn last_write(&self, path: impl AsRef<Path>) -> Option<(usize, usize)> {
         let disk = self.disk();
-        let inode = disk.names.get(path.as_ref().as_os_str())?;
-        Some(disk.inodes[*inode].last_write)
+        let inode = disk.names.file(path.as_ref())?;
+        Some(disk.inodes[inode].last_write)
     }
 
     /// Returns whether a file exists and all of it is durable.
     pub fn is_durable(&self, path: impl AsRef<Path>) -> bool {
         let disk = self.disk();
-        let inode = disk.names.get(path.as_ref().as_os_str());
+        let inode = disk.names.file(path.as_ref());
         inode.is_some_and(|inode| {
-            let inode = &disk.inodes[*inode];
-            inode.cache == inode.durable
+            let inode = &disk.inodes[inode];
+            inode.cache.to_vec() == inode.durable.to_vec()
         })
     }
 
@@ -243,49 +259,49 @@ impl SimFs {
     /// that sector is cached.
     pub fn rot(&self, path: impl AsRef<Path>, byte: usize, bit: u8) {
         let disk = &mut *self.disk();
-        if let Some(inode) = disk.names.get(path.as_ref().as_os_str()) {
-            disk.flip(*inode, byte, bit);
+        if let Some(inode) = disk.names.file(path.as_ref()) {
+            disk.flip(inode, byte, bit);
         }
     }
 
     /// Makes the sector at `offset` unreadable until it is next written.
     pub fn wear_out(&self, path: impl AsRef<Path>, offset: usize) {
         let disk = &mut *self.disk();
-        if let Some(inode) = disk.names.get(path.as_ref().as_os_str()) {
-            disk.inodes[*inode].unreadable.insert(offset / SECTOR_LEN);
+        if let Some(inode) = disk.names.file(path.as_ref()) {
+            disk.inodes[inode].unreadable.insert(offset / SECTOR_LEN);
         }
     }
 
     /// Durably overwrites part of a file, as a misdirected write would. Does not extend the file.
     pub fn overwrite(&self, path: impl AsRef<Path>, offset: usize, bytes: &[u8]) {
         let disk = &mut *self.disk();
-        let Some(inode) = disk.names.get(path.as_ref().as_os_str()) else {
+        let Some(inode) = disk.names.file(path.as_ref()) else {
             return;
         };
 
-        let file = &mut disk.inodes[*inode];
+        let file = &mut disk.inodes[inode];
         for contents in [&mut file.cache, &mut file.durable] {
-            let contents = Arc::make_mut(contents);
             let end = (offset + bytes.len()).min(contents.len());
             if offset < end {
-                contents[offset..end].copy_from_slice(&bytes[..end - offset]);
+                contents.write(&bytes[..end - offset], offset);
             }
         }
     }
 
     /// Replaces the contents of a file, durably, as damage or an operator would.
+    #[allow(clippy::needless_pass_by_value, reason = "the signature is released")]
     pub fn replace(&self, path: impl AsRef<Path>, bytes: Vec<u8>) {
         let disk = &mut *self.disk();
         let path = path.as_ref();
-        let inode = disk.names.get(path.as_os_str()).copied().unwrap_or_else(|| {
+        let inode = disk.names.file(path).unwrap_or_else(|| {
             disk.inodes.push(Inode::default());
             disk.inodes.len() - 1
         });
-        disk.names.insert(path.into(), inode);
-        disk.durable_names.insert(path.into(), inode);
+        disk.make_parents(path);
+        disk.names.insert_durably(path, inode);
 
-        let bytes = Arc::new(bytes);
-        let cache = Arc::clone(&bytes);
-        disk.inodes[inode] = Inode { cache, durable: bytes, ..Inode::default() };
+        let mut contents = Contents::default();
+        contents.write(&bytes, 0);
+        disk.inodes[inode] = disk.inodes[inode].with_contents(contents);
     }
 }

@@ -12,15 +12,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::{SECTOR_LEN, SimOp};
-
-/// Keyed by `OsString`, which compares faster than `Path`.
-type Names = BTreeMap<OsString, usize>;
-type Dirs = BTreeSet<OsString>;
+use super::inode::{Attributes, Inode, SectorId};
+use super::names::{NameChange, Names, Survival};
+use super::process::LockOwner;
+use super::{Deletion, SECTOR_LEN, SimOp};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
@@ -28,11 +28,15 @@ pub(super) struct Disk {
     pub(super) generation: u64,
     pub(super) inodes: Vec<Inode>,
     pub(super) names: Names,
-    pub(super) durable_names: Names,
-    pub(super) pending: Vec<(u64, NameChange)>,
-    pub(super) dirs: Dirs,
-    pub(super) durable_dirs: Dirs,
-    pub(super) locks: Dirs,
+    pub(super) device: u64,
+    /// The locks of [`crate::fs::FileSystem`], by path.
+    pub(super) locks: BTreeSet<OsString>,
+    /// The locks of attached processes.
+    pub(super) inode_locks: BTreeMap<usize, LockOwner>,
+    /// The attached processes that are alive, with the number of changes that each may still make.
+    pub(super) processes: BTreeMap<u64, u64>,
+    pub(super) deletion_filter: Option<fn(&Path) -> bool>,
+    pub(super) deletions: Vec<Deletion>,
     pub(super) capacity: Option<u64>,
     pub(super) total_bytes: Option<u64>,
     pub(super) needs_parity: bool,
@@ -47,44 +51,9 @@ pub(super) struct Disk {
     pub(super) waited: Duration,
     pub(super) calls: u64,
     pub(super) changes: u64,
-    /// Numbers unsynced changes in write order.
-    order: u64,
+    /// Numbers unsynced changes in write order, and also processes and their handles.
+    pub(super) order: u64,
     pub(super) trace: Option<Vec<(SimOp, PathBuf)>>,
-}
-
-/// A file. Its contents are shared with forks of the disk until written.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Inode {
-    pub(super) cache: Arc<Vec<u8>>,
-    pub(super) durable: Arc<Vec<u8>>,
-    /// Each dirty sector, with the order number of its last write.
-    pub(super) dirty: BTreeMap<usize, u64>,
-    /// The order number of an unsynced size change.
-    pub(super) resized: Option<u64>,
-    /// Sectors that cannot be read until they are written.
-    pub(super) unreadable: BTreeSet<usize>,
-    /// Sectors that the device will write to the wrong location.
-    pub(super) misdirected: BTreeMap<usize, SectorId>,
-    /// The start and end offsets of the last write.
-    pub(super) last_write: (usize, usize),
-}
-
-/// A sector of a file.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SectorId {
-    pub(super) inode: usize,
-    pub(super) sector: usize,
-}
-
-/// A directory change that has not been fsynced.
-#[derive(Clone, Debug)]
-pub(super) enum NameChange {
-    Link(PathBuf, usize),
-    /// Includes the inode, so that the right file gets the new name whatever a crash leaves under
-    /// the old one.
-    Rename(PathBuf, PathBuf, usize),
-    Unlink(PathBuf),
-    MakeDir(PathBuf),
 }
 
 /// An injected fault that fires after `skip` more calls of type `op`.
@@ -104,7 +73,10 @@ pub(super) enum Effect {
 
 /// A change that a crash keeps or drops as a unit.
 enum Unsynced {
-    Name(NameChange),
+    Name,
+    /// An inode, and the size to which it was cut.
+    Truncation(usize, usize),
+    Attributes(usize, Attributes),
     Size(usize),
     Sector(SectorId),
 }
@@ -172,12 +144,17 @@ impl Disk {
     }
 
     pub(super) fn used(&self) -> u64 {
-        self.names.values().map(|inode| self.inodes[*inode].cache.len() as u64).sum()
+        let mut counted = BTreeSet::new();
+        self.names
+            .files
+            .values()
+            .filter(|inode| !self.inodes[**inode].is_hard_linked || counted.insert(**inode))
+            .map(|inode| self.inodes[*inode].cache.len() as u64)
+            .sum()
     }
 
     pub(super) fn find(&self, path: &Path) -> io::Result<usize> {
-        let inode = self.names.get(path.as_os_str()).copied();
-        inode.ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.names.file(path).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     pub(super) fn next_order(&mut self) -> u64 {
@@ -185,10 +162,42 @@ impl Disk {
         self.order
     }
 
-    pub(super) fn name(&mut self, naming: NameChange) {
-        naming.apply(&mut self.names, &mut self.dirs);
+    pub(super) fn name(&mut self, change: NameChange<'_>, survival: Survival) {
         let order = self.next_order();
-        self.pending.push((order, naming));
+        self.names.change(change, survival, order);
+    }
+
+    /// Adds a file or a directory, and returns its inode number.
+    pub(super) fn create(&mut self, path: &Path, inode: Inode, survival: Survival) -> usize {
+        let number = self.inodes.len();
+        let change = if inode.is_dir { NameChange::MakeDir } else { NameChange::Link };
+        self.inodes.push(inode);
+        self.name(change(path, number), survival);
+        number
+    }
+
+    /// Treats a missing directory and its missing ancestors as having existed all along.
+    pub(super) fn make_dirs(&mut self, path: &Path) {
+        if path.as_os_str().is_empty() || self.names.dir(path).is_some() {
+            return;
+        }
+
+        self.make_parents(path);
+        self.create(path, Inode::directory(), Survival::Causal);
+        self.names.commit(|change| change.order == self.order);
+    }
+
+    pub(super) fn make_parents(&mut self, path: &Path) {
+        if let Some(parent) = path.parent() {
+            self.make_dirs(parent);
+        }
+    }
+
+    pub(super) fn resize(&mut self, inode: usize, len: usize) {
+        let order = self.next_order();
+        let file = &mut self.inodes[inode];
+        file.cache.resize(len);
+        file.resized = Some(order);
     }
 
     /// Writes to the cache and marks the sectors dirty.
@@ -199,17 +208,13 @@ impl Disk {
         let file = &mut self.inodes[inode];
         let size = file.cache.len();
         let first = first.min(size / SECTOR_LEN);
-        let cache = Arc::make_mut(&mut file.cache);
-        if size < end {
-            cache.resize(end, 0);
-        }
 
-        cache[start..end].copy_from_slice(bytes);
+        file.cache.write(bytes, start);
         file.last_write = (start, end);
 
         let sectors = first..end.div_ceil(SECTOR_LEN);
         self.order += sectors.len() as u64;
-        file.dirty.extend(sectors.zip(order + 1..));
+        file.dirty.insert(sectors, order + 1);
 
         if size < end {
             let order = self.next_order();
@@ -220,7 +225,7 @@ impl Disk {
     /// Picks a sector of any linked file, other than `meant`.
     pub(super) fn elsewhere(&self, seed: u64, meant: SectorId) -> Option<SectorId> {
         let mut random = Random(seed);
-        let candidates = self.names.values().flat_map(|inode| {
+        let candidates = self.names.files.values().flat_map(|inode| {
             let sectors = self.inodes[*inode].durable.len() / SECTOR_LEN;
             (0..sectors).map(|sector| SectorId { inode: *inode, sector })
         });
@@ -239,35 +244,41 @@ impl Disk {
             return;
         }
 
-        if let Some(other) = file.misdirected.remove(&at.sector) {
-            let mut sector = file.cache[start..end].to_vec();
-            sector.resize(SECTOR_LEN, 0);
-            let other_file = &mut self.inodes[other.inode];
-            let there = other.sector * SECTOR_LEN..(other.sector + 1) * SECTOR_LEN;
-            if there.end <= other_file.durable.len() {
-                Arc::make_mut(&mut other_file.durable)[there].copy_from_slice(&sector);
-            }
+        let Some(other) = file.misdirected.remove(&at.sector) else {
+            file.durable.copy_from(&file.cache, start..end);
             return;
-        }
+        };
 
-        let durable = Arc::make_mut(&mut file.durable);
-        if durable.len() < end {
-            durable.resize(end, 0);
+        let mut sector = [0; SECTOR_LEN];
+        file.cache.read(&mut sector, start);
+        let durable = &mut self.inodes[other.inode].durable;
+        if (other.sector + 1) * SECTOR_LEN <= durable.len() {
+            durable.write(&sector, other.sector * SECTOR_LEN);
         }
-        durable[start..end].copy_from_slice(&file.cache[start..end]);
+    }
+
+    fn write_back_range(&mut self, inode: usize, sectors: Range<usize>) {
+        let file = &mut self.inodes[inode];
+        let bytes = sectors.start * SECTOR_LEN..(sectors.end * SECTOR_LEN).min(file.cache.len());
+        if !file.misdirected.is_empty() {
+            sectors.for_each(|sector| self.write_back(SectorId { inode, sector }));
+        } else if !bytes.is_empty() {
+            file.durable.copy_from(&file.cache, bytes);
+        }
     }
 
     /// Makes a whole file durable.
     pub(super) fn sync(&mut self, inode: usize) {
         let file = &mut self.inodes[inode];
         file.resized = None;
+        file.old_attributes = None;
 
-        let len = file.cache.len();
-        if file.durable.len() != len {
-            Arc::make_mut(&mut file.durable).resize(len, 0);
+        if let Some((_, len)) = file.truncated.take() {
+            file.truncate_durable(len);
         }
-        for sector in std::mem::take(&mut file.dirty).into_keys() {
-            self.write_back(SectorId { inode, sector });
+        file.durable.resize(file.cache.len());
+        for sectors in std::mem::take(&mut file.dirty).ranges() {
+            self.write_back_range(inode, sectors);
         }
     }
 
@@ -275,12 +286,16 @@ impl Disk {
     /// clean.
     pub(super) fn sync_in_part(&mut self, inode: usize, mut keep: impl FnMut() -> bool) {
         let file = &mut self.inodes[inode];
+        if let Some((_, len)) = file.truncated.take()
+            && keep()
+        {
+            file.truncate_durable(len);
+        }
         if file.resized.take().is_some() && keep() {
-            let len = file.cache.len();
-            Arc::make_mut(&mut file.durable).resize(len, 0);
+            file.durable.resize(file.cache.len());
         }
 
-        for sector in std::mem::take(&mut file.dirty).into_keys() {
+        for (sector, _) in std::mem::take(&mut file.dirty).sectors() {
             if keep() {
                 self.write_back(SectorId { inode, sector });
             }
@@ -289,9 +304,32 @@ impl Disk {
 
     /// Returns the number of unsynced sectors, sizes and name changes.
     pub(super) fn unsynced(&self) -> usize {
-        let files = self.inodes.iter();
-        let of_files = files.map(|file| file.dirty.len() + usize::from(file.resized.is_some()));
-        self.pending.len() + of_files.sum::<usize>()
+        self.names.pending().len() + self.inodes.iter().map(Inode::unsynced).sum::<usize>()
+    }
+
+    /// Marks every file clean, and returns the unsynced changes in write order.
+    fn take_unsynced(&mut self) -> Vec<(u64, Unsynced)> {
+        let names = self.names.pending().iter();
+        let mut unsynced: Vec<_> = names.map(|change| (change.order, Unsynced::Name)).collect();
+
+        for (inode, file) in self.inodes.iter_mut().enumerate() {
+            if let Some(order) = file.resized.take() {
+                unsynced.push((order, Unsynced::Size(inode)));
+            }
+            if let Some((order, len)) = file.truncated.take() {
+                unsynced.push((order, Unsynced::Truncation(inode, len)));
+            }
+            if let Some((order, old)) = file.old_attributes.take() {
+                let new = std::mem::replace(&mut file.attributes, old);
+                unsynced.push((order, Unsynced::Attributes(inode, new)));
+            }
+            for (sector, order) in std::mem::take(&mut file.dirty).sectors() {
+                unsynced.push((order, Unsynced::Sector(SectorId { inode, sector })));
+            }
+        }
+
+        unsynced.sort_unstable_by_key(|(order, _)| *order);
+        unsynced
     }
 
     /// Simulates a power loss. `keep` selects the surviving unsynced changes by write order.
@@ -302,51 +340,30 @@ impl Disk {
         self.lying = false;
         self.hang = Duration::ZERO;
 
-        let mut unsynced: Vec<(u64, Unsynced)> = Vec::new();
-        for (order, naming) in std::mem::take(&mut self.pending) {
-            unsynced.push((order, Unsynced::Name(naming)));
-        }
-
-        for (inode, file) in self.inodes.iter_mut().enumerate() {
-            if let Some(order) = file.resized.take() {
-                unsynced.push((order, Unsynced::Size(inode)));
-            }
-            for (sector, order) in std::mem::take(&mut file.dirty) {
-                unsynced.push((order, Unsynced::Sector(SectorId { inode, sector })));
-            }
-        }
-
-        unsynced.sort_unstable_by_key(|(order, _)| *order);
-        for (at, (_, change)) in unsynced.into_iter().enumerate() {
+        let mut kept_names = BTreeSet::new();
+        for (at, (order, change)) in self.take_unsynced().into_iter().enumerate() {
             if !keep(at) {
                 continue;
             }
 
             match change {
-                Unsynced::Name(naming) => {
-                    naming.apply(&mut self.durable_names, &mut self.durable_dirs);
-                }
+                Unsynced::Name => _ = kept_names.insert(order),
+                Unsynced::Truncation(inode, len) => self.inodes[inode].truncate_durable(len),
+                Unsynced::Attributes(inode, new) => self.inodes[inode].attributes = new,
                 Unsynced::Size(inode) => {
-                    let len = self.inodes[inode].cache.len();
-                    Arc::make_mut(&mut self.inodes[inode].durable).resize(len, 0);
+                    let file = &mut self.inodes[inode];
+                    file.durable.resize(file.cache.len());
                 }
                 Unsynced::Sector(sector_id) => self.write_back(sector_id),
             }
         }
 
-        // Losing a directory loses its contents.
-        let lost: Vec<_> = self.dirs.difference(&self.durable_dirs).cloned().collect();
-        let stays = |path: &OsString| !lost.iter().any(|dir| Path::new(path).starts_with(dir));
-        self.durable_names.retain(|path, _| stays(path));
-        self.durable_dirs.retain(stays);
-        self.dirs.clone_from(&self.durable_dirs);
-        self.names.clone_from(&self.durable_names);
-
-        let named: BTreeSet<_> = self.names.values().copied().collect();
+        self.names.commit(|change| kept_names.contains(&change.order));
+        let named = self.names.reload(|inode| self.inodes[inode].is_dir);
         for (inode, file) in self.inodes.iter_mut().enumerate() {
             if named.contains(&inode) {
                 file.misdirected.clear();
-                file.cache = Arc::clone(&file.durable);
+                file.cache = file.durable.clone();
             } else {
                 *file = Inode::default();
             }
@@ -357,49 +374,17 @@ impl Disk {
     pub(super) fn end_process(&mut self) {
         self.generation += 1;
         self.locks.clear();
+        self.inode_locks.clear();
+        self.processes.clear();
         self.power = None;
     }
 
     /// Flips a bit on the device, and in the cache unless the sector is dirty.
     pub(super) fn flip(&mut self, inode: usize, byte: usize, bit: u8) {
         let file = &mut self.inodes[inode];
-        let shown = !file.dirty.contains_key(&(byte / SECTOR_LEN));
-        if let Some(byte) = Arc::make_mut(&mut file.durable).get_mut(byte) {
-            *byte ^= 1 << (bit % 8);
-        }
-        if shown && let Some(byte) = Arc::make_mut(&mut file.cache).get_mut(byte) {
-            *byte ^= 1 << (bit % 8);
-        }
-    }
-}
-
-impl NameChange {
-    pub(super) fn apply(&self, names: &mut Names, dirs: &mut Dirs) {
-        match self {
-            Self::Link(path, inode) => {
-                names.insert(path.into(), *inode);
-            }
-            Self::Rename(from, to, inode) => {
-                if names.get(from.as_os_str()) == Some(inode) {
-                    names.remove(from.as_os_str());
-                }
-                names.insert(to.into(), *inode);
-            }
-            Self::Unlink(path) => {
-                names.remove(path.as_os_str());
-            }
-            Self::MakeDir(path) => {
-                dirs.insert(path.into());
-            }
-        }
-    }
-
-    pub(super) fn dir(&self) -> Option<&Path> {
-        match self {
-            Self::Link(path, _)
-            | Self::Rename(path, ..)
-            | Self::Unlink(path)
-            | Self::MakeDir(path) => path.parent(),
+        file.durable.flip(byte, bit);
+        if !file.dirty.contains(byte / SECTOR_LEN) {
+            file.cache.flip(byte, bit);
         }
     }
 }

@@ -2,14 +2,15 @@
 //!
 //! Calls are counted and can be made to fail. A handle from before a crash has no effect.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::device::{Disk, Inode, NameChange, Random, SectorId, broken, lock};
-use super::{SECTOR_LEN, SimFs, SimOp};
+use super::device::{Disk, broken, lock};
+use super::inode::Inode;
+use super::names::{NameChange, Survival};
+use super::{SimFs, SimOp};
 use crate::fs::{FileSystem, LogFile};
 
 /// An open file of [`SimFs`]. Every call on it fails after a crash.
@@ -35,38 +36,20 @@ impl FileSystem for SimFs {
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         let disk = &mut *self.disk();
-        for dir in path.ancestors().skip(1) {
-            // Missing ancestors are treated as having existed all along.
-            if disk.dirs.insert(dir.into()) {
-                disk.durable_dirs.insert(dir.into());
-            }
-        }
-
-        if !disk.dirs.contains(path.as_os_str()) {
-            disk.name(NameChange::MakeDir(path.to_owned()));
+        disk.make_parents(path);
+        if !path.as_os_str().is_empty() && disk.names.dir(path).is_none() {
+            disk.create(path, Inode::directory(), Survival::Independent);
         }
         Ok(())
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let disk = self.disk();
-        Ok(disk.names.contains_key(path.as_os_str()) || disk.dirs.contains(path.as_os_str()))
+        Ok(self.disk().names.find(path).is_some())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let disk = self.disk();
-        // A byte prefix test rules out most paths without parsing them.
-        let written = path.as_os_str().as_encoded_bytes();
-        let names: BTreeSet<_> = disk
-            .names
-            .keys()
-            .chain(&disk.dirs)
-            .filter(|child| child.as_encoded_bytes().starts_with(written))
-            .map(Path::new)
-            .filter(|child| child.parent() == Some(path))
-            .filter_map(|child| Some(child.file_name()?.to_string_lossy().into_owned()))
-            .collect();
-        Ok(names.into_iter().collect())
+        let names = self.disk().names.list(path);
+        Ok(names.iter().map(|name| name.to_string_lossy().into_owned()).collect())
     }
 
     fn open(&self, path: &Path) -> io::Result<SimFile> {
@@ -82,13 +65,12 @@ impl FileSystem for SimFs {
     fn create(&self, path: &Path) -> io::Result<SimFile> {
         let mut disk = self.disk();
         disk.call(SimOp::Create, path)?;
-        if disk.names.contains_key(path.as_os_str()) {
+        if disk.names.find(path).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
 
-        disk.inodes.push(Inode::default());
-        let inode = disk.inodes.len() - 1;
-        disk.name(NameChange::Link(path.to_owned(), inode));
+        disk.make_parents(path);
+        let inode = disk.create(path, Inode::default(), Survival::Independent);
         Ok(SimFile {
             disk: Arc::clone(&self.disk),
             path: path.to_owned(),
@@ -100,8 +82,9 @@ impl FileSystem for SimFs {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk();
         disk.call(SimOp::Rename, to)?;
-        let inode = disk.find(from)?;
-        disk.name(NameChange::Rename(from.to_owned(), to.to_owned(), inode));
+        disk.find(from)?;
+        disk.make_parents(to);
+        disk.name(NameChange::Rename(from, to), Survival::Independent);
         Ok(())
     }
 
@@ -109,29 +92,13 @@ impl FileSystem for SimFs {
         let mut disk = self.disk();
         disk.call(SimOp::Remove, path)?;
         disk.find(path)?;
-        disk.name(NameChange::Unlink(path.to_owned()));
+        disk.name(NameChange::Unlink(path), Survival::Independent);
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let disk = &mut *self.disk();
-        disk.call(SimOp::SyncDir, path)?;
-        disk.wait();
-
-        if disk.lying {
-            return Ok(());
-        }
-
-        let names = &mut disk.durable_names;
-        let dirs = &mut disk.durable_dirs;
-        disk.pending.retain(|(_, naming)| {
-            let here = naming.dir() == Some(path);
-            if here {
-                naming.apply(names, dirs);
-            }
-            !here
-        });
-        Ok(())
+        disk.sync_dir(disk.names.dir(path), path)
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<SimLock>> {
@@ -181,10 +148,6 @@ impl SimFile {
         let disk = lock(&self.disk);
         if disk.generation == self.generation { Ok(disk) } else { Err(broken()) }
     }
-
-    fn at(&self, offset: usize) -> SectorId {
-        SectorId { inode: self.inode, sector: offset / SECTOR_LEN }
-    }
 }
 
 impl LogFile for SimFile {
@@ -193,81 +156,21 @@ impl LogFile for SimFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut disk = self.alive()?;
-        let misdirected = disk.call(SimOp::Read, &self.path)?;
-        let cache = &disk.inodes[self.inode].cache;
-        let rest = cache.get(offset as usize..).unwrap_or_default();
-        let len = disk.transfer(rest.len().min(buffer.len()))?;
-        let sectors = offset as usize / SECTOR_LEN..(offset as usize + len).div_ceil(SECTOR_LEN);
-        if disk.inodes[self.inode].unreadable.range(sectors).next().is_some() {
-            return Err(io::Error::other("a medium error"));
-        }
-
-        let other = misdirected.and_then(|seed| disk.elsewhere(seed, self.at(offset as usize)));
-        let Some(other) = other else {
-            buffer[..len].copy_from_slice(&rest[..len]);
-            return Ok(len);
-        };
-
-        let there = &disk.inodes[other.inode].durable;
-        let found = there.get(other.sector * SECTOR_LEN..).unwrap_or_default();
-        let found = &found[..len.min(found.len())];
-        buffer[..found.len()].copy_from_slice(found);
-        buffer[found.len()..len].fill(0);
-        Ok(len)
+        self.alive()?.read_at(self.inode, &self.path, buffer, offset as usize)
     }
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        let disk = &mut *self.alive()?;
-        let misdirected = disk.call(SimOp::Write, &self.path)?;
-        let len = disk.transfer(bytes.len())?;
-        let start = offset as usize;
-        let end = offset as usize + len;
-        let size = disk.inodes[self.inode].cache.len();
-        let more = end.saturating_sub(size) as u64;
-        if disk.capacity.is_some_and(|most| more > 0 && disk.used() + more > most) {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-
-        disk.write(self.inode, &bytes[..len], start);
-        let written = start.div_ceil(SECTOR_LEN)..end / SECTOR_LEN;
-        disk.inodes[self.inode].unreadable.retain(|sector| !written.contains(sector));
-
-        // The write's first sector is misdirected on write-back.
-        let target = misdirected.and_then(|seed| disk.elsewhere(seed, self.at(start)));
-        if let Some(target) = target {
-            disk.inodes[self.inode].misdirected.insert(start / SECTOR_LEN, target);
-        }
-        Ok(len)
+        self.alive()?.write_at(self.inode, &self.path, bytes, offset as usize)
     }
 
     fn sync_data(&mut self) -> io::Result<()> {
-        let disk = &mut *self.alive()?;
-        let called = disk.call(SimOp::Sync, &self.path);
-        disk.wait();
-
-        if called.is_err() {
-            // Without power, the cache stays untouched until the crash.
-            if disk.power != Some(0) {
-                let mut random = Random(disk.calls);
-                disk.sync_in_part(self.inode, || random.coin());
-            }
-            return called.map(|_| ());
-        }
-
-        if !disk.lying {
-            disk.sync(self.inode);
-        }
-        Ok(())
+        self.alive()?.sync_file(self.inode, &self.path)
     }
 
     fn set_size(&mut self, size: u64) -> io::Result<()> {
-        let disk = &mut *self.alive()?;
+        let mut disk = self.alive()?;
         disk.call(SimOp::Write, &self.path)?;
-        let order = disk.next_order();
-        let file = &mut disk.inodes[self.inode];
-        Arc::make_mut(&mut file.cache).resize(size as usize, 0);
-        file.resized = Some(order);
+        disk.resize(self.inode, size as usize);
         Ok(())
     }
 }

@@ -1,9 +1,9 @@
 //! Replaces a file so that readers see either its old or its new contents.
 
-use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
+
+use paxos_env::fs::{self, File, Permissions, fchown};
 
 use crate::private;
 
@@ -61,7 +61,7 @@ pub fn write_atomically(
     })?;
 
     if fsync == Fsync::FileAndDirectory {
-        File::open(private::parent_of(path))?.sync_all()?;
+        fs::sync_dir(private::parent_of(path))?;
     }
     Ok(())
 }
@@ -69,7 +69,7 @@ pub fn write_atomically(
 fn create(path: &Path, temporary: &Path, access: Access) -> io::Result<File> {
     let with_mode = |mode| File::options().write(true).create_new(true).mode(mode).open(temporary);
     match access {
-        Access::Private => private::create_file(temporary),
+        Access::Private => private::create_env_file(temporary),
         Access::Mode(mode) => with_mode(mode),
         Access::Unchanged => {
             let old = match fs::metadata(path) {
@@ -77,7 +77,7 @@ fn create(path: &Path, temporary: &Path, access: Access) -> io::Result<File> {
                 old => old?,
             };
 
-            let file = private::create_file(temporary)?;
+            let file = private::create_env_file(temporary)?;
             private::ignore_refusal(fchown(&file, Some(old.uid()), Some(old.gid())))?;
             let permissions = Permissions::from_mode(old.mode() & 0o777);
             private::ignore_refusal(file.set_permissions(permissions))?;
@@ -106,7 +106,7 @@ mod tests {
         replace(&path, Access::Private)?;
         assert_eq!(fs::read_to_string(&path)?, "new");
         assert_eq!(io::read_to_string(reader)?, "old");
-        assert!(!path.with_extension("tmp").exists());
+        assert!(!fs::is_present(path.with_extension("tmp")));
         Ok(())
     }
 
@@ -133,7 +133,7 @@ mod tests {
         fs::create_dir(&path)?;
 
         assert!(replace(&path, Access::Private).is_err());
-        assert!(!path.with_extension("tmp").exists());
+        assert!(!fs::is_present(path.with_extension("tmp")));
         Ok(())
     }
 }

@@ -9,7 +9,6 @@
 //! - Snapshots leave half of the reserve to the log.
 //! - A wait ends when the log is dropped or poisoned, or when all its nodes are shutting down.
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use paxos_core::pacing::Throttle;
+use paxos_env::fs::File;
 
 use crate::fs::{FileSystem, LogFile, is_out_of_descriptors};
 
@@ -102,7 +102,7 @@ impl State {
 }
 
 fn warn(throttle: &Mutex<Throttle<Instant>>, path: &Path, error: &io::Error, action: &str) {
-    if lock(throttle).admit(Instant::now(), WARNING_INTERVAL) {
+    if lock(throttle).admit(paxos_env::time::now(), WARNING_INTERVAL) {
         tracing::warn!(
             ?path,
             %error,
@@ -200,6 +200,16 @@ impl<F: FileSystem> FileSystem for RetryFs<F> {
 
     fn create(&self, path: &Path) -> io::Result<Self::File> {
         self.retry(path, || self.inner.create(path)).map(|file| self.track(file))
+    }
+
+    #[cfg(feature = "sim")]
+    fn open_mounted(&self, path: &Path) -> Option<io::Result<File>> {
+        self.inner.open_mounted(path)
+    }
+
+    #[cfg(feature = "sim")]
+    fn create_mounted(&self, path: &Path) -> Option<io::Result<File>> {
+        self.inner.create_mounted(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

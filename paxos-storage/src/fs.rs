@@ -9,17 +9,22 @@
 //! - A file's contents and size are durable only after [`LogFile::sync_data`] succeeds.
 //! - A directory entry is durable only after [`FileSystem::sync_dir`] succeeds.
 
+mod open;
+
 use std::fmt;
-use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
+use paxos_env::fs::{self, OpenOptions, Permissions, TryLockError};
 use rustix::io::Errno;
 
 use crate::layout::META;
 use crate::private;
+
+pub(crate) use open::{FileOf, OpenExt};
 
 /// A directory tree with explicit durability. Cheap to clone.
 pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
@@ -43,6 +48,20 @@ pub trait FileSystem: Clone + fmt::Debug + Send + 'static {
 
     /// Creates an empty file. Fails if the path exists.
     fn create(&self, path: &Path) -> io::Result<Self::File>;
+
+    /// Takes the place of `open` if this file system follows a mounted simulated disk.
+    #[cfg(feature = "sim")]
+    #[doc(hidden)]
+    fn open_mounted(&self, _path: &Path) -> Option<io::Result<fs::File>> {
+        None
+    }
+
+    /// Takes the place of `create` if this file system follows a mounted simulated disk.
+    #[cfg(feature = "sim")]
+    #[doc(hidden)]
+    fn create_mounted(&self, _path: &Path) -> Option<io::Result<fs::File>> {
+        None
+    }
 
     /// Atomically renames a file within its directory, replacing any file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -239,11 +258,11 @@ pub struct RealFs;
 #[derive(Debug)]
 pub struct RealLock {
     /// Closing the file releases the lock.
-    _file: File,
+    _file: fs::File,
 }
 
 impl RealLock {
-    fn take(file: File) -> io::Result<Option<Self>> {
+    fn take(file: fs::File) -> io::Result<Option<Self>> {
         match file.try_lock() {
             Ok(()) => Ok(Some(Self { _file: file })),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -253,10 +272,10 @@ impl RealLock {
 }
 
 /// Opens a lock file, and creates it if it is missing.
-fn open_lock_file(path: &Path) -> io::Result<File> {
+fn open_lock_file(path: &Path) -> io::Result<fs::File> {
     let open = || match OpenOptions::new().read(true).write(true).open(path) {
         // Another user's tool created it. Read access is enough to lock it.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => File::open(path),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => fs::File::open(path),
         opened => opened,
     };
     match open() {
@@ -264,7 +283,7 @@ fn open_lock_file(path: &Path) -> io::Result<File> {
         opened => return opened,
     }
 
-    let file = match private::create_file(path) {
+    let file = match private::create_env_file(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return open(),
         created => created?,
     };
@@ -276,21 +295,27 @@ fn open_lock_file(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+fn open_private(path: &Path) -> io::Result<fs::File> {
+    // It may be a temporary file or a spare segment that was created with a wider mode.
+    private::restrict(path)?;
+    OpenOptions::new().read(true).write(true).open(path)
+}
+
 impl FileSystem for RealFs {
     type File = File;
     type Lock = RealLock;
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        let missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
+        let missing = |dir: &&Path| !dir.as_os_str().is_empty() && !fs::is_dir(dir);
         let missing: Vec<_> = path.ancestors().take_while(missing).collect();
         missing.into_iter().rev().try_for_each(|dir| match private::create_dir(dir) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && fs::is_dir(dir) => Ok(()),
             created => created,
         })
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        path.try_exists()
+        fs::exists(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
@@ -303,13 +328,21 @@ impl FileSystem for RealFs {
     }
 
     fn open(&self, path: &Path) -> io::Result<File> {
-        // It may be a temporary file or a spare segment that was created with a wider mode.
-        private::restrict(path)?;
-        OpenOptions::new().read(true).write(true).open(path)
+        open_private(path)?.into_std()
     }
 
     fn create(&self, path: &Path) -> io::Result<File> {
         private::create_file(path)
+    }
+
+    #[cfg(feature = "sim")]
+    fn open_mounted(&self, path: &Path) -> Option<io::Result<fs::File>> {
+        fs::is_mounted().then(|| open_private(path))
+    }
+
+    #[cfg(feature = "sim")]
+    fn create_mounted(&self, path: &Path) -> Option<io::Result<fs::File>> {
+        fs::is_mounted().then(|| private::create_env_file(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -321,7 +354,7 @@ impl FileSystem for RealFs {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all().map_err(final_error)
+        fs::sync_dir(path).map_err(final_error)
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<RealLock>> {
@@ -351,37 +384,39 @@ impl FileSystem for RealFs {
     }
 
     fn wait(&self, duration: Duration) {
-        std::thread::sleep(duration);
+        paxos_env::thread::sleep(duration);
     }
 
     fn free_bytes(&self, dir: &Path) -> Option<u64> {
-        let stats = rustix::fs::statvfs(dir).ok()?;
-        // Some file systems report zero blocks, and so zero free blocks.
-        (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
+        fs::space(dir).ok().map(|space| space.free_bytes)
     }
 
     fn total_bytes(&self, dir: &Path) -> Option<u64> {
-        let stats = rustix::fs::statvfs(dir).ok()?;
-        (stats.f_blocks > 0).then(|| stats.f_blocks.saturating_mul(stats.f_frsize))
+        fs::space(dir).ok().map(|space| space.total_bytes)
     }
 
     fn background(&self, job: Box<dyn FnOnce() + Send>) {
+        // Another thread would not see the simulated disk.
+        if fs::is_mounted() {
+            return job();
+        }
+
         // If no thread can be spawned the job is dropped, which its caller sees as a closed
         // channel.
-        let _ = std::thread::Builder::new().name("paxos-wal-spare".to_owned()).spawn(job);
+        let _ = paxos_env::thread::spawn("paxos-wal-spare", job);
     }
 
     fn uses_descriptors(&self) -> bool {
-        true
+        !fs::is_mounted()
     }
 
     fn make_private(&self, dir: &Path) -> io::Result<()> {
-        if !dir.try_exists()? {
+        if !fs::exists(dir)? {
             return Ok(());
         }
         private::restrict(dir)?;
         let files = self.list(dir)?.into_iter().map(|name| dir.join(name));
-        files.filter(|path| path.is_file()).try_for_each(|path| private::restrict(&path))
+        files.filter(|path| fs::is_file(path)).try_for_each(|path| private::restrict(&path))
     }
 }
 
@@ -413,7 +448,12 @@ impl FileSystem for ReadOnlyFs {
     }
 
     fn open(&self, path: &Path) -> io::Result<File> {
-        File::open(path)
+        fs::File::open(path)?.into_std()
+    }
+
+    #[cfg(feature = "sim")]
+    fn open_mounted(&self, path: &Path) -> Option<io::Result<fs::File>> {
+        fs::is_mounted().then(|| fs::File::open(path))
     }
 
     fn create(&self, _path: &Path) -> io::Result<File> {
@@ -434,7 +474,7 @@ impl FileSystem for ReadOnlyFs {
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<RealLock>> {
-        match File::open(path) {
+        match fs::File::open(path) {
             Ok(file) => RealLock::take(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => RealFs.try_lock(path),
             Err(error) => Err(error),

@@ -18,7 +18,7 @@ use paxos_core::port::{Format, LoadRange, Loaded, Recovered, SnapshotReader, Sto
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::error::failed;
-use crate::fs::{FileSystem, ReadOnlyFs};
+use crate::fs::{FileOf, FileSystem, OpenExt as _, ReadOnlyFs};
 use crate::index::Group;
 use crate::layout::{End, SegmentHead, segment_name};
 use crate::locations::Location;
@@ -65,7 +65,7 @@ pub struct Inspection<F: FileSystem = ReadOnlyFs> {
     /// The selected group.
     group: GroupId,
     /// The most recently read segment.
-    open: Option<(u64, F::File)>,
+    open: Option<(u64, FileOf<F>)>,
     /// The contents of that segment, if they needed a repair.
     repaired: Option<Bytes>,
     /// Declared last, so that the lock is released after every file is closed.
@@ -292,7 +292,7 @@ impl<F: FileSystem> Inspection<F> {
                 let read = || SegmentBytes::read(&self.fs, &path, location.sequence, Vec::new());
                 let repaired = self.found.is_repaired(&path).then(read).transpose()?;
                 self.repaired = repaired.map(|segment| segment.bytes.into());
-                self.fs.open(&path).map_err(failed("cannot open", &path))?
+                self.fs.open_file(&path).map_err(failed("cannot open", &path))?
             }
         };
         if let Some(bytes) = &self.repaired {

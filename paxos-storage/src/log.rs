@@ -26,9 +26,10 @@ use paxos_core::ids::{GroupId, Incarnation, Slot};
 use paxos_core::message::Origin;
 use paxos_core::port::{LoadRange, Loaded, StorageError};
 use paxos_core::value::Value;
+use paxos_env::time;
 
 use crate::error::{corrupt, damaged_since_start, failed};
-use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
+use crate::fs::{FileOf, FileSystem, LogFile, OpenExt as _, is_full, read_up_to, sync, write_all};
 use crate::index::{Group, Segments};
 use crate::layout::{
     Checkpoint, End, Joint, Kind, Owner, RECORD_HEADER_LEN, Record, RecordFields, RecordHead,
@@ -118,9 +119,9 @@ pub(crate) struct Log<F: FileSystem> {
     groups: BTreeMap<GroupId, Group>,
     segments: Segments,
     spares: Spares<F>,
-    current: Current<F::File>,
+    current: Current<FileOf<F>>,
     writer: Writer,
-    older: Option<OlderSegment<F::File>>,
+    older: Option<OlderSegment<FileOf<F>>>,
     rewrite_below_percent: u8,
     /// `None` if the disk's size is unknown.
     space: Option<Space>,
@@ -184,13 +185,13 @@ impl<F: FileSystem> Log<F> {
 
     /// Fails if someone has deleted a segment, because writes and fsyncs would still succeed.
     fn check_segments_exist(&mut self) -> Result<(), StorageError> {
-        // A simulated disk has no size, and its runs must not depend on the clock.
-        let is_recent = |at: Instant| at.elapsed() < CHECK_INTERVAL;
+        // The disk of the core's simulator has no size, and its runs must not depend on the clock.
+        let is_recent = |at: Instant| time::since(at) < CHECK_INTERVAL;
         if self.space.is_none() || self.checked_at.is_some_and(is_recent) {
             return Ok(());
         }
 
-        self.checked_at = Some(Instant::now());
+        self.checked_at = Some(time::now());
         for segment in self.segments.iter() {
             let path = self.dir.join(segment_name(segment.sequence));
             if self.fs.exists(&path).is_ok_and(|exists| !exists) {
@@ -371,7 +372,7 @@ impl<F: FileSystem> Log<F> {
         trailer: &[u8],
     ) -> Result<(), StorageError> {
         let path = self.dir.join(segment_name(sequence));
-        let mut file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
+        let mut file = self.fs.open_file(&path).map_err(failed("cannot open", &path))?;
         file.set_size(size).map_err(failed("cannot truncate", &path))?;
         self.segments.resize(sequence, size);
         if trailer.is_empty() {
@@ -480,7 +481,7 @@ impl<F: FileSystem> Log<F> {
         &mut self,
         location: Location,
         chunk: &mut Chunk,
-        read: impl Fn((&F::File, u32, &Path), &mut Chunk) -> Result<T, StorageError>,
+        read: impl Fn((&FileOf<F>, u32, &Path), &mut Chunk) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let path = self.segment_path(location);
         let attempt = |log: &mut Self, chunk: &mut Chunk| {
@@ -507,7 +508,7 @@ impl<F: FileSystem> Log<F> {
         self.dir.join(segment_name(location.sequence))
     }
 
-    fn segment(&mut self, sequence: u64) -> Result<(&F::File, u32), StorageError> {
+    fn segment(&mut self, sequence: u64) -> Result<(&FileOf<F>, u32), StorageError> {
         if sequence == self.current.sequence {
             return Ok((&self.current.file, self.writer.salt));
         }
@@ -516,7 +517,7 @@ impl<F: FileSystem> Log<F> {
             Some(older) if older.sequence == sequence => older,
             _ => {
                 let path = self.dir.join(segment_name(sequence));
-                let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
+                let file = self.fs.open_file(&path).map_err(failed("cannot open", &path))?;
                 let head = read_up_to(&file, 0, SEGMENT_HEADER_LEN as usize)
                     .map_err(failed("cannot read", &path))?;
                 let head = SegmentHead::decode(&head).map_err(|why| why.of(&path))?;
@@ -562,7 +563,7 @@ impl<F: FileSystem> NewSegment<'_, F> {
         checkpoint: &Checkpoint,
         need: u64,
         moved: &[Moved],
-    ) -> Result<(Current<F::File>, Vec<u64>), StorageError> {
+    ) -> Result<(Current<FileOf<F>>, Vec<u64>), StorageError> {
         let checkpoint = checkpoint.encode();
         // The writer switches back to the current group after the moved records.
         let turns = writer.turns(moved.iter().map(Moved::group).chain([writer.group()]));
@@ -588,7 +589,7 @@ impl<F: FileSystem> NewSegment<'_, F> {
             taken => taken,
         };
         let spare = taken.map_err(failed("cannot create a segment in", self.dir))?;
-        let mut file = self.fs.open(&spare).map_err(failed("cannot open", &spare))?;
+        let mut file = self.fs.open_file(&spare).map_err(failed("cannot open", &spare))?;
         let capacity = file.size().map_err(failed("cannot get the size of", &spare))?;
         assert!(capacity >= least, "a spare has the size it was made with");
 

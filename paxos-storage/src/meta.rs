@@ -18,7 +18,7 @@ use paxos_core::codec::{decode_membership, encode_membership};
 use paxos_core::ids::{ClusterId, GroupId, Incarnation, ReplicaId};
 use paxos_core::port::{Format, Start};
 
-use crate::fs::{FileSystem, LogFile, is_full, read_up_to, sync, write_all};
+use crate::fs::{FileSystem, LogFile, OpenExt as _, is_full, read_up_to, sync, write_all};
 use crate::layout::{META, Owner, VERSION};
 use crate::retired::Retired;
 use crate::returns::{Position, Return, Returns};
@@ -281,7 +281,7 @@ impl Meta {
             return Ok(None);
         }
 
-        let read = |path: &Path| read_up_to(&fs.open(path)?, 0, LEN_MAX);
+        let read = |path: &Path| read_up_to(&fs.open_file(path)?, 0, LEN_MAX);
         let error = match read(&path).map_err(MetaError::Io).and_then(|bytes| Self::decode(&bytes))
         {
             Err(error @ (MetaError::Io(_) | MetaError::Damaged(_))) => error,
@@ -301,8 +301,11 @@ impl Meta {
     pub(crate) fn write<F: FileSystem>(&self, fs: &F, dir: &Path) -> io::Result<()> {
         let temporary = dir.join(META_TMP);
         // Overwriting the reserved file in place works even on a full disk.
-        let mut file =
-            if fs.exists(&temporary)? { fs.open(&temporary)? } else { fs.create(&temporary)? };
+        let mut file = if fs.exists(&temporary)? {
+            fs.open_file(&temporary)?
+        } else {
+            fs.create_file(&temporary)?
+        };
         let bytes = self.encode();
         write_all(&mut file, &bytes, 0)?;
         file.set_size(bytes.len() as u64)?;
@@ -320,7 +323,7 @@ impl Meta {
         }
 
         let room = if fs.needs_parity() { self.encode() } else { vec![0; self.encoded_len()] };
-        let kept = fs.create(&temporary).and_then(|mut file| write_all(&mut file, &room, 0));
+        let kept = fs.create_file(&temporary).and_then(|mut file| write_all(&mut file, &room, 0));
         match kept {
             Err(error) if is_full(&error) => match fs.remove(&temporary) {
                 // The file could not even be created.

@@ -7,11 +7,10 @@
 //!
 //! Owners and modes are changed through open descriptors, never through a symbolic link.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
+use paxos_env::fs::{self, DirBuilder, File, OpenOptions, Permissions, fchown};
 use rustix::fs::{AtFlags, Mode, OFlags, fstat, statat};
 
 use crate::layout::META;
@@ -19,7 +18,12 @@ use crate::layout::META;
 const ROOT: u32 = 0;
 
 /// Creates a file of mode 0600, open for reading and writing. Fails if the name is taken.
-pub fn create_file(path: &Path) -> io::Result<File> {
+pub fn create_file(path: &Path) -> io::Result<std::fs::File> {
+    create_env_file(path)?.into_std()
+}
+
+/// Like [`create_file`], but also works on a simulated disk.
+pub fn create_env_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
     if let Err(error) = inherit_owner(path) {
         // Lets the caller retry. The first error is the one to report.
@@ -53,8 +57,9 @@ pub fn inherit_owner(path: &Path) -> io::Result<()> {
 
     // The paths above may have been swapped since, so decide again from descriptors.
     let change = || {
-        let dir = File::open(parent)?;
-        let file = File::from(rustix::fs::openat(&dir, name, NO_FOLLOW, Mode::empty())?);
+        let dir = File::open(parent)?.into_std()?;
+        let descriptor = rustix::fs::openat(&dir, name, NO_FOLLOW, Mode::empty())?;
+        let file = File::from(std::fs::File::from(descriptor));
         let log = statat(&dir, META, AtFlags::SYMLINK_NOFOLLOW).ok();
         let owner = log.filter(|log| log.st_uid != ROOT).map_or_else(|| fstat(&dir), Ok)?;
         let entry = file.metadata()?;
@@ -70,10 +75,6 @@ pub fn inherit_owner(path: &Path) -> io::Result<()> {
 const NO_FOLLOW: OFlags =
     OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
-pub(crate) fn open_no_follow(path: &Path) -> io::Result<File> {
-    Ok(rustix::fs::open(path, NO_FOLLOW, Mode::empty())?.into())
-}
-
 /// Removes the group's and others' access to a file or directory, if the process may.
 pub(crate) fn restrict(path: &Path) -> io::Result<()> {
     let entry = fs::symlink_metadata(path)?;
@@ -83,7 +84,7 @@ pub(crate) fn restrict(path: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    let file = open_no_follow(path);
+    let file = File::open_no_follow(path);
     ignore_refusal(file.and_then(|file| file.set_permissions(Permissions::from_mode(private))))
 }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use paxos_core::port::StorageError;
 
 use crate::error::failed;
-use crate::fs::{FileSystem, LogFile, Unreadable, read_around, sync, write_all};
+use crate::fs::{FileSystem, LogFile, OpenExt as _, Unreadable, read_around, sync, write_all};
 use crate::layout::{SEGMENT_HEADER_LEN, SegmentHead, take_record};
 use crate::parity::{Check, ROW_LEN, Stripe, Trailer, marker};
 
@@ -30,7 +30,7 @@ impl Patch {
     /// Writes the bytes durably. A device replaces an unreadable sector when it is written.
     pub(crate) fn write(&self, fs: &impl FileSystem) -> Result<(), StorageError> {
         let path = &self.path;
-        let mut file = fs.open(path).map_err(failed("cannot open", path))?;
+        let mut file = fs.open_file(path).map_err(failed("cannot open", path))?;
         write_all(&mut file, &self.bytes, self.offset).map_err(failed("cannot repair", path))?;
         sync(&mut file).map_err(failed("cannot sync", path))?;
 
@@ -61,7 +61,7 @@ impl SegmentBytes {
         sequence: u64,
         mut bytes: Vec<u8>,
     ) -> Result<Self, StorageError> {
-        let file = fs.open(path).map_err(failed("cannot open", path))?;
+        let file = fs.open_file(path).map_err(failed("cannot open", path))?;
         let size = file.size().map_err(failed("cannot get the size of", path))?;
         let unreadable =
             read_around(&file, size as usize, &mut bytes).map_err(failed("cannot read", path))?;

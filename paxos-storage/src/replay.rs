@@ -19,7 +19,7 @@ use paxos_core::port::{Recovered, RecoveredVote, Start, StorageError};
 use paxos_core::value::Value;
 
 use crate::error::{corrupt, failed};
-use crate::fs::{FileSystem, LogFile, Unreadable, read_up_to, sync, write_all};
+use crate::fs::{FileSystem, LogFile, OpenExt as _, Unreadable, read_up_to, sync, write_all};
 use crate::index::{Group, Segments};
 use crate::layout::{
     End, Joint, Record, RecordHead, SEGMENT_HEADER_LEN, SegmentHead, segment_name,
@@ -137,7 +137,7 @@ pub(crate) fn look<F: FileSystem>(fs: &F, dir: &Path, meta: &Meta) -> Result<Fou
 /// Truncates the newest segment after its last readable record.
 fn cut<F: FileSystem>(fs: &F, dir: &Path, tail: &Tail) -> Result<(), StorageError> {
     let path = dir.join(segment_name(tail.sequence));
-    let mut file = fs.open(&path).map_err(failed("cannot open", &path))?;
+    let mut file = fs.open_file(&path).map_err(failed("cannot open", &path))?;
     let size = file.size().map_err(failed("cannot get the size of", &path))?;
     if size > tail.end {
         file.set_size(tail.end).map_err(failed("cannot truncate", &path))?;
@@ -352,7 +352,7 @@ impl<F: FileSystem> Reading<'_, F> {
 
     fn read_head(&self, sequence: u64) -> Result<SegmentHead, StorageError> {
         let path = self.path(sequence);
-        let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
+        let file = self.fs.open_file(&path).map_err(failed("cannot open", &path))?;
         let stored = read_up_to(&file, 0, SEGMENT_HEADER_LEN as usize)
             .map_err(failed("cannot read", &path))
             .and_then(|bytes| SegmentHead::decode(&bytes).map_err(|why| why.of(&path)));
@@ -519,7 +519,7 @@ fn save_torn<F: FileSystem>(
     }
 
     let path = dir.join(name);
-    let saved = fs.create(&path).and_then(|mut file| {
+    let saved = fs.create_file(&path).and_then(|mut file| {
         write_all(&mut file, &torn.bytes, 0)?;
         sync(&mut file)
     });

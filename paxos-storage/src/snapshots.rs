@@ -35,7 +35,7 @@ use paxos_core::port::{SnapshotReader, SnapshotStore, SnapshotWriter, StorageErr
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::error::failed;
-use crate::fs::{FileSystem, sync, write_all};
+use crate::fs::{FileOf, FileSystem, OpenExt as _, sync, write_all};
 use crate::layout::Owner;
 use crate::log::SnapshotUsage;
 use crate::retired::Retired;
@@ -313,7 +313,7 @@ fn open_image<F: FileSystem>(
     }
 
     let path = dir.join(Name::Image(manifest.number).to_string());
-    let file = fs.open(&path).map_err(failed("cannot open", &path))?;
+    let file = fs.open_file(&path).map_err(failed("cannot open", &path))?;
     let group = manifest.meta.group;
     let number = manifest.number;
     let blocks = Blocks::new(manifest.owner, group, number, manifest.block_bytes);
@@ -451,15 +451,15 @@ impl<F: FileSystem> StoreState<F> {
         self.clear()
     }
 
-    fn create(&self, name: Name) -> Result<(F::File, PathBuf), StorageError> {
+    fn create(&self, name: Name) -> Result<(FileOf<F>, PathBuf), StorageError> {
         let path = self.path(name);
-        let file = self.fs.create(&path).map_err(failed("cannot create", &path))?;
+        let file = self.fs.create_file(&path).map_err(failed("cannot create", &path))?;
         Ok((file, path))
     }
 
-    fn open(&self, name: Name) -> Result<(F::File, PathBuf), StorageError> {
+    fn open(&self, name: Name) -> Result<(FileOf<F>, PathBuf), StorageError> {
         let path = self.path(name);
-        let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
+        let file = self.fs.open_file(&path).map_err(failed("cannot open", &path))?;
         Ok((file, path))
     }
 
@@ -469,7 +469,7 @@ impl<F: FileSystem> StoreState<F> {
         &mut self,
         meta: &SnapshotMeta,
         turn: WriterId,
-    ) -> Result<(Manifest, (F::File, PathBuf)), StorageError> {
+    ) -> Result<(Manifest, (FileOf<F>, PathBuf)), StorageError> {
         let receiving = self.group_state(meta.group)?.receiving.as_ref();
         let manifest = if let Some((_, manifest)) = receiving {
             manifest.clone()

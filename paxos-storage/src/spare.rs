@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use crate::fs::{
-    FileSystem, LogFile, final_error, is_full, is_out_of_descriptors, sync, write_all,
+    FileSystem, LogFile, OpenExt as _, final_error, is_full, is_out_of_descriptors, sync, write_all,
 };
 use crate::options::WalOptions;
 
@@ -85,7 +85,8 @@ impl<F: FileSystem> Spares<F> {
                 spares.fs.remove(&path)?;
             } else if let Some(number) = spare_number(&name) {
                 spares.next = spares.next.max(number + 1);
-                let usable = spares.ready.len() < kept && spares.fs.open(&path)?.size()? == size;
+                let usable =
+                    spares.ready.len() < kept && spares.fs.open_file(&path)?.size()? == size;
                 if usable {
                     spares.ready.push_back(number);
                 } else {
@@ -333,7 +334,7 @@ fn make<F: FileSystem>(
         return Err(io::ErrorKind::StorageFull.into());
     }
 
-    let mut file = fs.create(&temporary)?;
+    let mut file = fs.create_file(&temporary)?;
     match fill(&mut file, size, prewrite, syncs, closing) {
         Ok(()) => {
             fs.rename(&temporary, &path)?;

@@ -10,10 +10,10 @@
 //! - The staging directory is locked while in use. An unlocked one is a leftover and is removed.
 
 use std::ffi::OsString;
-use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use paxos_env::fs::{self, File, TryLockError, sync_dir};
 
 use crate::private::{self, parent_of};
 use crate::wal::LOST_AND_FOUND;
@@ -38,10 +38,10 @@ impl StagedDir {
     /// Returns whether `dir` is missing, empty but for `lost+found`, or left over from an
     /// interrupted attempt.
     pub fn is_vacant(dir: &Path) -> io::Result<bool> {
-        if fs::symlink_metadata(dir).is_err() || dir.join(FINISHED).is_dir() {
+        if fs::symlink_metadata(dir).is_err() || fs::is_dir(dir.join(FINISHED)) {
             return Ok(true);
         }
-        if !dir.is_dir() {
+        if !fs::is_dir(dir) {
             return Ok(false);
         }
         Ok(names(dir)?.iter().all(|name| name == LOST_AND_FOUND || name == UNFINISHED))
@@ -54,13 +54,13 @@ impl StagedDir {
     /// during its commit is completed first, after which `dir` is not vacant.
     pub fn begin(dir: &Path) -> io::Result<Self> {
         let finished = dir.join(FINISHED);
-        if finished.is_dir() {
+        if fs::is_dir(&finished) {
             let _lock = lock(&finished)?;
             move_up(&finished, dir)?;
         }
 
         check_vacant(dir)?;
-        let inside = dir.is_dir();
+        let inside = fs::is_dir(dir);
         let staging = if inside { dir.join(UNFINISHED) } else { sibling(dir)? };
         if fs::symlink_metadata(&staging).is_ok() {
             let _lock = lock(&staging)?;
@@ -70,7 +70,7 @@ impl StagedDir {
         private::create_dir(&staging)?;
         let staged = Self { target: dir.to_owned(), lock: lock(&staging)?, staging, inside };
         // Another process may have committed since the first check.
-        if finished.exists() {
+        if fs::is_present(&finished) {
             return Err(busy());
         }
 
@@ -139,12 +139,8 @@ fn move_up(finished: &Path, dir: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
 fn lock(staging: &Path) -> io::Result<File> {
-    let file = private::open_no_follow(staging).map_err(|error| {
+    let file = File::open_no_follow(staging).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot open {}: {error}", staging.display()))
     })?;
     // A file system without locks cannot tell, and is given the benefit of the doubt.

@@ -5,8 +5,6 @@
 //! - The snapshot is durable before the log records its slots as trimmed.
 //! - Everything is durable when [`found`] succeeds.
 
-use std::hash::{BuildHasher, RandomState};
-
 use paxos_core::bootstrap::{Bootstrap, rebase_snapshot};
 use paxos_core::durable::WriteBatch;
 use paxos_core::ids::{ClusterId, Slot};
@@ -58,7 +56,7 @@ pub(crate) fn found(
     copy: impl FnOnce(&mut Bootstrapper<'_>) -> Result<(), BackupError>,
 ) -> Result<Founded, BackupError> {
     // The nonce distinguishes the incarnations of copies of a directory.
-    let nonce = RandomState::new().hash_one(0_u64) as u32;
+    let nonce = paxos_env::random::next_u64() as u32;
     let recovered: [Recovered; 1] = storage.recover(nonce)?.try_into().map_err(|_| {
         let what = "cannot restore into a directory that holds several groups".to_owned();
         StorageError::Mismatch { what }

@@ -7,7 +7,6 @@
 //! - The reader never allocates according to an unverified length.
 //! - A file gets its final name only when it is complete and durable. Only its owner can read it.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -18,6 +17,7 @@ use paxos_core::codec::{
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
 use paxos_core::value::Value;
+use paxos_env::fs::{self, File, TryLockError};
 
 use crate::backup::error::{BackupError, failed};
 use crate::backup::info::{
@@ -206,8 +206,7 @@ impl Writer {
 
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));
-        let synced = File::open(parent).and_then(|parent| parent.sync_all());
-        synced.map_err(failed("cannot fsync", parent))?;
+        fs::sync_dir(parent).map_err(failed("cannot fsync", parent))?;
         Ok(self.encoder.info)
     }
 
@@ -253,26 +252,17 @@ fn create_locked(path: &Path) -> io::Result<File> {
         fs::remove_file(path)?;
     }
 
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    lock(options.open(path)?, path)
+    lock(File::options().write(true).create_new(true).mode(0o600).open(path)?, path)
 }
 
 /// Fails if another writer has locked the file, or has replaced it at `path`.
 fn lock(file: File, path: &Path) -> io::Result<File> {
     // On a file system without locks, assume that there is no other writer.
     let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-    let named = fs::symlink_metadata(path);
+    let inode = file.metadata()?.ino();
+    let is_named = fs::symlink_metadata(path).is_ok_and(|named| named.ino() == inode);
 
-    #[cfg(unix)]
-    let named = {
-        use std::os::unix::fs::MetadataExt as _;
-        let inode = file.metadata()?.ino();
-        named.ok().filter(|named| named.ino() == inode).ok_or(())
-    };
-    if is_taken || named.is_err() {
+    if is_taken || !is_named {
         let why = "another export is writing to it";
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
     }

@@ -12,12 +12,11 @@
 //!   empty either, so it cannot be formatted.
 //! - Every move is durable before the next, and [`finish`] can resume after any of them.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use paxos_core::ids::ClusterId;
+use paxos_env::fs;
 use paxos_storage::private;
 
 use crate::backup::error::{BackupError, failed};
@@ -40,7 +39,7 @@ pub(super) fn kept(dir: &Path, old: ClusterId) -> PathBuf {
 
 /// Returns whether a replacement was interrupted.
 pub(super) fn is_unfinished(dir: &Path) -> bool {
-    !dir.join(META).exists() && staging(dir).join(META).exists()
+    !fs::is_present(dir.join(META)) && fs::is_present(staging(dir).join(META))
 }
 
 /// Fails if part of the log is itself a mount point, which would stop the replacement halfway.
@@ -87,7 +86,7 @@ fn find_partial(dir: &Path) -> io::Result<Option<PathBuf>> {
         if entry.file_name().to_string_lossy().starts_with(KEPT_PREFIX)
             && path.extension().is_some_and(|extension| extension == PARTIAL)
             && entry.file_type()?.is_dir()
-            && path.join(META).exists()
+            && fs::is_present(path.join(META))
         {
             return Ok(Some(path));
         }
@@ -107,5 +106,5 @@ fn move_entry(name: &str, from: &Path, to: &Path) -> Result<(), BackupError> {
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), BackupError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("cannot fsync", dir))
+    fs::sync_dir(dir).map_err(failed("cannot fsync", dir))
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use paxos_core::port::{SnapshotReader, StorageError};
+use paxos_env::{fs, thread};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
@@ -55,7 +56,7 @@ pub(crate) async fn export(
     file: PathBuf,
 ) -> Result<BackupInfo, BackupError> {
     let path = file.clone();
-    let exists = on_thread(&file, move || Ok(std::fs::symlink_metadata(path).is_ok()));
+    let exists = on_thread(&file, move || Ok(fs::symlink_metadata(path).is_ok()));
     if exists.await? {
         return Err(BackupError::Exists { path: file });
     }
@@ -123,9 +124,9 @@ async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
     let (sender, result) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("paxos-backup".to_owned());
     // The caller may have given up.
-    thread.spawn(move || drop(sender.send(work()))).map_err(failed("cannot write", file))?;
+    thread::spawn("paxos-backup", move || drop(sender.send(work())))
+        .map_err(failed("cannot write", file))?;
     let panicked = |_| failed("cannot write", file)(std::io::Error::other("its thread panicked"));
     result.await.map_err(panicked)?
 }

@@ -31,7 +31,6 @@ pub(crate) mod stopped;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
@@ -39,6 +38,7 @@ use paxos_core::ids::{GroupId, Slot};
 use paxos_core::port::Storage;
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
+use paxos_env::fs::File;
 
 use crate::backup::error::failed;
 use crate::backup::info::PIECE_BYTES;

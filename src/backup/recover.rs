@@ -16,8 +16,6 @@
 //! - Rerunning an interrupted recovery completes it.
 
 use std::ffi::OsString;
-use std::fs;
-use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 
 use paxos_core::ballot::Ballot;
@@ -26,6 +24,7 @@ use paxos_core::ids::{ClusterId, Epoch, Incarnation, ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::{Format, Recovered, StorageError};
 use paxos_core::quorum::QuorumRule;
+use paxos_env::{fs, random};
 use paxos_storage::fs::{FileSystem as _, RealFs};
 use paxos_storage::inspect::Inspection;
 use paxos_storage::{Wal, WalOptions, private};
@@ -96,7 +95,7 @@ impl Paths {
 
     /// Returns whether only the final rename is missing.
     fn is_unfinished(&self) -> bool {
-        !self.dir.exists() && self.recovering.exists()
+        !fs::is_present(&self.dir) && fs::is_present(&self.recovering)
     }
 
     fn sync(&self) -> Result<(), BackupError> {
@@ -151,7 +150,7 @@ pub(crate) fn kept_clusters(dir: &Path) -> Vec<ClusterId> {
 #[cfg(feature = "service")]
 pub(crate) fn unfinished_log(dir: &Path) -> Option<PathBuf> {
     let paths = Paths::of(dir).ok()?;
-    [paths.recovering, in_place::staging(&paths.dir)].into_iter().find(|log| log.exists())
+    [paths.recovering, in_place::staging(&paths.dir)].into_iter().find(|log| fs::is_present(log))
 }
 
 /// An inspected survivor. Its directory stays locked and unmodified while this value exists.
@@ -401,7 +400,9 @@ impl Survey {
         let membership = self.single_member()?;
         let kept_beside = paths.kept(old);
         let kept_inside = in_place::kept(&paths.dir, old);
-        if let Some(taken) = [&kept_beside, &kept_inside].into_iter().find(|kept| kept.exists()) {
+        if let Some(taken) =
+            [&kept_beside, &kept_inside].into_iter().find(|kept| fs::is_present(kept))
+        {
             return Err(BackupError::Exists { path: taken.clone() }.into());
         }
 
@@ -511,7 +512,5 @@ impl Recovery {
 
 /// Generates a random cluster id.
 fn fresh_cluster() -> ClusterId {
-    // `RandomState` is seeded by the operating system, and each instance has different keys.
-    let half = |number: u64| u128::from(RandomState::new().hash_one(number));
-    ClusterId::new(half(0) << 64 | half(1))
+    ClusterId::new(u128::from(random::next_u64()) << 64 | u128::from(random::next_u64()))
 }

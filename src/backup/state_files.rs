@@ -1,12 +1,12 @@
 //! Where a node keeps the files of its on-disk state machines (docs/formats/state.md), and how a
 //! recovery carries them into the new cluster. Every function blocks on the disk.
 
-use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use paxos_core::ids::ClusterId;
 use paxos_core::port::Recovered;
+use paxos_env::fs::{self, File};
 use paxos_storage::inspect::Inspection;
 use paxos_storage::private;
 
@@ -38,9 +38,9 @@ pub(crate) fn replica_dir(home: &Path, owner: NodeIdentity) -> PathBuf {
 #[cfg(feature = "service")]
 pub(crate) fn mark_as_managed(replica_dir: &Path) -> io::Result<()> {
     let home = replica_dir.ancestors().nth(3).expect("it is three levels below the home");
-    match private::create_file(&home.join(MANAGED)) {
+    match private::create_env_file(&home.join(MANAGED)) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        created => created.and_then(|_| File::open(home)?.sync_all()),
+        created => created.and_then(|_| fs::sync_dir(home)),
     }
 }
 
@@ -79,14 +79,15 @@ impl StoredState {
         }
 
         let owner = NodeIdentity::of(&recovered.format);
-        if !home.join(MANAGED).exists() && !cluster_dir(home, owner.cluster).exists() {
+        if !fs::is_present(home.join(MANAGED)) && !fs::is_present(cluster_dir(home, owner.cluster))
+        {
             return Self::Unmanaged;
         }
 
         let dir = replica_dir(home, owner);
         let is_foreign =
             fs::read_to_string(dir.join(OWNER)).is_ok_and(|line| line != owner_line(owner));
-        let is_marked = [DAMAGED, UNUSABLE].iter().any(|mark| dir.join(mark).exists());
+        let is_marked = [DAMAGED, UNUSABLE].iter().any(|mark| fs::is_present(dir.join(mark)));
         let has_files = fs::read_dir(&dir)
             .into_iter()
             .flatten()
@@ -109,7 +110,7 @@ impl StoredState {
         let Self::Managed(source) = self else { return self.check() };
         let root = home.join(ROOT);
         let parent = cluster_dir(home, owner.cluster);
-        for dir in [&root, &parent].into_iter().filter(|dir| !dir.exists()) {
+        for dir in [&root, &parent].into_iter().filter(|dir| !fs::is_present(dir)) {
             private::create_dir(dir).map_err(failed("cannot create", dir))?;
         }
 
@@ -117,7 +118,7 @@ impl StoredState {
         copy_tree(source, &target)?;
         let path = target.join(OWNER);
         let write_owner = || {
-            let mut file = private::create_file(&path)?;
+            let mut file = private::create_env_file(&path)?;
             file.write_all(owner_line(owner).as_bytes())?;
             file.sync_all()
         };
@@ -148,7 +149,7 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
         return Err(io::Error::other("it is not a regular file"));
     }
 
-    let mut copy = private::create_file(to)?;
-    io::copy(&mut File::open(from)?, &mut copy)?;
+    let mut copy = private::create_env_file(to)?;
+    File::open(from)?.copy_to(&mut copy)?;
     copy.sync_all()
 }

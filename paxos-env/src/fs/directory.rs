@@ -10,6 +10,7 @@ use super::{FileType, Metadata};
 #[derive(Debug)]
 pub struct DirBuilder {
     recursive: bool,
+    #[cfg_attr(not(unix), allow(dead_code, reason = "only Unix has modes"))]
     mode: u32,
 }
 

@@ -152,6 +152,15 @@ impl File {
         }
     }
 
+    /// Like [`io::copy`], which lets the kernel copy between real files.
+    pub fn copy_to(&mut self, target: &mut Self) -> io::Result<u64> {
+        match (&mut self.0, &mut target.0) {
+            (Inner::Real(source), Inner::Real(target)) => io::copy(source, target),
+            #[cfg(feature = "sim")]
+            _ => io::copy(self, target),
+        }
+    }
+
     /// Like [`std::fs::File::metadata`].
     #[inline]
     pub fn metadata(&self) -> io::Result<Metadata> {

@@ -9,6 +9,7 @@
 use std::time::{Duration, Instant};
 
 use paxos_core::port::{DiskSpace, Headroom};
+use paxos_env::time;
 
 use super::Log;
 use crate::fs::FileSystem;
@@ -106,7 +107,7 @@ impl<F: FileSystem> Log<F> {
         let Some(space) = &mut self.space else { return };
         let is_tight = is_full || space.headroom.is_some_and(|headroom| headroom.is_low);
         let is_due = space.segments != (self.segments.oldest(), self.current.sequence)
-            || (is_tight && space.measured_at.is_none_or(|at| at.elapsed() >= MEASURE_INTERVAL));
+            || (is_tight && space.measured_at.is_none_or(|at| time::since(at) >= MEASURE_INTERVAL));
         if !is_due && !space.is_partial {
             return;
         }
@@ -117,7 +118,7 @@ impl<F: FileSystem> Log<F> {
         if (is_due || usage.is_some())
             && let Some(free) = self.fs.free_bytes(&self.dir)
         {
-            self.divide_space(free, Instant::now());
+            self.divide_space(free, time::now());
         }
     }
 
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn pause_ends_without_a_trim_and_recurs_with_each_segment() {
-        let start = Instant::now();
+        let start = time::now();
         let mut space = Space::default();
         let mut step = |is_short, has_grown, seconds| {
             space.note_shortage(is_short, has_grown, start + Duration::from_secs(seconds));

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use paxos_env::fs;
+
 use crate::layout::META;
 
 /// The subdirectory in which programs like `kv` keep their data.
@@ -15,13 +17,14 @@ const REPLICA: &str = "replica";
 pub fn data(named: &str) -> PathBuf {
     let named = Path::new(named);
     let is_home = |home: &PathBuf| {
-        home.join(DATA).exists() || home.join(format!("{DATA}.recovering")).exists()
+        fs::is_present(home.join(DATA)) || fs::is_present(home.join(format!("{DATA}.recovering")))
     };
     let home = [named.join(REPLICA), named.to_owned()].into_iter().find(is_home);
-    home.filter(|_| !named.join(META).exists()).map_or_else(|| named.to_owned(), |at| at.join(DATA))
+    home.filter(|_| !fs::is_present(named.join(META)))
+        .map_or_else(|| named.to_owned(), |at| at.join(DATA))
 }
 
 /// Returns whether `named` resolves to a formatted data directory.
 pub fn is_data(named: &str) -> bool {
-    data(named).join(META).exists()
+    fs::is_present(data(named).join(META))
 }

@@ -6,7 +6,7 @@ use paxos_core::port::StorageError;
 
 use crate::error::failed;
 use crate::flip;
-use crate::fs::{FileSystem, LogFile, read_up_to};
+use crate::fs::{FileSystem, LogFile, OpenExt as _, read_up_to};
 use crate::layout::{
     End, HeadError, Kind, RecordHead, SEGMENT_HEAD_LEN, SEGMENT_HEADER_LEN, SegmentHead,
     segment_name,
@@ -30,7 +30,7 @@ pub(super) struct Segment {
 impl Segment {
     /// Reads the whole file.
     pub(super) fn read<F: FileSystem>(&self, fs: &F) -> Result<Vec<u8>, StorageError> {
-        let file = fs.open(&self.path).map_err(failed("cannot open", &self.path))?;
+        let file = fs.open_file(&self.path).map_err(failed("cannot open", &self.path))?;
         let size = file.size().map_err(failed("cannot get the size of", &self.path))?;
         read_up_to(&file, 0, size as usize).map_err(failed("cannot read", &self.path))
     }
@@ -48,7 +48,7 @@ pub(super) fn segments<F: FileSystem>(fs: &F, dir: &Path) -> Result<Vec<Segment>
 
         let end = next.and_then(|next| next.head.as_ref().ok()).map(|head| head.previous);
         let path = dir.join(segment_name(sequence));
-        let file = fs.open(&path).map_err(failed("cannot open", &path))?;
+        let file = fs.open_file(&path).map_err(failed("cannot open", &path))?;
         let mut bytes = read_up_to(&file, 0, SEGMENT_HEADER_LEN as usize)
             .map_err(failed("cannot read", &path))?;
         if SegmentHead::decode(&bytes).is_err() {

@@ -16,7 +16,7 @@ use super::walk::{Piece, Walk};
 use crate::damage::{Damage, Loss, WrongBit};
 use crate::error::failed;
 use crate::flip;
-use crate::fs::{FileSystem, ReadOnlyFs, read_up_to};
+use crate::fs::{FileSystem, OpenExt as _, ReadOnlyFs, read_up_to};
 use crate::inspect::Inspection;
 use crate::layout::{End, Kind, META, SEGMENT_HEAD_LEN};
 use crate::meta::{self, Meta};
@@ -176,7 +176,7 @@ impl Verification {
             return Ok(None);
         }
 
-        let file = fs.open(&path).map_err(failed("cannot open", &path))?;
+        let file = fs.open_file(&path).map_err(failed("cannot open", &path))?;
         let mut bytes =
             read_up_to(&file, 0, meta::LEN_MAX).map_err(failed("cannot read", &path))?;
         self.count(1, bytes.len() as u64);

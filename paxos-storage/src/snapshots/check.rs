@@ -13,7 +13,7 @@ use super::manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, State};
 use crate::damage::{Damage, Loss, WrongBit};
 use crate::error::failed;
 use crate::flip::{find_before_checksum, find_in};
-use crate::fs::{FileSystem, read_up_to};
+use crate::fs::{FileSystem, OpenExt as _, read_up_to};
 use crate::layout::Owner;
 
 /// The totals read and the damage found.
@@ -37,7 +37,7 @@ pub(crate) fn images<F: FileSystem>(
         };
 
         let path = dir.join(&name);
-        let file = fs.open(&path).map_err(failed("cannot open", &path))?;
+        let file = fs.open_file(&path).map_err(failed("cannot open", &path))?;
         let mut bytes =
             read_up_to(&file, 0, MANIFEST_BYTES_MAX + 1).map_err(failed("cannot read", &path))?;
         checked.files += 1;
@@ -83,7 +83,7 @@ impl Checked {
             return Ok(());
         }
 
-        let file = fs.open(&path).map_err(failed("cannot open", &path))?;
+        let file = fs.open_file(&path).map_err(failed("cannot open", &path))?;
         self.files += 1;
         for index in 0..blocks.count(image_bytes) {
             let found = blocks.take(&file, index, image_bytes);

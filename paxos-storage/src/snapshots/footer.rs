@@ -10,7 +10,7 @@ use std::path::Path;
 use bytes::{Buf, BufMut, Bytes};
 
 use super::manifest::{At, Manifest, Name};
-use crate::fs::{FileSystem, LogFile, read_up_to};
+use crate::fs::{FileSystem, LogFile, OpenExt as _, read_up_to};
 use crate::parity::{Check, ROW_LEN, Stripe, Trailer};
 
 /// A stripe ends with the first block that makes it this long.
@@ -85,7 +85,7 @@ fn read_range(file: &impl LogFile, range: &Range<u64>) -> Vec<u8> {
 
 /// Returns the copy of a snapshot's manifest in its image.
 pub(super) fn manifest(fs: &impl FileSystem, dir: &Path, at: At) -> Option<Manifest> {
-    let file = fs.open(&dir.join(Name::Image(at.number).to_string())).ok()?;
+    let file = fs.open_file(&dir.join(Name::Image(at.number).to_string())).ok()?;
     let (_, range) = locate(&file)?;
     Manifest::decode(&read_range(&file, &range)).ok().filter(|manifest| manifest.at() == at)
 }

@@ -21,7 +21,7 @@ use super::manifest::{
     At, MANIFEST_BYTES_MAX, Manifest, ManifestError, Name, SHALLOW_VERSION, State, VERSION, head_of,
 };
 use crate::error::{corrupt, failed};
-use crate::fs::{FileSystem, read_up_to};
+use crate::fs::{FileSystem, OpenExt as _, read_up_to};
 use crate::layout::Owner;
 use crate::meta::Meta;
 
@@ -218,7 +218,7 @@ impl<F: FileSystem> Reading<'_, F> {
     /// Reads a manifest. The inner error is damage, and the outer one is fatal.
     fn read_manifest(&self, name: Name, at: At) -> Result<Result<Manifest, Why>, StorageError> {
         let path = self.dir.join(name.to_string());
-        let file = self.fs.open(&path).map_err(failed("cannot open", &path))?;
+        let file = self.fs.open_file(&path).map_err(failed("cannot open", &path))?;
         let bytes = match read_up_to(&file, 0, MANIFEST_BYTES_MAX + 1) {
             Ok(bytes) => bytes,
             Err(error) => return Ok(Err(Why::Unreadable(error))),
@@ -267,7 +267,7 @@ impl<F: FileSystem> Reading<'_, F> {
             return Ok(Some(Why::Damaged("it is missing".to_owned())));
         }
 
-        let file = self.fs.open(path).map_err(failed("cannot open", path))?;
+        let file = self.fs.open_file(path).map_err(failed("cannot open", path))?;
         let blocks = Blocks::new(manifest.owner, self.group, manifest.number, manifest.block_bytes);
         for index in 0..blocks.count(manifest.meta.bytes) {
             match blocks.take_or_restore(&file, path, index, manifest.meta.bytes) {

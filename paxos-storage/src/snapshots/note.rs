@@ -10,7 +10,7 @@ use paxos_core::ids::GroupId;
 use paxos_core::port::{NOTE_BYTES_MAX, StorageError};
 
 use crate::error::failed;
-use crate::fs::{FileSystem, read_up_to, sync, write_all};
+use crate::fs::{FileSystem, OpenExt as _, read_up_to, sync, write_all};
 
 /// Returns the names of a group's note and of its unfinished replacement.
 pub(super) fn names(group: GroupId) -> [String; 2] {
@@ -32,7 +32,7 @@ pub(super) fn load(
     if !fs.exists(&path).map_err(failed("cannot access", &path))? {
         return Ok(None);
     }
-    let file = fs.open(&path).map_err(failed("cannot open", &path))?;
+    let file = fs.open_file(&path).map_err(failed("cannot open", &path))?;
     let note = read_up_to(&file, 0, NOTE_BYTES_MAX).map_err(failed("cannot read", &path))?;
     Ok(Some(note.into()))
 }
@@ -52,7 +52,7 @@ pub(super) fn save(
         Ok(()) | Err(_) => {}
     }
 
-    let mut file = fs.create(&temporary).map_err(failed("cannot create", &temporary))?;
+    let mut file = fs.create_file(&temporary).map_err(failed("cannot create", &temporary))?;
     write_all(&mut file, note, 0).map_err(failed("cannot write", &temporary))?;
     sync(&mut file).map_err(failed("cannot sync", &temporary))?;
     drop(file);

@@ -12,7 +12,7 @@ use super::footer::Footer;
 use super::manifest::{Manifest, Name, State};
 use super::{Snapshots, StoreState, WriterId, no_snapshots};
 use crate::error::failed;
-use crate::fs::{FileSystem, sync, write_all};
+use crate::fs::{FileSystem, OpenExt as _, sync, write_all};
 
 impl<F: FileSystem> Snapshots<F> {
     pub(super) fn write_shallow(
@@ -102,7 +102,7 @@ fn write_files(fs: &impl FileSystem, dir: &Path, manifest: &Manifest) -> Result<
     };
 
     let write = |path: &Path, bytes: &[u8]| {
-        let mut file = fs.create(path).map_err(failed("cannot create", path))?;
+        let mut file = fs.create_file(path).map_err(failed("cannot create", path))?;
         write_all(&mut file, bytes, 0).map_err(failed("cannot write", path)).map(|()| file)
     };
     if fs.needs_parity() {

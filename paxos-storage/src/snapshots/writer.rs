@@ -17,7 +17,7 @@ use super::footer::Footer;
 use super::manifest::Manifest;
 use super::{StoreState, WriterId, lock};
 use crate::error::failed;
-use crate::fs::{FileSystem, sync, write_all};
+use crate::fs::{FileOf, FileSystem, sync, write_all};
 
 /// The number of blocks between fsyncs: 4 MiB at the default block size.
 const BLOCKS_UNSYNCED_MAX: u64 = 16;
@@ -26,7 +26,7 @@ const BLOCKS_UNSYNCED_MAX: u64 = 16;
 #[derive(Debug)]
 pub(super) struct Writer<F: FileSystem> {
     kept: Arc<Mutex<StoreState<F>>>,
-    file: F::File,
+    file: FileOf<F>,
     path: PathBuf,
     blocks: Blocks,
     footer: Option<Footer>,
@@ -45,7 +45,7 @@ pub(super) struct Writer<F: FileSystem> {
 impl<F: FileSystem> Writer<F> {
     pub(super) fn new(
         kept: Arc<Mutex<StoreState<F>>>,
-        (file, path): (F::File, PathBuf),
+        (file, path): (FileOf<F>, PathBuf),
         blocks: Blocks,
         footer: Option<Footer>,
         turn: WriterId,

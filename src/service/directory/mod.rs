@@ -417,7 +417,7 @@ impl Directory {
     pub(crate) fn mark_grown(&self) -> Result<(), ServiceError> {
         let replica = self.path.join(REPLICA);
         if !self.has_grown() {
-            private::create_file(&replica.join(GROWN)).map_err(|error| self.failed(&error))?;
+            private::create_env_file(&replica.join(GROWN)).map_err(|error| self.failed(&error))?;
         }
         sync_dir(&replica).map_err(|error| self.failed(&error))
     }
@@ -426,7 +426,7 @@ impl Directory {
     pub(crate) fn record_conflict(&self, cause: &str) -> Result<(), ServiceError> {
         let replica = self.path.join(REPLICA);
         let write = || {
-            let mut file = private::create_file(&replica.join(CONFLICT))?;
+            let mut file = private::create_env_file(&replica.join(CONFLICT))?;
             writeln!(file, "{cause}")?;
             file.sync_all()?;
             sync_dir(&replica)

@@ -96,7 +96,7 @@ fn hosts_create_a_group_and_serve_it() {
     let hosts = add_machines(&world).map(|machine| {
         machine.start("host").spawn(async move {
             let kinds = Kinds::new().app("counter", |_| Counter::default());
-            let host = crate::open_host(settings(), kinds).await.unwrap();
+            let host = crate::Opener::new(settings()).kinds(kinds).host().await.unwrap();
             host.serve_clients();
             host.ready().await.unwrap();
             host.create(group, "counter").await.unwrap();
@@ -115,14 +115,8 @@ fn hosts_create_a_group_and_serve_it() {
 #[test]
 #[cfg(target_os = "linux")]
 fn running_nodes_hold_no_thread_and_no_descriptor() {
-    const IS_ALONE: &str = "TEST_RUNS_ALONE";
-
-    // Other tests start threads and open files, so this one repeats itself in a process of its own.
-    if std::env::var_os(IS_ALONE).is_none() {
-        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-        command.arg("running_nodes_hold_no_thread_and_no_descriptor").env(IS_ALONE, "1");
-        let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
-        assert!(output.contains(" 1 passed"), "{output}");
+    // Other tests start threads and open files.
+    if !testkit::in_child_process(&[]) {
         return;
     }
 

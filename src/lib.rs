@@ -137,6 +137,7 @@ pub mod archive;
 pub mod backup;
 #[cfg(feature = "service")]
 pub mod bench;
+pub mod capacity;
 pub mod cluster;
 pub mod codec;
 pub mod error;

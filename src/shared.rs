@@ -17,6 +17,7 @@ use paxos_core::value::Level;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::audit::Standing;
+use crate::capacity::Shortage;
 use crate::clock::Clock;
 use crate::compat::Checker;
 use crate::error::{ClientError, ReconfigureError, StopReason, TransferError};
@@ -213,6 +214,14 @@ impl Shared {
 
     pub(crate) fn is_disk_low(&self) -> bool {
         self.meters.is_disk_low.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        if self.is_disk_low() {
+            return Some(Shortage::Disk);
+        }
+        self.meters.memory.is_low().then_some(Shortage::Memory)
     }
 
     /// Returns whether the state has lost an audit and is not repaired yet.

@@ -6,6 +6,7 @@ use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::membership::Membership;
 use paxos_core::port::DiskSpace;
 
+use crate::capacity::MemoryUsage;
 use crate::cluster::replica_ids::host_of;
 use crate::problem::Problem;
 use crate::shared::Shared;
@@ -42,6 +43,7 @@ impl Diagnosis {
 
         let now = shared.clock.now();
         let mut problems = shared.problems.list();
+        problems.extend(memory_problem(&shared.meters.memory.usage()));
         let knows_leader = *shared.leadership.borrow() != Leadership::Unknown;
         shared.published(|published| {
             let progress = &published.progress;
@@ -105,6 +107,27 @@ impl Diagnosis {
 pub(crate) fn has_quorum(membership: &Membership, counts: impl Fn(ReplicaId) -> bool) -> bool {
     let voters = membership.voters_where(counts);
     membership.quorums().is_prepare_quorum(voters) && membership.quorums().is_accept_quorum(voters)
+}
+
+fn memory_problem(usage: &MemoryUsage) -> Option<Problem> {
+    let (name, effect) = if usage.is_low {
+        ("memory_low", "memory is low, so commands that add data are refused")
+    } else if usage.is_filling() {
+        ("memory_filling", "memory will soon be low")
+    } else {
+        return None;
+    };
+
+    let data = usage.data_bytes >> 20;
+    let quota = usage.quota_bytes? >> 20;
+    let resident =
+        usage.resident_bytes.map(|bytes| format!(", and the process {} MiB", bytes >> 20));
+    let resident = resident.unwrap_or_default();
+    Some(Problem::warning(
+        name,
+        format!("{effect}: the data takes {data} of its {quota} MiB{resident}"),
+        "delete data, or raise the memory limit, and `host.memory_quota_bytes` if it is set",
+    ))
 }
 
 fn add_disk_problems(published: &Published, problems: &mut Vec<Problem>) {

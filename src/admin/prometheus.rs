@@ -8,6 +8,7 @@
 
 use core::time::Duration;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::message::Connectivity;
@@ -78,6 +79,7 @@ impl Host {
             page.counter(&format!("transport_{name}_total"), help, value);
         }
 
+        capacity_gauges(&mut page, meters);
         distributions(&mut page, &metrics, meters);
         page
     }
@@ -141,8 +143,27 @@ pub(crate) fn node_page(identity: NodeIdentity, shared: &Shared) -> Page {
         page.counter(&format!("transport_{name}_total"), help, value);
     }
 
+    capacity_gauges(&mut page, &shared.meters);
     distributions(&mut page, &metrics, &shared.meters);
     page
+}
+
+fn capacity_gauges(page: &mut Page, meters: &Meters) {
+    let usage = meters.memory.usage();
+    for (name, help, bytes) in [
+        ("memory_limit_bytes", "The process's memory limit.", usage.limit_bytes),
+        ("memory_resident_bytes", "Resident memory, without mapped files.", usage.resident_bytes),
+        ("memory_data_bytes", "Estimated memory of the states.", Some(usage.data_bytes)),
+        ("memory_quota_bytes", "The estimate at which memory becomes low.", usage.quota_bytes),
+    ] {
+        if let Some(bytes) = bytes {
+            page.gauge(name, help, bytes);
+        }
+    }
+
+    let is_disk_low = meters.is_disk_low.load(Ordering::Relaxed);
+    page.gauge("memory_low", "1 while memory is too low to add data.", u8::from(usage.is_low));
+    page.gauge("disk_low", "1 while the disk is too low to add data.", u8::from(is_disk_low));
 }
 
 /// Renders each distribution twice: as a summary since startup, and as a histogram.

@@ -4,6 +4,7 @@
 //! machine takes an `App` too.
 
 mod context;
+mod footprint;
 pub(crate) mod image;
 pub(crate) mod inspect;
 mod read;
@@ -116,6 +117,16 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Report an invalid command in the reply. A panic stops the node, and every other replica
     /// when it reaches the same command.
     fn apply(&mut self, cx: &Context, command: Self::Command) -> Self::Reply;
+
+    /// Returns whether a command can make the state larger. While a node is low on memory or disk
+    /// space, it rejects such commands with [`crate::Rejection::StorageFull`], so that it can still
+    /// make snapshots, restart, and apply the commands that delete data.
+    ///
+    /// With the default, false, the node only warns in its health. It measures the state by itself.
+    /// Releases that run together may answer differently. See docs/capacity.md.
+    fn adds_data(_command: &Self::Command) -> bool {
+        false
+    }
 
     /// Returns the highest command level that this release supports. Increase it by one when a
     /// release changes what a command does. New variants and fields need no level.

@@ -14,8 +14,8 @@ use paxos_env::thread;
 
 use super::image::{self, NESTING_MAX};
 use super::inspect::{cpu_time, encode, program, summarize, summarize_restored};
-use super::{App, Replicated};
-use crate::audit::{Capture, Fingerprint, Replayable};
+use super::{App, Replicated, footprint};
+use crate::audit::{Capture, Fingerprint, Measurement, Replayable};
 use crate::codec::CodecError;
 use crate::codec::cbor::{self, STORED_NESTING_MAX, diff, fields, loss};
 
@@ -138,6 +138,13 @@ impl<A: App> Replayable for LiveState<A> {
         let began = cpu_time();
         let record = of(&*state).map_err(io::Error::other)?;
         Ok(Capture { slot: self.slot(), record, cost: cpu_time().saturating_sub(began) })
+    }
+
+    fn measure(&self, values_max: u64) -> Option<Measurement> {
+        let state = self.lock().ok()?;
+        let began = cpu_time();
+        let bytes = footprint::of(&*state, values_max)?;
+        Some(Measurement { bytes, cost: cpu_time().saturating_sub(began) })
     }
 
     fn changed_field(&self, record: &[u8]) -> io::Result<Option<String>> {

@@ -148,6 +148,10 @@ impl<A: App> StateMachine for Replicated<A> {
         A::level_of(command)
     }
 
+    fn adds_data(command: &A::Command) -> bool {
+        A::adds_data(command)
+    }
+
     fn raised(&mut self, level: u32) {
         self.level = level;
     }

@@ -80,6 +80,14 @@ pub(crate) struct Capture {
     pub(crate) cost: Duration,
 }
 
+/// The estimated memory of a state and its image.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Measurement {
+    pub(crate) bytes: u64,
+    /// The CPU time that it took.
+    pub(crate) cost: Duration,
+}
+
 /// Copies a state machine's state, to check a replay or to start one. The fallible methods block,
 /// and need a large stack.
 pub(crate) trait Replayable: Send + Sync {
@@ -90,6 +98,8 @@ pub(crate) trait Replayable: Send + Sync {
     /// Returns a copy that later batches do not affect, if that is cheap.
     fn fork(&self) -> Option<Box<dyn Replayable>>;
     fn capture(&self) -> io::Result<Capture>;
+    /// Returns `None` if the state has more than `values_max` values. Any stack is enough.
+    fn measure(&self, values_max: u64) -> Option<Measurement>;
     /// Returns the path of a field in which the state differs from a record.
     fn changed_field(&self, record: &[u8]) -> io::Result<Option<String>>;
     /// Returns the image of a state that has applied nothing.

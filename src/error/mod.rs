@@ -63,8 +63,9 @@ pub enum Rejection {
         /// The limit: [`crate::Config::batch_bytes_max`] minus the batch header.
         bytes_max: usize,
     },
-    /// The leader's disk is full.
-    #[error("the leader's log has no space")]
+    /// The leader's disk is full, or the command [adds data](crate::StateMachine::adds_data) and the
+    /// node is low on memory or disk space. The node's health says which.
+    #[error("too little memory or disk space is left; delete data, or give the node more")]
     StorageFull,
     /// The command was proposed, but another value was chosen in its slot.
     #[error("the leader changed, and another value was chosen in the command's slot; retry")]

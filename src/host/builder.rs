@@ -8,6 +8,7 @@ use paxos_core::output::RecoverError;
 use paxos_core::port::{Storage, Transport};
 
 use crate::audit::Budget;
+use crate::capacity::MemoryGuard;
 use crate::clock::{Clock, CoarseClock};
 use crate::error::StartError;
 use crate::host::handle::Resources;
@@ -98,10 +99,15 @@ impl HostBuilder {
         storage: Box<dyn Storage>,
         transport: Box<dyn Transport>,
     ) -> Result<Host, HostError> {
-        let Self { config, node_options, options, .. } = self;
+        let Self { mut config, node_options, mut options, .. } = self;
+        let memory = MemoryGuard::new(options.memory_quota_bytes);
+        if let Some(limit_bytes) = memory.usage().limit_bytes {
+            options.fit_buffers(&mut config, limit_bytes as usize);
+        }
+
         let coarse_clock = CoarseClock::start();
         let clock: Arc<dyn Clock> = Arc::new(coarse_clock);
-        let meters = Arc::new(Meters::new());
+        let meters = Arc::new(Meters { memory, ..Meters::new() });
         let time = Arc::clone(&clock);
         let counted = Arc::clone(&meters);
         let store = Store::open(storage, time, counted, &node_options, options.log_bytes).await?;

@@ -18,8 +18,12 @@ const GROUPS_PER_STRETCH: usize = 32;
 pub struct HostOptions {
     /// Memory for cached log values and for proposals in flight, divided equally among the groups
     /// that are not quiescent. A group may exceed its share by one batch. State machines and
-    /// queued requests are not counted. Default 512 MiB.
+    /// queued requests are not counted. It is lowered to a 16th of the memory limit. Default 512 MiB.
     pub memory_bytes: usize,
+    /// The estimated memory of this host's states at which it rejects commands that
+    /// [add data](crate::StateMachine::adds_data). With the default, 0, all nodes of the process share
+    /// about a third of its [memory limit](crate::capacity::memory_limit).
+    pub memory_quota_bytes: u64,
     /// The size of the log above which the groups that hold its oldest part make a snapshot and
     /// trim. Default 1 GiB.
     pub log_bytes: u64,
@@ -40,6 +44,7 @@ impl Default for HostOptions {
     fn default() -> Self {
         Self {
             memory_bytes: 512 << 20,
+            memory_quota_bytes: 0,
             log_bytes: 1 << 30,
             waking_max: 512,
             balance_leaders: true,
@@ -67,6 +72,13 @@ impl HostOptions {
             return Err(StartError::Unfit(why));
         }
         Ok(())
+    }
+
+    /// Lowers the buffers that grow with the number of groups to fit the process's memory limit.
+    pub(crate) fn fit_buffers(&mut self, config: &mut Config, limit_bytes: usize) {
+        self.memory_bytes = self.memory_bytes.min(limit_bytes / 16).max(1);
+        // All groups fill their apply queues at once when they replay the log.
+        config.apply_bytes_max = config.apply_bytes_max.min(limit_bytes / 256).max(1);
     }
 
     pub(crate) fn for_switch(&self, config: &Config) -> SwitchOptions {

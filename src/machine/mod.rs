@@ -118,6 +118,25 @@ pub trait StateMachine: Send + Sync + 'static {
         0
     }
 
+    /// Returns whether a command can make the state larger. While a node has a
+    /// [shortage](crate::Node::shortage), it rejects such commands with
+    /// [`crate::Rejection::StorageFull`]. Commands in the log are always applied.
+    fn adds_data(_command: &Self::Command) -> bool
+    where
+        Self: Sized,
+    {
+        false
+    }
+
+    /// Estimates the memory that the state takes, including its collections' overhead. Called after
+    /// every batch, so keep a running total. Replicas need not agree on it.
+    ///
+    /// Memory is low once the states take about a third of the process's limit. With the default, 0,
+    /// that happens only close to the limit, where a second copy of the state no longer fits.
+    fn memory_bytes(&self) -> u64 {
+        0
+    }
+
     /// Reports that the log was raised to this level. Only nodes that support the level apply later
     /// slots.
     ///

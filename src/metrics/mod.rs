@@ -14,6 +14,7 @@ use std::sync::Arc;
 use paxos_core::output::Counters;
 use paxos_core::port::TransportCounters;
 
+use crate::capacity::MemoryGuard;
 use crate::metrics::histogram::{BYTE_BOUNDS, COUNT_BOUNDS, NANOSECOND_BOUNDS};
 
 pub use crate::metrics::histogram::Distribution;
@@ -64,6 +65,7 @@ macro_rules! meters {
             $(pub(crate) $histogram: Arc<Histogram>,)*
             /// Set by the journal, which the groups of a host share.
             pub(crate) is_disk_low: Arc<AtomicBool>,
+            pub(crate) memory: Arc<MemoryGuard>,
         }
 
         impl Meters {
@@ -73,6 +75,7 @@ macro_rules! meters {
                     $($gauge: Cell::default(),)*
                     $($histogram: Arc::new(Histogram::new($bounds)),)*
                     is_disk_low: Arc::default(),
+                    memory: MemoryGuard::disabled(),
                 }
             }
 
@@ -83,6 +86,7 @@ macro_rules! meters {
                     $($gauge: Cell::default(),)*
                     $($histogram: Arc::clone(&self.$histogram),)*
                     is_disk_low: Arc::clone(&self.is_disk_low),
+                    memory: Arc::clone(&self.memory),
                 }
             }
 

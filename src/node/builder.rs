@@ -20,6 +20,7 @@ use paxos_core::trace::Event;
 use paxos_core::value::Level;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::capacity::MemoryGuard;
 use crate::clock::{Clock, SystemClock};
 use crate::codec::{CommandCodec, Postcard};
 use crate::compat::Checker;
@@ -54,6 +55,7 @@ pub struct Builder<M: StateMachine> {
     config: Config,
     options: NodeOptions,
     commit_delay: Duration,
+    memory_quota_bytes: u64,
     codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -74,6 +76,7 @@ impl<M: StateMachine> Builder<M> {
             config: Config::default(),
             options: NodeOptions::default(),
             commit_delay: Duration::ZERO,
+            memory_quota_bytes: 0,
             codec: Arc::new(Postcard),
         }
     }
@@ -113,6 +116,12 @@ impl<M: StateMachine> Builder<M> {
         self
     }
 
+    /// Sets the state's quota, like [`crate::host::HostOptions::memory_quota_bytes`].
+    pub fn memory_quota_bytes(mut self, bytes: u64) -> Self {
+        self.memory_quota_bytes = bytes;
+        self
+    }
+
     /// Sets the command codec. The default is [`Postcard`].
     pub fn codec(mut self, codec: impl CommandCodec<M::Command>) -> Self {
         self.codec = Arc::new(codec);
@@ -140,7 +149,8 @@ impl<M: StateMachine> Builder<M> {
         self.check()?;
         let storage = self.storage.ok_or(StartError::Missing("storage"))?;
         let transport = self.transport.ok_or(StartError::Missing("transport"))?;
-        let meters = Arc::new(Meters::new());
+        let memory = MemoryGuard::new(self.memory_quota_bytes);
+        let meters = Arc::new(Meters { memory, ..Meters::new() });
         let (events_tx, events_rx) = mpsc::unbounded_channel();
         let clock = Arc::new(SystemClock::start());
         let nonce = clock.seed() as u32;

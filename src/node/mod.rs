@@ -23,6 +23,7 @@ use paxos_core::membership::{Change, Membership};
 use paxos_core::value::Level;
 use tokio::sync::{mpsc, watch};
 
+use crate::capacity::{MemoryUsage, Shortage};
 use crate::codec::CommandCodec;
 use crate::error::{
     MakeSnapshotError, RaiseError, ReconfigureError, StopReason, TransferError, TrimLogError,
@@ -136,8 +137,17 @@ impl<M: StateMachine> Node<M> {
         self.shared.metrics()
     }
 
-    /// Returns whether this node's disk has little space left for a larger state. An application
-    /// should then refuse commands that add data, so that those that delete it keep working.
+    /// Returns why this node rejects commands that [add data](StateMachine::adds_data), if it does.
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.shared.shortage()
+    }
+
+    /// Returns the memory that the states take, and its limits.
+    pub fn memory_usage(&self) -> MemoryUsage {
+        self.shared.meters.memory.usage()
+    }
+
+    /// Returns whether this node's disk has little space left for a larger state.
     pub fn is_disk_low(&self) -> bool {
         self.shared.is_disk_low()
     }

@@ -266,6 +266,7 @@ tunables! {
     };
     host: HostOptions in "host." {
         memory_bytes: Size,
+        memory_quota_bytes: Size,
         log_bytes: Size,
         waking_max: Count,
         balance_leaders: Flag,

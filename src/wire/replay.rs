@@ -12,11 +12,20 @@ use futures::future::BoxFuture;
 use paxos_core::value::Command;
 use tokio::runtime::Handle;
 
+use crate::capacity::mapping_limit;
 use crate::codec::{CodecError, CommandCodec, DEFAULT_NESTING_MAX};
 use crate::wire::payload;
 
 /// Address space only: the system commits the pages that are used.
-pub(crate) const LARGE_STACK_BYTES: usize = 256 << 20;
+const LARGE_STACK_BYTES: usize = 256 << 20;
+const LARGE_STACK_BYTES_MIN: usize = 16 << 20;
+
+/// Returns the size of a large stack. `RLIMIT_DATA` and `RLIMIT_AS` count all of it, so that a few
+/// stacks of the full size would leave nothing for the heap.
+pub(crate) fn large_stack_bytes() -> usize {
+    let share = mapping_limit().map_or(usize::MAX, |bytes| bytes as usize / 32);
+    share.clamp(LARGE_STACK_BYTES_MIN, LARGE_STACK_BYTES)
+}
 
 /// The stack that a command needs.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -73,7 +82,7 @@ fn on_large_stack<T: Send>(mut work: impl FnMut() -> T + Send) -> T {
     let runtime = Handle::try_current().ok();
     let joined = thread::scope(|scope| {
         let builder = thread::Builder::new().name("paxos-deep-command".to_owned());
-        let thread = builder.stack_size(LARGE_STACK_BYTES).spawn_scoped(scope, || {
+        let thread = builder.stack_size(large_stack_bytes()).spawn_scoped(scope, || {
             let _entered = runtime.as_ref().map(Handle::enter);
             work()
         });

@@ -14,6 +14,7 @@
 mod audit;
 mod images;
 mod inbox;
+mod memory;
 mod records;
 mod replies;
 mod rerun;
@@ -32,6 +33,7 @@ use self::audit::Auditee;
 pub(crate) use self::images::restore_image;
 pub(crate) use self::inbox::SWEEP_INTERVAL;
 use self::inbox::{ApplyInbox, Sweeping, Work};
+use self::memory::StateMemory;
 pub(crate) use self::replies::{Failed, ReplySender, ReplyTo};
 use crate::audit::Marker;
 use crate::codec::CommandCodec;
@@ -67,6 +69,7 @@ pub(crate) struct Applier<M: StateMachine> {
     auditee: Option<Box<Auditee<M>>>,
     /// The slot of the record that the replay is checked against, or zero.
     recorded_slot: Slot,
+    memory: StateMemory,
 }
 
 impl<M: StateMachine> Applier<M> {
@@ -89,6 +92,7 @@ impl<M: StateMachine> Applier<M> {
             Dedup::new(session_state, known, codec.nesting_max(), Arc::clone(&inbox.shared.meters));
 
         Self {
+            memory: StateMemory::new(&machine, &inbox.shared.meters.memory),
             machine,
             included,
             dedup,
@@ -122,6 +126,10 @@ impl<M: StateMachine> Applier<M> {
     }
 
     async fn work(mut self) {
+        if self.applied > Slot::ZERO {
+            Box::pin(self.measure_state()).await;
+        }
+
         while !self.inbox.ended {
             // A sync may have ended during a query.
             if self.inbox.work.is_empty() {
@@ -155,6 +163,7 @@ impl<M: StateMachine> Applier<M> {
                 Work::Value(slot, value) => self.apply_value(slot, &value).await?,
                 Work::Image { above } => self.send_image(above).await?,
                 Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
+                Work::Measure => Box::pin(self.measure_state()).await,
                 Work::Sync => self.begin_sync()?,
                 Work::Synced(slot, result) => self.end_sync(slot, result)?,
                 Work::Restore(meta, image) => self.restore(meta, image).await?,
@@ -300,6 +309,7 @@ impl<M: StateMachine> Applier<M> {
                 .drive(stack.run(self.machine.apply(batch)))
                 .await
                 .map_err(|what| StopReason::Apply { slot, what })?;
+            self.note_state_change();
         }
 
         if replies.len() != count {

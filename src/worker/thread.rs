@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::blocking::spawn_blocking;
 use crate::error::panic_message;
-use crate::wire::replay::LARGE_STACK_BYTES;
+use crate::wire::replay::large_stack_bytes;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -70,7 +70,7 @@ fn start(job: Job) -> io::Result<()> {
 #[expect(clippy::disallowed_methods, reason = "not called in a simulated process")]
 fn spawn(job: Job) -> io::Result<JoinHandle<()>> {
     let builder = thread::Builder::new().name("paxos-app-image".to_owned());
-    builder.stack_size(LARGE_STACK_BYTES).spawn(job).map_err(|error| {
+    builder.stack_size(large_stack_bytes()).spawn(job).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot start a thread for a snapshot: {error}"))
     })
 }

@@ -11,6 +11,7 @@ use paxos_core::membership::{Change, Membership};
 use tokio::time::sleep;
 
 use crate::admin::{DecommissionStep, Probes};
+use crate::capacity::{MemoryUsage, Shortage};
 use crate::host::Host;
 use crate::problem::Problems;
 use crate::service::backups::Dump;
@@ -82,6 +83,16 @@ impl HostService {
     /// Returns `/readyz`, `/livez` and `/metrics`, to serve on a port or from your own HTTP server.
     pub fn probes(&self) -> Probes {
         Probes(self.parts.clone())
+    }
+
+    /// Returns this host's [shortage](crate::Node::shortage), if it has one.
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.parts.state.node()?.shared().shortage()
+    }
+
+    /// Returns the memory that the states take, and its limits, once the host is a member.
+    pub fn memory_usage(&self) -> Option<MemoryUsage> {
+        Some(self.parts.state.node()?.shared().meters.memory.usage())
     }
 
     /// Returns whether this host's disk is [low](crate::Node::is_disk_low).

@@ -21,6 +21,7 @@ mod replays;
 mod returns;
 mod rollouts;
 mod routing;
+mod shortages;
 mod support;
 mod transports;
 

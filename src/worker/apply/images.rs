@@ -98,6 +98,7 @@ impl<M: StateMachine> Applier<M> {
             self.skipped = None;
             self.inbox.waiters.skip(slot);
             self.inbox.shared.unapplied.forget_through(slot);
+            self.note_state_change();
             self.note_restored().await;
 
             if let Some(observer) = &mut self.observer {

@@ -39,6 +39,7 @@ pub(super) enum Work {
         above: Slot,
     },
     Sync,
+    Measure,
     Record {
         is_idle: bool,
     },
@@ -78,6 +79,8 @@ pub(super) struct ApplyInbox<W> {
     pub(super) slice_started_at: Time,
     swept_at: Time,
     sweeps: u32,
+    /// The time of the next [`Work::Measure`]. The alarm rings for it even while sweeps are paused.
+    measure_at: Option<Time>,
     pub(super) sweeping: Sweeping,
     pub(super) ended: bool,
     pub(super) shared: Arc<Shared>,
@@ -106,6 +109,7 @@ impl<W: Waiter> ApplyInbox<W> {
             slice_started_at: now,
             swept_at: now,
             sweeps: 0,
+            measure_at: None,
             sweeping: Sweeping::Always,
             ended: false,
             shared,
@@ -138,7 +142,7 @@ impl<W: Waiter> ApplyInbox<W> {
             return Poll::Ready(self.sweeping == Sweeping::Paused);
         }
 
-        if self.sweeping == Sweeping::Paused {
+        if self.sweeping == Sweeping::Paused && self.measure_at.is_none() {
             return Poll::Pending;
         }
 
@@ -211,11 +215,15 @@ impl<W: Waiter> ApplyInbox<W> {
         let is_full = self.sweeps.is_multiple_of(SWEEPS_PER_FULL);
         self.waiters.sweep(now, is_full);
         self.sweep_reads(now);
+        if self.measure_at.take_if(|at| *at <= now).is_some() {
+            self.work.push_back(Work::Measure);
+        }
 
         let is_needed = || self.waiters.waiting() > 0 || !self.reads.is_empty();
         if self.sweeping == Sweeping::WhileNeeded && !is_needed() {
             self.sweeping = Sweeping::Paused;
             self.apply_rx.wake_for_next();
+            self.set_alarm_while_paused();
             return;
         }
 
@@ -225,6 +233,18 @@ impl<W: Waiter> ApplyInbox<W> {
 
         self.alarm.set(now.after(SWEEP_INTERVAL + self.shared.sweep_delay()));
         self.alarm_source.mark_due();
+    }
+
+    pub(super) fn measure_after(&mut self, delay: Duration) {
+        self.measure_at = Some(self.clock.now().after(delay));
+        self.set_alarm_while_paused();
+    }
+
+    fn set_alarm_while_paused(&mut self) {
+        if let (Sweeping::Paused, Some(at)) = (self.sweeping, self.measure_at) {
+            self.alarm.set(at);
+            self.alarm_source.mark_due();
+        }
     }
 
     /// Runs a call of the state machine to completion, handling messages and timeouts meanwhile.

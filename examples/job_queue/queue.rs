@@ -75,6 +75,11 @@ impl App for Queue {
             Command::RequeueExpired => self.requeue_expired(cx.now()),
         }
     }
+
+    // A node that is low on memory or disk space refuses these, and workers can still empty the queue.
+    fn adds_data(command: &Command) -> bool {
+        matches!(command, Command::Submit { .. })
+    }
 }
 
 impl Queue {

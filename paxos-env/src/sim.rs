@@ -38,18 +38,12 @@ thread_local! {
 #[inline]
 pub fn current() -> Option<Arc<dyn Process>> {
     // A destructor of another thread-local value may call this.
-    CURRENT
-        .try_with(|current| current.borrow().clone())
-        .ok()
-        .flatten()
+    CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
 }
 
 /// Runs this thread as `process` until the guard is dropped.
 pub fn enter(process: Arc<dyn Process>) -> ProcessGuard {
-    ProcessGuard {
-        previous: CURRENT.replace(Some(process)),
-        same_thread: PhantomData,
-    }
+    ProcessGuard { previous: CURRENT.replace(Some(process)), same_thread: PhantomData }
 }
 
 /// Restores the thread's previous process when dropped.

@@ -7,16 +7,31 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::limits::{BUFFERS_BYTES_MAX, BUFFERS_BYTES_MIN};
+
 /// Bytes available to connections for requests and replies.
 #[derive(Debug)]
 pub struct Budget {
     free: AtomicUsize,
+    total: usize,
 }
 
 impl Budget {
     /// Returns a budget of this size.
     pub fn new(bytes: usize) -> Arc<Self> {
-        Arc::new(Self { free: AtomicUsize::new(bytes) })
+        Arc::new(Self { free: AtomicUsize::new(bytes), total: bytes })
+    }
+
+    /// Returns a budget of a 16th of the process's memory limit, within the fixed bounds. A request
+    /// is copied several times on its way to the store.
+    pub fn for_process() -> Arc<Self> {
+        let limit = paxos::capacity::memory_limit();
+        let share = limit.map_or(usize::MAX, |limit| limit.bytes as usize / 16);
+        Self::new(share.clamp(BUFFERS_BYTES_MIN, BUFFERS_BYTES_MAX))
+    }
+
+    pub(crate) fn is_mostly_free(&self) -> bool {
+        self.free() > self.total / 2
     }
 
     /// Returns the number of unreserved bytes.

@@ -57,6 +57,8 @@ pub const READ_BYTES_MIN: usize = 4 << 10;
 pub const OUT_BYTES_KEPT: usize = 16 << 10;
 /// Total buffer memory for all connections of a process.
 pub const BUFFERS_BYTES_MAX: usize = 128 << 20;
+/// The same under the lowest memory limit. The longest reply still fits.
+pub const BUFFERS_BYTES_MIN: usize = LONG_REPLY_BYTES_MAX + (4 << 20);
 /// Replies are flushed in chunks of about this size. A larger value is written without copying.
 pub const WRITE_BYTES: usize = 64 << 10;
 /// A client that does not read its replies for this long is disconnected.
@@ -67,6 +69,6 @@ pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that connections get to finish during shutdown.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-// Idle connections cannot exhaust the buffer budget.
+// Idle connections cannot exhaust the full buffer budget.
 const _: () = assert!(CONNECTIONS_MAX * 2 * READ_BYTES_MIN < BUFFERS_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX + 128 < REQUEST_BYTES_MAX);

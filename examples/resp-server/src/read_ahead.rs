@@ -15,7 +15,7 @@ use server_kit::tls::Reader;
 use tokio::io::AsyncReadExt as _;
 
 use crate::budget::{Budget, Reservation};
-use crate::limits::{BUFFERS_BYTES_MAX, GROUP_BYTES_SOFT};
+use crate::limits::GROUP_BYTES_SOFT;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// How long a write may wait before it counts as stalled. Until then backpressure applies.
@@ -60,7 +60,7 @@ impl ReadAhead {
 
     fn open_chunk(&mut self) -> Option<&mut Vec<u8>> {
         if self.chunks.back().is_none_or(|chunk| chunk.len() == chunk.capacity()) {
-            let is_plentiful = self.budget.free() > BUFFERS_BYTES_MAX / 2;
+            let is_plentiful = self.budget.is_mostly_free();
             if !is_plentiful || !self.reservation.resize((self.chunks.len() + 1) * CHUNK_BYTES) {
                 return None;
             }

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use futures::future::BoxFuture;
 use paxos::GroupId;
+use paxos::capacity::Shortage;
 use paxos::placement::{MapCommand, ShardMap};
 use paxos::time::{ClockFault, Interval};
 use serde::{Deserialize, Serialize};
@@ -90,6 +91,16 @@ pub trait Environment: Send + Sync + 'static {
         &self,
         command: Option<MapCommand>,
     ) -> impl Future<Output = Result<ShardMap, Failure>> + Send;
+
+    /// Returns why this host refuses to add data, if it does.
+    fn shortage(&self) -> Option<Shortage> {
+        self.is_disk_low().then_some(Shortage::Disk)
+    }
+
+    /// Returns whether this host's data is close to its memory quota.
+    fn is_memory_filling(&self) -> bool {
+        false
+    }
 
     /// Returns whether this host's disk has little space for more data.
     fn is_disk_low(&self) -> bool {

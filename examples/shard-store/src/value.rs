@@ -58,6 +58,14 @@ impl Value {
         }
     }
 
+    pub(crate) fn item_count(&self) -> usize {
+        match self {
+            Self::Absent | Self::String(_) => 0,
+            Self::List(items) => items.len(),
+            Self::Expiring(_, value) => value.item_count(),
+        }
+    }
+
     pub(crate) fn deadline(&self) -> Option<u64> {
         if let Self::Expiring(deadline, _) = self { Some(*deadline) } else { None }
     }

@@ -1,6 +1,5 @@
 //! What a host measures about itself and gossips for the status page.
 
-use std::fs;
 use std::path::Path;
 
 use paxos::Problem;
@@ -28,12 +27,6 @@ pub(crate) struct Vitals {
     pub(crate) problems: Vec<Problem>,
     /// Its replicas whose clocks are far ahead of its own: the group, and by how many seconds.
     pub(crate) shards_ahead: Vec<(u64, u64)>,
-}
-
-pub(crate) fn memory_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    line.split_whitespace().next()?.parse().ok().map(|kibibytes: u64| kibibytes << 10)
 }
 
 pub(crate) fn disk(dir: &Path) -> Option<Disk> {

@@ -31,6 +31,11 @@ impl paxos::App for Ledger {
             }
         }
     }
+
+    // A node that is low on memory or disk space refuses these commands.
+    fn adds_data(command: &Command) -> bool {
+        matches!(command, Command::Deposit { .. })
+    }
 }
 
 #[cfg(test)]

@@ -51,11 +51,11 @@ pub(crate) async fn alarm(member: Member, request: AlarmRequest) -> Result<Alarm
     Ok(AlarmResponse { header: Some(member.header_now()), alarms })
 }
 
-fn lacks_disk_space(member: &Member) -> bool {
-    member.node.is_disk_low() || member.node.status().room == DiskSpace::Full
+fn lacks_space(member: &Member) -> bool {
+    member.node.shortage().is_some() || member.node.status().room == DiskSpace::Full
 }
 
-/// Returns the alarms, including `NOSPACE` for this member while its disk is low or full.
+/// Returns the alarms, including `NOSPACE` for this member while it lacks memory or disk space.
 async fn active(member: &Member, freshness: Freshness) -> Result<Vec<AlarmMember>, Status> {
     let is_full = member.node.status().room == DiskSpace::Full;
     // A member with a full disk cannot catch up with the leader.
@@ -64,7 +64,7 @@ async fn active(member: &Member, freshness: Freshness) -> Result<Vec<AlarmMember
     let mut alarms = Vec::new();
     for (alarm, prefix) in TYPES {
         let mut ids = quota::alarms(member, prefix, freshness).await?;
-        ids.extend((alarm == NO_SPACE && lacks_disk_space(member)).then_some(member.roster.id));
+        ids.extend((alarm == NO_SPACE && lacks_space(member)).then_some(member.roster.id));
         ids.sort_unstable();
         ids.dedup();
         alarms.extend(ids.into_iter().map(|member_id| AlarmMember { member_id, alarm }));
@@ -76,7 +76,7 @@ async fn active(member: &Member, freshness: Freshness) -> Result<Vec<AlarmMember
 pub(crate) async fn descriptions(member: &Member) -> Result<Vec<String>, Status> {
     // The status must not wait for a busy state machine unless it has to.
     let summary = *member.summary.borrow();
-    if !summary.no_space && !summary.is_corrupt && !lacks_disk_space(member) {
+    if !summary.no_space && !summary.is_corrupt && !lacks_space(member) {
         return Ok(Vec::new());
     }
 

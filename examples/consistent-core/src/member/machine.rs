@@ -162,6 +162,10 @@ impl StateMachine for Machine {
         command.level()
     }
 
+    fn adds_data(command: &Command) -> bool {
+        command.cost() > 0
+    }
+
     fn is_in_memory(&self) -> bool {
         true
     }

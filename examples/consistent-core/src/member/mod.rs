@@ -183,9 +183,6 @@ impl Member {
 
     /// Replicates a command if it fits in the quota. A refusal becomes etcd's error for it.
     pub(crate) async fn execute(&self, command: Command) -> Result<Reply, Status> {
-        if self.node.is_disk_low() && command.cost() > 0 {
-            return Err(fault::refused(crate::store::Refusal::NoSpace));
-        }
         if !quota::fits(self, &command) {
             Box::pin(quota::enforce(self, &command)).await?;
         }

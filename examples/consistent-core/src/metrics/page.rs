@@ -16,7 +16,11 @@ pub(crate) fn render(member: &Member) -> String {
     member.metrics.calls.render(&mut page);
 
     for (name, help, value) in [
-        ("process_resident_memory_bytes", "Resident memory size.", process::resident_bytes()),
+        (
+            "process_resident_memory_bytes",
+            "Resident memory size.",
+            paxos::capacity::resident_bytes(),
+        ),
         ("process_open_fds", "Open file descriptors.", process::open_files()),
         ("process_max_fds", "The limit on open file descriptors.", process::open_files_max()),
     ] {

@@ -2,16 +2,12 @@
 
 use std::fs;
 
-use crate::memory::number;
-
-pub(crate) fn resident_bytes() -> Option<u64> {
-    number("/proc/self/status", "VmRSS:").map(|kibibytes| kibibytes * 1024)
-}
-
 pub(super) fn open_files() -> Option<u64> {
     fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as u64)
 }
 
 pub(super) fn open_files_max() -> Option<u64> {
-    number("/proc/self/limits", "Max open files")
+    let limits = fs::read_to_string("/proc/self/limits").ok()?;
+    let rest = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
+    rest.split_whitespace().next()?.parse().ok()
 }

@@ -13,7 +13,7 @@ use tonic::body::Body;
 
 use crate::api::cluster::ETCD_VERSION;
 use crate::member::{Freshness, Member, roster};
-use crate::metrics::{page, process};
+use crate::metrics::page;
 use crate::server::probes;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -94,7 +94,7 @@ impl Status {
             bytes: summary.bytes,
             leases: summary.leases,
             watches: member.watches.load(Ordering::Relaxed),
-            memory: process::resident_bytes().unwrap_or_default(),
+            memory: paxos::capacity::resident_bytes().unwrap_or_default(),
             digest: format!("{:032x}", summary.digest),
         }
     }

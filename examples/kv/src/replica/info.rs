@@ -74,9 +74,9 @@ fn clients(shared: &Shared) -> String {
 }
 
 fn memory_use(summary: &Summary, shared: &Shared) -> String {
-    let data = memory::data_bytes(summary);
+    let data = memory::data_bytes(summary.keys, summary.bytes);
     Section::new("Memory")
-        .line("used_memory_rss", memory::resident_bytes().unwrap_or(0))
+        .line("used_memory_rss", paxos::capacity::resident_bytes().unwrap_or(0))
         .line("used_memory_rss_bound", shared.memory_bound as u64 + data)
         .line("used_memory_dataset", summary.bytes)
         .line("client_buffers_free", shared.budget.free())

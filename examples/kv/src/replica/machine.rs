@@ -10,6 +10,7 @@ use futures::stream::{self, StreamExt};
 use paxos::{Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateMachine, async_trait};
 use resp_server::expiry::wall_clock;
 
+use crate::replica::memory;
 use crate::server::backend::Executed;
 use crate::store::image::Reader;
 use crate::store::{Command, Moment, Op, Query, Read, Store};
@@ -116,6 +117,14 @@ impl StateMachine for Machine {
 
     fn level_of(command: &Command) -> u32 {
         command.level()
+    }
+
+    fn adds_data(command: &Command) -> bool {
+        command.adds_data()
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        memory::data_bytes(self.store.keys(), self.store.bytes())
     }
 
     fn is_in_memory(&self) -> bool {

@@ -1,10 +1,9 @@
-//! The process's memory limit and its actual usage.
+//! Upper bounds on the memory of the process and of its data.
 //!
-//! The limit is the sum of the limits that the components enforce. It is printed at startup and
+//! The process's bound is the sum of the limits that the components enforce. It is printed at startup and
 //! checked by tests.
 
-use std::fs;
-
+use paxos::Settings;
 use paxos::quic::Limits;
 
 use crate::limits::{
@@ -45,15 +44,14 @@ pub(crate) fn bound_besides_data(replicas: usize, members: usize) -> usize {
     (PROGRAM_BYTES + clients + scripts + replicas * per_replica) / 4 * 5
 }
 
-/// Returns an upper limit on the memory that keys and values use.
-pub(crate) fn data_bytes(summary: &Summary) -> u64 {
-    summary.bytes / 4 * 5 + summary.keys * KEY_OVERHEAD_BYTES
+/// Returns an upper limit on the memory of this many keys, whose names and values have this size.
+pub(crate) fn data_bytes(keys: u64, bytes: u64) -> u64 {
+    bytes / 4 * 5 + keys * KEY_OVERHEAD_BYTES
 }
 
-/// Returns the resident set size, if the system reports it.
-pub(crate) fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kib << 10)
+/// Reads the data's quota from the environment, for the modes that take no other library settings.
+pub(crate) fn configured_quota() -> Result<u64, String> {
+    let variables = std::env::vars_os().filter(|(name, _)| name == "PAXOS_HOST_MEMORY_QUOTA_BYTES");
+    let settings = Settings::default().with_vars(variables).map_err(|error| error.to_string())?;
+    Ok(settings.host.memory_quota_bytes)
 }

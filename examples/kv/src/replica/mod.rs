@@ -154,6 +154,7 @@ impl Prepared {
             .storage(self.wal)
             .config(protocol_config())
             .options(options)
+            .memory_quota_bytes(memory::configured_quota()?)
             .start(Machine::new(published.clone()))
             .await
             .map_err(|error| error.to_string())?;
@@ -287,14 +288,16 @@ pub(crate) async fn execute(
     client: &Client<Machine>,
     command: Command,
 ) -> Result<Executed<Op>, Failure> {
-    if node.is_disk_low() && command.adds_data() {
-        return Err(Failure::Busy("the disk is low: delete keys or enlarge the volume".into()));
-    }
-
     if command.level() > 0 && command.level() > client.level().machine {
         Box::pin(raise(node, command.level())).await?;
     }
-    client.execute(command).await.map_err(failure)
+
+    client.execute(command).await.map_err(|error| match (error, node.shortage()) {
+        (ClientError::Rejected(Rejection::StorageFull), Some(shortage)) => {
+            Failure::Busy(shortage.to_string())
+        }
+        (error, _) => failure(error),
+    })
 }
 
 /// Raises the level. A replica that has just started may first have to hear from the others.

@@ -51,6 +51,15 @@ impl StateMachine for Machine {
         batch.commands.into_iter().map(|command| shard.apply(command)).collect()
     }
 
+    fn adds_data(command: &Command) -> bool {
+        // The later steps of a transaction, and those of a split, must be able to finish.
+        matches!(command, Command::Lock { part, .. } | Command::Commit { part, .. } if part.adds_data())
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        self.state().memory_bytes() as u64
+    }
+
     fn is_in_memory(&self) -> bool {
         true
     }

@@ -44,7 +44,8 @@ impl Hosted {
 
             // A disk that hangs must not hold up the report of problems.
             let dir = dir.clone();
-            let measure = move || (vitals::memory_bytes(), dir.as_deref().and_then(vitals::disk));
+            let measure =
+                move || (paxos::capacity::resident_bytes(), dir.as_deref().and_then(vitals::disk));
             measuring.get_or_insert_with(|| spawn_blocking(measure));
             sleep(MEASURE_INTERVAL).await;
             if let Some(measured) = measuring.take_if(|task| task.is_finished()) {

@@ -9,6 +9,7 @@ use std::sync::{Mutex, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use paxos::capacity::Shortage;
 use paxos::placement::{MAP_GROUP, MapCommand, ShardMap};
 use paxos::time::{ClockFault, Interval, PeerReading, Timestamp};
 use paxos::{ClientError, Consistency, Group, GroupId, HostService, ReplicaId, Slot};
@@ -298,6 +299,14 @@ impl Environment for Network {
             Err(NOT_ROUTED) => Box::pin(self.ask_old_hosts(MAP_GROUP, Request::Map(command))).await,
             outcome => outcome.map_err(failure),
         }
+    }
+
+    fn shortage(&self) -> Option<Shortage> {
+        self.service.shortage()
+    }
+
+    fn is_memory_filling(&self) -> bool {
+        self.service.memory_usage().is_some_and(|usage| usage.is_filling())
     }
 
     fn is_disk_low(&self) -> bool {

@@ -40,6 +40,11 @@ pub struct Part {
 }
 
 impl Part {
+    /// Returns whether it can make the store larger.
+    pub fn adds_data(&self) -> bool {
+        self.ops.iter().any(|op| op.action.adds_data())
+    }
+
     /// Returns its keys, perhaps with repetitions.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.ops.iter().map(|op| &op.key).chain(self.watched.iter().map(|(key, _)| key))
@@ -104,7 +109,7 @@ pub enum Command {
     },
     /// Gives up the place of the transaction with this start.
     LeaveQueue(Timestamp),
-    /// Drops the versions that were replaced by this time, because a disk is low.
+    /// Drops the versions that were replaced by this time, because a host is short of space.
     Prune(Timestamp),
     /// Deletes a span's unlocked keys at a timestamp above this one, and returns that timestamp.
     Clear(Span, Timestamp),

@@ -165,6 +165,11 @@ impl Shard {
         reply.unwrap_or_else(Reply::Refused)
     }
 
+    /// Estimates the memory of the rows, with their older versions.
+    pub fn memory_bytes(&self) -> usize {
+        self.table.memory_bytes()
+    }
+
     /// Returns the shard's size.
     pub fn usage(&self) -> Usage {
         let locks = self.locks.len();

@@ -11,6 +11,10 @@ use super::row::{Entry, Row, VERSION_BYTES};
 use crate::key::{Database, Key};
 use crate::value::Patch;
 
+/// The memory of an entry in one of the sets, and that of a list's item, besides their data.
+const ENTRY_BYTES: usize = 96;
+const ITEM_BYTES: usize = 64;
+
 /// A copy of rows in the order of their keys, which shares their data with the table.
 pub(crate) type Rows = Vec<Entry>;
 
@@ -35,6 +39,8 @@ pub(crate) struct Table {
     pub(super) forgotten: Timestamp,
     /// The number of existing keys in each database.
     keys: [usize; 2],
+    /// The number of items in the newest versions of all lists.
+    items: usize,
     /// The size of the existing keys, without older versions.
     pub(super) bytes: usize,
     /// The size of the older versions.
@@ -59,6 +65,12 @@ impl Table {
 
     pub(super) fn keys(&self) -> usize {
         self.keys.iter().sum()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let entries = self.entries.0.len() + self.expiry.len() + self.deadlines.len();
+        // The allocator rounds sizes up by as much as a quarter.
+        (self.bytes + self.history_bytes) / 4 * 5 + entries * ENTRY_BYTES + self.items * ITEM_BYTES
     }
 
     /// Counts the existing keys in a span of one database. It visits only those outside the span.
@@ -165,6 +177,7 @@ impl Table {
     fn take(&mut self, key: &[u8]) -> Option<Row> {
         let row = self.entries.0.take(key)?.into_row();
         self.keys[Database::of(key) as usize] -= usize::from(row.exists());
+        self.items -= row.value.item_count();
         if let Some(deadline) = row.value.deadline() {
             self.deadlines.remove(&(deadline, Entry::new(key, Row::default())));
         }
@@ -174,6 +187,7 @@ impl Table {
     /// Adds a row, and lists it in `expiry` under this time, if any. The caller updates the sizes.
     fn insert(&mut self, key: &[u8], row: Row, expiry: Option<Timestamp>) {
         self.keys[Database::of(key) as usize] += usize::from(row.exists());
+        self.items += row.value.item_count();
         let deadline = row.value.deadline();
         let entry = Entry::new(key, row);
 

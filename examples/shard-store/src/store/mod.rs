@@ -267,13 +267,16 @@ impl<E: Environment> Store<E> {
         session: &mut Session,
         whole: &Part,
     ) -> Result<Vec<Outcome>, StoreError> {
-        if self.0.env.is_disk_low() && whole.ops.iter().any(|op| op.action.adds_data()) {
-            let reason = "the disk is low: delete keys or enlarge the volume";
-            return Err(StoreError::Unavailable(reason.to_owned()));
-        }
+        // Its shards would refuse it too, but only after it has waited for keys and locked some.
+        self.check_room(whole)?;
 
         let work = self.write(whole, session.floor, session.reservation.take());
         self.answer(session, StoreError::Unknown, work).await?.ok_or(StoreError::Conflict)
+    }
+
+    fn check_room(&self, whole: &Part) -> Result<(), StoreError> {
+        let shortage = self.0.env.shortage().filter(|_| whole.adds_data());
+        shortage.map_or(Ok(()), |shortage| Err(StoreError::Unavailable(shortage.to_string())))
     }
 
     /// Runs `work` and the commit wait for the timestamp that it reveals, within the time limit.

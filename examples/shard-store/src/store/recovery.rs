@@ -23,8 +23,8 @@ use crate::shard::{
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A leader recovers the attempts that it finds in two consecutive sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(1500);
-/// How long a replaced version stays on a low disk. Snapshots include such versions.
-const LOW_DISK_RETENTION: Duration = Duration::from_millis(500);
+/// How long a replaced version stays while memory or disk space is scarce.
+const SHORT_RETENTION: Duration = Duration::from_millis(500);
 const RECOVERIES_MAX: usize = 256;
 /// The time between reports of finished attempts, and the most attempts in one command.
 const FINISH_INTERVAL: Duration = Duration::from_millis(200);
@@ -151,6 +151,7 @@ impl<E: Environment> Store<E> {
     /// Looks at the shards that this host leads, and returns their unresolved attempts.
     fn sweep(&self, seen: &BTreeSet<AttemptId>) -> BTreeSet<AttemptId> {
         let env = &self.0.env;
+        let is_space_scarce = env.is_disk_low() || env.is_memory_filling();
         let mut found = BTreeSet::new();
         for (group, _) in self.map().shards().filter(|(group, _)| env.leads(*group)) {
             if let Ok(now) = env.checked_now()
@@ -159,8 +160,8 @@ impl<E: Environment> Store<E> {
                 self.send_later(group, Command::Advance(now.earliest));
             }
 
-            if env.is_disk_low() && env.allows_current_reads() {
-                let through = env.now().earliest.before(LOW_DISK_RETENTION);
+            if is_space_scarce && env.allows_current_reads() {
+                let through = env.now().earliest.before(SHORT_RETENTION);
                 if env.inspect(group, |shard| shard.can_prune(through)) == Some(true) {
                     self.send_later(group, Command::Prune(through));
                 }

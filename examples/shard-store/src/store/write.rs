@@ -74,6 +74,8 @@ impl<E: Environment> Store<E> {
         backoff: Backoff,
     ) -> Result<Written, Setback> {
         let Write { whole, start, floor, .. } = write;
+        self.check_room(whole).map_err(Setback::Fail)?;
+
         let backoff = write.waits.then_some(backoff);
         let now = self.now()?.latest.max(floor);
         let mut others = self.route(whole)?;

@@ -4,6 +4,8 @@
 mod backups;
 mod cluster;
 mod commands;
+#[cfg(target_os = "linux")]
+mod memory;
 mod process;
 mod queues;
 mod recovery;

@@ -46,8 +46,11 @@ fn exec_applies_nothing_after_a_conflict_or_a_refused_command() {
         LPOP alice => QUEUED
         PING => QUEUED
         INCR bob => QUEUED
+        INCRBY bob 1.5 => QUEUED
+        LPOP alice 1 2 => QUEUED
+        WATCH bob => -ERR
         MGET alice bob => QUEUED
-        EXEC => [-WRONGTYPE PONG :2 ['10' '2']]";
+        EXEC => [-WRONGTYPE PONG :2 -ERR -ERR ['10' '2']]";
     check_pipelined(&mut client, script);
 }
 

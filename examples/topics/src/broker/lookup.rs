@@ -98,8 +98,8 @@ impl Broker {
     ) -> Result<(), Refusal> {
         let topics = self.confirmed_topics().await?;
         let added = topics.check(topic, &change)?;
-        if added > 0 && self.host().is_disk_low() {
-            let message = "the broker's disk is low; free space before adding partitions";
+        if let Some(shortage) = self.host().shortage().filter(|_| added > 0) {
+            let message = format!("the broker cannot add partitions, because {shortage}");
             return refuse(ErrorCode::KAFKA_STORAGE_ERROR, message);
         }
 

@@ -182,7 +182,7 @@ impl Partitions {
             voters.iter().filter(|voter| !low_disks.contains(voter)).count() > voters.len() / 2
         };
 
-        !host.is_disk_low()
+        host.shortage().is_none()
             && (low_disks.is_empty()
                 || host.placement(group).is_none_or(|placement| has_majority(&placement.voters)))
     }

@@ -151,6 +151,8 @@ pub mod metrics;
 pub mod node;
 #[cfg(feature = "service")]
 pub mod placement;
+#[cfg(feature = "process")]
+pub mod process;
 pub mod remote;
 pub mod request;
 #[cfg(feature = "service")]

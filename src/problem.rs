@@ -70,6 +70,11 @@ impl Problem {
         Self { severity: Severity::Warning, ..Self::unready(name, cause, remedy) }
     }
 
+    #[cfg(feature = "service")]
+    pub(crate) fn stopping() -> Self {
+        Self::unready("stopping", "this node is shutting down", "use another node")
+    }
+
     /// Returns whether it makes the node unready.
     pub fn is_unready(&self) -> bool {
         self.severity == Severity::Unready
@@ -113,6 +118,13 @@ impl Problems {
         if previous.is_none_or(|previous| previous.severity != problem.severity) {
             tracing::warn!(problem = problem.name, severity = %problem.severity, "{problem}");
         }
+    }
+
+    /// Makes the node unready for a planned stop, which deserves no warning.
+    #[cfg(feature = "process")]
+    pub(crate) fn report_stopping(&self) {
+        let problem = Problem::stopping();
+        self.lock().insert(problem.name.clone(), problem);
     }
 
     /// Withdraws the problem with this name, if there is one.

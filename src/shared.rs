@@ -22,6 +22,8 @@ use crate::clock::Clock;
 use crate::compat::Checker;
 use crate::error::{ClientError, ReconfigureError, StopReason, TransferError};
 use crate::mailbox::{Control, ReconfigureRequest, Source, TransferRequest};
+#[cfg(all(unix, feature = "ctl"))]
+use crate::metrics::sources::Sources;
 use crate::metrics::{Meters, Metrics};
 use crate::options::NodeOptions;
 use crate::pipeline::admission::{Admission, ClientBucket};
@@ -109,6 +111,8 @@ pub(crate) struct Shared {
     owners: AtomicU64,
     pub(crate) published: Mutex<Published>,
     pub(crate) problems: Problems,
+    #[cfg(all(unix, feature = "ctl"))]
+    pub(crate) metric_sources: Sources,
     controls: Mutex<Vec<Control>>,
     pub(crate) events: watch::Sender<NodeEventState>,
     pub(crate) leadership: watch::Sender<Leadership>,
@@ -167,6 +171,8 @@ impl Shared {
             owners: AtomicU64::new(0),
             published: Mutex::new(published),
             problems: Problems::default(),
+            #[cfg(all(unix, feature = "ctl"))]
+            metric_sources: Sources::default(),
             controls: Mutex::new(Vec::new()),
             events: watch::Sender::new(events),
             leadership: watch::Sender::new(Leadership::Unknown),

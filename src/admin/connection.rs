@@ -61,11 +61,19 @@ pub(crate) struct AdminConn {
     received: Vec<u8>,
     protocol: Protocol,
     is_head: bool,
+    is_http_1_0: bool,
+    path: Option<String>,
 }
 
 impl AdminConn {
     pub(crate) fn new() -> Self {
-        Self { received: Vec::new(), protocol: Protocol::Unknown, is_head: false }
+        Self {
+            received: Vec::new(),
+            protocol: Protocol::Unknown,
+            is_head: false,
+            is_http_1_0: false,
+            path: None,
+        }
     }
 
     /// Buffers received bytes. Call [`AdminConn::next`] afterwards until it returns `None`.
@@ -83,6 +91,15 @@ impl AdminConn {
     /// Returns whether the request has the HTTP method `HEAD`.
     pub(crate) fn is_head(&self) -> bool {
         self.is_head
+    }
+
+    pub(crate) fn is_http_1_0(&self) -> bool {
+        self.is_http_1_0
+    }
+
+    /// Returns the path of an HTTP `GET` or `HEAD` request, without its query.
+    pub(crate) fn path(&self) -> Option<&str> {
+        self.path.as_deref()
     }
 
     /// Parses the next complete request or error from the buffer.
@@ -104,6 +121,11 @@ impl AdminConn {
                 (Protocol::Unknown, Some(page)) => {
                     self.protocol = Protocol::Http(page, length);
                     self.is_head = line.starts_with(b"HEAD ");
+                    self.is_http_1_0 = line.ends_with(b"HTTP/1.0");
+                    if self.is_head || line.starts_with(b"GET ") {
+                        let line = String::from_utf8_lossy(&line);
+                        self.path = line.split([' ', '?']).nth(1).map(str::to_owned);
+                    }
                 }
                 (Protocol::Unknown | Protocol::Json, _) => {
                     self.protocol = Protocol::Json;

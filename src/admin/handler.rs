@@ -33,8 +33,10 @@ use crate::error::{
 };
 use crate::host::Host;
 use crate::machine::StateMachine;
+use crate::metrics::sources::Sources;
 use crate::node::control::{self, reconfigure, transfer};
 use crate::node::{Node, NodeIdentity};
+use crate::problem::Problems;
 use crate::shared::Shared;
 use crate::status::{Changed, Leadership};
 
@@ -48,6 +50,8 @@ pub(crate) trait Target: Send + Sync {
     fn handler(self: Arc<Self>) -> Result<Arc<Handler>, Fault>;
     fn health_report(&self) -> HealthReport;
     fn metrics(&self) -> String;
+    fn metric_sources(&self) -> &Sources;
+    fn problems(&self) -> &Problems;
     /// Executes a request that reports its progress.
     fn run_long(
         self: Arc<Self>,
@@ -107,6 +111,14 @@ impl Target for Handler {
 
     fn health_report(&self) -> HealthReport {
         HealthReport::of(self.identity.replica, Diagnosis::of(&self.shared))
+    }
+
+    fn metric_sources(&self) -> &Sources {
+        &self.shared.metric_sources
+    }
+
+    fn problems(&self) -> &Problems {
+        &self.shared.problems
     }
 
     fn metrics(&self) -> String {

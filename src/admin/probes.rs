@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - The TCP server answers only these pages, never an admin request.
+//! - The TCP server answers only these pages and the program's own, never an admin request.
 //! - Idle connections cannot keep a probe out: a new connection displaces the oldest.
 
 use core::convert::Infallible;
@@ -22,12 +22,15 @@ use crate::admin::handler::{Handler, Target};
 use crate::admin::health::HealthReport;
 use crate::admin::serve::{ACCEPT_PAUSE, DRAIN_BYTES_MAX, READ_BYTES};
 use crate::machine::StateMachine;
-use crate::metrics::CONTENT_TYPE;
+use crate::metrics::{self, CONTENT_TYPE};
 use crate::node::Node;
+use crate::problem::Problems;
 
 const CONNECTIONS_MAX: usize = 16;
 /// The time allowed for a request and its response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Pages = dyn Fn(&str) -> Option<ProbeResponse> + Send + Sync;
 
 /// A node's health checks and metrics, for HTTP. Cheap to clone. It does not keep the node running.
 #[derive(Clone)]
@@ -46,6 +49,11 @@ pub struct ProbeResponse {
 }
 
 impl ProbeResponse {
+    /// Creates a response with the status 200, for [`Probes::serve_with`].
+    pub fn ok(content_type: &'static str, body: String) -> Self {
+        Self { status: 200, content_type, body }
+    }
+
     fn text(status: u16, line: &str) -> Self {
         Self { status, content_type: "text/plain; charset=utf-8", body: format!("{line}\n") }
     }
@@ -83,6 +91,8 @@ impl ProbeResponse {
 
         format!(
             "HTTP/1.1 {status} {reason}\r\ncontent-type: {content_type}\r\ncontent-length: {}\r\n\
+             cache-control: no-store\r\n\
+             content-security-policy: default-src 'none'; style-src 'unsafe-inline'\r\n\
              x-content-type-options: nosniff\r\nconnection: close\r\n\r\n{}",
             body.len(),
             if is_head { "" } else { body }
@@ -117,11 +127,36 @@ impl Probes {
         self.0.health_report()
     }
 
+    /// Returns the list in which the application reports problems of its own.
+    pub fn problems(&self) -> &Problems {
+        self.0.problems()
+    }
+
+    /// Calls `source` at each scrape, and appends those of its metrics whose names are new. It must
+    /// not block, nor hold a handle of the node.
+    pub fn add_metrics(&self, source: impl Fn() -> metrics::Page + Send + Sync + 'static) {
+        self.0.metric_sources().add(Arc::new(source));
+    }
+
     /// Serves the pages over HTTP/1.1, without authentication, until the future is dropped.
     ///
     /// A connection carries one request of up to 8 KiB, and lasts at most 10 seconds. With 16 open,
     /// a new one displaces the oldest.
     pub async fn serve(self, listener: TcpListener) -> Infallible {
+        self.accept(listener, None).await
+    }
+
+    /// Like [`Probes::serve`], but first offers the path of each request to `pages`, which must not
+    /// block. Browsers are told to run no scripts in these pages, and to load nothing for them.
+    pub async fn serve_with(
+        self,
+        listener: TcpListener,
+        pages: impl Fn(&str) -> Option<ProbeResponse> + Send + Sync + 'static,
+    ) -> Infallible {
+        self.accept(listener, Some(Arc::new(pages))).await
+    }
+
+    async fn accept(self, listener: TcpListener, pages: Option<Arc<Pages>>) -> Infallible {
         let mut tasks = JoinSet::new();
         let mut open = VecDeque::<AbortHandle>::new();
         loop {
@@ -136,18 +171,22 @@ impl Probes {
                 open.drain(..1).for_each(|oldest| oldest.abort());
             }
 
-            open.push_back(tasks.spawn(timeout(CONNECTION_TIMEOUT, self.clone().answer(stream))));
+            let answer = self.clone().answer(stream, pages.clone());
+            open.push_back(tasks.spawn(timeout(CONNECTION_TIMEOUT, answer)));
             // Lets a burst of requests be answered before they displace each other.
             yield_now().await;
         }
     }
 
-    async fn answer(self, mut stream: TcpStream) -> io::Result<()> {
+    async fn answer(self, mut stream: TcpStream, pages: Option<Arc<Pages>>) -> io::Result<()> {
         let mut parser = AdminConn::new();
         let mut buffer = [0; READ_BYTES];
         let response = loop {
             match parser.next() {
-                Some(Input::Http(page)) => break ProbeResponse::of(page, &*self.0),
+                Some(Input::Http(page)) => {
+                    let own = parser.path().and_then(|path| pages.as_ref()?(path));
+                    break own.unwrap_or_else(|| ProbeResponse::of(page, &*self.0));
+                }
                 Some(Input::Request(_) | Input::Fault(_)) => {
                     break ProbeResponse::text(400, "expected an HTTP/1 request of at most 8 KiB");
                 }
@@ -158,7 +197,13 @@ impl Probes {
             }
         };
 
-        stream.write_all(response.to_http(parser.is_head()).as_bytes()).await?;
+        let mut text = response.to_http(parser.is_head());
+        // Scripts match on released status lines: shard-store's has the version of the request.
+        if pages.is_some() && parser.is_http_1_0() {
+            text = text.replacen("HTTP/1.1", "HTTP/1.0", 1);
+        }
+
+        stream.write_all(text.as_bytes()).await?;
         stream.shutdown().await?;
         let mut unread = stream.take(DRAIN_BYTES_MAX as u64);
         tokio::io::copy(&mut unread, &mut tokio::io::sink()).await.map(drop)

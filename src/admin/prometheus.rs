@@ -145,6 +145,7 @@ pub(crate) fn node_page(identity: NodeIdentity, shared: &Shared) -> Page {
 
     capacity_gauges(&mut page, &shared.meters);
     distributions(&mut page, &metrics, &shared.meters);
+    shared.metric_sources.append_to(&mut page);
     page
 }
 

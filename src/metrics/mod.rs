@@ -5,6 +5,8 @@
 pub(crate) mod histogram;
 mod page;
 mod protocol;
+#[cfg(all(unix, feature = "ctl"))]
+pub(crate) mod sources;
 
 use core::fmt;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};

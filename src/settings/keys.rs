@@ -9,7 +9,7 @@ use paxos_storage::WalOptions;
 use paxos_transport_quic::Limits;
 
 use super::value::Value;
-use super::{Settings, backup};
+use super::{Settings, backup, process};
 use crate::host::HostOptions;
 use crate::options::NodeOptions;
 use crate::remote::server::options::ServeOptions;
@@ -287,7 +287,7 @@ const BACKOFF: &[Key] = &[
 ];
 
 pub(super) fn all() -> impl Iterator<Item = &'static Key> {
-    BASICS.iter().chain(TUNABLES).chain(BACKOFF).chain(backup::KEYS)
+    BASICS.iter().chain(TUNABLES).chain(BACKOFF).chain(backup::KEYS).chain(process::KEYS)
 }
 
 pub(super) fn find(name: &str) -> Option<&'static Key> {

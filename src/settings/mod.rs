@@ -35,6 +35,7 @@ mod error;
 mod file;
 mod keys;
 mod literal;
+mod process;
 mod secret;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,7 @@ use paxos_transport_quic::{Carrier, Limits};
 use self::adapters::Adapters;
 use self::apply::Origins;
 pub use self::error::SettingsError;
+pub use self::process::LogFormat;
 pub use self::secret::Secret;
 use crate::archive::BackupOptions;
 use crate::audit::AuditOptions;
@@ -124,6 +126,12 @@ pub struct Settings {
     pub repair_without_evidence: bool,
     /// The location of the admin socket, which `paxosctl` uses.
     pub admin: AdminSocket,
+    /// The address on which `process::run` serves probes and metrics. Default none.
+    pub status: Option<String>,
+    /// The form of the log that `process::run` writes.
+    pub log_format: LogFormat,
+    /// The least severe level in that log. Default none, which stands for `info`.
+    pub log_level: Option<tracing::Level>,
     /// See [`crate::Builder::commit_delay`]. Default zero.
     pub commit_delay: Duration,
     /// The protocol's timeouts and limits.
@@ -242,6 +250,9 @@ impl Default for Settings {
             accept_changed_replay: false,
             repair_without_evidence: false,
             admin: AdminSocket::default(),
+            status: None,
+            log_format: LogFormat::default(),
+            log_level: None,
             commit_delay: Duration::ZERO,
             config: Config::default(),
             node: NodeOptions::default(),

@@ -25,7 +25,7 @@ pub(super) enum Value {
 }
 
 impl Value {
-    fn expected(&self, what: &str) -> String {
+    pub(super) fn expected(&self, what: &str) -> String {
         let found = match self {
             Self::Text(text) => quoted(text),
             Self::Integer(number) if i64::try_from(*number).is_ok() => number.to_string(),

@@ -10,6 +10,8 @@ use crate::admin::{
     AdminOptions, AdminServing, Answer, Fault, FaultCode, Handler, HealthReport, Request, Target,
 };
 use crate::backup::Progress;
+use crate::metrics::sources::Sources;
+use crate::problem::Problems;
 use crate::service::backups;
 use crate::service::error::ServiceError;
 use crate::service::lineage::supersede;
@@ -57,6 +59,14 @@ impl Target for Parts {
 
     fn health_report(&self) -> HealthReport {
         self.state.report()
+    }
+
+    fn metric_sources(&self) -> &Sources {
+        &self.metric_sources
+    }
+
+    fn problems(&self) -> &Problems {
+        &self.state.problems
     }
 
     fn metrics(&self) -> String {

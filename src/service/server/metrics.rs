@@ -25,6 +25,7 @@ impl Parts {
             page.merge(self.leader_tasks.metrics());
         }
         page.merge(self.backups.metrics());
+        self.metric_sources.append_to(&mut page);
         page.to_string() + self.application_metrics.borrow().as_str()
     }
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use paxos_transport_quic::ControlEndpoint;
 use tokio::sync::watch;
 
+use crate::metrics::sources::Sources;
 use crate::service::backups::Backups;
 use crate::service::directory::opened::Opened;
 use crate::service::gossip::Gossip;
@@ -38,6 +39,7 @@ pub(crate) struct Parts {
     pub(crate) handler: HandlerSlot,
     /// The text given to [`crate::HostService::publish_metrics`].
     pub(crate) application_metrics: watch::Sender<String>,
+    metric_sources: Sources,
 }
 
 impl Parts {
@@ -58,6 +60,7 @@ impl Parts {
             backups: Arc::new(Backups::new(Arc::clone(&state))),
             handler: HandlerSlot::default(),
             application_metrics: watch::Sender::default(),
+            metric_sources: Sources::default(),
             state,
             disputes,
             leader_tasks,

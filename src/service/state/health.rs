@@ -99,6 +99,7 @@ impl State {
         };
         let is_starting = !matches!(phase, Phase::Serving);
         match problem.name.as_str() {
+            "stopping" => Health::Stopping,
             "no_leader" => Health::NoLeader,
             "catching_up" => Health::CatchingUp,
             // Both are normal while a long log or a large snapshot arrives.
@@ -143,8 +144,9 @@ impl State {
         let mut report = HealthReport::new(self.format.get().map(|format| format.replica));
         let mut problems = self.problems.list();
         if *self.closing.borrow() {
-            let cause = "this node is shutting down";
-            problems.insert(0, Problem::unready("stopping", cause, "use another node"));
+            let stopping = Problem::stopping();
+            problems.retain(|problem| *problem != stopping);
+            problems.insert(0, stopping);
         }
 
         match phase {

@@ -1,0 +1,272 @@
+//! Joins the parts into a whole program, from its settings to its exit code.
+
+use core::error::Error;
+use core::time::Duration;
+use std::io;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use paxos_transport_quic::Limits;
+use tokio::runtime::Builder;
+use tokio::sync::watch;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::timeout;
+use tracing::Level;
+
+use crate::process::descriptors::Allowance;
+use crate::process::error::ProcessError;
+use crate::process::listener::{Listener, bind};
+use crate::process::monitor::monitor;
+use crate::process::port::Port;
+use crate::process::signals::{Ended, Signals};
+use crate::process::tls::Tls;
+use crate::process::{console, log, systemd};
+use crate::service::HostService;
+use crate::settings::{LogFormat, Settings};
+
+/// The most client connections, if the limit on open files allows.
+const CLIENTS_MAX: usize = 10_000;
+/// The most descriptors that are set aside for the application's own files and connections.
+const FILES_MAX: usize = 1024;
+/// The time that servers get to finish, beyond the request timeout.
+const DRAIN_MARGIN: Duration = Duration::from_secs(5);
+/// How long a failed program waits for the runtime's threads, which may be stuck.
+const THREADS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs a service with the settings from the environment, and returns the exit code for `main`.
+///
+/// It starts the log, a tokio runtime and the signal handlers, and calls `start`, which opens the
+/// node and returns its [`host`](crate::Service::host). Probes are served from then on, so `start`
+/// should not wait until the node is ready.
+///
+/// On SIGTERM or SIGINT it waits for the [servers](Process::spawn), shuts the node down and succeeds.
+/// It logs the cause and fails if `start` fails, if the node or a server ends by itself, and on a
+/// second signal. A `tracing` subscriber that is installed already stays in place.
+///
+/// # Panics
+///
+/// If it is called inside a tokio runtime, such as that of `#[tokio::main]`.
+#[must_use = "return it from `main`"]
+pub fn run(
+    start: impl AsyncFnOnce(&mut Process) -> Result<HostService, Box<dyn Error>>,
+) -> ExitCode {
+    match Settings::from_env() {
+        Ok(settings) => run_with(settings, start),
+        Err(error) => {
+            // Without its thread, the console writes directly.
+            let _started = console::start(LogFormat::default());
+            exit_code(Err(error.into()))
+        }
+    }
+}
+
+/// Like [`run`], with the given settings.
+#[must_use = "return it from `main`"]
+pub fn run_with(
+    settings: Settings,
+    start: impl AsyncFnOnce(&mut Process) -> Result<HostService, Box<dyn Error>>,
+) -> ExitCode {
+    exit_code(block_on(None, async {
+        let mut signals = Signals::install()?;
+        let mut process = Process::new(settings)?;
+
+        // A port that is taken must fail the start before the node joins a cluster.
+        let status = match &process.settings.status {
+            Some(address) => Some(bind("probes", address).await?),
+            None => None,
+        };
+        let host = match signals.supervise(Box::pin(start(&mut process))).await {
+            Ended::Finished(started) => started?,
+            Ended::Signal(name) => {
+                tracing::info!("{name} while starting");
+                return Ok(());
+            }
+        };
+
+        monitor(&host.probes(), process.ports.clone());
+        if let Some(listener) = status {
+            tracing::info!("serving probes on {}", listener.local_addr()?);
+            tokio::spawn(host.probes().serve(listener));
+        }
+        process.supervise(&host, signals).await
+    }))
+}
+
+fn exit_code(outcome: Result<(), Box<dyn Error>>) -> ExitCode {
+    let outcome = outcome.inspect_err(|error| console::error_line(&error.to_string()));
+    console::finish();
+    outcome.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// Runs `work` on a new runtime with this many worker threads, or one for each CPU. If it fails, a
+/// stuck thread delays the return by at most a second.
+pub fn block_on<E: From<ProcessError>>(
+    threads: Option<usize>,
+    work: impl Future<Output = Result<(), E>>,
+) -> Result<(), E> {
+    let mut builder = Builder::new_multi_thread();
+    if let Some(threads) = threads {
+        builder.worker_threads(threads.max(1));
+    }
+    let runtime =
+        builder.enable_all().build().map_err(ProcessError::system("start the async runtime"))?;
+
+    let outcome = runtime.block_on(work);
+    if outcome.is_err() {
+        runtime.shutdown_timeout(THREADS_TIMEOUT);
+    }
+    outcome
+}
+
+/// The process that [`run`] is starting.
+#[derive(Debug)]
+pub struct Process {
+    settings: Settings,
+    ports: Vec<Port>,
+    servers: JoinSet<io::Result<()>>,
+    /// Dropped when the stop begins.
+    running: watch::Sender<()>,
+}
+
+/// Tells a server when to stop accepting requests. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Stopping(watch::Receiver<()>);
+
+impl Stopping {
+    /// Waits until the process has begun to stop. Cancel safe.
+    pub fn begun(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut running = self.0.clone();
+        async move { running.changed().await.unwrap_or_default() }
+    }
+}
+
+impl Process {
+    fn new(mut settings: Settings) -> Result<Self, ProcessError> {
+        match log::start(settings.log_level.unwrap_or(Level::INFO), settings.log_format) {
+            Ok(()) | Err(ProcessError::SubscriberExists) => {}
+            Err(error) => return Err(error),
+        }
+
+        let allowance = Allowance::claim_with_files(1, 0, FILES_MAX)?;
+        if settings.network.handshakes_max == Limits::default().handshakes_max {
+            settings.network.handshakes_max = allowance.transport_limits().handshakes_max;
+        }
+        Ok(Self {
+            settings,
+            ports: Vec::new(),
+            servers: JoinSet::new(),
+            running: watch::Sender::new(()),
+        })
+    }
+
+    /// Returns the settings for the node, fitted to the limit on open files.
+    pub fn settings(&self) -> Settings {
+        self.settings.clone()
+    }
+
+    /// Listens on `HOST:PORT`. Each listener needs its own `name`, such as `clients`, for its metrics.
+    ///
+    /// All of them share one limit: 10,000 connections, or what the limit on open files allows.
+    pub async fn listen(
+        &mut self,
+        name: &'static str,
+        address: &str,
+        tls: Option<Arc<Tls>>,
+    ) -> Result<Listener, ProcessError> {
+        if self.ports.iter().any(|port| port.name == name) {
+            let source = io::Error::other("another listener has this name");
+            return Err(ProcessError::Listen {
+                purpose: name.into(),
+                address: address.into(),
+                source,
+            });
+        }
+
+        let listener = bind(name, address).await?;
+        let port = match self.ports.first() {
+            Some(first) => Port { name, tls, counters: Arc::default(), ..first.clone() },
+            None => Port::new(
+                name,
+                Allowance::claim_with_files(1, CLIENTS_MAX, FILES_MAX)?.clients,
+                tls,
+            ),
+        };
+        self.ports.push(port.clone());
+        Ok(Listener::new(listener, port))
+    }
+
+    /// Returns the notice of the stop, for servers and for requests that wait.
+    pub fn stopping(&self) -> Stopping {
+        Stopping(self.running.subscribe())
+    }
+
+    /// Runs a server, which should finish its requests and return once the [stop](Self::stopping)
+    /// has begun. The node waits for that, up to five seconds longer than the request timeout.
+    ///
+    /// If the server ends or panics before the stop, the process stops and fails.
+    pub fn spawn(&mut self, server: impl Future<Output = io::Result<()>> + Send + 'static) {
+        self.servers.spawn(server);
+    }
+
+    async fn supervise(
+        mut self,
+        host: &HostService,
+        mut signals: Signals,
+    ) -> Result<(), Box<dyn Error>> {
+        let failure = match signals.supervise(self.first_failure(host)).await {
+            Ended::Finished(failure) => failure,
+            Ended::Signal(name) => {
+                tracing::info!("{name}, stopping");
+                None
+            }
+        };
+
+        let stopping = async {
+            // Requests in progress need the node, so they finish first.
+            self.drain().await;
+            host.shutdown().await
+        };
+        signals.drain(&[host.probes()], stopping).await??;
+        failure.map_or(Ok(()), |failure| Err(failure.into()))
+    }
+
+    /// Waits until the node or a server ends. Describes only the latter: `shutdown` returns the
+    /// node's reason.
+    async fn first_failure(&mut self, host: &HostService) -> Option<String> {
+        let stopped = async {
+            if host.ready().await.is_ok() {
+                systemd::notify_ready();
+            }
+            host.stopped().await
+        };
+
+        tokio::select! {
+            _ = stopped => None,
+            Some(ended) = self.servers.join_next() => Some(match flatten(ended) {
+                Ok(()) => "a server returned before the process was asked to stop".to_owned(),
+                Err(error) => format!("a server failed: {error}"),
+            }),
+        }
+    }
+
+    async fn drain(self) {
+        let Self { settings, mut servers, running, .. } = self;
+        drop(running);
+
+        let finished = async {
+            while let Some(ended) = servers.join_next().await {
+                if let Err(error) = flatten(ended) {
+                    tracing::warn!(%error, "a server failed while stopping");
+                }
+            }
+        };
+        let limit = settings.node.request_timeout.saturating_add(DRAIN_MARGIN);
+        if timeout(limit, finished).await.is_err() {
+            tracing::warn!("abandoning the requests that are still open");
+        }
+    }
+}
+
+fn flatten(ended: Result<io::Result<()>, JoinError>) -> io::Result<()> {
+    ended?
+}

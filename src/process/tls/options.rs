@@ -1,0 +1,190 @@
+//! The options of a TLS port, and the reading of its files.
+
+use core::fmt;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use paxos_transport_quic::Identity;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::{DEFAULT_CIPHER_SUITES, default_provider};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{RootCertStore, ServerConfig, SupportedCipherSuite};
+
+use crate::process::error::ProcessError;
+
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// A source of certificates or of a key.
+#[derive(Clone, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Pem {
+    /// A file of up to 4 MiB, which may change.
+    File(PathBuf),
+    /// The text itself.
+    Text(String),
+}
+
+impl fmt::Debug for Pem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => write!(f, "{}", path.display()),
+            Self::Text(_) => f.write_str("the given PEM text"),
+        }
+    }
+}
+
+impl Pem {
+    /// Returns the current contents. It may block.
+    pub fn read(&self) -> Result<Vec<u8>, ProcessError> {
+        let file = match self {
+            Self::File(path) => File::open(path),
+            Self::Text(text) => return Ok(text.clone().into()),
+        };
+
+        let mut bytes = Vec::new();
+        file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+            .map_err(|error| self.unusable(&error))?;
+        if bytes.len() as u64 > FILE_BYTES_MAX {
+            return Err(self.unusable(&"it is larger than 4 MiB"));
+        }
+        Ok(bytes)
+    }
+
+    fn certificates(&self, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, ProcessError> {
+        match CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>() {
+            Ok(found) if found.is_empty() => Err(self.unusable(&"it holds no PEM certificate")),
+            found => found.map_err(|error| self.unusable(&error)),
+        }
+    }
+
+    fn revocation_lists(
+        &self,
+        bytes: &[u8],
+    ) -> Result<Vec<CertificateRevocationListDer<'static>>, ProcessError> {
+        match CertificateRevocationListDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>() {
+            Ok(found) if found.is_empty() => Ok(vec![bytes.to_vec().into()]),
+            found => found.map_err(|error| self.unusable(&error)),
+        }
+    }
+
+    fn unusable(&self, reason: &dyn fmt::Display) -> ProcessError {
+        ProcessError::Tls { origin: format!("{self:?}"), reason: reason.to_string() }
+    }
+}
+
+/// The certificates of a port, and the clients that it admits.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TlsOptions {
+    /// The server's certificate chain.
+    pub certificate: Pem,
+    /// Its private key.
+    pub key: Pem,
+    /// If given, every client needs a certificate from one of these authorities.
+    pub authority: Option<Pem>,
+    /// The revocation lists of `authority`: any number as PEM, or one as DER.
+    pub revocations: Option<Pem>,
+    /// If not empty, a client's certificate must be for one of these hosts. Needs `authority`.
+    pub client_names: Vec<ServerName<'static>>,
+    /// The cipher suites, which also decide the versions. Default: rustls's for TLS 1.2 and 1.3.
+    pub cipher_suites: Vec<SupportedCipherSuite>,
+    /// The application protocols to negotiate, such as `h2`. Default none.
+    pub alpn_protocols: Vec<Vec<u8>>,
+}
+
+/// One version of the files. Those that are not given are empty.
+#[derive(Eq, PartialEq)]
+pub(super) struct Contents {
+    certificate: Vec<u8>,
+    key: Vec<u8>,
+    authority: Vec<u8>,
+    revocations: Vec<u8>,
+}
+
+/// One version of the files, ready for use.
+pub(super) struct Loaded {
+    pub(super) contents: Contents,
+    pub(super) config: Arc<ServerConfig>,
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+    /// The same key and certificates, for their expiry.
+    pub(super) identity: Option<Identity>,
+}
+
+impl TlsOptions {
+    /// Returns options that admit any client.
+    pub fn new(certificate: Pem, key: Pem) -> Self {
+        Self {
+            certificate,
+            key,
+            authority: None,
+            revocations: None,
+            client_names: Vec::new(),
+            cipher_suites: DEFAULT_CIPHER_SUITES.to_vec(),
+            alpn_protocols: Vec::new(),
+        }
+    }
+
+    pub(super) fn read(&self) -> Result<Contents, ProcessError> {
+        Ok(Contents {
+            certificate: self.certificate.read()?,
+            key: self.key.read()?,
+            authority: self.authority.as_ref().map_or(Ok(Vec::new()), Pem::read)?,
+            revocations: self.revocations.as_ref().map_or(Ok(Vec::new()), Pem::read)?,
+        })
+    }
+
+    pub(super) fn parse(&self, contents: Contents) -> Result<Loaded, ProcessError> {
+        let verifier = self.verifier(&contents)?;
+        let chain = self.certificate.certificates(&contents.certificate)?;
+        let key = PrivateKeyDer::from_pem_slice(&contents.key)
+            .map_err(|_| self.key.unusable(&"it holds no unencrypted PEM private key"))?;
+
+        let provider =
+            CryptoProvider { cipher_suites: self.cipher_suites.clone(), ..default_provider() };
+        let mut versions = rustls::DEFAULT_VERSIONS.to_vec();
+        versions
+            .retain(|version| self.cipher_suites.iter().any(|suite| suite.version() == *version));
+        let mut config = ServerConfig::builder_with_provider(provider.into())
+            .with_protocol_versions(&versions)
+            .map(|builder| builder.with_client_cert_verifier(Arc::clone(&verifier)))
+            .and_then(|builder| builder.with_single_cert(chain, key))
+            .map_err(|error| self.certificate.unusable(&format!("with {:?}: {error}", self.key)))?;
+        config.alpn_protocols.clone_from(&self.alpn_protocols);
+
+        let pem = [&contents.key[..], b"\n", &contents.certificate].concat();
+        let identity = Identity::from_pem(&String::from_utf8_lossy(&pem)).ok();
+        Ok(Loaded { contents, config: Arc::new(config), verifier, identity })
+    }
+
+    fn verifier(&self, contents: &Contents) -> Result<Arc<dyn ClientCertVerifier>, ProcessError> {
+        let Some(authority) = &self.authority else {
+            if self.revocations.is_some() || !self.client_names.is_empty() {
+                return Err(ProcessError::Tls {
+                    origin: "`revocations` or `client_names`".to_owned(),
+                    reason: "set `authority` too".to_owned(),
+                });
+            }
+            return Ok(WebPkiClientVerifier::no_client_auth());
+        };
+
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authority.certificates(&contents.authority)?);
+        let builder =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
+        let verifier = builder.clone().build().map_err(|error| authority.unusable(&error))?;
+        let Some(revocations) = &self.revocations else { return Ok(verifier) };
+
+        builder
+            .with_crls(revocations.revocation_lists(&contents.revocations)?)
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(|error| {
+                revocations.unusable(&format!("it must hold version 2 lists: {error}"))
+            })
+    }
+}

@@ -13,15 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::http::StatusCode;
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER};
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
+use paxos::process::Stopping;
 use paxos::{AppNode, ClientError, Rejection};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use crate::queue::{Command, Counts, Queue, Reply};
@@ -36,20 +37,19 @@ type Node = State<AppNode<Queue>>;
 struct Waiting {
     /// Claims take turns, so that a new job causes one command per node and not one per worker.
     turn: Arc<Mutex<()>>,
-    /// Closed when the node begins to shut down.
-    draining: watch::Receiver<()>,
+    stopping: Stopping,
 }
 
-pub(crate) fn router(node: AppNode<Queue>, draining: watch::Receiver<()>) -> Router {
+pub(crate) fn router(node: AppNode<Queue>, stopping: Stopping) -> Router {
     Router::new()
         .route("/jobs", post(submit).get(counts))
         .route("/claims", post(claim))
         .route("/jobs/{id}/complete", post(complete))
-        .route("/livez", get(async |node: Node| probe(&node, "/livez")))
-        .route("/readyz", get(async |node: Node| probe(&node, "/readyz")))
-        .route("/metrics", get(metrics))
+        .route("/livez", get(probe))
+        .route("/readyz", get(probe))
+        .route("/metrics", get(probe))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(Extension(Waiting { turn: Arc::default(), draining }))
+        .layer(Extension(Waiting { turn: Arc::default(), stopping }))
         .with_state(node)
 }
 
@@ -71,7 +71,7 @@ struct Claim {
 
 async fn claim(
     node: Node,
-    Extension(mut waiting): Extension<Waiting>,
+    Extension(waiting): Extension<Waiting>,
     Json(Claim { seconds, wait_seconds }): Json<Claim>,
 ) -> Result<Reply, Failure> {
     let deadline = Instant::now() + Duration::from_secs(wait_seconds.into());
@@ -88,7 +88,7 @@ async fn claim(
         let _turn = tokio::select! {
             turn = job_arrived => turn?,
             () = sleep_until(deadline) => break,
-            _ = waiting.draining.changed() => break,
+            () = waiting.stopping.begun() => break,
         };
         reply = node.execute(command.clone()).await?;
     }
@@ -112,13 +112,14 @@ async fn counts(node: Node) -> Result<Json<Counts>, Failure> {
     Ok(Json(node.read(Queue::counts).await?))
 }
 
-async fn metrics(node: Node) -> impl IntoResponse {
-    ([(CONTENT_TYPE, paxos::metrics::CONTENT_TYPE)], node.prometheus())
-}
+async fn probe(node: Node, uri: Uri) -> impl IntoResponse {
+    let response = node.probes().get(uri.path());
+    let status = StatusCode::from_u16(response.status).expect("a probe has a valid status");
+    let body =
+        if uri.path() == "/metrics" { response.body } else { format!("{}\n", node.health()) };
 
-fn probe(node: &Node, path: &str) -> (StatusCode, String) {
-    let status = StatusCode::from_u16(node.probes().get(path).status);
-    (status.expect("a probe has a valid status"), format!("{}\n", node.health()))
+    // A collector that leaks its connections must not use up those of the workers.
+    (status, [(CONTENT_TYPE, response.content_type), (CONNECTION, "close")], body)
 }
 
 impl IntoResponse for Reply {

@@ -17,83 +17,34 @@
 //! curl 127.0.0.1:8083/jobs/1/complete --json '{"attempt": 1}'
 //! ```
 //!
-//! docs/deployment.md explains the files in `deploy`.
+//! `QUEUE_TLS_CERT_FILE` and `QUEUE_TLS_KEY_FILE` turn on HTTPS, and `QUEUE_TLS_CA_CERT_FILE` requires
+//! client certificates. docs/deployment.md explains the files in `deploy`.
 
 mod http;
+mod port;
 mod queue;
 
-use std::env::{self, VarError};
-use std::error::Error;
-use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use paxos::{AppNode, ClientError, Settings};
-use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use paxos::{AppNode, ClientError};
+use tokio::time::sleep;
 
 use crate::queue::{Command, Queue};
 
-/// The default of `QUEUE_HTTP`. It is on loopback because the interface has no authentication.
-const HTTP_DEFAULT: &str = "127.0.0.1:8080";
 const REQUEUE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a shutdown waits for HTTP requests. It exceeds the node's default request timeout.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[tokio::main]
-async fn main() -> ExitCode {
-    // The node logs what it is waiting for, so always install a subscriber.
-    tracing_subscriber::fmt().with_writer(io::stderr).init();
-    match run().await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            tracing::error!("{error}");
-            ExitCode::FAILURE
-        }
-    }
-}
+fn main() -> ExitCode {
+    paxos::process::run(async |process| {
+        let listener = port::listen(process).await?;
+        let node = paxos::open(process.settings(), Queue::default()).await?;
+        let handle = node.clone();
+        node.while_leading(move |_| requeue_periodically(handle.clone()));
 
-/// Serves until a signal arrives, or until the node stops by itself, which is an error.
-async fn run() -> Result<(), Box<dyn Error>> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let listener = listen().await?;
-
-    let node = paxos::open(Settings::from_env()?, Queue::default()).await?;
-    let handle = node.clone();
-    node.while_leading(move |_| requeue_periodically(handle.clone()));
-
-    // Serve without waiting for `node.ready()`, so that the probes answer in the meantime.
-    tracing::info!("serving HTTP on {}", listener.local_addr()?);
-    let (drain, mut draining) = watch::channel(());
-    let server = axum::serve(listener, http::router(node.clone(), draining.clone()))
-        .with_graceful_shutdown(async move { draining.changed().await.unwrap_or_default() });
-    let server = tokio::spawn(server.into_future());
-
-    tokio::select! {
-        _ = terminate.recv() => tracing::info!("stopping on SIGTERM"),
-        _ = interrupt.recv() => tracing::info!("stopping on SIGINT"),
-        _ = node.stopped() => {}
-    }
-    // Requests in progress need the node, so they finish first.
-    drop(drain);
-    if timeout(DRAIN_TIMEOUT, server).await.is_err() {
-        tracing::warn!("abandoning the HTTP requests that are still open");
-    }
-    // A leader transfers its leadership here. If the node stopped by itself, this returns why.
-    Ok(node.shutdown().await?)
-}
-
-async fn listen() -> Result<TcpListener, String> {
-    let address = match env::var("QUEUE_HTTP") {
-        Ok(address) => address,
-        Err(VarError::NotPresent) => HTTP_DEFAULT.to_owned(),
-        Err(error) => return Err(format!("cannot read QUEUE_HTTP: {error}")),
-    };
-    TcpListener::bind(&address).await.map_err(|error| {
-        format!("cannot listen on {address:?}: {error}; set QUEUE_HTTP to a free HOST:PORT")
+        let stopping = process.stopping();
+        let server = axum::serve(listener, http::router(node.clone(), stopping.clone()));
+        process.spawn(server.with_graceful_shutdown(stopping.begun()).into_future());
+        Ok(node.host())
     })
 }
 

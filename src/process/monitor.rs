@@ -93,6 +93,9 @@ fn process_metrics() -> Page {
     let help = "Lines of output that their stream did not accept.";
     page.counter("paxos_output_dropped_lines_total", help, console::dropped_lines());
 
+    if let Some(bytes) = crate::capacity::resident_bytes() {
+        page.gauge("process_resident_memory_bytes", "Resident memory size.", bytes);
+    }
     if let Some(count) = descriptors::open_count() {
         page.gauge("process_open_fds", "Open file descriptors.", count);
     }

@@ -12,8 +12,8 @@ use etcd_api::messages::{
     HashKvResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequestUnion, WatchResponse,
 };
+use paxos::process::Allowance;
 use paxos::quic::Carrier;
-use server_kit::descriptors::Allowance;
 use testkit::free_ports;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use server_kit::tls::Socket;
+use paxos::process::tls::Socket;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -37,11 +37,18 @@ use crate::session::Session;
 
 /// The arguments for which a connection keeps memory between groups.
 const ARGUMENTS_KEPT: usize = 64;
+/// Clients match on the first word, which is Redis's.
+const LOADING: &str = "LOADING the server is joining its cluster or loading its data";
 
 /// The commands of a server, and the state that they keep for one connection.
 pub trait Handler: Send + 'static {
     /// The server's name in the reply to `HELLO`.
     const SERVER: &'static str;
+
+    /// Returns whether the server has its data. Until it first does, `PING` fails with `LOADING`.
+    fn has_data(&self) -> bool {
+        true
+    }
 
     /// Plans the reply to one request, or to one that could not be parsed. Returns what follows if
     /// the request must be the last of its group.
@@ -229,9 +236,7 @@ impl Connection {
             let next = match self.parser.next(&mut self.arguments) {
                 Ok(false) => return (requests, Next::Receive),
                 Ok(true) => {
-                    let mut password = self.shared.access.password.iter();
-                    let admitted =
-                        password.try_for_each(|it| self.login.admit(it, &mut self.arguments));
+                    let admitted = self.admit(handler);
                     let next = handler.plan(admitted.map(|()| &mut self.arguments));
                     next.or(self.login.has_failed.then_some(Next::Again))
                 }
@@ -248,6 +253,18 @@ impl Connection {
             }
         }
         (requests, Next::Again)
+    }
+
+    /// Decides whether the handler may see the current request. The error is the reply.
+    fn admit(&mut self, handler: &impl Handler) -> Result<(), String> {
+        if let Some(password) = &self.shared.access.password {
+            self.login.admit(password, &mut self.arguments)?;
+        }
+
+        if self.arguments[0].eq_ignore_ascii_case(b"PING") && !self.shared.has_data(handler) {
+            return Err(LOADING.to_owned());
+        }
+        Ok(())
     }
 
     /// Reserves memory for reply values until they are sent.

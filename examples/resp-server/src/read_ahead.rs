@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use server_kit::tls::Reader;
+use paxos::process::tls::Reader;
 use tokio::io::AsyncReadExt as _;
 
 use crate::budget::{Budget, Reservation};

@@ -2,17 +2,15 @@
 //!
 //! At most [`Shared::clients_max`] connections are served at a time.
 
-use std::io::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use tokio::io::{self, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::timeout;
+use paxos::process::Port;
+use paxos::process::acceptor::{Acceptor, refuse};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
 
-use crate::acceptor::{Acceptor, REFUSAL_TIMEOUT};
 use crate::access::Access;
 use crate::budget::Budget;
 use crate::connection::{Connection, Handler};
@@ -39,7 +37,8 @@ pub struct Shared {
     /// Connections refused because there were too many.
     pub refused: AtomicU64,
     pub(crate) access: Access,
-    slots: Arc<Semaphore>,
+    port: Port,
+    has_data: AtomicBool,
 }
 
 impl Shared {
@@ -53,19 +52,33 @@ impl Shared {
         Arc::new(Self {
             memory_bound,
             clients_max,
+            port: Port::new("clients", clients_max, access.tls.clone()),
             access,
             started: Instant::now(),
             budget,
             commands: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            slots: Arc::new(Semaphore::new(clients_max)),
+            has_data: AtomicBool::new(false),
         })
     }
 
     /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
-        self.clients_max - self.slots.available_permits()
+        self.port.connections()
+    }
+
+    /// Returns the client port, for [`paxos::process::monitor()`].
+    pub fn port(&self) -> Port {
+        self.port.clone()
+    }
+
+    /// Returns whether the server has had its data at any time.
+    pub(crate) fn has_data(&self, handler: &impl Handler) -> bool {
+        if !self.has_data.load(Ordering::Relaxed) && handler.has_data() {
+            self.has_data.store(true, Ordering::Relaxed);
+        }
+        self.has_data.load(Ordering::Relaxed)
     }
 }
 
@@ -86,29 +99,9 @@ pub async fn serve<H: Handler>(
     };
     let refuse = |socket, permit| {
         shared.refused.fetch_add(1, Ordering::Relaxed);
-        refuse(socket, permit);
+        refuse(socket, permit, REFUSAL);
     };
 
-    let acceptor = Acceptor::new(listener, Arc::clone(&shared.slots));
+    let acceptor = Acceptor::for_port(listener, shared.port());
     acceptor.serve(closing.clone(), DRAIN_TIMEOUT, admit, refuse).await;
-}
-
-/// Tells a surplus client why it is disconnected.
-fn refuse(mut socket: TcpStream, permit: Option<OwnedSemaphorePermit>) {
-    let Some(permit) = permit else {
-        // Tokio does not know yet that a new socket is writable; the system call does not block.
-        let _sent = socket.into_std().and_then(|mut socket| socket.write_all(REFUSAL));
-        return;
-    };
-
-    // Closing with a request unread would reset the connection, which can discard the reply.
-    let linger = async move {
-        socket.write_all(REFUSAL).await?;
-        socket.shutdown().await?;
-        io::copy(&mut socket, &mut io::sink()).await
-    };
-    tokio::spawn(async move {
-        let _closed = timeout(REFUSAL_TIMEOUT, linger).await;
-        drop(permit);
-    });
 }

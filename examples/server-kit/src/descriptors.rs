@@ -1,78 +1,46 @@
-//! Divides the process's file descriptors between its replicas, and between their ports.
-//!
-//! Clients get only what is left after the log, snapshots, peers and the admin socket have their
-//! reserve, so connections to the client port cannot starve a replica. Status ports have no share,
-//! and that of `shard-store` accepts connections without a limit.
+//! The released form of [`paxos::process::Allowance`], whose errors are messages.
+#![allow(deprecated, reason = "defines a released name")]
 
-use std::fs;
-
-use paxos_transport_quic::Limits;
-
-/// A replica's full reserve: 128 sockets in TCP handshakes, 16 admin connections, 16 clients being
-/// refused, and 96 for links to peers, the log and snapshots.
-const RESERVE_MAX: usize = 256;
-/// The reserve under a very low limit.
-const RESERVE_MIN: usize = 64;
-/// Clients that a replica accepts however low the limit is.
-const CLIENTS_MIN: usize = 4;
+use paxos::process;
+use paxos::quic::Limits;
 
 /// One replica's part of the descriptor limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[deprecated = "use `paxos::process::Allowance`"]
 pub struct Allowance {
     /// The most client connections.
     pub clients: usize,
     /// The most files that the state machines open.
     pub files: usize,
-    reserve: usize,
+    inner: process::Allowance,
 }
 
 impl Allowance {
-    /// Raises the soft limit to the hard limit, and divides it between `replicas` that would each
-    /// like `clients_max` connections. Warns if they get fewer.
+    /// See [`process::Allowance::claim`].
     pub fn claim(replicas: usize, clients_max: usize) -> Result<Self, String> {
         Self::claim_with_files(replicas, clients_max, 0)
     }
 
-    /// Like [`Allowance::claim`], and sets up to `files_max` aside for each replica's state machines.
+    /// See [`process::Allowance::claim_with_files`].
     pub fn claim_with_files(
         replicas: usize,
         clients_max: usize,
         files_max: usize,
     ) -> Result<Self, String> {
-        let limit = rlimit::increase_nofile_limit(u64::MAX)
-            .or_else(|_| rlimit::Resource::NOFILE.get_soft())
-            .map_err(|error| format!("cannot read the limit on open files: {error}"))?;
-        // Includes whatever the parent process left open.
-        let open = fs::read_dir("/dev/fd").map_or(0, Iterator::count);
-        let free = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(open);
-
-        let files = files_max.min(free / replicas / 3);
-        let allowance = Self { files, ..Self::of(free / replicas - files, clients_max) };
-        if allowance.clients < clients_max {
-            let clients = allowance.clients;
-            let needed = open + replicas * (clients_max + files_max + RESERVE_MAX);
-            tracing::warn!(
-                "the limit of {limit} open files allows {clients} client connections per replica; \
-                 raise it (`ulimit -Hn`, LimitNOFILE) to {needed} for {clients_max}"
-            );
-        }
-        Ok(allowance)
+        Ok(Self::wrap(process::Allowance::claim_with_files(replicas, clients_max, files_max)?))
     }
 
-    /// Returns the allowance of a replica that may use this many descriptors.
+    /// See [`process::Allowance::of`].
     pub fn of(descriptors: usize, clients_max: usize) -> Self {
-        let reserve = (descriptors / 2).clamp(RESERVE_MIN, RESERVE_MAX);
-        let clients = descriptors.saturating_sub(reserve).max(CLIENTS_MIN).min(clients_max);
-        Self { clients, files: 0, reserve }
+        Self::wrap(process::Allowance::of(descriptors, clients_max))
     }
 
-    /// Transport limits under which unauthenticated connections to the peer port stay within the reserve.
+    /// See [`process::Allowance::transport_limits`].
     pub fn transport_limits(self) -> Limits {
-        let limits = Limits::default();
-        if self.reserve == RESERVE_MAX {
-            return limits;
-        }
-        // A handshake has up to two sockets.
-        Limits { handshakes_max: self.reserve / 8, ..limits }
+        self.inner.transport_limits()
+    }
+
+    fn wrap(inner: process::Allowance) -> Self {
+        Self { clients: inner.clients, files: inner.files, inner }
     }
 }

@@ -1,6 +1,5 @@
-//! The parts of a server process that depend neither on consensus nor on its clients' protocol.
+//! The flags, messages and directories that the example servers share, on top of `paxos::process`.
 
-pub mod acceptor;
 pub mod console;
 pub mod demo;
 pub mod descriptors;
@@ -10,6 +9,7 @@ pub mod log;
 pub mod node_flags;
 pub mod program;
 pub mod signals;
-pub mod systemd;
 pub mod tls;
 pub mod usage;
+
+pub use paxos::process::{acceptor, systemd};

@@ -1,88 +1,35 @@
-//! The log on standard error: one line per event, with UTC time, level, message and fields.
+//! The level and the format of a server's log.
 
-use std::fmt::{self, Write as _};
+use std::env;
+use std::path::Path;
 
-use tracing::field::{Field, Visit};
-use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::registry::LookupSpan;
-use tracing_subscriber::util::SubscriberInitExt as _;
+use paxos::Settings;
+use paxos::process::log;
+use paxos::settings::LogFormat;
+use tracing::Level;
 
-use crate::console::{self, LogWriter};
+/// Returns the level and the format that the environment asks for. The server's own `variable`
+/// overrides the setting `log_level`.
+pub fn configured(variable: &str, default: Level) -> Result<(Level, LogFormat), String> {
+    // The node reads the settings again, so this must not consume a pipe that one of them names.
+    let variables =
+        env::vars_os().filter(|(name, _)| name == "PAXOS_LOG_LEVEL" || name == "PAXOS_LOG_FORMAT");
+    let file = env::var_os("PAXOS_CONFIG").filter(|path| Path::new(path).is_file());
+    let settings = file.and_then(|path| Settings::from_file(path).ok()).unwrap_or_default();
+    let settings = settings.with_vars(variables).map_err(|error| error.to_string())?;
 
-/// Starts logging the library and the crate `program`, at the level in the environment variable
-/// `variable`: `error`, `warn`, `info` or `debug`. Otherwise the level is `default`.
-pub fn start(program: &str, variable: &str, default: Level) -> Result<(), String> {
-    console::start()?;
-    let level = match std::env::var(variable).as_deref() {
-        Ok("error") => Level::ERROR,
-        Ok("warn") => Level::WARN,
-        Ok("debug") => Level::DEBUG,
-        Ok("info") => Level::INFO,
-        _ => default,
-    };
-
-    // Of the QUIC and TLS libraries, only errors are of use to an operator.
-    let targets = Targets::new()
-        .with_default(Level::ERROR)
-        .with_targets(["paxos", "resp_server", "server_kit", program].map(|it| (it, level)));
-    let lines = tracing_subscriber::fmt::layer()
-        .with_ansi(false)
-        .event_format(Format)
-        .with_writer(|| LogWriter);
-    tracing_subscriber::registry().with(targets).with(lines).init();
-    Ok(())
+    let level = env::var(variable).ok().and_then(|level| level.parse().ok());
+    Ok((level.or(settings.log_level).unwrap_or(default), settings.log_format))
 }
 
-/// The line format that scripts match on.
-#[derive(Debug)]
-struct Format;
-
-impl<S, N> FormatEvent<S, N> for Format
-where
-    S: Subscriber + for<'span> LookupSpan<'span>,
-    N: for<'writer> FormatFields<'writer> + 'static,
-{
-    fn format_event(
-        &self,
-        context: &FmtContext<'_, S, N>,
-        mut writer: Writer<'_>,
-        event: &Event<'_>,
-    ) -> fmt::Result {
-        let mut line = Line::default();
-        if let Some(span) = context.lookup_current().filter(|span| span.name() == "group")
-            && let Some(fields) = span.extensions().get::<FormattedFields<N>>()
-        {
-            write!(line.fields, " group={}", fields.trim_start_matches("id="))?;
-        }
-
-        event.record(&mut line);
-        let time = console::timestamp();
-        let level = event.metadata().level();
-        writeln!(writer, "{time} {level:5} {}{}", line.message, line.fields)
-    }
+/// Starts the log as it is [`configured`].
+pub fn start_configured(variable: &str, default: Level) -> Result<(), String> {
+    let (level, format) = configured(variable, default)?;
+    Ok(log::start(level, format)?)
 }
 
-#[derive(Debug, Default)]
-struct Line {
-    message: String,
-    fields: String,
-}
-
-impl Visit for Line {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        let written = if field.name() == "message" {
-            write!(self.message, "{value:?}")
-        } else {
-            write!(self.fields, " {}={value:?}", field.name())
-        };
-        written.expect("writing to a string does not fail");
-    }
-
-    fn record_str(&mut self, field: &Field, value: &str) {
-        self.record_debug(field, &format_args!("{value}"));
-    }
+/// Starts the log.
+#[deprecated = "use `start_configured`"]
+pub fn start(_program: &str, variable: &str, default: Level) -> Result<(), String> {
+    start_configured(variable, default)
 }

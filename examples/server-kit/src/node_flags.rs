@@ -1,8 +1,9 @@
-//! The flags that give a node its directory and its peer addresses.
+//! The flags that give a node its directory and its addresses.
 
 use std::path::PathBuf;
 
 use clap::Args;
+use paxos::{Settings, SettingsError};
 
 use crate::usage::{address, addresses};
 
@@ -25,4 +26,20 @@ pub struct NodeFlags {
     /// The address at which peers reach this node, if it is neither in --peers nor --listen
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub advertise: Option<String>,
+    /// Serve /readyz, /livez, /metrics and any status page over HTTP, without authentication
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub status: Option<String>,
+}
+
+impl NodeFlags {
+    /// Overrides `defaults` with the environment, and then with the flags.
+    pub fn settings(&self, defaults: Settings) -> Result<Settings, SettingsError> {
+        let mut settings = defaults.with_env()?;
+        settings.dir = self.dir.clone().or(settings.dir);
+        settings.listen = self.listen.clone().or(settings.listen);
+        settings.advertise = self.advertise.clone().or(settings.advertise);
+        settings.peers = self.peers.clone().unwrap_or(settings.peers);
+        settings.status = self.status.clone().or(settings.status);
+        Ok(settings)
+    }
 }

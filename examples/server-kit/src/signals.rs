@@ -1,19 +1,14 @@
-//! The signals that ask the process to stop.
+//! The released form of [`Signals`].
 
-use tokio::signal::unix::{SignalKind, signal};
+use paxos::process::{Signals, systemd};
 
-/// Installs SIGINT and SIGTERM handlers now, and returns a future for the first signal's
-/// description.
+/// Installs the signal handlers now, and returns a future for the first signal's description.
+#[deprecated = "use `paxos::process::Signals`"]
 pub fn interrupted() -> Result<impl Future<Output = &'static str>, String> {
-    let listen = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
+    let mut signals = Signals::install()?;
     Ok(async move {
-        let name = tokio::select! {
-            _ = interrupt.recv() => "interrupted",
-            _ = terminate.recv() => "terminated",
-        };
-        crate::systemd::notify_stopping();
+        let name = signals.next().await;
+        systemd::notify_stopping();
         name
     })
 }

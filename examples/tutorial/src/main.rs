@@ -1,8 +1,8 @@
 use std::error::Error;
+use std::process::ExitCode;
 
 use ledger::Ledger;
 use paxos::Settings;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// A query for the balance of an account.
 #[derive(serde::Deserialize, serde::Serialize)]
@@ -16,26 +16,24 @@ impl paxos::app::Query<Ledger> for Balance {
     }
 }
 
-async fn serve(settings: Settings) -> Result<(), Box<dyn Error>> {
-    tracing_subscriber::fmt::init();
-    let mut terminate = signal(SignalKind::terminate())?;
+fn main() -> Result<ExitCode, Box<dyn Error>> {
+    if std::env::args().skip(1).eq(["serve"]) { Ok(serve()) } else { client() }
+}
 
-    let node = paxos::open(settings, Ledger::default()).await?;
-    node.serve_queries::<Balance>();
-
-    tokio::select! {
-        _ = terminate.recv() => Ok(node.shutdown().await?),
-        error = node.stopped() => Err(error.into()),
-    }
+fn serve() -> ExitCode {
+    paxos::process::run(async |process| {
+        let node = paxos::open(process.settings(), Ledger::default()).await?;
+        node.serve_queries::<Balance>();
+        Ok(node.host())
+    })
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn client() -> Result<ExitCode, Box<dyn Error>> {
     let settings = Settings::from_env()?;
     let mut args = std::env::args().skip(1);
 
     match (args.next().as_deref(), args.next()) {
-        (Some("serve"), None) => serve(settings).await?,
         (Some("send"), Some(json)) => {
             let client = paxos::connect::<Ledger>(settings).await?;
             match client.execute(serde_json::from_str(&json)?).await {
@@ -49,5 +47,5 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         _ => return Err("usage: ledger serve | send JSON | balance ACCOUNT".into()),
     }
-    Ok(())
+    Ok(ExitCode::SUCCESS)
 }

@@ -16,8 +16,9 @@ use etcd_api::messages::{
 };
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
+use paxos::process::console;
+use paxos::process::tls::Pem;
 use prost::Message;
-use server_kit::console;
 use tonic::client::Grpc;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Status};
@@ -25,7 +26,6 @@ use tonic_prost::ProstCodec;
 
 use crate::backup::restore::Target;
 use crate::config::url::{List, Url};
-use crate::server::tls;
 use crate::store::Store;
 use crate::store::entry::{KeyValue, LeaseId, Revision};
 
@@ -131,12 +131,12 @@ impl Source {
         let authority = self.cacert.as_ref().ok_or(format!("{url} needs --cacert"))?;
         let (host, _) = url.address.rsplit_once(':').expect("an address has a port");
         let mut config = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(tls::read("--cacert", authority)?))
+            .ca_certificate(Certificate::from_pem(Pem::File(authority.into()).read()?))
             .domain_name(host.trim_matches(['[', ']']))
             .timeout(CONNECT_TIMEOUT);
         if let Some((cert, key)) = self.cert.as_ref().zip(self.key.as_ref()) {
-            let cert = tls::read("--cert", cert)?;
-            let key = tls::read("--key", key)?;
+            let cert = Pem::File(cert.into()).read()?;
+            let key = Pem::File(key.into()).read()?;
             config = config.identity(Identity::from_pem(cert, key));
         }
 

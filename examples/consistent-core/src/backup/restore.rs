@@ -14,13 +14,13 @@ use clap::Args;
 use futures::stream::{self, StreamExt as _};
 use paxos::archive::{ArchiveError, StoredBackup};
 use paxos::backup::Backup;
+use paxos::process::console::say;
 use paxos::service::RestoreOrder;
 use paxos::storage::MemoryStorage;
 use paxos::{
     ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions, ReplicaId, Slot,
     StateMachine as _,
 };
-use server_kit::console::say;
 
 use crate::backup;
 use crate::config::deployment;

@@ -3,13 +3,13 @@
 mod calls;
 mod exposition;
 pub(crate) mod page;
-pub(crate) mod process;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use paxos::Leadership;
+use paxos::process::tls::Tls;
 use tokio::sync::watch;
 
 use crate::metrics::calls::{Call, Calls};
@@ -23,8 +23,8 @@ pub(crate) struct Metrics {
     proposals_failed: AtomicU64,
     health_successes: AtomicU64,
     health_failures: AtomicU64,
-    /// When the client port's certificate expires, in seconds since the Unix epoch. Zero without one.
-    pub(crate) certificate_expiry: AtomicU64,
+    /// The client port's certificates, if it has any.
+    pub(crate) tls: OnceLock<Arc<Tls>>,
 }
 
 impl Metrics {

@@ -1,12 +1,12 @@
 //! The `/metrics` page. An etcd metric appears only if this server measures the same thing.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::UNIX_EPOCH;
 
 use paxos::metrics::{MetricKind, Page};
 
 use crate::api::cluster::ETCD_VERSION;
 use crate::member::Member;
-use crate::metrics::process;
 
 pub(crate) fn render(member: &Member) -> String {
     let mut page = Page::default();
@@ -14,20 +14,6 @@ pub(crate) fn render(member: &Member) -> String {
     counters(member, &mut page);
     identity(member, &mut page);
     member.metrics.calls.render(&mut page);
-
-    for (name, help, value) in [
-        (
-            "process_resident_memory_bytes",
-            "Resident memory size.",
-            paxos::capacity::resident_bytes(),
-        ),
-        ("process_open_fds", "Open file descriptors.", process::open_files()),
-        ("process_max_fds", "The limit on open file descriptors.", process::open_files_max()),
-    ] {
-        if let Some(value) = value {
-            page.gauge(name, help, value);
-        }
-    }
 
     let node = member.node.probes().get("/metrics").body;
     format!("{page}{}{node}", fsync_durations(&node))
@@ -75,8 +61,8 @@ fn state(member: &Member, page: &mut Page) {
         gauge(&["etcd_server_quota_backend_bytes"], "The limit on the size of the store.", quota);
     }
 
-    let expiry = member.metrics.certificate_expiry.load(Relaxed);
-    if expiry > 0 {
+    if let Some(expiry) = member.metrics.tls.get().and_then(|tls| tls.expires_at()) {
+        let expiry = expiry.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let names = ["core_certificate_expiry_timestamp_seconds"];
         gauge(&names, "When the client port's certificate expires.", expiry);
     }

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
-use paxos::StopReason;
+use paxos::process::console::say;
+use paxos::process::{Allowance, log, systemd};
 use paxos::quic::Carrier;
-use server_kit::console::{self, LogWriter, say};
-use server_kit::descriptors::Allowance;
-use server_kit::signals::interrupted;
-use server_kit::systemd;
+use paxos::settings::LogFormat;
+use paxos::{ReplicaId, StopReason};
+use server_kit::program::{Supervisor, run_with_parser};
 use tracing::Level;
 
 use crate::backup::{import, restore};
@@ -25,38 +25,19 @@ use crate::program::cli::Invocation;
 use crate::program::replica::Replica;
 use crate::{memory, server};
 
-/// Exit code for an invalid command line.
-const EXIT_USAGE: u8 = 2;
 const DEMO_REPLICAS: u16 = 3;
 
 /// Runs the command line of this process.
 pub(crate) fn main() -> ExitCode {
     let text = |text: OsString| text.to_string_lossy().into_owned();
     let variables: Vec<_> = env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
-    let Ok(arguments) = env::args_os().skip(1).map(OsString::into_string).collect() else {
-        print_error("an argument is not UTF-8");
-        return ExitCode::from(EXIT_USAGE);
-    };
-
-    let arguments: Vec<String> = arguments;
     let program = env::args_os().next().map_or_else(|| "consistent-core".to_owned(), text);
-    let invocation = match cli::parse(&program, arguments, &variables) {
-        Ok(invocation) => invocation,
-        Err(error) => {
-            print_error(&error);
-            return ExitCode::from(EXIT_USAGE);
-        }
-    };
 
-    let code = match execute(invocation, &program) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            print_error(&error);
-            ExitCode::FAILURE
-        }
-    };
-    console::finish();
-    code
+    run_with_parser(
+        "consistent-core",
+        |arguments| cli::parse(&program, arguments, &variables),
+        |invocation| execute(invocation, &program),
+    )
 }
 
 fn execute(invocation: Invocation, program: &str) -> Result<(), String> {
@@ -74,44 +55,40 @@ fn execute(invocation: Invocation, program: &str) -> Result<(), String> {
             (1..=replicas).for_each(|id| say(format_args!("  {program} serve {dir}/{id}")));
             Ok(())
         }
-        Invocation::Run(flags) => {
-            block_on(flags.log_level.unwrap_or(log_level()), run::run(*flags))
-        }
+        Invocation::Run(flags) => block_on(flags.log_level, flags.log_format, run::run(*flags)),
         Invocation::Restore { file, target } => {
-            block_on(Level::ERROR, restore::restore(&file, &target))
+            block_on(Some(Level::ERROR), Some(LogFormat::Text), restore::restore(&file, &target))
         }
         Invocation::Import { source, target } => {
-            block_on(Level::ERROR, import::import(&source, &target))
+            block_on(Some(Level::ERROR), Some(LogFormat::Text), import::import(&source, &target))
         }
         Invocation::Serve { dir, carriers, options } => {
-            block_on(log_level(), serve(&[dir], &carriers, &options))
+            block_on(None, None, serve(&[dir], &carriers, &options))
         }
         Invocation::Demo { data, port, options } => {
             if layout::is_vacant(&data)? {
                 layout::init(&data, DEMO_REPLICAS, port)?;
             }
             let homes: Vec<_> = (1..=DEMO_REPLICAS).map(|id| data.join(id.to_string())).collect();
-            block_on(log_level(), serve(&homes, &[Carrier::default()], &options))
+            block_on(None, None, serve(&homes, &[Carrier::default()], &options))
         }
     }
 }
 
-fn log_level() -> Level {
-    env::var("CORE_LOG").ok().and_then(|level| level.parse().ok()).unwrap_or(Level::INFO)
-}
-
-/// Sets up logging and the runtime, and runs `work`.
-fn block_on(level: Level, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
-    console::start()?;
-    tracing_subscriber::fmt().with_max_level(level).with_writer(|| LogWriter).init();
-    let runtime = tokio::runtime::Runtime::new()
-        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
-    runtime.block_on(work)
+/// Starts the log, by default as the environment says, and runs `work`.
+fn block_on(
+    level: Option<Level>,
+    format: Option<LogFormat>,
+    work: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
+    let (default_level, default_format) = server_kit::log::configured("CORE_LOG", Level::INFO)?;
+    log::start(level.unwrap_or(default_level), format.unwrap_or(default_format))?;
+    paxos::process::block_on(None, work)
 }
 
 /// Runs members that `init` created, until a signal arrives or one of them stops by itself.
 async fn serve(homes: &[PathBuf], carriers: &[Carrier], options: &Options) -> Result<(), String> {
-    let signal = interrupted()?;
+    let mut supervisor = Supervisor::new("consistent-core")?;
     let allowance = Allowance::claim(homes.len(), server::CONNECTIONS_MAX)?;
     let options = Options { memory: memory::Limit::detect(homes.len()), ..options.clone() };
     let mut replicas = Vec::new();
@@ -124,14 +101,18 @@ async fn serve(homes: &[PathBuf], carriers: &[Carrier], options: &Options) -> Re
     banner(&replicas, homes);
     systemd::notify_ready();
     let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
-    let failed = tokio::select! {
-        name = signal => {
-            say(format_args!("consistent-core: {name}, stopping"));
-            None
-        }
-        (reason, at, _) = stopped => Some((replicas[at].layout.replica, reason)),
-    };
+    let failed =
+        supervisor.run(stopped).await.map(|(reason, at, _)| (replicas[at].layout.replica, reason));
 
+    let probes: Vec<_> = replicas.iter().map(Replica::probes).collect();
+    supervisor.stop(&probes, shut_down(replicas, failed)).await
+}
+
+/// Shuts all members down concurrently.
+async fn shut_down(
+    replicas: Vec<Replica>,
+    failed: Option<(ReplicaId, StopReason)>,
+) -> Result<(), String> {
     let reasons = join_all(replicas.into_iter().map(Replica::shutdown)).await;
     if let Some((id, reason)) = failed {
         return Err(format!("{id} stopped by itself: {reason}"));
@@ -174,9 +155,4 @@ fn banner(replicas: &[Replica], homes: &[PathBuf]) {
             home.display()
         ));
     }
-}
-
-/// Prints an error as one line on standard error.
-fn print_error(text: &str) {
-    console::error_line(&format!("consistent-core: {}", text.replace('\n', " ")));
 }

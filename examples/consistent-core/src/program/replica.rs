@@ -7,11 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use paxos::admin::{AdminOptions, AdminServing};
+use paxos::admin::{AdminOptions, AdminServing, Probes};
+use paxos::process::{Allowance, Port, bind, monitor};
 use paxos::quic::{Carrier, QuicOptions, QuicTransport};
 use paxos::{Config, Consistency, Node, NodeOptions, StopReason};
-use server_kit::descriptors::Allowance;
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::config::layout::Layout;
@@ -87,9 +86,7 @@ impl Replica {
         let layout = Arc::new(layout);
         let identity = layout.identity()?;
         let log = layout.log()?;
-        let listener = TcpListener::bind(layout.clients()).await.map_err(|error| {
-            format!("cannot listen for clients on {}: {error}", layout.clients())
-        })?;
+        let listener = bind("clients", layout.clients()).await?;
         let mut options = QuicOptions::new(&layout.format, identity);
         if let [dialled, others @ ..] = carriers {
             options = options.carrier(*dialled);
@@ -124,15 +121,21 @@ impl Replica {
         let mut tasks = JoinSet::new();
         spawn_duties(&member, &mut tasks);
 
+        let port = Port::new("clients", allowance.clients, None);
+        monitor(&node.probes(), [port.clone()]);
         let listener = {
             let node = Arc::clone(&node);
             async move {
                 catch_up(&node).await;
-                Listener::plain(listener, allowance.clients)
+                Listener::plain(listener, port)
             }
         };
         ports.serve(listener, move || Backend::Member(member.connect(), Scope::Clients));
         Ok(Self { layout, node, _admin: admin, tasks, ports })
+    }
+
+    pub(crate) fn probes(&self) -> Probes {
+        self.node.probes()
     }
 
     #[cfg(test)]

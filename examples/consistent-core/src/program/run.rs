@@ -4,14 +4,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{self, try_join_all};
+use paxos::process::console::{self, say};
+use paxos::process::{Allowance, Port, monitor, systemd};
 use paxos::service::{Opener, Service};
 use paxos::settings::Codec;
 use paxos::{Epoch, Health, Settings, SettingsError, Slot};
-use server_kit::console::{self, say};
-use server_kit::descriptors::Allowance;
-use server_kit::signals::interrupted;
-use server_kit::systemd;
-use tokio::sync::Semaphore;
+use server_kit::listen::bind_status;
+use server_kit::program::Supervisor;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -25,8 +24,8 @@ use crate::member::{Member, NodeHandle, Views, peers};
 use crate::memory::Limit;
 use crate::program::replica;
 use crate::server::drain::{Ports, Stopping};
-use crate::server::listen::{Backend, Port};
-use crate::server::tls::{TlsFiles, report_expiry};
+use crate::server::listen::{Backend, BoundPort};
+use crate::server::tls::TlsFiles;
 use crate::server::{CONNECTIONS_MAX, Scope};
 
 /// Connections to the metrics ports. They have their own limit, so that clients cannot make a
@@ -65,7 +64,8 @@ fn configure(flags: &mut Flags, allowance: Allowance) -> Result<Deployment, Stri
     flags.options.max_learners = flags.max_learners;
 
     let settings = base_settings(&flags.options, allowance).map_err(|error| error.to_string())?;
-    let deployment = Deployment::new(flags, settings)?;
+    let mut deployment = Deployment::new(flags, settings)?;
+    deployment.settings.status = flags.status.take().or(deployment.settings.status);
     flags.options.election_timeout = deployment.settings.config.election_timeout;
 
     for warning in flags.notes.iter().chain(&deployment.warnings) {
@@ -76,23 +76,29 @@ fn configure(flags: &mut Flags, allowance: Allowance) -> Result<Deployment, Stri
 
 /// Runs the member until a signal arrives or it stops by itself.
 pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
-    let signal = interrupted()?;
+    let mut supervisor = Supervisor::new("consistent-core")?;
     let allowance = Allowance::claim(1, CONNECTIONS_MAX + METRICS_CONNECTIONS_MAX)?;
     let deployment = configure(&mut flags, allowance)?;
 
     // Whatever can fail comes first, so that a node never joins and then exits.
-    let tls = deployment.tls.clone().map(TlsFiles::watch).transpose()?;
-    let client_ports = try_join_all(deployment.client_urls.iter().map(Port::bind)).await?;
-    let http_ports = try_join_all(deployment.http_urls.iter().map(Port::bind)).await?;
-    let metrics_ports = try_join_all(deployment.metrics_urls.iter().map(Port::bind)).await?;
+    let tls = deployment.tls.clone().map(TlsFiles::load).transpose()?;
+    let client_ports = try_join_all(deployment.client_urls.iter().map(BoundPort::bind)).await?;
+    let http_ports = try_join_all(deployment.http_urls.iter().map(BoundPort::bind)).await?;
+    let metrics_ports = try_join_all(deployment.metrics_urls.iter().map(BoundPort::bind)).await?;
+    let status = bind_status(&deployment.settings).await?;
     let opened = Opened::open(&deployment).await?;
+
+    let probes_max = METRICS_CONNECTIONS_MAX.min(allowance.clients / 2);
+    let clients = Port::new("clients", allowance.clients - probes_max, tls.clone());
+    monitor(&opened.service.probes(), [clients.clone()]);
+    if let Some(listener) = status {
+        tokio::spawn(opened.service.probes().serve(listener));
+    }
+
     let mut tasks = JoinSet::new();
     let mut ports = Ports::default();
     let ready = Arc::new(OnceLock::<Member>::new());
-    let probes = METRICS_CONNECTIONS_MAX.min(allowance.clients / 2);
-
     let serve = async {
-        let slots = Arc::new(Semaphore::new(probes));
         for port in metrics_ports {
             let ready = Arc::clone(&ready);
             let service = opened.service.clone();
@@ -100,14 +106,15 @@ pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
                 Some(member) => Backend::Member(member.clone(), Scope::Metrics),
                 None => Backend::Starting(service.clone()),
             };
-            ports.serve(future::ready(port.listen(Arc::clone(&slots), tls.as_ref())?), backend);
+            let share = (probes_max / deployment.metrics_urls.len()).max(2);
+            let listener = port.listen(Port::new("metrics", share, tls.clone()))?;
+            ports.serve(future::ready(listener.for_probes()), backend);
         }
 
         let member = opened.member(&flags, &deployment, ports.stopping()).await?;
         replica::spawn_duties(&member, &mut tasks);
         if let Some(tls) = tls.clone() {
-            let problems = opened.service.problems().clone();
-            tasks.spawn(report_expiry(tls, Arc::clone(&member.metrics), problems));
+            member.metrics.tls.get_or_init(|| tls);
         }
 
         let publish = || roster::publish(member.clone());
@@ -115,13 +122,12 @@ pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
             tasks.spawn(publish());
         }
 
-        let slots = Arc::new(Semaphore::new(allowance.clients - probes));
         let scope = if http_ports.is_empty() { Scope::Clients } else { Scope::Grpc };
         let http_ports = http_ports.into_iter().map(|port| (port, Scope::Http));
         for (port, scope) in client_ports.into_iter().map(|port| (port, scope)).chain(http_ports) {
             let member = member.clone();
             let backend = move || Backend::Member(member.connect(), scope);
-            ports.serve(future::ready(port.listen(Arc::clone(&slots), tls.as_ref())?), backend);
+            ports.serve(future::ready(port.listen(clients.clone())?), backend);
         }
 
         banner(&flags.name, &member.roster, &deployment);
@@ -129,25 +135,16 @@ pub(crate) async fn run(mut flags: Flags) -> Result<(), String> {
         systemd::notify_ready();
         Err(format!("the member stopped: {}", opened.service.stopped().await))
     };
-
-    let outcome = tokio::select! {
-        name = signal => {
-            say(format_args!("consistent-core: {name}, stopping"));
-            Ok(())
-        }
-        failed = serve => failed,
-    };
+    let outcome = supervisor.run(Box::pin(serve)).await.unwrap_or(Ok(()));
 
     let stop = async {
         ports.drain(deployment.settings.node.request_timeout).await;
         tasks.shutdown().await;
-        opened.service.shutdown().await
+        let stopped = opened.service.shutdown().await;
+        outcome
+            .and(stopped.map_err(|error| format!("the member did not shut down cleanly: {error}")))
     };
-    let stopped = tokio::select! {
-        stopped = stop => stopped,
-        name = interrupted()? => return Err(format!("{name} again: no clean shutdown")),
-    };
-    outcome.and(stopped.map_err(|error| format!("the member did not shut down cleanly: {error}")))
+    supervisor.stop(&[opened.service.probes()], stop).await
 }
 
 impl Opened {

@@ -1,10 +1,10 @@
 //! The client and metrics ports: binding, connection limits and TLS handshakes.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -14,32 +14,25 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use paxos::Service;
-use paxos::core::pacing::Throttle;
-use server_kit::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
-use socket2::{SockRef, TcpKeepalive};
+use paxos::process::Port;
+use paxos::process::acceptor::{Accepted, Acceptor, REFUSAL_TIMEOUT};
+use paxos::process::tls::Tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use crate::config::url::Url;
 use crate::member::Member;
 use crate::member::machine::Machine;
 use crate::server::drain::{Lingering, Stopping};
-use crate::server::tls::{self, Tls};
 use crate::server::{self, Scope, Security};
 
 const BACKLOG: u32 = 1024;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// HTTP/1 has no pings, so only TCP keep-alive ends an idle watch whose client has vanished.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(30));
-/// The least time between two warnings about failed handshakes on one port.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A bound port that refuses connections until [`Port::listen`], so that clients try another member.
+/// A bound port that refuses connections until [`BoundPort::listen`], so that clients try another member.
 #[derive(Debug)]
-pub(crate) struct Port {
+pub(crate) struct BoundPort {
     url: Url,
     socket: TcpSocket,
 }
@@ -47,12 +40,10 @@ pub(crate) struct Port {
 /// A listening port.
 pub(crate) struct Listener {
     acceptor: Acceptor,
-    handshakes: Option<Arc<Handshakes>>,
-}
-
-struct Handshakes {
-    tls: Tls,
-    warnings: Mutex<Throttle<Instant>>,
+    port: Port,
+    tls: Option<Arc<Tls>>,
+    /// Whether the oldest connection is closed to keep room for a new one.
+    displaces: bool,
 }
 
 /// The server behind a port.
@@ -67,7 +58,7 @@ fn cannot_listen(url: &Url, error: &io::Error) -> String {
     format!("cannot listen for clients on {}: {error}", url.address)
 }
 
-impl Port {
+impl BoundPort {
     pub(crate) async fn bind(url: &Url) -> Result<Self, String> {
         let bind = |address: SocketAddr| {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -82,33 +73,38 @@ impl Port {
         Ok(Self { url: url.clone(), socket })
     }
 
-    /// Starts listening. Each connection takes a permit of `slots`. An https port needs `tls`.
-    pub(crate) fn listen(
-        self,
-        slots: Arc<Semaphore>,
-        tls: Option<&Tls>,
-    ) -> Result<Listener, String> {
+    /// Starts listening, within the limit of `port`. An https URL also uses its certificates.
+    pub(crate) fn listen(self, port: Port) -> Result<Listener, String> {
         let listener = self.socket.listen(BACKLOG);
         let listener = listener.map_err(|error| cannot_listen(&self.url, &error))?;
-        let handshakes = self.url.is_https.then(|| {
-            let tls = tls.expect("an https URL is accepted only with a certificate").clone();
-            Arc::new(Handshakes { tls, warnings: Mutex::default() })
+        let tls = self.url.is_https.then(|| {
+            Arc::clone(port.tls().expect("an https URL is accepted only with a certificate"))
         });
-        Ok(Listener { acceptor: Acceptor::new(listener, slots), handshakes })
+        Ok(Listener { tls, ..Listener::plain(listener, port) })
     }
 }
 
 impl Listener {
-    /// Serves up to `clients_max` clients without TLS.
-    pub(crate) fn plain(listener: TcpListener, clients_max: usize) -> Self {
-        let acceptor = Acceptor::new(listener, Arc::new(Semaphore::new(clients_max)));
-        Self { acceptor, handshakes: None }
+    /// Serves clients without TLS.
+    pub(crate) fn plain(listener: TcpListener, port: Port) -> Self {
+        Self {
+            acceptor: Acceptor::for_port(listener, port.clone()),
+            port,
+            tls: None,
+            displaces: false,
+        }
+    }
+
+    /// Keeps idle connections from locking probes out. No other listener may share the limit.
+    pub(crate) fn for_probes(self) -> Self {
+        Self { displaces: true, ..self }
     }
 
     /// Serves each connection with the backend that `backend` returns for it. Returns when the
     /// member stops and all have ended. Dropping the future closes them.
     pub(crate) async fn serve(mut self, backend: impl Fn() -> Backend, stopping: &Stopping) {
         let mut connections = JoinSet::new();
+        let mut by_age = VecDeque::<AbortHandle>::new();
         loop {
             let accepted = tokio::select! {
                 accepted = self.acceptor.next() => accepted,
@@ -120,20 +116,28 @@ impl Listener {
                 Accepted::Surplus(_, None) => continue,
             };
 
-            // Responses are small and latency-sensitive.
-            let _set = stream.set_nodelay(true);
-            let _set = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
             let remote = stream.peer_addr().ok();
             let stream = Lingering::new(stream, stopping.clone());
-            let handshakes = self.handshakes.clone();
-            connections.spawn(async move {
-                match handshakes {
-                    Some(handshakes) => handshakes.accept(stream, remote, backend).await,
+            let tls = self.tls.clone();
+            let connection = connections.spawn(async move {
+                match tls {
+                    Some(tls) => answer_tls(&tls, stream, remote, backend).await,
                     None => answer(stream, backend, Security::Plain).await,
                 }
                 drop(permit);
             });
             while connections.try_join_next().is_some() {}
+
+            if self.displaces {
+                by_age.push_back(connection);
+                by_age.retain(|connection| !connection.is_finished());
+                while self.port.is_full()
+                    && let Some(oldest) = by_age.pop_front()
+                {
+                    oldest.abort();
+                    connections.join_next().await;
+                }
+            }
         }
 
         drop(self);
@@ -141,49 +145,20 @@ impl Listener {
     }
 }
 
-impl Handshakes {
-    async fn accept(
-        &self,
-        stream: Lingering,
-        remote: Option<SocketAddr>,
-        backend: Option<Backend>,
-    ) {
-        let mut tls = self.tls.clone();
-        let acceptor = tls.borrow_and_update().acceptor.clone();
-        let remote = remote.map(|at| at.to_string());
-        let limit = if backend.is_some() { HANDSHAKE_TIMEOUT } else { REFUSAL_TIMEOUT };
-        match timeout(limit, acceptor.accept(stream)).await {
-            Ok(Ok(stream)) => {
-                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-                if !tls.borrow().policy.admits(&chain) {
-                    let error = "its certificate names no host of --client-cert-allowed-hostname";
-                    return self.warn(remote.as_deref(), error);
-                }
+async fn answer_tls(
+    tls: &Tls,
+    stream: Lingering,
+    remote: Option<SocketAddr>,
+    backend: Option<Backend>,
+) {
+    let handshake = Box::pin(tls.accept(stream, remote));
+    let stream = match backend {
+        Some(_) => handshake.await.ok(),
+        None => timeout(REFUSAL_TIMEOUT, handshake).await.ok().and_then(Result::ok),
+    };
 
-                tokio::select! {
-                    () = answer(stream, backend, Security::Tls) => {}
-                    error = tls::revoked(tls, &chain) => {
-                        tracing::info!(remote, %error, "disconnecting a client");
-                    }
-                }
-            }
-            // Other errors come from port scans and from load balancers' TCP checks.
-            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                let mut error = error.to_string();
-                if error.contains("UnsupportedCertVersion") {
-                    "its certificate must be X.509 version 3".clone_into(&mut error);
-                }
-                self.warn(remote.as_deref(), &error);
-            }
-            Ok(Err(_)) | Err(_) => {}
-        }
-    }
-
-    fn warn(&self, remote: Option<&str>, error: &str) {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        if warnings.admit(Instant::now(), WARNING_INTERVAL) {
-            tracing::warn!(remote, %error, "a client's TLS handshake failed");
-        }
+    if let Some(stream) = stream {
+        answer(stream, backend, Security::Tls).await;
     }
 }
 

@@ -11,16 +11,15 @@ use std::process::ExitCode;
 
 use futures::future::{join_all, select_all};
 use paxos::backup::Backup;
+use paxos::process::Allowance;
+use paxos::process::console::say;
 use paxos::storage::StagedDir;
 use paxos::{Format, MemoryNetwork, ReplicaId, StopReason};
 use resp_server::access::Access;
 use resp_server::budget::Budget;
-use resp_server::console::{self, say};
-use resp_server::descriptors::Allowance;
-use resp_server::log;
 use resp_server::server::Shared;
-use resp_server::signals::interrupted;
-use tokio::runtime::{Builder, Runtime};
+use server_kit::log;
+use server_kit::program::{Supervisor, run_with_parser};
 
 use crate::directory::config::{self, Settings};
 use crate::directory::join::{self, JoinInstructions};
@@ -31,28 +30,9 @@ use crate::program::cli::{
 };
 use crate::replica::{Prepared, Replica, memory};
 
-/// Exit code for an invalid command line.
-const EXIT_USAGE: u8 = 2;
-
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let invocation = match cli::parse(std::env::args().skip(1)) {
-        Ok(invocation) => invocation,
-        Err(error) => {
-            print_error(&error);
-            return ExitCode::from(EXIT_USAGE);
-        }
-    };
-
-    let code = match run(invocation) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            print_error(&error);
-            ExitCode::FAILURE
-        }
-    };
-    console::finish();
-    code
+    run_with_parser("kv", cli::parse, run)
 }
 
 fn run(invocation: Invocation) -> Result<(), String> {
@@ -61,7 +41,7 @@ fn run(invocation: Invocation) -> Result<(), String> {
             say(text);
             Ok(())
         }
-        Invocation::Run(options) => runtime(run_threads())?.block_on(run::run(options)),
+        Invocation::Run(options) => block_on(run_threads(), run::run(options)),
         Invocation::Init(options) => init(&options),
         Invocation::Adopt { dir } => {
             let Format { cluster, membership, .. } = setup::adopt(&dir)?.format;
@@ -205,14 +185,13 @@ fn run_threads() -> Option<usize> {
     std::env::var_os("TOKIO_WORKER_THREADS").is_none().then_some((cpus - 1).max(1))
 }
 
-/// Starts the log, and returns a runtime with one thread per CPU unless `threads` is given.
-fn runtime(threads: Option<usize>) -> Result<Runtime, String> {
-    log::start("kv_server", "KV_LOG", tracing::Level::INFO)?;
-    let mut builder = Builder::new_multi_thread();
-    if let Some(threads) = threads {
-        builder.worker_threads(threads);
-    }
-    builder.enable_all().build().map_err(|error| format!("cannot start the async runtime: {error}"))
+/// Starts the log, and runs `work` with one thread per CPU unless `threads` is given.
+fn block_on(
+    threads: Option<usize>,
+    work: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
+    log::start_configured("KV_LOG", tracing::Level::INFO)?;
+    paxos::process::block_on(threads, work)
 }
 
 /// Runs the replicas until a signal arrives or one of them stops by itself.
@@ -222,11 +201,11 @@ fn start(
     threads: Option<usize>,
     program: &str,
 ) -> Result<(), String> {
-    runtime(threads)?.block_on(async {
+    block_on(threads, async {
         let budget = Budget::new(BUFFERS_BYTES_MAX);
         let members = settings[0].format.membership.voters().len();
         let bound = memory::bound_besides_data(settings.len(), members);
-        let signal = interrupted()?;
+        let mut supervisor = Supervisor::new(program)?;
         let allowance = Allowance::claim(settings.len(), CONNECTIONS_MAX)?;
         let mut prepared = Vec::new();
         let network = MemoryNetwork::new();
@@ -244,32 +223,21 @@ fn start(
         }
 
         banner(&replicas, bound);
-        resp_server::systemd::notify_ready();
+        paxos::process::systemd::notify_ready();
         let stopped = select_all(replicas.iter().map(|replica| Box::pin(replica.stopped())));
-        let failed = tokio::select! {
-            name = signal => {
-                say(format_args!("{program}: {name}, stopping"));
-                None
-            }
-            ((id, reason), _, _) = stopped => Some((id, reason)),
-        };
-        end(replicas, failed, program).await
+        let failed = supervisor.run(stopped).await.map(|(failed, ..)| failed);
+
+        let probes: Vec<_> = replicas.iter().map(Replica::probes).collect();
+        supervisor.stop(&probes, shut_down(replicas, failed)).await
     })
 }
 
-/// Shuts all replicas down concurrently and reports the result. A second signal aborts the wait.
-async fn end(
+/// Shuts all replicas down concurrently.
+async fn shut_down(
     replicas: Vec<Replica>,
     failed: Option<(ReplicaId, StopReason)>,
-    program: &str,
 ) -> Result<(), String> {
-    let second_signal = interrupted()?;
-    let ended = join_all(replicas.into_iter().map(Replica::shutdown));
-    let reasons = tokio::select! {
-        reasons = ended => reasons,
-        name = second_signal => return Err(format!("{name} again: exiting without a clean shutdown")),
-    };
-
+    let reasons = join_all(replicas.into_iter().map(Replica::shutdown)).await;
     if let Some((id, reason)) = failed {
         return Err(format!("{id} stopped by itself: {reason}"));
     }
@@ -278,8 +246,6 @@ async fn end(
     if let Some(reason) = trouble {
         return Err(format!("a replica did not shut down cleanly: {reason}"));
     }
-
-    say(format_args!("{program}: stopped; all acknowledged writes are on disk"));
     Ok(())
 }
 
@@ -327,9 +293,4 @@ fn banner(replicas: &[Replica], bound: usize) {
             home(first).display()
         ));
     }
-}
-
-/// Prints an error as one line on standard error.
-fn print_error(text: &str) {
-    console::error_line(&format!("kv: {}", text.replace('\n', " ")));
 }

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use paxos::process::console::say;
+use paxos::process::{Allowance, monitor};
 use paxos::service::{Opener, Service};
 use paxos::settings::Codec;
-use paxos::{Consistency, Settings};
+use paxos::{Consistency, Health, Settings, Slot};
 use resp_server::budget::Budget;
-use resp_server::console::say;
-use resp_server::descriptors::Allowance;
 use resp_server::listen::listen;
 use resp_server::server::Shared;
-use resp_server::signals::interrupted;
-use tokio::net::TcpListener;
+use server_kit::listen::bind_status;
+use server_kit::program::Supervisor;
 use tokio::sync::watch;
 
 use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
@@ -25,30 +25,27 @@ use crate::store::{Command, Op, Query, Read};
 
 /// Runs the replica until a signal arrives or it stops by itself.
 pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
-    let signal = interrupted()?;
+    let mut supervisor = Supervisor::new("kv run")?;
     let access = options.run.access.load()?;
     let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
     let settings = settings(&options, allowance).map_err(|error| error.to_string())?;
     let dir = settings.dir.clone().unwrap_or_default();
     let members = settings.peers.len().max(3);
-    let status = match &options.status {
-        Some(address) => Some(TcpListener::bind(address).await.map_err(|error| {
-            format!("cannot listen for probes on {address}: {error}; choose another with --status")
-        })?),
-        None => None,
-    };
+    let status = bind_status(&settings).await?;
 
     let published = Published::default();
     let node = Opener::new(settings).machine(Machine::new(published.clone())).await;
     let node = node.map_err(|error| error.to_string())?;
     let (listener, clients) = listen(&dir, options.clients, &options.run.access).await?;
     say(format_args!("clients on {clients}, data in {}", dir.display()));
+
+    let bound = memory::bound_besides_data(1, members);
+    let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients, access);
+    monitor(&node.probes(), [shared.port()]);
     if let Some(listener) = status {
         tokio::spawn(node.probes().serve(listener));
     }
 
-    let bound = memory::bound_besides_data(1, members);
-    let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients, access);
     let consistency = options.run.reads;
     let (closing, closed) = watch::channel(false);
     let backend = ServiceBackend {
@@ -60,15 +57,15 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     let server = tokio::spawn(handler::serve(listener, backend, shared, closed));
     let running = async {
         if node.ready().await.is_ok() {
-            resp_server::systemd::notify_ready();
+            paxos::process::systemd::notify_ready();
         }
         node.stopped().await
     };
     tokio::select! {
-        name = signal => say(format_args!("kv run: {name}, stopping")),
-        _ = running => {}
+        _ = supervisor.run(running) => {}
         () = sweeper::run(|| node.node(), &published) => {}
     }
+
     let stopping = async {
         closing.send_replace(true);
         if let Err(error) = server.await {
@@ -76,12 +73,7 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
         }
         node.shutdown().await.map_err(|error| format!("the replica stopped by itself: {error}"))
     };
-    tokio::select! {
-        stopped = stopping => stopped?,
-        name = interrupted()? => return Err(format!("{name} again: exiting without a clean shutdown")),
-    }
-    say("kv run: stopped; all acknowledged writes are on disk");
-    Ok(())
+    supervisor.stop(&[node.probes()], stopping).await
 }
 
 /// Returns kv's limits, overridden by the environment and then by the flags.
@@ -106,6 +98,7 @@ fn settings(options: &NodeOptions, allowance: Allowance) -> Result<Settings, pax
     settings.listen = options.listen.clone().or(settings.listen);
     settings.advertise = options.advertise.clone().or(settings.advertise);
     settings.peers = options.peers.clone().unwrap_or(settings.peers);
+    settings.status = options.status.clone().or(settings.status);
     Ok(settings)
 }
 
@@ -128,6 +121,15 @@ impl Backend for ServiceBackend {
     async fn read(&self, query: Query) -> Result<Executed<Read>, Failure> {
         let client = self.node.client().await.map_err(failure)?;
         client.read(self.consistency, query).await.map_err(failure)
+    }
+
+    fn has_data(&self) -> bool {
+        let Some(node) = self.node.node() else { return false };
+        let health = self.node.health();
+
+        // A restarted replica has its data even without a quorum.
+        let has_own_data = || node.status().applied > Slot::ZERO && replica::has_data(node);
+        health.is_ready() || (health != Health::CatchingUp && has_own_data())
     }
 
     fn info(&self, section: InfoSection) -> String {

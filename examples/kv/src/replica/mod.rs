@@ -15,14 +15,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use paxos::admin::AdminServing;
+use paxos::admin::{AdminServing, Probes};
+use paxos::process::{Allowance, monitor};
 use paxos::quic::{Identity, IdentityError, QuicError, QuicOptions, QuicTransport};
 use paxos::storage::{Wal, WalOptions};
 use paxos::{
     Client, ClientError, Config, Consistency, MemoryNetwork, MemoryTransport, Node, NodeOptions,
     RaiseError, Rejection, ReplicaId, StopReason, TraceFile, Uncertainty,
 };
-use resp_server::descriptors::Allowance;
 use resp_server::server::Shared;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -160,6 +160,7 @@ impl Prepared {
             .map_err(|error| error.to_string())?;
 
         let admin = admin::open(&node, &self.settings).await?;
+        monitor(&node.probes(), [shared.port()]);
         let node = Arc::new(node);
         let backend = NodeBackend {
             client: node.client(),
@@ -178,6 +179,17 @@ impl Prepared {
         });
         Ok(Replica { settings: self.settings, node, admin, server, closing })
     }
+}
+
+/// Returns whether the replica is ready, or at least has its final role and has replayed its log.
+pub(crate) fn has_data(node: &Node<Machine>) -> bool {
+    let status = node.status();
+    let membership = node.membership();
+    let own = status.replica.replica;
+    let has_joined = membership.members().any(|member| member.id == own)
+        && !membership.joining().iter().any(|joining| joining.id == own);
+
+    (has_joined && status.applied >= status.replica.committed) || node.probes().report().ready
 }
 
 /// Formats the error for a client port that cannot be bound.
@@ -218,6 +230,10 @@ fn transport_error(settings: &Settings, error: &QuicError) -> String {
 impl Replica {
     pub(crate) fn id(&self) -> ReplicaId {
         self.settings.format.replica
+    }
+
+    pub(crate) fn probes(&self) -> Probes {
+        self.node.probes()
     }
 
     /// Resolves when the node has stopped by itself.
@@ -267,6 +283,10 @@ impl Backend for NodeBackend {
     fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send {
         let asked = self.client.read(self.consistency, query);
         async { asked.await.map_err(failure) }
+    }
+
+    fn has_data(&self) -> bool {
+        has_data(&self.node)
     }
 
     fn info(&self, section: InfoSection) -> String {

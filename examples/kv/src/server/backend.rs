@@ -34,6 +34,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// acknowledged before the call.
     fn read(&self, query: Query) -> impl Future<Output = Result<Executed<Read>, Failure>> + Send;
 
+    /// Returns whether the replica has joined its cluster and loaded the map.
+    fn has_data(&self) -> bool {
+        true
+    }
+
     /// Returns a section of `INFO`, from local state.
     fn info(&self, section: InfoSection) -> String;
 }

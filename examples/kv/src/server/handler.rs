@@ -83,6 +83,10 @@ struct MapHandler<B: Backend> {
 impl<B: Backend> Handler for MapHandler<B> {
     const SERVER: &'static str = "multi-paxos kv";
 
+    fn has_data(&self) -> bool {
+        self.gateway.backend.has_data()
+    }
+
     fn plan(&mut self, request: Result<&mut Vec<Bytes>, String>) -> Option<Next> {
         let words = request.as_ref().map_or(0, |arguments| arguments.len());
         let request = match request {

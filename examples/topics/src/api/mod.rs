@@ -13,9 +13,15 @@ pub(crate) mod produce;
 mod topic_admin;
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use crate::broker::Broker;
 use crate::protocol::{ApiVersionsResponse, Frame, Request, RequestHeader, encode_response};
+
+/// How long a new connection waits for a broker that has no metadata yet.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers any request but `Produce`. `None` means that the client should use another broker.
 pub(crate) async fn handle(
@@ -33,6 +39,8 @@ pub(crate) async fn handle(
 
     Some(match request {
         Request::ApiVersions(_) => {
+            // Health checks send only this request.
+            timeout(START_TIMEOUT, broker.host().restored()).await.ok()?;
             encode_response(header, &ApiVersionsResponse::new(header.version))
         }
         Request::Metadata(request) => {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Buf as _;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use server_kit::tls::{Reader, Socket, Writer};
+use paxos::process::tls::{Reader, Socket, Writer};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter,
 };

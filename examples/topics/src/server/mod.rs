@@ -7,10 +7,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use server_kit::acceptor::{Acceptor, Throttle};
-use server_kit::tls::{Socket, Tls};
+use paxos::process::acceptor::{Acceptor, Throttle};
+use paxos::process::tls::{Socket, Tls};
+use paxos::process::{Port, monitor};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use self::memory::Memory;
 use crate::broker::Broker;
@@ -48,7 +49,10 @@ pub async fn serve(
     options: ServerOptions,
     closing: watch::Receiver<bool>,
 ) {
-    let acceptor = Acceptor::new(listener, Arc::new(Semaphore::new(options.clients_max)));
+    let port = Port::new("clients", options.clients_max, options.tls.clone());
+    monitor(&broker.host().probes(), [port.clone()]);
+    let acceptor = Acceptor::for_port(listener, port);
+
     let server = Arc::new(Server {
         broker,
         options,

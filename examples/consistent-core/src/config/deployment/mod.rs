@@ -139,7 +139,7 @@ impl Deployment {
             return Err(format!("{url} is in --listen-client-urls and --listen-client-http-urls"));
         }
 
-        given.policy.provider()?;
+        given.policy.cipher_suites()?;
         let mut urls = self.client_urls.iter().chain(&self.http_urls).chain(&self.metrics_urls);
         if let Some(url) = urls.find(|url| url.is_https) {
             let key_pair = match given.cert_file.clone().zip(given.key_file.clone()) {

@@ -93,10 +93,9 @@ const IGNORED: &[(&str, &[(&str, Syntax)])] = &[
     ),
     ("there are no users or roles", &[("auth-token-ttl", Number), ("bcrypt-cost", Number)]),
     (
-        "the log is plain text at --log-level, and is not rotated",
+        "the log follows --log-level and --log-format, and is not rotated",
         &[
             ("logger", OneOf(&["zap", "capnslog"])),
-            ("log-format", OneOf(&["json", "console"])),
             ("enable-log-rotation", Bool),
             ("log-rotation-config-json", Any),
             ("log-package-levels", Any),

@@ -12,6 +12,8 @@ use std::sync::LazyLock;
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, Command};
+use paxos::settings::LogFormat;
+use server_kit::usage::address;
 
 use crate::config::http_options::HttpOptions;
 use crate::config::options::Options;
@@ -42,6 +44,9 @@ pub(crate) struct Flags {
     /// Where to serve only metrics and health checks
     #[arg(long, value_name = "URLS")]
     pub(crate) listen_metrics_urls: Option<List<Url>>,
+    /// Where to serve /readyz, /livez and /metrics over plain HTTP, without etcd's checks and metrics
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub(crate) status: Option<String>,
     /// Where to listen for other members [default: the advertised peer URL]
     #[arg(long, value_name = "URL")]
     pub(crate) listen_peer_urls: Option<List<Url>>,
@@ -66,6 +71,9 @@ pub(crate) struct Flags {
     /// `debug`, `info`, `warn` or `error`
     #[arg(long, value_name = "LEVEL", value_parser = log_level)]
     pub(crate) log_level: Option<tracing::Level>,
+    /// `json`, or `console` for text [default: console]
+    #[arg(long, value_name = "FORMAT", value_parser = log_format)]
+    pub(crate) log_format: Option<LogFormat>,
     /// Where the log goes: `stderr`, `stdout` or files
     #[arg(long, value_name = "LIST", default_value = "stderr", alias = "log-output")]
     log_outputs: List<String>,
@@ -171,6 +179,14 @@ fn name(text: &str) -> Result<String, &'static str> {
         return Err("a name must not be empty, or contain `,`, `=` or a control character");
     }
     Ok(text.to_owned())
+}
+
+fn log_format(text: &str) -> Result<LogFormat, &'static str> {
+    match text {
+        "json" => Ok(LogFormat::Json),
+        "console" => Ok(LogFormat::Text),
+        _ => Err("give json or console"),
+    }
 }
 
 fn log_level(text: &str) -> Result<tracing::Level, &'static str> {

@@ -3,12 +3,9 @@
 use std::str::FromStr;
 
 use clap::{Args, ValueEnum};
-use rustls::client::verify_server_name;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
-use rustls::version::{TLS12, TLS13};
-use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::SupportedCipherSuite;
+use rustls::crypto::ring::DEFAULT_CIPHER_SUITES;
+use rustls::pki_types::ServerName;
 
 use crate::config::url::List;
 
@@ -88,33 +85,23 @@ impl Policy {
             && self.cipher_suites.as_ref().is_none_or(|suites| suites.0.iter().any(is_same))
     }
 
-    /// Returns the cryptography with only the allowed suites, and the versions that have one.
-    pub(crate) fn provider(
-        &self,
-    ) -> Result<(CryptoProvider, Vec<&'static SupportedProtocolVersion>), String> {
-        let mut provider = rustls::crypto::ring::default_provider();
-        provider.cipher_suites.retain(|suite| self.allows(*suite));
+    /// Returns the allowed suites of all allowed versions.
+    pub(crate) fn cipher_suites(&self) -> Result<Vec<SupportedCipherSuite>, String> {
+        let mut suites = DEFAULT_CIPHER_SUITES.to_vec();
+        suites.retain(|suite| self.allows(*suite));
 
-        let mut versions = vec![&TLS13, &TLS12];
-        versions.retain(|version| {
-            provider.cipher_suites.iter().any(|suite| suite.version() == *version)
-        });
-        if versions.is_empty() {
+        if suites.is_empty() {
             return Err(
                 "--tls-min-version, --tls-max-version and --cipher-suites leave no cipher \
                         suite: allow TLS1.3, or TLS1.2 with ECDHE and GCM"
                     .to_owned(),
             );
         }
-        Ok((provider, versions))
+        Ok(suites)
     }
 
-    /// Returns whether a verified chain is for an allowed host.
-    pub(crate) fn admits(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let Some(names) = &self.client_cert_allowed_hostname else { return true };
-        let Some(Ok(certificate)) = chain.first().map(ParsedCertificate::try_from) else {
-            return false;
-        };
-        names.0.iter().any(|name| verify_server_name(&certificate, &name.0).is_ok())
+    pub(super) fn client_names(&self) -> Vec<ServerName<'static>> {
+        let names = self.client_cert_allowed_hostname.iter().flat_map(|names| &names.0);
+        names.map(|name| name.0.clone()).collect()
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Parser, Subcommand};
+use paxos::process::Allowance;
 use paxos::{Settings, SettingsError};
 use resp_server::access::AccessOptions;
-use resp_server::descriptors::Allowance;
 use resp_server::usage::address;
 use server_kit::demo::BASE_PORT_MAX;
 use server_kit::node_flags::NodeFlags;
@@ -85,9 +85,6 @@ pub(crate) struct RunOptions {
     pub(crate) clients: Option<String>,
     #[command(flatten)]
     pub(crate) access: AccessOptions,
-    /// Serve the status page, /readyz, /livez and /metrics, without authentication
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) status: Option<String>,
     /// Split a shard whose keys and values exceed N bytes (at least 1024) [default: 16 MiB]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::from(SPLIT_BYTES_MIN..))]
@@ -106,13 +103,7 @@ impl RunOptions {
         let mut settings = Settings::default();
         settings.auto_raise = true;
         settings.network = allowance.transport_limits();
-
-        let mut settings = settings.with_env()?;
-        settings.dir = self.node.dir.clone().or(settings.dir);
-        settings.listen = self.node.listen.clone().or(settings.listen);
-        settings.advertise = self.node.advertise.clone().or(settings.advertise);
-        settings.peers = self.node.peers.clone().unwrap_or(settings.peers);
-        Ok(settings)
+        self.node.settings(settings)
     }
 
     pub(crate) fn store_options(&self) -> Options {

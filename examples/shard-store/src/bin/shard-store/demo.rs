@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use paxos::process::Allowance;
 use paxos::{Secret, Settings};
-use resp_server::descriptors::Allowance;
 use resp_server::limits::CONNECTIONS_MAX;
 use server_kit::demo::{Demo, DemoHost, HOSTS};
 use shard_store::{Hosted, Options};

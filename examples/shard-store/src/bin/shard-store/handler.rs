@@ -135,6 +135,10 @@ struct Batches {
 impl Handler for StoreHandler {
     const SERVER: &'static str = "multi-paxos shard-store";
 
+    fn has_data(&self) -> bool {
+        self.gateway.hosted.service().is_restored()
+    }
+
     fn plan(&mut self, request: Result<&mut Vec<Bytes>, String>) -> Option<Next> {
         let words = request.as_ref().map_or(0, |arguments| arguments.len());
         let is_watch = request

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use futures::future::{join_all, select_all, try_join_all};
+use paxos::process::console::say;
+use paxos::process::monitor;
 use resp_server::access::Access;
 use resp_server::budget::Budget;
-use resp_server::console::say;
 use resp_server::jobs::Runner;
 use resp_server::limits::BUFFERS_BYTES_MAX;
 use resp_server::server::{self, Shared};
+use server_kit::program::Supervisor;
 use shard_store::Hosted;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -37,12 +39,12 @@ pub(crate) struct Gateway {
     pub(crate) lines: Lines,
 }
 
-/// Serves until the signal arrives or a host stops by itself. Prints `banner` once all are ready.
+/// Serves until a signal arrives or a host stops by itself. Prints `banner` once all are ready.
 pub(crate) async fn run(
     hosts: Vec<Host>,
     access: &Access,
     banner: &str,
-    signal: impl Future<Output = &'static str>,
+    mut supervisor: Supervisor,
 ) -> Result<(), String> {
     let budget = Budget::new(BUFFERS_BYTES_MAX);
     let (closing, closed) = watch::channel(false);
@@ -51,6 +53,8 @@ pub(crate) async fn run(
     for Host { hosted, clients, status, clients_max } in hosts {
         let shared =
             Shared::new(Arc::clone(&budget), BUFFERS_BYTES_MAX, clients_max, access.clone());
+        monitor(&hosted.service().probes(), [shared.port()]);
+
         let server = Arc::clone(&shared);
         let cursors = Cursors::new();
         let gateway = Arc::new(Gateway {
@@ -71,10 +75,11 @@ pub(crate) async fn run(
     let stopped = async {
         if try_join_all(all.iter().map(Hosted::ready)).await.is_ok() {
             say(banner);
-            resp_server::systemd::notify_ready();
+            paxos::process::systemd::notify_ready();
         }
         select_all(all.iter().map(|hosted| Box::pin(hosted.service().stopped()))).await;
     };
+    supervisor.run(stopped).await;
 
     let stopping = async {
         closing.send_replace(true);
@@ -85,5 +90,6 @@ pub(crate) async fn run(
         let ended = ended.into_iter().collect::<Result<(), _>>();
         ended.map_err(|error| format!("a host stopped by itself: {error}"))
     };
-    server_kit::program::supervise("shard-store", signal, stopped, stopping).await
+    let probes: Vec<_> = all.iter().map(|hosted| hosted.service().probes()).collect();
+    supervisor.stop(&probes, stopping).await
 }

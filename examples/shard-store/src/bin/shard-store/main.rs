@@ -17,12 +17,12 @@ mod workspace;
 
 use std::process::ExitCode;
 
-use resp_server::console::say;
-use resp_server::descriptors::Allowance;
+use paxos::process::Allowance;
+use paxos::process::console::say;
 use resp_server::limits::CONNECTIONS_MAX;
 use resp_server::listen::listen;
-use resp_server::signals::interrupted;
-use server_kit::listen::bind;
+use server_kit::listen::bind_status;
+use server_kit::program::Supervisor;
 use shard_store::Hosted;
 use tracing::Level;
 
@@ -40,17 +40,15 @@ fn main() -> ExitCode {
 fn start(cli: Cli) -> Result<(), String> {
     // The elections of all shards on three hosts would bury the demo's instructions.
     let level = if cli.mode.is_some() { Level::INFO } else { Level::WARN };
-    resp_server::log::start("shard_store", "SHARD_STORE_LOG", level)?;
+    server_kit::log::start_configured("SHARD_STORE_LOG", level)?;
 
-    let runtime = tokio::runtime::Runtime::new()
-        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
-    runtime.block_on(async {
-        let signal = interrupted()?;
+    paxos::process::block_on(None, async {
+        let supervisor = Supervisor::new("shard-store")?;
         let (access, (hosts, banner)) = match cli.mode {
             Some(Mode::Run(options)) => (options.access.load()?, open(options).await?),
             None => (cli.demo.access.load()?, demo::open(&cli.demo).await?),
         };
-        host::run(hosts, &access, &banner, signal).await
+        host::run(hosts, &access, &banner, supervisor).await
     })
 }
 
@@ -59,17 +57,15 @@ async fn open(options: RunOptions) -> Result<(Vec<Host>, String), String> {
     let allowance = Allowance::claim(1, CONNECTIONS_MAX)?;
     let settings = options.settings(allowance).map_err(|error| error.to_string())?;
     let dir = settings.dir.clone().ok_or("no directory is given: pass --dir, or set PAXOS_DIR")?;
-    let status = match &options.status {
-        Some(address) => Some(bind(address, "the status page", "--status").await?),
-        None => None,
-    };
+    let status = bind_status(&settings).await?;
+    let status_address = settings.status.clone();
 
     let hosted = Hosted::open(settings, options.store_options()).await;
     let hosted = hosted.map_err(|error| error.to_string())?;
     let (clients, address) = listen(&dir, options.clients, &options.access).await?;
     say(format_args!("clients on {address}, data in {}", dir.display()));
 
-    if let Some(address) = &options.status {
+    if let Some(address) = status_address {
         say(format_args!("status page on http://{address}/"));
     }
 

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Parser, Subcommand, value_parser};
-use paxos::{Settings, SettingsError};
 use server_kit::demo::BASE_PORT_MAX;
 use server_kit::node_flags::NodeFlags;
 use server_kit::tls::PortOptions;
@@ -69,16 +68,13 @@ pub(crate) struct DemoOptions {
 #[derive(Args, Debug)]
 pub(crate) struct RunOptions {
     #[command(flatten)]
-    node: NodeFlags,
+    pub(crate) node: NodeFlags,
     /// Listen for Kafka clients [default: as last time, or 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) clients: Option<String>,
     /// The address at which clients reach this broker [default: --clients, or else as last time]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise_clients: Option<Address>,
-    /// Serve /readyz, /livez and /metrics over HTTP, without authentication
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    pub(crate) status: Option<String>,
     #[command(flatten)]
     pub(crate) common: CommonOptions,
 }
@@ -113,18 +109,6 @@ pub(crate) struct CommonOptions {
     pub(crate) idle_timeout: Duration,
     #[command(flatten)]
     pub(crate) port: PortOptions,
-}
-
-impl RunOptions {
-    /// Overrides the defaults with the environment, and then with the flags.
-    pub(crate) fn settings(&self, defaults: Settings) -> Result<Settings, SettingsError> {
-        let mut settings = defaults.with_env()?;
-        settings.dir = self.node.dir.clone().or(settings.dir);
-        settings.listen = self.node.listen.clone().or(settings.listen);
-        settings.advertise = self.node.advertise.clone().or(settings.advertise);
-        settings.peers = self.node.peers.clone().unwrap_or(settings.peers);
-        Ok(settings)
-    }
 }
 
 impl CommonOptions {

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use futures::future::{join_all, select_all, try_join_all};
 use paxos::HostService;
-use server_kit::console::say;
-use server_kit::signals::interrupted;
-use server_kit::{log, program, systemd};
+use paxos::process::console::say;
+use paxos::process::{block_on, systemd};
+use server_kit::program::Supervisor;
+use server_kit::{log, program};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::Level;
@@ -35,22 +36,20 @@ fn main() -> ExitCode {
 fn start(cli: Cli) -> Result<(), String> {
     // The elections on three brokers would bury the instructions.
     let level = if cli.mode.is_some() { Level::INFO } else { Level::WARN };
-    log::start("topics", "TOPICS_LOG", level)?;
+    log::start_configured("TOPICS_LOG", level)?;
 
-    let runtime = tokio::runtime::Runtime::new()
-        .map_err(|error| format!("cannot start the async runtime: {error}"))?;
-    runtime.block_on(async {
-        let signal = interrupted()?;
+    block_on(None, async {
+        let supervisor = Supervisor::new("topics")?;
         let opened = match cli.mode {
             Some(Mode::Run(options)) => Box::pin(open::single(options)).await?,
             None => Box::pin(open::demo(cli.demo)).await?,
         };
-        serve(opened, signal).await
+        serve(opened, supervisor).await
     })
 }
 
-/// Serves until the signal arrives or a broker stops by itself.
-async fn serve(opened: Opened, signal: impl Future<Output = &'static str>) -> Result<(), String> {
+/// Serves until a signal arrives or a broker stops by itself.
+async fn serve(opened: Opened, mut supervisor: Supervisor) -> Result<(), String> {
     let closing = watch::Sender::new(false);
     let mut hosts = Vec::new();
     let mut servers = Vec::new();
@@ -72,6 +71,7 @@ async fn serve(opened: Opened, signal: impl Future<Output = &'static str>) -> Re
         }
         select_all(hosts.iter().map(|host| Box::pin(host.stopped()))).await;
     };
+    supervisor.run(running).await;
 
     let stopping = async {
         // Clients use only leaders, so those move before the port closes.
@@ -90,5 +90,6 @@ async fn serve(opened: Opened, signal: impl Future<Output = &'static str>) -> Re
         let ended = ended.into_iter().collect::<Result<(), _>>();
         ended.map_err(|error| format!("a broker stopped by itself: {error}"))
     };
-    program::supervise("topics", signal, running, stopping).await
+    let probes: Vec<_> = hosts.iter().map(HostService::probes).collect();
+    supervisor.stop(&probes, stopping).await
 }

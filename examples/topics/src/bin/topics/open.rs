@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use paxos::process::Allowance;
+use paxos::process::console::say;
 use paxos::{Secret, Settings};
-use server_kit::console::say;
 use server_kit::demo::{Demo, HOSTS};
-use server_kit::descriptors::Allowance;
-use server_kit::listen::{bind, listen, remember, remembered};
+use server_kit::listen::{bind_status, listen, remember, remembered};
 use tokio::net::TcpListener;
 use topics::broker::{Address, Broker};
 use topics::server::ServerOptions;
@@ -95,17 +95,14 @@ pub(crate) async fn demo(options: DemoOptions) -> Result<Opened, String> {
 /// Opens the broker of `topics run`.
 pub(crate) async fn single(options: RunOptions) -> Result<Opened, String> {
     let share = Share::claim(1, &options.common)?;
-    let settings = options.settings(share.adjust(Settings::default()));
+    let settings = options.node.settings(share.adjust(Settings::default()));
     let settings = settings.map_err(|error| error.to_string())?;
     let dir = settings.dir.clone().ok_or("no directory is given: pass --dir, or set PAXOS_DIR")?;
 
     let clients = options.clients.clone().or_else(|| remembered(&dir, "clients"));
     let clients = clients.unwrap_or_else(|| CLIENTS_DEFAULT.to_owned());
     let address = advertised_address(&options, &dir, &clients, &settings.peers)?;
-    let status = match &options.status {
-        Some(status) => Some(bind(status, "probes", "--status").await?),
-        None => None,
-    };
+    let status = bind_status(&settings).await?;
 
     let broker =
         Broker::open(settings, options.common.broker(address.clone(), share.open_files_max));

@@ -24,6 +24,7 @@ mod inspect;
 mod lifecycle;
 mod many_groups;
 mod memory;
+mod mounted;
 mod parity;
 mod program;
 mod returns;

@@ -42,6 +42,13 @@ pub(super) fn is_unfinished(dir: &Path) -> bool {
     !fs::is_present(dir.join(META)) && fs::is_present(staging(dir).join(META))
 }
 
+/// Returns whether [`staging`] holds any part of a log. A crash just after a replacement leaves it
+/// without one.
+#[cfg(feature = "service")]
+pub(super) fn has_staged_log(dir: &Path) -> bool {
+    CONTENTS.iter().chain(&[META]).any(|name| fs::is_present(staging(dir).join(name)))
+}
+
 /// Fails if part of the log is itself a mount point, which would stop the replacement halfway.
 pub(super) fn check_movable(dir: &Path) -> Result<(), BackupError> {
     let device = fs::metadata(dir).map_err(failed("cannot inspect", dir))?.dev();

@@ -150,7 +150,10 @@ pub(crate) fn kept_clusters(dir: &Path) -> Vec<ClusterId> {
 #[cfg(feature = "service")]
 pub(crate) fn unfinished_log(dir: &Path) -> Option<PathBuf> {
     let paths = Paths::of(dir).ok()?;
-    [paths.recovering, in_place::staging(&paths.dir)].into_iter().find(|log| fs::is_present(log))
+    if fs::is_present(&paths.recovering) {
+        return Some(paths.recovering);
+    }
+    in_place::has_staged_log(&paths.dir).then(|| in_place::staging(&paths.dir))
 }
 
 /// An inspected survivor. Its directory stays locked and unmodified while this value exists.

@@ -52,6 +52,10 @@ fn refusal(reason: impl ToString) -> RecoveryError {
     StorageError::Mismatch { what: super::text(reason) }.into()
 }
 
+fn restored_already(dir: &Path) -> RecoveryError {
+    refusal(format!("{} is restored or recovered already; start its node", dir.display()))
+}
+
 impl Survivors {
     /// Inspects the node directory `dir`, which is to become the first of the new cluster, and
     /// those of the other survivors, or copies of them.
@@ -71,9 +75,9 @@ impl Survivors {
 
         let cluster = first.facts().cluster;
         let plan = directory.read_json::<Plan>(&format!("{RESTORE_DIR}/{PLAN_FILE}"));
-        if plan.is_ok_and(|plan| plan.cluster == cluster) {
-            let dir = dir.display();
-            return Err(refusal(format!("{dir} is restored or recovered already; start its node")));
+        let plan = plan.ok().filter(|plan| plan.cluster == cluster);
+        if plan.as_ref().is_some_and(|plan| !plan.has_begun) {
+            return Err(restored_already(dir));
         }
 
         let mut inspections = Vec::new();
@@ -91,6 +95,12 @@ impl Survivors {
         let mut survivors =
             Self { directory, first, others: inspections, layout, groups: Vec::new() };
         let catalog = survivors.read_catalog()?;
+        // A crash can leave the plan of a restore that has ended, so the catalog decides.
+        if catalog.is_restoring() {
+            let reason = "the cluster's restore never finished; restore the backup again";
+            return Err(if plan.is_some() { restored_already(dir) } else { refusal(reason) });
+        }
+
         survivors.plan(&catalog)?;
         Ok(survivors)
     }
@@ -111,9 +121,6 @@ impl Survivors {
             stored_catalog::read_dedicated(inspection, &recovered)
         };
         let (catalog, level) = read.map_err(refusal)?;
-        if catalog.is_restoring() {
-            return Err(refusal("the cluster's restore never finished; restore the backup again"));
-        }
 
         self.layout.level = level;
         Ok(catalog)

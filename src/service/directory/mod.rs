@@ -8,6 +8,7 @@
 //! DIR/replica/state/     the files of on-disk state machines
 //! DIR/replica/restore/   what a restore or a recovery has yet to do
 //! DIR/replaced-replica/  a replica with unusable state, until the node has been rebuilt
+//! DIR/deleted-replica/   that replica, while it is being deleted
 //! ```
 //!
 //! With a storage adapter, `storage.json` and `storage/` take the place of `data/`.
@@ -30,7 +31,7 @@ use std::time::Duration;
 
 use paxos_core::ids::ClusterId;
 use paxos_core::port::Format;
-use paxos_env::fs::{self, File, Permissions, TryLockError};
+use paxos_env::fs::{self, File, Permissions, TryLockError, sync_dir};
 use paxos_env::thread::sleep;
 use paxos_env::time;
 use paxos_storage::atomic::{self, Access, Fsync};
@@ -39,7 +40,7 @@ use paxos_transport_quic::Identity;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::state_files::{self, delete};
+use crate::backup::state_files::delete;
 use crate::service::error::ServiceError;
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{Names, Origin, Source, wall_millis};
@@ -49,6 +50,7 @@ pub(crate) const REPLICA: &str = "replica";
 const REPLACED: &str = "replaced-replica";
 /// The latest replacement that failed before it was ready. It must not displace the original.
 const REPLACED_AGAIN: &str = "replaced-again";
+const DELETED: &str = "deleted-replica";
 const KEY: &str = "key.pem";
 const RECORD: &str = "node.json";
 const LINEAGE: &str = "lineage.json";
@@ -185,9 +187,13 @@ impl Directory {
             found => found.map_err(|error| self.failed(&error))?,
         };
 
-        // The rename may not be durable yet if the previous process was killed just after it.
-        sync_dir(&self.path).map_err(|error| self.failed(&error))?;
-        self.read_json(RECORD).map(Some)
+        let record = self.read_json(RECORD)?;
+
+        // The previous process may have been killed between a rename and its fsync.
+        sync_dir(&replica)
+            .and_then(|()| sync_dir(&self.path))
+            .map_err(|error| self.failed(&error))?;
+        Ok(Some(record))
     }
 
     /// Returns `None` unless the replica was created for a storage adapter.
@@ -348,11 +354,16 @@ impl Directory {
 
     /// Deletes the replicas of `cluster` that were set aside.
     pub(crate) fn delete_replaced(&self, cluster: ClusterId) {
+        let deleted = self.path.join(DELETED);
+        delete(&deleted);
+
         for dir in [REPLACED_AGAIN, REPLACED].map(|name| self.path.join(name)) {
             if Wal::format_of(dir.join(LOG)).is_ok_and(|format| format.cluster == cluster) {
-                // The log goes last, because it identifies the rest after a crash.
-                delete(&dir.join(state_files::ROOT));
-                delete(&dir);
+                // Under its old name, a half-deleted replica would pass for one that must be kept.
+                match fs::rename(&dir, &deleted).and_then(|()| sync_dir(&self.path)) {
+                    Ok(()) => delete(&deleted),
+                    Err(error) => tracing::warn!(%error, "cannot delete {}", dir.display()),
+                }
             }
         }
     }
@@ -512,20 +523,26 @@ fn write_atomically(dir: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
 
 /// Creates a directory and its missing parents, each durably.
 pub(crate) fn create_durably(dir: &Path) -> io::Result<()> {
-    if fs::is_present(dir) {
-        return Ok(());
-    }
+    use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    /// The parent of a volume may be inaccessible or read-only.
+    const REFUSALS: [ErrorKind; 4] =
+        [InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported];
 
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let sync_parent = || sync_dir(parent.unwrap_or(Path::new(".")));
+    if fs::is_present(dir) {
+        // Its creator may have been killed before the fsync, or may not have got there yet.
+        return match sync_parent() {
+            Err(error) if REFUSALS.contains(&error.kind()) => Ok(()),
+            synced => synced,
+        };
+    }
+
     parent.map_or(Ok(()), create_durably)?;
     match private::create_dir(dir) {
         // Another node created a common parent.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && fs::is_dir(dir) => {}
         created => created?,
     }
-    sync_dir(parent.unwrap_or(Path::new(".")))
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+    sync_parent()
 }

@@ -228,8 +228,12 @@ impl StateDir {
         match outcome {
             Ok(node) => {
                 self.attach(&node);
-                // There is usually no such file.
-                let _removed = self.off_runtime(|dir| fs::remove_file(dir.join(UNUSABLE))).await;
+                // There is usually no such file. If a power loss brought it back, a recovery would
+                // ignore this state.
+                let unmark = |dir: &Self| {
+                    fs::remove_file(dir.join(UNUSABLE)).and_then(|()| fs::sync_dir(dir))
+                };
+                let _removed = self.off_runtime(unmark).await;
             }
             Err(HostError::Start(StartError::SyncState(error))) if is_damage(error) => {
                 let cause = error.to_string();

@@ -10,7 +10,7 @@ pub enum ArchiveError {
     #[error("{0}")]
     Invalid(String),
     /// The file system or the bucket failed.
-    #[error("cannot {action} {url}: {error}")]
+    #[error("{error}: cannot {action} {url}")]
     Io {
         /// What was tried, such as `read`.
         action: &'static str,
@@ -23,6 +23,9 @@ pub enum ArchiveError {
     /// No complete backup is at this URL.
     #[error("{0} holds no complete backup: check the URL")]
     NoBackup(String),
+    /// Every backup at this URL is later than the time that was asked for.
+    #[error("{0} holds no backup from before that time: see `paxosctl backups`")]
+    NoEarlierBackup(String),
     /// It is not certain which backup is the newest.
     #[error("{url} {reason}: give the URL of one backup, as `paxosctl backups` lists them")]
     Ambiguous {
@@ -42,6 +45,10 @@ pub enum ArchiveError {
 }
 
 impl ArchiveError {
+    pub(super) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Io { error, .. } if error.kind() == io::ErrorKind::NotFound)
+    }
+
     pub(super) fn damaged(url: impl Into<String>, reason: impl Into<String>) -> Self {
         Self::Damaged { url: url.into(), reason: reason.into() }
     }

@@ -1,14 +1,14 @@
 //! The names of backups and of their files.
 
 use core::fmt;
-use std::hash::{BuildHasher as _, RandomState};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use paxos_core::ids::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::ArchiveError;
 
+pub(super) const MANIFEST: &str = "MANIFEST";
 /// The form of a backup's name, in which 0 stands for a hexadecimal digit.
 const NAME_PATTERN: &str = "00000000T000000.000Z-0000000000000000";
 const FILE_NAME_BYTES_MAX: usize = 100;
@@ -24,15 +24,20 @@ pub struct BackupId {
 impl BackupId {
     /// Returns an unused id for a backup that starts now.
     pub fn new(cluster: ClusterId) -> Self {
-        let time = humantime::format_rfc3339_millis(SystemTime::now().max(UNIX_EPOCH));
+        let time = humantime::format_rfc3339_millis(paxos_env::time::system_now().max(UNIX_EPOCH));
         let time = time.to_string().replace(['-', ':'], "");
-        let random = RandomState::new().hash_one(0_u8);
+        let random = paxos_env::random::next_u64();
         Self { cluster, name: format!("{time}-{random:016x}") }
     }
 
     /// Returns the cluster that was backed up.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
+    }
+
+    /// Returns the start of its keys.
+    pub(crate) fn prefix(&self) -> String {
+        format!("{self}/")
     }
 }
 
@@ -57,6 +62,20 @@ impl TryFrom<String> for BackupId {
         let (cluster, name) = parts.ok_or_else(invalid)?;
         Ok(Self { cluster: parse_cluster(cluster).ok_or_else(invalid)?, name: name.to_owned() })
     }
+}
+
+/// Returns the prefix of the backup that a key belongs to, or `None` for another program's object.
+pub(super) fn backup_prefix(key: &str) -> Option<&str> {
+    let file = match key.split('/').collect::<Vec<_>>()[..] {
+        [file] => file,
+        [name, file] if is_backup_name(name) => file,
+        [cluster, name, file] if is_backup_name(name) && parse_cluster(cluster).is_some() => file,
+        _ => return None,
+    };
+
+    // In a directory, an unfinished file is `NAME.ID~`.
+    let unfinished = file.strip_suffix('~').and_then(|file| file.rsplit_once('.'));
+    key.strip_suffix(file).filter(|_| is_plain_name(unfinished.map_or(file, |(name, _)| name)))
 }
 
 pub(super) fn parse_cluster(text: &str) -> Option<ClusterId> {

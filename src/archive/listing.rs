@@ -1,100 +1,167 @@
-//! Finds the backups among a destination's objects, and chooses those to restore or delete.
+//! Orders a destination's backups, and chooses the one to restore, without I/O.
+//!
+//! Backups of one cluster are ordered by their [`Position`]. Clocks place only those that have none:
+//! some of release 0.3, and those whose manifest cannot be read.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use super::backend::Object;
-use super::id::{is_backup_name, parse_cluster};
-use super::manifest::MANIFEST;
+use super::manifest::Position;
 
-/// The age at which files without a manifest are taken for the remains of a crash.
-const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// How far a backup's time may be ahead of this machine's clock before one of them counts as wrong.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
+/// The most names in [`Position::after`].
+const AFTER_MAX: usize = 64;
 
 /// A complete backup in a listing.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ListedBackup {
     /// The time at which its manifest was written, by the destination's clock.
     pub completed: SystemTime,
+    /// The same time by the clock of the node that took it, which copying the backup does not change.
+    /// It is `completed` if the manifest has none.
+    pub taken: SystemTime,
     /// The size of its files and its manifest.
     pub bytes: u64,
     /// The start of its keys: `CLUSTER/NAME/`, less what the destination's URL ends in.
-    pub(super) prefix: String,
+    pub(crate) prefix: String,
+    pub(super) position: Option<Position>,
+    pub(super) condition: Condition,
+}
+
+/// What is known of a backup. A fault comes with its message.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum Condition {
+    /// Its manifest is valid, and its files have the right sizes.
+    Intact,
+    Damaged(String),
+    /// Its manifest cannot be read now, or not by this release.
+    Unreadable(String),
 }
 
 impl ListedBackup {
+    /// Returns why it may not restore, as far as a listing shows.
+    pub fn fault(&self) -> Option<&str> {
+        match &self.condition {
+            Condition::Intact => None,
+            Condition::Damaged(message) | Condition::Unreadable(message) => Some(message),
+        }
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        matches!(self.condition, Condition::Damaged(_))
+    }
+
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self.condition, Condition::Unreadable(_))
+    }
+
+    /// Returns the earlier of its two times, so that one fast clock does not hide its age.
+    pub(crate) fn earliest_time(&self) -> SystemTime {
+        self.completed.min(self.taken)
+    }
+
+    /// Returns its position in a form that sorts.
+    pub(crate) fn rank(&self) -> Option<(u64, u64)> {
+        self.position.as_ref().map(|position| (position.slot, position.sequence))
+    }
+
+    /// Returns whether `other` has no position, and was complete before this one began.
+    pub(super) fn follows(&self, other: &Self) -> bool {
+        self.position.iter().flat_map(|position| &position.after).any(|name| name == other.name())
+    }
+
     fn cluster(&self) -> Option<&str> {
         Some(self.prefix.trim_end_matches('/').split_once('/')?.0)
     }
 
+    fn name(&self) -> &str {
+        self.prefix.rsplit('/').nth(1).unwrap_or_default()
+    }
+
     /// Returns text that sorts by the time of the start, on the clock of the host that took it.
     fn started(&self) -> Option<&str> {
-        self.prefix.split('-').next()
+        self.name().split('-').next()
     }
 }
 
-/// Groups objects by the prefixes of their backups, and drops all others.
-fn by_backup(objects: &[Object]) -> BTreeMap<&str, Vec<&Object>> {
-    let mut backups = BTreeMap::<_, Vec<_>>::new();
-    for object in objects {
-        let file = match object.key.split('/').collect::<Vec<_>>()[..] {
-            [file] => file,
-            [name, file] if is_backup_name(name) => file,
-            [cluster, name, file] if is_backup_name(name) && parse_cluster(cluster).is_some() => {
-                file
+pub(crate) fn is_in_future(time: SystemTime, now: SystemTime) -> bool {
+    time.duration_since(now).is_ok_and(|lead| lead > CLOCK_TOLERANCE)
+}
+
+/// Returns the backups oldest first, and those of each cluster together.
+pub(super) fn in_order(backups: Vec<ListedBackup>) -> Vec<ListedBackup> {
+    let mut by_cluster = BTreeMap::<_, Vec<_>>::new();
+    for backup in backups {
+        by_cluster.entry(backup.cluster().map(str::to_owned)).or_default().push(backup);
+    }
+
+    let mut histories: Vec<_> = by_cluster.into_values().map(history).collect();
+    histories.sort_by_key(|history| history.last().map(|newest| newest.taken));
+    histories.into_iter().flatten().collect()
+}
+
+fn history(mut backups: Vec<ListedBackup>) -> Vec<ListedBackup> {
+    backups.sort_by_key(|backup| (backup.rank(), backup.taken));
+    let ranked = backups.split_off(backups.partition_point(|backup| backup.position.is_none()));
+
+    // Each of the others goes before the ranked backup with the same index.
+    let mut indexed = Vec::new();
+    for backup in backups {
+        let end = ranked.iter().position(|other| other.follows(&backup)).unwrap_or(ranked.len());
+        let previous = ranked[..end].iter().rposition(|other| other.started() <= backup.started());
+        indexed.push((previous.map_or(0, |index| index + 1), backup));
+    }
+
+    indexed.extend(ranked.into_iter().enumerate());
+    indexed.sort_by_key(|(index, _)| *index);
+    indexed.into_iter().map(|(_, backup)| backup).collect()
+}
+
+/// Returns the position of a backup at `slot` that began after all of `earlier` were complete.
+pub(crate) fn next_position(earlier: &[ListedBackup], slot: u64) -> Position {
+    // A higher slot is possible if all of the cluster's disks were set back.
+    let (slot, sequence) = match earlier.iter().filter_map(ListedBackup::rank).max() {
+        Some((highest, sequence)) if highest >= slot => (highest, sequence.saturating_add(1)),
+        Some(_) | None => (slot, 0),
+    };
+
+    let unranked = earlier.iter().filter(|backup| backup.position.is_none());
+    let mut names: Vec<_> = unranked.map(ListedBackup::name).collect();
+    names.sort_unstable();
+    let after = names.into_iter().rev().take(AFTER_MAX).map(str::to_owned).collect();
+    Position { slot, sequence, after }
+}
+
+/// Returns the newest of these ordered backups that was taken before a time, or why that is in doubt.
+pub(super) fn choose(
+    backups: &[ListedBackup],
+    before: Option<SystemTime>,
+    now: SystemTime,
+) -> Result<Option<&ListedBackup>, &'static str> {
+    let is_early = |backup: &ListedBackup| before.is_none_or(|before| backup.taken < before);
+    let Some(index) = backups.iter().rposition(is_early) else { return Ok(None) };
+    let chosen = &backups[index];
+
+    for other in &backups[..index] {
+        let is_certain = other.rank().and(chosen.rank()).is_some() || chosen.follows(other);
+        if other.cluster() != chosen.cluster() {
+            if is_early(other) {
+                return Err("holds backups of several clusters");
             }
-            _ => continue,
-        };
-        backups.entry(&object.key[..object.key.len() - file.len()]).or_default().push(object);
+        } else if !is_early(other) {
+            if !is_in_future(other.taken, now) {
+                return Err("holds backups around that time whose clocks disagree");
+            }
+        } else if !is_certain {
+            if other.started() > chosen.started() || other.completed > chosen.completed {
+                return Err("holds backups whose names and times differ in order, as after a copy");
+            }
+            if is_in_future(chosen.taken, now) {
+                return Err("holds a backup that is dated in the future");
+            }
+        }
     }
-    backups
-}
-
-/// Returns the complete backups, oldest first.
-pub(super) fn complete(objects: &[Object]) -> Vec<ListedBackup> {
-    let listed = by_backup(objects).into_iter().filter_map(|(prefix, files)| {
-        let manifest = files.iter().find(|file| &file.key[prefix.len()..] == MANIFEST)?;
-        let bytes = files.iter().fold(0, |total, file| file.bytes.saturating_add(total));
-        Some(ListedBackup { completed: manifest.modified, bytes, prefix: prefix.to_owned() })
-    });
-
-    let mut backups: Vec<_> = listed.collect();
-    backups.sort_by_key(|backup| backup.completed);
-    backups
-}
-
-/// Returns why the last of these backups may not be the one that an operator means.
-pub(super) fn doubt(backups: &[ListedBackup]) -> Option<&'static str> {
-    let newest = backups.last()?;
-    if backups.iter().any(|backup| backup.cluster() != newest.cluster()) {
-        return Some("holds backups of several clusters");
-    }
-
-    let is_reordered = backups.iter().any(|backup| backup.started() > newest.started());
-    is_reordered.then_some("holds backups whose names and times differ in order, as after a copy")
-}
-
-/// Returns the prefixes to delete among one cluster's objects, now that the backup at `latest` is
-/// complete.
-pub(super) fn expired(objects: &[Object], latest: &str, keep: usize) -> Vec<String> {
-    let backups = complete(objects);
-    let Some(latest) = backups.iter().find(|backup| backup.prefix == latest) else {
-        return Vec::new();
-    };
-
-    // Copying changes the times, and a wrong clock the names, so the newest by either order stay.
-    let by_time = backups.iter().map(|backup| backup.prefix.as_str());
-    let by_name: BTreeSet<_> = by_time.clone().collect();
-    let mut kept: BTreeSet<_> = by_time.rev().take(keep).collect();
-    kept.extend(by_name.iter().rev().take(keep));
-    kept.insert(&latest.prefix);
-
-    let is_abandoned = |file: &&Object| {
-        latest.completed.duration_since(file.modified).is_ok_and(|age| age > ABANDONED_AFTER)
-    };
-    let mut expired = by_backup(objects);
-    expired.retain(|prefix, files| {
-        !kept.contains(prefix) && (by_name.contains(prefix) || files.iter().all(is_abandoned))
-    });
-    expired.into_keys().map(str::to_owned).collect()
+    Ok(Some(chosen))
 }

@@ -1,13 +1,22 @@
 //! The manifest, which completes a backup: a line with a version and a digest, then JSON.
 
-use ring::digest::{Digest, SHA256, digest};
+use core::time::Duration;
+use std::io;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use ring::digest::{Context, Digest, SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::id::is_plain_name;
+use super::backend::{Object, offload};
+use super::error::failed;
+use super::id::{MANIFEST, is_plain_name};
+use super::store::Store;
 use super::{ArchiveError, BackupId};
 
-pub(super) const MANIFEST: &str = "MANIFEST";
-pub(super) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
+const MANIFEST_BYTES_MAX: u64 = 64 << 20;
+/// The end of the year 9999, after which a time cannot be printed.
+const TAKEN_MILLIS_MAX: u64 = 253_402_300_799_999;
 const MAGIC: &str = "paxos-backup";
 const VERSION: u32 = 1;
 
@@ -28,6 +37,25 @@ pub struct Manifest {
     /// The clusters that this one has replaced, which a restored one replaces too.
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub lineage: serde_json::Value,
+    /// Its place in its cluster's history. Release 0.3 wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Position>,
+    /// When its last file was written, in milliseconds since 1970 by the clock of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub taken_millis: Option<u64>,
+}
+
+/// Orders the backups of one cluster without a clock.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Position {
+    /// The slot that group 0 had reached, or the highest of an earlier backup in the destination.
+    pub slot: u64,
+    /// Orders the backups of one slot.
+    pub sequence: u64,
+    /// The names of earlier backups whose own position is unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<String>,
 }
 
 /// One file of a backup.
@@ -61,13 +89,75 @@ impl Manifest {
         hex(digest(&SHA256, digests.as_bytes()))
     }
 
-    pub(super) fn encode(&self, id: &BackupId) -> String {
+    /// Returns its position. For a main group alone, release 0.3 has the slot in the layout.
+    pub(super) fn known_position(&self) -> Option<Position> {
+        let layout = &self.layout;
+        let is_only_main = layout["has_main"] == true
+            && self.files.len() == 1
+            && layout["retired"].as_array().is_some_and(Vec::is_empty);
+        let slot = layout["position"].as_u64().filter(|_| is_only_main);
+        self.position.clone().or_else(|| Some(Position { slot: slot?, ..Position::default() }))
+    }
+
+    pub(super) fn taken(&self) -> Option<SystemTime> {
+        Some(UNIX_EPOCH + Duration::from_millis(self.taken_millis?.min(TAKEN_MILLIS_MAX)))
+    }
+
+    /// Checks that all its files are among `objects`, which are ordered by key.
+    pub(super) fn check_files(
+        &self,
+        store: &Store,
+        prefix: &str,
+        objects: &[Object],
+    ) -> Result<(), ArchiveError> {
+        for file in &self.files {
+            let key = format!("{prefix}{}", file.name);
+            let found = objects.binary_search_by(|object| object.key.cmp(&key));
+            if !found.is_ok_and(|index| objects[index].bytes == file.bytes) {
+                return Err(ArchiveError::damaged(
+                    store.url_at(&key),
+                    "it is missing or incomplete",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write(&self, store: &Store, id: &BackupId) -> Result<(), ArchiveError> {
+        let key = format!("{id}/{MANIFEST}");
+        let text = self.encode(id);
+        if text.len() as u64 > MANIFEST_BYTES_MAX {
+            return Err(failed("write", &store.url_at(&key))(io::ErrorKind::FileTooLarge.into()));
+        }
+        store.put(&key, text.into()).await
+    }
+
+    pub(super) async fn read(
+        store: &Store,
+        prefix: &str,
+    ) -> Result<(BackupId, Self), ArchiveError> {
+        let key = format!("{prefix}{MANIFEST}");
+        let url = store.url_at(&key);
+        let size = store.size(&key).await?;
+        if size > MANIFEST_BYTES_MAX {
+            return Err(failed("read", &url)(io::ErrorKind::FileTooLarge.into()));
+        }
+
+        let mut bytes = Vec::new();
+        while (bytes.len() as u64) < size {
+            let piece = store.read(&key, bytes.len() as u64..size).await?;
+            bytes.extend_from_slice(&piece);
+        }
+        Self::decode(&bytes, &url)
+    }
+
+    fn encode(&self, id: &BackupId) -> String {
         let body = Body { id: id.clone(), manifest: self.clone() };
         let body = serde_json::to_string(&body).expect("all keys are strings") + "\n";
         format!("{MAGIC} {VERSION} {}\n{body}", hex(digest(&SHA256, body.as_bytes())))
     }
 
-    pub(super) fn decode(bytes: &[u8], url: &str) -> Result<(BackupId, Self), ArchiveError> {
+    fn decode(bytes: &[u8], url: &str) -> Result<(BackupId, Self), ArchiveError> {
         let damaged = |reason: &str| ArchiveError::damaged(url, reason);
         let text = str::from_utf8(bytes).unwrap_or_default();
         let (header, body) = text.split_once('\n').unwrap_or_default();
@@ -97,6 +187,23 @@ impl Manifest {
 
 pub(super) fn is_file_name(name: &str) -> bool {
     is_plain_name(name) && !name.eq_ignore_ascii_case(MANIFEST)
+}
+
+/// Adds bytes to a digest, off the caller's runtime unless they are few. Cancel safe.
+pub(super) async fn hash(digest: &mut Context, bytes: Bytes) -> io::Result<()> {
+    const INLINE_BYTES_MAX: usize = 16 << 10;
+    if bytes.len() <= INLINE_BYTES_MAX {
+        digest.update(&bytes);
+        return Ok(());
+    }
+
+    let mut updated = digest.clone();
+    let hashing = offload(move || {
+        updated.update(&bytes);
+        Ok(updated)
+    });
+    *digest = hashing.await?;
+    Ok(())
 }
 
 pub(super) fn hex(digest: Digest) -> String {

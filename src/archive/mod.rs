@@ -8,27 +8,43 @@
 //!
 //! - A backup exists only while its manifest does, which is written last and deleted first.
 //! - A file is read to its end only if it has the manifest's size and digest.
-//! - Retention deletes only backups of the cluster that has just completed one.
-//! - No disk or network call, and no hashing of a file, runs on the caller's runtime.
+//! - Retention deletes only one cluster's backups, and never its newest intact one.
+//! - No disk or network call, and no hashing of a large file, runs on the caller's runtime.
 
 mod backend;
 #[cfg(feature = "s3")]
 mod bucket;
+mod cleanup;
+#[cfg(any(feature = "s3", feature = "sim"))]
+mod credentials;
 mod destination;
 mod directory;
+mod download;
 mod error;
 mod id;
+mod inventory;
 mod listing;
 mod manifest;
 mod options;
+mod retention;
+#[cfg(feature = "sim")]
+mod sim_bucket;
+mod store;
 mod stored;
-mod transfer;
+mod upload;
 
+pub(crate) use self::backend::offload;
+pub(crate) use self::cleanup::Leftover;
 pub use self::destination::Destination;
+pub use self::download::Download;
 pub use self::error::ArchiveError;
 pub use self::id::BackupId;
+pub(crate) use self::inventory::{Inventory, Unreadable};
 pub use self::listing::ListedBackup;
-pub use self::manifest::{FileEntry, Manifest};
+pub(crate) use self::listing::{is_in_future, next_position};
+pub use self::manifest::{FileEntry, Manifest, Position};
 pub use self::options::{BackupOptions, SecretText};
+#[cfg(feature = "sim")]
+pub use self::sim_bucket::{BucketFault, BucketRequest, Deletion, FaultEffect, SimBucket};
 pub use self::stored::StoredBackup;
-pub use self::transfer::{Download, Upload};
+pub use self::upload::Upload;

@@ -1,20 +1,11 @@
 //! Finds one backup, and reads its files.
 
-use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::time::SystemTime;
 
-use bytes::Bytes;
-
-use super::backend::offload;
-use super::directory::create_file;
-use super::error::failed;
-use super::manifest::{MANIFEST, MANIFEST_BYTES_MAX};
-use super::{
-    ArchiveError, BackupId, BackupOptions, Destination, Download, ListedBackup, Manifest, Upload,
-    listing,
-};
+use super::listing::{self, Condition};
+use super::{ArchiveError, BackupId, BackupOptions, Destination, Download, ListedBackup, Manifest};
+use crate::backup::Progress;
 
 /// A complete backup whose manifest is intact. Its files are verified as they are read.
 #[derive(Clone, Debug)]
@@ -34,14 +25,33 @@ impl StoredBackup {
     /// Fails if there is none, or there are backups of several clusters. It never falls back from
     /// a damaged backup to an older one.
     pub async fn find(url: &str, options: &BackupOptions) -> Result<Self, ArchiveError> {
-        let destination = Destination::open(url, options)?;
-        let backups = destination.list().await?;
+        Self::find_in(&Destination::open(url, options)?, None).await
+    }
 
+    /// Like [`StoredBackup::find`], among the backups that were taken before a time, if one is given.
+    pub async fn find_in(
+        destination: &Destination,
+        before: Option<SystemTime>,
+    ) -> Result<Self, ArchiveError> {
         let url = destination.url().to_owned();
-        if let Some(reason) = listing::doubt(&backups) {
-            return Err(ArchiveError::Ambiguous { url, reason });
+        let now = paxos_env::time::system_now();
+        let mut backups = destination.list().await?;
+
+        // A listing soon gives up on a manifest. This waits out an outage, and reads the rest again.
+        if backups.iter().any(ListedBackup::is_unreadable) {
+            let chosen = listing::choose(&backups, before, now).ok().flatten();
+            if let Some(likely) = chosen.or(backups.last()) {
+                Self::open(destination, likely).await?;
+            }
+            backups = destination.list().await?;
         }
-        Self::open(&destination, backups.last().ok_or(ArchiveError::NoBackup(url))?).await
+
+        match listing::choose(&backups, before, now) {
+            Ok(Some(chosen)) => Self::open(destination, chosen).await,
+            Ok(None) if backups.is_empty() => Err(ArchiveError::NoBackup(url)),
+            Ok(None) => Err(ArchiveError::NoEarlierBackup(url)),
+            Err(reason) => Err(ArchiveError::Ambiguous { url, reason }),
+        }
     }
 
     /// Opens a backup that the destination has listed.
@@ -53,15 +63,8 @@ impl StoredBackup {
     }
 
     async fn open_prefix(destination: &Destination, prefix: String) -> Result<Self, ArchiveError> {
-        let key = format!("{prefix}{MANIFEST}");
-        let reading = destination.call("read", &key, |backend, key| match backend.size(key)? {
-            0 => Ok(Bytes::new()),
-            size @ 1..=MANIFEST_BYTES_MAX => backend.read(key, 0..size),
-            _ => Err(io::ErrorKind::FileTooLarge.into()),
-        });
-        let (id, manifest) = Manifest::decode(&reading.await?, &destination.url_at(&key))?;
-
-        let url = destination.url_at(&prefix);
+        let (id, manifest) = Manifest::read(&destination.store, &prefix).await?;
+        let url = destination.store.url_at(&prefix);
         Ok(Self { destination: destination.clone(), prefix, url, id, manifest })
     }
 
@@ -93,43 +96,67 @@ impl StoredBackup {
         let entry = entry.ok_or_else(unlisted)?;
 
         let key = format!("{}{name}", self.prefix);
-        let bytes = self.destination.call("read", &key, |backend, key| backend.size(key)).await?;
+        let store = &self.destination.store;
+        let bytes = store.size(&key).await?;
         if bytes != entry.bytes {
             let reason = format!("it has {bytes} bytes instead of {}", entry.bytes);
-            return Err(ArchiveError::damaged(self.destination.url_at(&key), reason));
+            return Err(ArchiveError::damaged(store.url_at(&key), reason));
         }
-        Ok(Download::new(self.destination.clone(), key, entry.clone()))
+        Ok(Download::new(store.clone(), key, entry.clone()))
     }
 
     /// Copies one of its files to `path`, where it appears once it is verified and durable.
+    ///
+    /// After an error or a crash, a second call continues from what the first left in `PATH.partial~`.
     pub async fn download(&self, name: &str, path: &Path) -> Result<(), ArchiveError> {
-        let download = self.read(name).await?;
-
-        let url = path.display().to_string();
-        let path = path.to_owned();
-        let writer = offload(move || create_file(&path)).await.map_err(failed("write", &url))?;
-        download.copy_to(Upload::new(url, name, writer)).await
+        self.read(name).await?.save(path).await
     }
 
-    /// Copies and verifies the whole backup, and returns the copy.
+    /// Copies and verifies the whole backup, and returns the copy. An interrupted copy to a directory
+    /// is continued.
     pub async fn copy_to(&self, destination: &Destination) -> Result<Self, ArchiveError> {
-        self.copy_counting(destination, &Arc::default()).await
-    }
-
-    /// Like [`StoredBackup::copy_to`], and adds what it has read to `bytes`.
-    pub(crate) async fn copy_counting(
-        &self,
-        destination: &Destination,
-        bytes: &Arc<AtomicU64>,
-    ) -> Result<Self, ArchiveError> {
+        let prefix = self.id.prefix();
         for file in &self.manifest.files {
+            if let Some(dir) = destination.dir() {
+                self.download(&file.name, &dir.join(&prefix).join(&file.name)).await?;
+                continue;
+            }
+
             let mut download = self.read(&file.name).await?;
-            download.count_in(Arc::clone(bytes));
-            download.copy_to(destination.create(&self.id, &file.name, file.bytes).await?).await?;
+            let mut upload = destination.create(&self.id, &file.name, file.bytes).await?;
+            while let Some(bytes) = download.next().await? {
+                upload.write(&bytes).await?;
+            }
+            upload.finish().await?;
         }
 
         destination.commit(&self.id, &self.manifest).await?;
-        Self::open_prefix(destination, format!("{}/", self.id)).await
+        Self::open_prefix(destination, prefix).await
+    }
+
+    /// See [`Destination::for_restore`].
+    pub(crate) fn for_restore(&self, progress: &Progress) -> Self {
+        Self { destination: self.destination.for_restore(progress), ..self.clone() }
+    }
+
+    /// Verifies a listed backup. It and later listings of this destination show whether it is damaged.
+    pub(crate) async fn read_back(
+        destination: &Destination,
+        listed: &mut ListedBackup,
+    ) -> Result<(), ArchiveError> {
+        let verified = async { Self::open(destination, listed).await?.verify().await }.await;
+        let condition = match &verified {
+            Ok(()) => Condition::Intact,
+            Err(error @ ArchiveError::Damaged { .. }) => Condition::Damaged(error.to_string()),
+            Err(_) => return verified,
+        };
+
+        // Without its manifest, the listing may have misplaced it.
+        if !listed.is_unreadable() {
+            listed.condition = condition;
+            destination.known.insert(listed);
+        }
+        verified
     }
 
     /// Reads every file, and compares it with the manifest.

@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
     step: Arc<Mutex<String>>,
+    /// The error of a request that is being retried.
+    error: Arc<Mutex<Option<String>>>,
     pub(crate) bytes: Arc<AtomicU64>,
 }
 
@@ -21,6 +23,15 @@ impl Progress {
     pub fn set_step(&self, step: impl Into<String>) {
         *self.step.lock().unwrap_or_else(PoisonError::into_inner) = step.into();
     }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn set_error(&self, error: Option<String>) {
+        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+    }
+
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
 }
 
 impl fmt::Display for Progress {
@@ -28,9 +39,10 @@ impl fmt::Display for Progress {
         let step = self.step.lock().unwrap_or_else(PoisonError::into_inner);
         f.write_str(if step.is_empty() { "starting" } else { &step })?;
 
-        match self.bytes.load(Ordering::Relaxed) >> 20 {
-            0 => Ok(()),
-            mebibytes => write!(f, " ({mebibytes} MiB copied)"),
+        let mebibytes = self.bytes.load(Ordering::Relaxed) >> 20;
+        if mebibytes > 0 {
+            write!(f, " ({mebibytes} MiB copied)")?;
         }
+        self.error().map_or(Ok(()), |error| write!(f, ": {error}"))
     }
 }

@@ -72,6 +72,9 @@ pub enum ServiceError {
     /// running and voting. Holds the field and the remedy.
     #[error("{0}")]
     ChangedReplay(String),
+    /// The backup to restore cannot be found or fetched.
+    #[error("{0}")]
+    Backup(String),
 }
 
 /// Returns what to do about a node that a restart does not bring back.

@@ -2,12 +2,12 @@
 
 use core::time::Duration;
 use std::ffi::OsString;
-use std::path::{Path, absolute};
+use std::path::{Path, PathBuf, absolute};
 
 use super::keys::{Field, Key, Kind};
 use super::value::Value;
 use super::{Settings, SettingsError, file, literal};
-use crate::archive::{BackupOptions, Destination};
+use crate::archive::{BackupOptions, Destination, SecretText};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -31,12 +31,31 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.backup.interval)),
     },
     Key { name: "backup.keep", kind: Kind::Tunable(|all| Field::Count(&mut all.backup.keep)) },
+    Key {
+        name: "backup.keep_daily",
+        kind: Kind::Tunable(|all| Field::Count(&mut all.backup.keep_daily)),
+    },
+    Key {
+        name: "backup.keep_weekly",
+        kind: Kind::Tunable(|all| Field::Count(&mut all.backup.keep_weekly)),
+    },
+    Key {
+        name: "backup.verify_interval",
+        kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.backup.verify_interval)),
+    },
+    Key {
+        name: "backup.restore_retry",
+        kind: Kind::Tunable(|all| Field::Time(&mut all.backup.restore_retry)),
+    },
     text_key!(endpoint),
+    Key { name: "backup.ca_file", kind: Kind::Custom(set_ca_file) },
     text_key!(region),
-    text_key!(access_key_id),
+    Key { name: "backup.access_key_id", kind: Kind::Custom(set_access_key_id) },
+    Key { name: "backup.access_key_id_file", kind: Kind::Custom(read_access_key_id) },
     text_key!(secret_access_key),
     Key { name: "backup.secret_access_key_file", kind: Kind::Custom(read_secret_access_key) },
     text_key!(session_token),
+    Key { name: "backup.session_token_file", kind: Kind::Custom(read_session_token) },
     Key {
         name: "backup.instance_credentials",
         kind: Kind::Tunable(|all| Field::Flag(&mut all.backup.instance_credentials)),
@@ -45,10 +64,40 @@ pub(super) const KEYS: &[Key] = &[
     text_key!(kms_key_id),
 ];
 
-fn read_secret_access_key(all: &mut Settings, value: &Value, base: &Path) -> Result<(), String> {
-    let text = file::read(&value.path(base)?).map_err(|why| format!("cannot read the file: {why}"));
-    all.backup.secret_access_key = Some(text?.into());
+fn set_ca_file(all: &mut Settings, value: &Value, base: &Path) -> Result<(), String> {
+    all.backup.ca_file = Some(value.path(base)?);
     Ok(())
+}
+
+fn set_access_key_id(all: &mut Settings, value: &Value, _: &Path) -> Result<(), String> {
+    all.backup.access_key_id = Some(value.text().ok_or("expected a string in quotes")?.into());
+    all.backup.access_key_id_file = None;
+    Ok(())
+}
+
+fn read_access_key_id(all: &mut Settings, value: &Value, base: &Path) -> Result<(), String> {
+    let (path, text) = read_file(value, base)?;
+    all.backup.access_key_id = Some(text.trim().to_owned());
+    all.backup.access_key_id_file = Some(path);
+    Ok(())
+}
+
+fn read_secret_access_key(all: &mut Settings, value: &Value, base: &Path) -> Result<(), String> {
+    let (path, text) = read_file(value, base)?;
+    all.backup.secret_access_key = Some(SecretText::from(text).reloaded_from(path));
+    Ok(())
+}
+
+fn read_session_token(all: &mut Settings, value: &Value, base: &Path) -> Result<(), String> {
+    let (path, text) = read_file(value, base)?;
+    all.backup.session_token = Some(SecretText::from(text).reloaded_from(path));
+    Ok(())
+}
+
+fn read_file(value: &Value, base: &Path) -> Result<(PathBuf, String), String> {
+    let path = value.path(base)?;
+    let text = file::read(&path).map_err(|why| format!("cannot read the file: {why}"))?;
+    Ok((path, text))
 }
 
 impl Settings {
@@ -79,6 +128,7 @@ impl Settings {
         backup.endpoint = backup.endpoint.take().or(endpoint);
         let region = read("AWS_REGION").or_else(|| read("AWS_DEFAULT_REGION"));
         backup.region = backup.region.take().or(region);
+        backup.ca_file = backup.ca_file.take().or_else(|| read("AWS_CA_BUNDLE").map(Into::into));
 
         // The parts of a key never come from two places.
         if backup.access_key_id.is_none() && backup.secret_access_key.is_none() {
@@ -95,8 +145,12 @@ impl Settings {
         if backup.keep == 0 {
             return Err("backup.keep must be above zero".to_owned());
         }
-        if backup.interval.is_some_and(|interval| interval < INTERVAL_MIN) {
-            return Err(format!("backup.interval must be off, or at least {INTERVAL_MIN:?}"));
+        for (name, interval) in
+            [("interval", backup.interval), ("verify_interval", backup.verify_interval)]
+        {
+            if interval.is_some_and(|interval| interval < INTERVAL_MIN) {
+                return Err(format!("backup.{name} must be off, or at least {INTERVAL_MIN:?}"));
+            }
         }
 
         let Some(url) = &backup.url else {

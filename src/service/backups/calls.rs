@@ -33,6 +33,8 @@ pub(super) enum Call {
     Recover(GroupId),
     /// Returns the groups whose replica on the host has unusable on-disk state.
     Damaged,
+    /// Returns the prefixes of the backups that the host is writing.
+    Writing,
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
@@ -42,7 +44,7 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 pub(super) async fn ask(groups: &Groups, host: ReplicaId, call: Call) -> Result<Bytes, String> {
     let limit = match call {
         Call::Open { .. } | Call::Recover(_) => COPY_TIMEOUT,
-        Call::Read { .. } | Call::Probe(_) | Call::Damaged => SHORT_TIMEOUT,
+        Call::Read { .. } | Call::Probe(_) | Call::Damaged | Call::Writing => SHORT_TIMEOUT,
     };
     let switch = &groups.host.resources().switch;
     let reply = calls::call(switch, host, BACKUPS, encode(&call), limit).await.map_err(text)?;
@@ -71,6 +73,7 @@ pub(crate) async fn answer_call(backups: Arc<Backups>, call: Incoming) {
         Ok(Call::Read { image }) => backups.open_images.read(image).await,
         Ok(Call::Probe(group)) => Ok(encode(&lost_groups::probe(groups, group))),
         Ok(Call::Damaged) => Ok(encode(&groups.damaged_groups())),
+        Ok(Call::Writing) => Ok(encode(&backups.writing().prefixes)),
         Ok(Call::Recover(group)) => {
             lost_groups::replace_with_survivor(&backups, group).await.map(|new| encode(&new))
         }

@@ -36,8 +36,8 @@ pub(super) fn founder_format(cluster: ClusterId, group: GroupId, replica: Replic
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Layout {
-    /// Orders the backups of a cluster: the main group's last slot if there is nothing else, and
-    /// otherwise the time in milliseconds.
+    /// Identifies the backup among restored nodes: the main group's last slot if there is nothing
+    /// else, and otherwise the time in milliseconds. The manifest's position orders backups.
     pub(super) position: u64,
     pub(super) has_main: bool,
     pub(super) has_dump: bool,

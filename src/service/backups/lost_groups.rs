@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use super::calls::{Call, ask};
 use super::images::open_snapshot;
@@ -14,6 +13,7 @@ use super::{Backups, down_hosts, running_groups, text};
 use crate::admin::{Diagnosis, LeaderContact, LostGroupReport, RecoveryRequest};
 use crate::backup::online::{copy_survivor, create_group};
 use crate::backup::{Backup, Progress};
+use crate::blocking::spawn_blocking;
 use crate::machine::catalog;
 use crate::mailbox::{Control, OpenSnapshot};
 use crate::service::groups::{Groups, RestoreStep};

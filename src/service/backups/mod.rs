@@ -2,7 +2,7 @@
 //!
 //! This folder owns [`Backups`]. It may use destinations, call other hosts, and fill an empty or
 //! stopped node's directory. On a running host it creates replicas, changes the catalog and the
-//! level, and deletes the files of a finished restore.
+//! level, deletes the files of a finished restore, and records the destination's directory.
 //!
 //! | Operation | While the hosts are stopped | While they run |
 //! |---|---|---|
@@ -18,26 +18,30 @@ mod dump;
 mod images;
 mod layout;
 mod lost_groups;
+mod meters;
 pub(super) mod restore;
 mod resume;
 pub(super) mod schedule;
 mod stored_catalog;
 mod survivors;
 mod take;
+mod volume;
 
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use paxos_core::ids::{GroupId, ReplicaId};
+use paxos_core::ids::{ClusterId, GroupId, ReplicaId};
 
 pub(super) use self::calls::answer_call;
-use self::take::take;
+use self::take::{Writing, take};
 use crate::admin::{Answer, BackupReport, Request};
-use crate::archive::Destination;
+use crate::archive::{BackupOptions, Destination, offload};
 use crate::backup::Progress;
 use crate::metrics::Page;
 use crate::service::backups::dump::DumpSlot;
 use crate::service::backups::images::OpenImages;
-use crate::service::backups::schedule::BackupMeters;
+use crate::service::backups::meters::BackupMeters;
+use crate::service::directory::REPLICA;
 use crate::service::groups::{Command, Groups, RestoreStep};
 use crate::service::state::State;
 
@@ -57,21 +61,54 @@ pub(crate) struct Backups {
     /// Lets this host bootstrap one successor of a lost group at a time.
     recovering: tokio::sync::Mutex<()>,
     meters: BackupMeters,
+    /// The destination in the settings.
+    configured: Option<Destination>,
+    /// The directory that holds the replica's log.
+    home: PathBuf,
+    writing: Mutex<Writing>,
 }
 
 impl Backups {
-    pub(super) fn new(state: Arc<State>) -> Self {
+    pub(super) fn new(state: Arc<State>, options: &BackupOptions, dir: &Path) -> Self {
+        let open = |url| Destination::open(url, options).expect("the settings have been checked");
         Self {
             state,
             dump: DumpSlot::default(),
             open_images: OpenImages::default(),
             recovering: tokio::sync::Mutex::default(),
             meters: BackupMeters::default(),
+            configured: options.url.as_deref().map(open),
+            home: dir.join(REPLICA),
+            writing: Mutex::default(),
         }
     }
 
     pub(super) fn metrics(&self) -> Page {
         self.meters.metrics()
+    }
+
+    fn writing(&self) -> MutexGuard<'_, Writing> {
+        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_configured(&self, destination: &Destination) -> bool {
+        self.configured.as_ref().is_some_and(|configured| configured.url() == destination.url())
+    }
+
+    /// Fails if the destination is a directory whose volume is missing.
+    async fn check_volume(
+        &self,
+        destination: &Destination,
+        cluster: ClusterId,
+    ) -> Result<(), String> {
+        let Some(dir) = destination.dir().map(Path::to_owned) else { return Ok(()) };
+        let home = self.is_configured(destination).then(|| self.home.clone());
+
+        let check = move || {
+            volume::check_mounts(&dir)?;
+            home.map_or(Ok(()), |home| volume::check_unchanged(&dir, cluster, &home))
+        };
+        offload(move || Ok(check())).await.map_err(text)?
     }
 }
 
@@ -104,11 +141,13 @@ pub(super) async fn answer_admin(
     };
 
     let options = &running_groups(&backups.state)?.settings.backup;
-    let url = url.as_ref().or(options.url.as_ref());
-    let url = url.ok_or("name a destination, or give the node the setting `backup.url`")?;
-    let destination = Destination::open(url, options).map_err(text)?;
+    let named = url.map(|url| Destination::open(&url, options)).transpose().map_err(text)?;
+    let other = named.as_ref().filter(|named| !backups.is_configured(named));
+    let destination = other.or(backups.configured.as_ref());
+    let destination =
+        destination.ok_or("name a destination, or give the node the setting `backup.url`")?;
 
-    let id = take(backups, &destination, progress).await?;
+    let id = take(backups, destination, progress).await?;
     Ok(Answer::BackedUp(BackupReport { url: destination.url_of(&id) }))
 }
 

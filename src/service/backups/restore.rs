@@ -1,11 +1,13 @@
 //! Creates the first node of a new cluster from a backup.
 
-use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
 use paxos_core::membership::{Member, Membership};
 use paxos_core::port::Format;
+use paxos_env::fs;
 
 use super::GROUP_ZERO;
 use super::layout::{COPY_DIR, FirstLog, Layout, RESTORE_DIR, group_file};
@@ -38,6 +40,8 @@ pub fn restore(backup: &Backup, dir: &Path, address: &str) -> Result<ClusterId, 
 /// Like [`restore`], for the backup of a whole cluster. The directory needs space for all of it,
 /// and for a second copy of its largest group.
 ///
+/// It waits out an outage of the destination, and a repeated call continues its downloads.
+///
 /// The node hands the groups to the other hosts once they have joined. No host is ready before that.
 ///
 /// # Errors
@@ -55,7 +59,7 @@ pub async fn restore_stored(
     order.restore_stored(backup, progress).await
 }
 
-/// Makes a verified copy of the backup in `dir`.
+/// Makes a verified copy of the backup in `dir`, or continues one.
 async fn download(
     backup: &StoredBackup,
     dir: &Path,
@@ -63,7 +67,24 @@ async fn download(
 ) -> Result<StoredBackup, ArchiveError> {
     let destination = Destination::open(&dir.to_string_lossy(), &BackupOptions::default())?;
     progress.set_step(format!("fetching and verifying {} MiB", backup.manifest().bytes() >> 20));
-    backup.copy_counting(&destination, &progress.bytes).await
+    backup.for_restore(progress).copy_to(&destination).await
+}
+
+/// Creates `dir` if it is missing, and durably deletes all that is in it except `kept` and its parents.
+fn clear_except(dir: &Path, kept: &Path) -> io::Result<()> {
+    create_durably(dir)?;
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let path = entry.path();
+        if !entry.file_type()?.is_dir() {
+            fs::remove_file(path)?;
+        } else if !kept.starts_with(&path) {
+            fs::remove_dir_all(path)?;
+        } else if path != kept {
+            clear_except(&path, kept)?;
+        }
+    }
+    fs::sync_dir(dir)
 }
 
 /// What a backup says about itself.
@@ -119,8 +140,7 @@ impl RestoreOrder {
 
         let home = dir.join(PENDING);
         let files = home.join(RESTORE_DIR);
-        let cleared = if files.exists() { fs::remove_dir_all(&files) } else { Ok(()) };
-        cleared.and_then(|()| create_durably(&files)).map_err(|error| directory.failed(&error))?;
+        clear_except(&files, &files.join(COPY_DIR)).map_err(|error| directory.failed(&error))?;
 
         let seen = directory.lineage()?.seen;
         let lineage = Lineage { cluster: Some(cluster), seen, ..Lineage::default() };
@@ -164,6 +184,49 @@ impl RestoreOrder {
         self.create(contents, &Progress::default(), |_, sink| backup.copy_to(sink))
     }
 
+    /// Restores the backup at a URL, or the newest one under it that was taken before a time, and
+    /// returns the new cluster and that backup. This is `paxosctl restore`.
+    ///
+    /// # Errors
+    ///
+    /// As [`StoredBackup::find`] and [`restore_stored`]. If the URL is invalid or holds no backup, the
+    /// order is withdrawn.
+    pub async fn restore_url(
+        self,
+        url: &str,
+        options: &BackupOptions,
+        before: Option<SystemTime>,
+        progress: &Progress,
+    ) -> Result<(ClusterId, StoredBackup), ServiceError> {
+        let (order, backup) = self.find(url, options, before, progress).await?;
+        Ok((order.restore_stored(&backup, progress).await?, backup))
+    }
+
+    /// The first half of [`RestoreOrder::restore_url`], for a tool that converts the backup. Reading
+    /// the result waits out outages too, and shows in `progress`.
+    pub async fn find(
+        self,
+        url: &str,
+        options: &BackupOptions,
+        before: Option<SystemTime>,
+        progress: &Progress,
+    ) -> Result<(Self, StoredBackup), ServiceError> {
+        progress.set_step("looking for the backup");
+        let finding = async {
+            let destination = Destination::open(url, options)?.for_restore(progress);
+            StoredBackup::find_in(&destination, before).await
+        };
+        let error = match finding.await {
+            Ok(backup) => return Ok((self, backup)),
+            Err(error) => error,
+        };
+
+        if matches!(error, ArchiveError::NoBackup(_) | ArchiveError::Invalid(_)) {
+            blocking(move || self.withdraw()).await?;
+        }
+        Err(ServiceError::Backup(error.to_string()))
+    }
+
     /// Does the work of [`restore_stored`].
     pub async fn restore_stored(
         mut self,
@@ -186,8 +249,14 @@ impl RestoreOrder {
         };
         self.replaces_source_of(backup);
 
-        let copy = download(backup, &self.home.join(RESTORE_DIR).join(COPY_DIR), progress).await;
-        let copy = copy.map_err(|error| self.directory.failed(&error))?;
+        // An earlier attempt may have begun to download another backup.
+        let dir = self.home.join(RESTORE_DIR).join(COPY_DIR);
+        let kept = dir.join(backup.id().to_string());
+        let cleared = blocking(move || Ok(clear_except(&dir, &kept).map(|()| dir))).await?;
+        let dir = cleared.map_err(|error| self.directory.failed(&error))?;
+
+        let copy = download(backup, &dir, progress).await;
+        let copy = copy.map_err(|error| ServiceError::Backup(error.to_string()))?;
 
         let progress = progress.clone();
         let move_group = move |group, sink: &mut Bootstrapper<'_>| {

@@ -7,11 +7,11 @@
 //! - Every step may be repeated, and the plan is deleted only after the catalog has recorded the end.
 
 use core::time::Duration;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use paxos_env::fs;
 use tokio::time::{Instant, sleep};
 
 use super::layout::{COPY_DIR, DUMP_FILE, PLAN_FILE, Plan, RESTORE_DIR};
@@ -98,7 +98,7 @@ async fn read_plan(
     let cluster = running.identity.cluster;
     blocking(move || {
         let dir = directory.path().join(REPLICA).join(RESTORE_DIR);
-        if dir.join(PLAN_FILE).try_exists().map_err(|error| directory.failed(&error))? {
+        if fs::exists(dir.join(PLAN_FILE)).map_err(|error| directory.failed(&error))? {
             let plan: Plan = directory.read_json(&format!("{RESTORE_DIR}/{PLAN_FILE}"))?;
             if plan.cluster == cluster {
                 return Ok(Some(plan));

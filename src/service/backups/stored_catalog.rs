@@ -40,7 +40,7 @@ pub(super) fn read_embedded(
 
 /// Reads the catalog that is group 0's state machine, and that group's level, by replaying the
 /// group on a host in memory.
-pub(super) fn read_dedicated(
+pub(super) async fn read_dedicated(
     inspection: &mut Inspection,
     recovered: &Recovered,
 ) -> Result<(Catalog, u32), String> {
@@ -53,24 +53,17 @@ pub(super) fn read_dedicated(
     })
     .map_err(text)?;
 
-    let replay = async {
-        let mut settings = Settings::default();
-        settings.node.request_timeout = REPLAY_TIMEOUT;
-        let launch = Launch::without_main(Kinds::new().level(u32::MAX));
-        let transport = Box::new(MemoryNetwork::new().transport(replica));
-        let started = launch.start(&settings, Box::new(storage), transport).await;
-        let (running, groups) = started.map_err(text)?;
+    let mut settings = Settings::default();
+    settings.node.request_timeout = REPLAY_TIMEOUT;
+    let launch = Launch::without_main(Kinds::new().level(u32::MAX));
+    let transport = Box::new(MemoryNetwork::new().transport(replica));
+    let started = launch.start(&settings, Box::new(storage), transport).await;
+    let (running, groups) = started.map_err(text)?;
 
-        let replayed = running.barrier().await;
-        groups.host.shutdown().await;
-        replayed.map_err(text)?;
-        Ok((groups.into_catalog(), running.shared().level().machine))
-    };
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(text)?
-        .block_on(replay)
+    let replayed = running.barrier().await;
+    groups.host.shutdown().await;
+    replayed.map_err(text)?;
+    Ok((groups.into_catalog(), running.shared().level().machine))
 }
 
 struct EmbeddedReader {

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use futures::FutureExt as _;
 use paxos_core::bootstrap::{known_prefix, salvage};
 use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
 use paxos_core::port::{Recovered, StorageError};
@@ -37,7 +38,7 @@ pub struct SurvivingGroup {
 
 /// The directories of a cluster's stopped nodes. They stay locked and unmodified while this exists.
 ///
-/// Every method blocks on the disk, and must not be called in an asynchronous task.
+/// Every method blocks on the disk, so a runtime with other tasks must not call it.
 #[derive(Debug)]
 pub struct Survivors {
     directory: Directory,
@@ -68,6 +69,28 @@ impl Survivors {
         others: &[PathBuf],
         progress: &Progress,
     ) -> Result<Self, RecoveryError> {
+        let survivors = Self::open(dir, others, progress)?;
+        if survivors.layout.has_main {
+            return survivors
+                .with_plan()
+                .now_or_never()
+                .expect("only a dedicated catalog is replayed");
+        }
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(refusal)?.block_on(survivors.with_plan())
+    }
+
+    /// Like [`Survivors::inspect`], for a tool that has a runtime. It still blocks on the disk.
+    pub async fn inspect_async(
+        dir: &Path,
+        others: &[PathBuf],
+        progress: &Progress,
+    ) -> Result<Self, RecoveryError> {
+        Self::open(dir, others, progress)?.with_plan().await
+    }
+
+    fn open(dir: &Path, others: &[PathBuf], progress: &Progress) -> Result<Self, RecoveryError> {
         progress.set_step(format!("reading {}", dir.display()));
         let directory = lock(dir)?;
         let record = directory.record().map_err(refusal)?.unwrap_or_default();
@@ -92,17 +115,13 @@ impl Survivors {
 
         progress.set_step("reading the catalog of groups");
         let layout = Layout { has_main: !record.is_host, ..Layout::default() };
-        let mut survivors =
-            Self { directory, first, others: inspections, layout, groups: Vec::new() };
-        let catalog = survivors.read_catalog()?;
-        // A crash can leave the plan of a restore that has ended, so the catalog decides.
-        if catalog.is_restoring() {
-            let reason = "the cluster's restore never finished; restore the backup again";
-            return Err(if plan.is_some() { restored_already(dir) } else { refusal(reason) });
-        }
+        Ok(Self { directory, first, others: inspections, layout, groups: Vec::new() })
+    }
 
-        survivors.plan(&catalog)?;
-        Ok(survivors)
+    async fn with_plan(mut self) -> Result<Self, RecoveryError> {
+        let catalog = Box::pin(self.read_catalog()).await?;
+        self.plan(&catalog)?;
+        Ok(self)
     }
 
     /// Returns all groups in ascending order, starting with group 0.
@@ -110,7 +129,7 @@ impl Survivors {
         &self.groups
     }
 
-    fn read_catalog(&mut self) -> Result<Catalog, RecoveryError> {
+    async fn read_catalog(&mut self) -> Result<Catalog, RecoveryError> {
         let merged = merge(&mut self.first, &mut self.others, GROUP_ZERO)?;
         let Merged { inspection, recovered, .. } =
             merged.ok_or_else(|| refusal("no survivor has an intact group 0; restore a backup"))?;
@@ -118,7 +137,7 @@ impl Survivors {
         let read = if self.layout.has_main {
             stored_catalog::read_embedded(inspection, &recovered).map(|catalog| (catalog, 0))
         } else {
-            stored_catalog::read_dedicated(inspection, &recovered)
+            stored_catalog::read_dedicated(inspection, &recovered).await
         };
         let (catalog, level) = read.map_err(refusal)?;
 

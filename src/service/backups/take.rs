@@ -1,21 +1,22 @@
 //! Takes a backup of a running cluster. This host reads every group from one of its replicas, and
 //! writes all files itself.
 
-use core::hash::BuildHasher as _;
 use core::time::Duration;
-use std::hash::RandomState;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use futures::{StreamExt as _, stream};
 use paxos_core::codec::decode_snapshot_meta;
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
-use tokio::time::sleep;
+use paxos_env::time::system_now;
+use tokio::time::{Instant, sleep};
 
 use super::calls::{Call, ask};
 use super::layout::{DUMP_FILE, Layout, group_file};
 use super::{Backups, GROUP_ZERO, running_groups, text};
-use crate::archive::{BackupId, Destination, FileEntry, Manifest, Upload};
+use crate::archive::{
+    BackupId, Destination, FileEntry, Manifest, Unreadable, Upload, next_position,
+};
 use crate::backup::file::Encoder;
 use crate::backup::{BackupOrigin, BackupSource, Progress};
 use crate::service::groups::{GroupError, Groups};
@@ -26,6 +27,15 @@ const COPIES_MAX: usize = 4;
 /// How often a group's hosts are tried, and the pause between those rounds.
 const ROUNDS: u32 = 2;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// The backups that this host takes.
+#[derive(Default)]
+pub(super) struct Writing {
+    /// Those in progress.
+    pub(super) prefixes: BTreeSet<String>,
+    /// The start of the last one that it completed in the configured destination.
+    pub(super) last_success_began: Option<Instant>,
+}
 
 /// Writes a backup, or nothing. If the future is dropped, files without a manifest may remain.
 pub(crate) async fn take(
@@ -40,14 +50,14 @@ pub(crate) async fn take(
     }
 
     let id = BackupId::new(groups.host.cluster());
-    let written = Job { backups, groups, destination, id: &id, progress }.write().await;
-    if written.is_err()
-        && let Err(error) = destination.delete(&id).await
-    {
-        tracing::debug!(%error, "cannot delete the files of a failed backup");
-    }
+    let began = Instant::now();
+    let destination = &destination.reporting_to(progress);
+    backups.writing().prefixes.insert(id.prefix());
+    Box::pin(Job { backups, groups, destination, id: &id, progress }.run()).await?;
 
-    destination.commit(&id, &written?).await.map_err(text)?;
+    if backups.is_configured(destination) {
+        backups.writing().last_success_began = Some(began);
+    }
     Ok(id)
 }
 
@@ -74,7 +84,41 @@ struct Job<'a> {
     progress: &'a Progress,
 }
 
+impl Drop for Job<'_> {
+    fn drop(&mut self) {
+        self.backups.writing().prefixes.remove(&self.id.prefix());
+    }
+}
+
 impl Job<'_> {
+    async fn run(self) -> Result<(), String> {
+        let cluster = self.id.cluster();
+        let earlier = self.destination.inventory(cluster, Unreadable::Skip).await.map_err(text)?;
+        let position = next_position(&earlier.backups, self.claim_slot().await.number());
+
+        let written = self.write().await;
+        if written.is_err()
+            && let Err(error) = self.destination.delete(self.id).await
+        {
+            tracing::debug!(%error, "cannot delete the files of a failed backup");
+        }
+
+        let manifest = Manifest { position: Some(position), ..written? };
+        self.backups.check_volume(self.destination, cluster).await?;
+        self.destination.commit(self.id, &manifest).await.map_err(text)
+    }
+
+    /// Returns a slot of group 0 that is above that of any earlier backup with other data.
+    async fn claim_slot(&self) -> Slot {
+        // A full disk must not stop backups. The destination's sequence still orders them.
+        if self.count_ids() > 0
+            && let Err(error) = self.groups.advance_log().await
+        {
+            tracing::debug!(%error, "cannot give the backup a slot of its own");
+        }
+        self.groups.hosts.applied()
+    }
+
     /// Writes all files except the manifest.
     async fn write(&self) -> Result<Manifest, String> {
         let mut layout = Layout {
@@ -97,9 +141,10 @@ impl Job<'_> {
             files.extend(self.copy_created(&mut layout).await?);
         }
 
+        let now_millis = u64::try_from(wall_millis(system_now())).unwrap_or(0);
         layout.level = self.groups.hosts.level().machine;
         if !layout.is_only_main() {
-            layout.position = wall_millis(SystemTime::now()).unsigned_abs();
+            layout.position = now_millis;
         }
 
         let lineage = self.backups.state.discovery.lineage.borrow().inherited_by(self.id.cluster());
@@ -110,10 +155,13 @@ impl Job<'_> {
             files,
             layout: serde_json::to_value(layout).map_err(text)?,
             lineage: serde_json::to_value(lineage).map_err(text)?,
+            position: None,
+            taken_millis: Some(now_millis),
         })
     }
 
     async fn create(&self, name: &str, bytes_hint: u64) -> Result<Upload, String> {
+        self.backups.check_volume(self.destination, self.id.cluster()).await?;
         let mut upload = self.destination.create(self.id, name, bytes_hint).await.map_err(text)?;
         upload.count_in(Arc::clone(&self.progress.bytes));
         Ok(upload)
@@ -198,8 +246,7 @@ impl Job<'_> {
     }
 
     async fn copy_from(&self, host: ReplicaId, group: GroupId) -> Result<Copied, CopyError> {
-        // `RandomState` is the standard library's only source of randomness.
-        let image = RandomState::new().hash_one(0_u8);
+        let image = paxos_env::random::next_u64();
         let opened = ask(self.groups, host, Call::Open { group, image }).await;
         let opened = opened.map_err(CopyError::Source)?;
         let meta = (!opened.is_empty()).then(|| decode_snapshot_meta(&opened)).transpose();

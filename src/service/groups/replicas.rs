@@ -229,6 +229,14 @@ impl Groups {
         reply
     }
 
+    /// Uses up a slot of group 0, with a command that changes nothing in any release.
+    pub(crate) async fn advance_log(self: &Arc<Self>) -> Result<(), GroupError> {
+        let Some(epoch) = self.catalog().hosts_epoch else { return Ok(()) };
+        let hosts = self.catalog().listed_hosts().collect();
+        self.execute(Command::Hosts { epoch, hosts }).await?;
+        self.refresh().await
+    }
+
     /// Waits until this host's copy of the catalog has every change made before the call.
     pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), GroupError> {
         self.log.barrier().await.map_err(GroupError::unavailable)?;

@@ -57,7 +57,11 @@ impl Parts {
                 Arc::clone(&leader_tasks),
                 settings,
             )),
-            backups: Arc::new(Backups::new(Arc::clone(&state))),
+            backups: Arc::new(Backups::new(
+                Arc::clone(&state),
+                &settings.backup,
+                opened.directory.path(),
+            )),
             handler: HandlerSlot::default(),
             application_metrics: watch::Sender::default(),
             metric_sources: Sources::default(),

@@ -1,0 +1,115 @@
+//! Scheduled backups: `taking` writes them, and `upkeep` reads them back and deletes old ones.
+//!
+//! Both loops run on every node, and act on group 0's leader. Neither waits for the other, so a
+//! deletion that hangs delays no backup, and a full destination is still cleaned up.
+
+mod leftovers;
+mod taking;
+mod upkeep;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use paxos_core::ids::ClusterId;
+use paxos_core::pacing::Backoff;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::Backups;
+use crate::archive::{BackupOptions, Destination};
+use crate::problem::Problem;
+use crate::service::groups::any_replica::AnyReplica;
+use crate::status::Leadership;
+
+const FAILED: &str = "backup_failed";
+/// The shortest pause after a failure, and between a follower's listings.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// The work that can fail, the more urgent first.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Work {
+    Taking,
+    Deleting,
+}
+
+/// What the two loops share.
+struct Schedule<'a> {
+    backups: &'a Backups,
+    node: &'a AnyReplica,
+    cluster: ClusterId,
+    destination: &'a Destination,
+    interval: Duration,
+    verify_interval: Option<Duration>,
+    errors: Mutex<BTreeMap<Work, String>>,
+    /// Tells the upkeep that a backup has ended, or that the newest one or the leader has changed.
+    changed: Notify,
+}
+
+/// Runs the schedule, if the settings have one, until the service closes.
+pub(crate) async fn run(backups: Arc<Backups>, options: BackupOptions) {
+    let Some((destination, interval)) = backups.configured.as_ref().zip(options.interval) else {
+        return;
+    };
+    let verify_seconds = options.verify_interval.map_or(0, |interval| interval.as_secs().max(1));
+    backups.meters.verify_interval_seconds.store(verify_seconds, Ordering::Relaxed);
+    backups.meters.interval_seconds.store(interval.as_secs().max(1), Ordering::Relaxed);
+
+    let Ok(node) = backups.state.started().await else { return };
+    let schedule = Schedule {
+        backups: &backups,
+        node,
+        cluster: node.identity.cluster,
+        destination,
+        interval,
+        verify_interval: options.verify_interval,
+        errors: Mutex::default(),
+        changed: Notify::new(),
+    };
+    let loops = async {
+        // A node that never becomes ready, as on a full disk, should still try.
+        let _ready = timeout(PAUSE_MAX, backups.state.ready()).await;
+        tokio::join!(Box::pin(taking::run(&schedule)), Box::pin(upkeep::run(&schedule)));
+    };
+    tokio::select! {
+        () = backups.state.closing() => {}
+        () = loops => {}
+    }
+}
+
+impl Schedule<'_> {
+    fn is_leader(&self) -> bool {
+        leads(&self.node.leadership().borrow())
+    }
+
+    fn longest_pause(&self) -> Duration {
+        self.interval.clamp(PAUSE_MIN, PAUSE_MAX)
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(PAUSE_MIN, self.longest_pause())
+    }
+
+    /// Records the latest error of some work, or its success, and reports the most urgent error.
+    fn report(&self, work: Work, error: Option<String>) {
+        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        errors.remove(&work);
+        errors.extend(error.map(|error| (work, error)));
+
+        let problems = &self.backups.state.problems;
+        let cause = match errors.first_key_value() {
+            Some((Work::Taking, error)) => format!("scheduled backups fail: {error}"),
+            Some((Work::Deleting, error)) => format!("old backups are not deleted: {error}"),
+            None => return problems.clear(FAILED),
+        };
+        let remedy = "if it lasts, check the `backup` settings and the destination. If that is \
+                      full, enlarge it or lower `backup.keep`";
+        problems.report(Problem::warning(FAILED, cause, remedy));
+    }
+}
+
+fn leads(leadership: &Leadership) -> bool {
+    matches!(leadership, Leadership::Leads(_))
+}

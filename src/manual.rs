@@ -26,6 +26,10 @@ mod on_disk_state {}
 #[doc = include_str!("../docs/performance.md")]
 mod performance {}
 
+#[cfg(feature = "process")]
+#[doc = include_str!("../docs/process.md")]
+mod process {}
+
 #[doc = include_str!("../docs/releases.md")]
 mod releases {}
 

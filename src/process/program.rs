@@ -226,7 +226,7 @@ impl Process {
             self.drain().await;
             host.shutdown().await
         };
-        signals.drain(&[host.probes()], stopping).await??;
+        signals.drain(&[host.probes()], Box::pin(stopping)).await??;
         failure.map_or(Ok(()), |failure| Err(failure.into()))
     }
 

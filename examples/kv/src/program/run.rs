@@ -128,7 +128,7 @@ impl Backend for ServiceBackend {
         let health = self.node.health();
 
         // A restarted replica has its data even without a quorum.
-        let has_own_data = || node.status().applied > Slot::ZERO && replica::has_data(node);
+        let has_own_data = || node.status().replica.applied > Slot::ZERO && replica::has_data(node);
         health.is_ready() || (health != Health::CatchingUp && has_own_data())
     }
 

@@ -189,7 +189,8 @@ pub(crate) fn has_data(node: &Node<Machine>) -> bool {
     let has_joined = membership.members().any(|member| member.id == own)
         && !membership.joining().iter().any(|joining| joining.id == own);
 
-    (has_joined && status.applied >= status.replica.committed) || node.probes().report().ready
+    (has_joined && status.replica.applied >= status.replica.committed)
+        || node.probes().report().ready
 }
 
 /// Formats the error for a client port that cannot be bound.

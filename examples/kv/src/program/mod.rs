@@ -24,7 +24,7 @@ use server_kit::program::{Supervisor, run_with_parser};
 use crate::directory::config::{self, Settings};
 use crate::directory::join::{self, JoinInstructions};
 use crate::directory::setup::{self, Plan};
-use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use crate::limits::CONNECTIONS_MAX;
 use crate::program::cli::{
     BASE_PORT_DEFAULT, InitOptions, Invocation, JoinOptions, LOOPBACK, SnapshotPolicy,
 };
@@ -202,7 +202,7 @@ fn start(
     program: &str,
 ) -> Result<(), String> {
     block_on(threads, async {
-        let budget = Budget::new(BUFFERS_BYTES_MAX);
+        let budget = Budget::for_process();
         let members = settings[0].format.membership.voters().len();
         let bound = memory::bound_besides_data(settings.len(), members);
         let mut supervisor = Supervisor::new(program)?;

@@ -14,7 +14,7 @@ use server_kit::listen::bind_status;
 use server_kit::program::Supervisor;
 use tokio::sync::watch;
 
-use crate::limits::{BUFFERS_BYTES_MAX, CONNECTIONS_MAX};
+use crate::limits::CONNECTIONS_MAX;
 use crate::program::cli::NodeOptions;
 use crate::replica::machine::{Machine, Published};
 use crate::replica::{self, failure, info, memory, sweeper};
@@ -40,7 +40,7 @@ pub(crate) async fn run(options: NodeOptions) -> Result<(), String> {
     say(format_args!("clients on {clients}, data in {}", dir.display()));
 
     let bound = memory::bound_besides_data(1, members);
-    let shared = Shared::new(Budget::new(BUFFERS_BYTES_MAX), bound, allowance.clients, access);
+    let shared = Shared::new(Budget::for_process(), bound, allowance.clients, access);
     monitor(&node.probes(), [shared.port()]);
     if let Some(listener) = status {
         tokio::spawn(node.probes().serve(listener));

@@ -10,7 +10,6 @@ use crate::limits::{
     BATCH_BYTES_MAX, BUFFERS_BYTES_MAX, CONNECTIONS_MAX, INTERPRETERS_MAX, SCRIPT_CACHE_BYTES_MAX,
     SCRIPT_MEMORY_BYTES_MAX,
 };
-use crate::replica::machine::Summary;
 use crate::replica::{node_options, protocol_config, wal_options};
 
 /// Per-connection overhead besides buffers: the task, and kernel and runtime bookkeeping.

@@ -46,7 +46,7 @@ pub(crate) async fn run(
     banner: &str,
     mut supervisor: Supervisor,
 ) -> Result<(), String> {
-    let budget = Budget::new(BUFFERS_BYTES_MAX);
+    let budget = Budget::for_process();
     let (closing, closed) = watch::channel(false);
     let mut all = Vec::new();
     let mut servers = Vec::new();

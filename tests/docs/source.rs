@@ -38,6 +38,10 @@ impl Source {
 
 /// Removes a line's comment and the contents of its strings. Multi-line strings keep their text.
 fn strip(line: &str) -> String {
+    if !line.as_bytes().contains(&b'"') && !line.as_bytes().contains(&b'/') {
+        return line.to_owned();
+    }
+
     let mut out = String::with_capacity(line.len());
     let mut chars = line.chars().peekable();
     let mut in_text = false;

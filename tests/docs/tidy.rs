@@ -1,5 +1,7 @@
 //! Style rules that no lint covers. CONTRIBUTING.md gives the reasons.
 
+use std::collections::BTreeSet;
+
 use crate::source::{Source, all, assert_none, identifiers, libraries};
 
 /// Longer files fail the check. Those above `FILE_LINES_WARN` get a warning.
@@ -67,14 +69,15 @@ fn count_code_lines<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
 }
 
 fn mentions(line: &str, word: &str) -> bool {
-    identifiers(line).any(|identifier| identifier == word)
+    line.contains(word) && identifiers(line).any(|identifier| identifier == word)
 }
 
 #[test]
 fn tidy_one_word_per_concept() {
+    let banned = BTreeSet::from(BANNED.map(|(word, _)| word));
     let faults = lines_where(&libraries(), |_, line| {
         let getter = line.contains("fn get_") && !line.contains("fn get_mut(");
-        getter || BANNED.iter().any(|(word, _)| mentions(line, word))
+        getter || identifiers(line).any(|identifier| banned.contains(identifier))
     });
     assert_none(&faults, "use the terms of docs/glossary.md, and no `get_` prefix");
 }
@@ -171,13 +174,16 @@ fn tidy_only_storages_make_durability_proofs() {
 fn tidy_no_unfinished_work_markers() {
     let markers =
         [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X"), concat!("HA", "CK")];
+    let is_unfinished = |text: &str| {
+        markers.iter().any(|marker| mentions(text, marker))
+            || text.contains(concat!("todo", "!("))
+            || text.contains(concat!("unimplemented", "!("))
+    };
+
     let mut faults = Vec::new();
-    for source in all() {
+    for source in all().iter().filter(|source| is_unfinished(&source.text)) {
         for (number, line) in (1..).zip(source.text.lines()) {
-            let unfinished = markers.iter().any(|marker| mentions(line, marker))
-                || line.contains(concat!("todo", "!("))
-                || line.contains(concat!("unimplemented", "!("));
-            if unfinished {
+            if is_unfinished(line) {
                 faults.push(format!("{}:{number}: {}", source.path, line.trim()));
             }
         }
@@ -187,7 +193,10 @@ fn tidy_no_unfinished_work_markers() {
 
 #[test]
 fn tidy_code_is_ascii() {
-    let faults = lines_where(&all(), |_, line| !line.is_ascii());
+    let mut sources = all();
+    sources.retain(|source| !source.text.is_ascii());
+
+    let faults = lines_where(&sources, |_, line| !line.is_ascii());
     assert_none(&faults, "code must be ASCII outside comments and strings");
 }
 

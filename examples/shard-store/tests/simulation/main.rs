@@ -9,6 +9,7 @@ mod executor;
 mod workload;
 mod world;
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -200,6 +201,24 @@ fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
+/// Runs several seeds at a time, and yields each with its cluster and its result, in order.
+fn run_seeds(seeds: Range<u64>, skew: u64) -> impl Iterator<Item = (u64, Run, Result<(), String>)> {
+    const THREADS: usize = 8;
+
+    let start = move |seed| {
+        std::thread::spawn(move || {
+            let mut run = Run::new(seed, skew);
+            let recovered = run.run();
+            (seed, run, recovered)
+        })
+    };
+
+    let end = seeds.end;
+    let batches = seeds.step_by(THREADS).map(move |first| (first..end).take(THREADS));
+    let threads = batches.flat_map(move |batch| batch.map(start).collect::<Vec<_>>());
+    threads.map(|thread| thread.join().expect("no seed panics"))
+}
+
 /// Runs the seeds, and returns the number whose history is not strictly serializable.
 #[expect(clippy::print_stdout, reason = "the summary of a long run")]
 fn simulate(skew: u64, isolation: Isolation, seeds: u64) -> usize {
@@ -207,9 +226,7 @@ fn simulate(skew: u64, isolation: Isolation, seeds: u64) -> usize {
     let (mut not_strict, mut commits, mut unknown, mut transfers, mut shards) = (0, 0, 0, 0, 0);
     let mut current_reads = 0;
     let mut merges = 0;
-    for seed in first..first + setting("SEEDS", seeds) {
-        let mut run = Run::new(seed, skew);
-        let recovered = run.run();
+    for (seed, run, recovered) in run_seeds(first..first + setting("SEEDS", seeds), skew) {
         let history = run.history.lock().expect("no task has panicked");
         let checked = check_appends(&history.appends, isolation);
         let checked = checked.and_then(|()| check_bank(TOTAL, &history.balances));

@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use paxos_core::ids::Priority;
 use testkit::eventually;
+use tokio::sync::oneshot;
 
-use crate::support::nodes::{Site, say, start_ready};
+use crate::support::nodes::{Site, start_ready};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_task_moves_away_from_a_read_that_never_returns() {
@@ -36,15 +37,25 @@ async fn leaders_task_moves_away_from_a_read_that_never_returns() {
     };
     eventually("the preferred leader", async || runs_on_first().then_some(())).await;
 
-    let (release, released) = std::sync::mpsc::channel::<()>();
-    let read = nodes[0].read(move |_| tokio::task::block_in_place(|| released.recv().is_ok()));
-    let observe = async {
-        eventually("another leader's task", async || (!runs_on_first()).then_some(())).await;
-        say(&nodes[1], "progress").await;
-        has_livez(503).await;
-        assert!(nodes[0].health().is_live());
-        drop(release);
+    // On a loaded machine, a request may time out before it runs.
+    let start_read = async || {
+        let (started_tx, started_rx) = oneshot::channel();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let read = nodes[0].read(move |_| {
+            started_tx.send(()).is_ok() && tokio::task::block_in_place(|| released.recv().is_ok())
+        });
+        tokio::select! {
+            _ = read => None,
+            started = started_rx => started.is_ok().then_some(release),
+        }
     };
-    drop(futures::join!(read, observe));
+    let release = eventually("a read that blocks", start_read).await;
+
+    eventually("another leader's task", async || (!runs_on_first()).then_some(())).await;
+    eventually("a reply", async || nodes[1].execute("progress".to_owned()).await.ok()).await;
+    has_livez(503).await;
+    assert!(nodes[0].health().is_live());
+
+    drop(release);
     has_livez(200).await;
 }

@@ -1,4 +1,4 @@
-//! Handovers between three nodes or hosts in memory.
+//! Handovers between three nodes or hosts in memory, on simulated time.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +18,7 @@ use crate::machine::{Batch, StateMachine};
 use crate::memory::MemoryNetwork;
 use crate::node::Node;
 use crate::options::NodeOptions;
+use crate::service::tests::simulate;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than a leader takes to notice a problem, or to yield to a higher priority.
@@ -135,90 +136,102 @@ impl Trio {
 
 /// **E13** A leader that is not fit transfers leadership to a voter that has just reported a better
 /// fitness, and has applied what was committed at the leader's previous question.
-#[tokio::test]
-async fn e13_stuck_or_lagging_leader_hands_over_to_the_fittest_voter() {
-    let hands_over = async |delay| {
-        let trio = Trio::start().await;
-        set_low_disk(&trio.nodes[2], true);
-        trio.set_delays([delay, delay, 0]);
-        trio.load(2);
-        leads(&trio.nodes[2]).await;
-    };
-    futures::join!(hands_over(FOREVER), hands_over(400));
+#[test]
+fn e13_stuck_or_lagging_leader_hands_over_to_the_fittest_voter() {
+    simulate(async {
+        let hands_over = async |delay| {
+            let trio = Trio::start().await;
+            set_low_disk(&trio.nodes[2], true);
+            trio.set_delays([delay, delay, 0]);
+            trio.load(2);
+            leads(&trio.nodes[2]).await;
+        };
+        futures::join!(hands_over(FOREVER), hands_over(400));
+    });
 }
 
-#[tokio::test]
-async fn command_that_blocks_every_replica_moves_no_leader_and_is_no_stall() {
-    let trio = Trio::start().await;
-    // The followers reach it later, and so still look fit when the leader asks.
-    trio.set_delays([0, 800, 800]);
-    drop(trio.nodes[0].client().execute(()).await);
-    sleep(Duration::from_millis(100)).await;
-    trio.set_delays([FOREVER; 3]);
-    trio.load(0);
+#[test]
+fn command_that_blocks_every_replica_moves_no_leader_and_is_no_stall() {
+    simulate(async {
+        let trio = Trio::start().await;
+        // The followers reach it later, and so still look fit when the leader asks.
+        trio.set_delays([0, 800, 800]);
+        drop(trio.nodes[0].client().execute(()).await);
+        sleep(Duration::from_millis(100)).await;
+        trio.set_delays([FOREVER; 3]);
+        trio.load(0);
 
-    assert_no_transfer_by(&trio.nodes).await;
-    assert!(!is_stalled(&trio.nodes[0]));
+        assert_no_transfer_by(&trio.nodes).await;
+        assert!(!is_stalled(&trio.nodes[0]));
+    });
 }
 
 /// **E14** A follower that is not fit announces the lowest priority. After it recovers, it keeps that
 /// priority and reports its earlier fitness for a hold-down, which doubles with each relapse.
-#[tokio::test]
-async fn e14_priority_returns_leadership_only_once_the_disk_has_space() {
-    let trio = Trio::start().await;
-    trio.nodes[..2].iter().for_each(|node| set_low_disk(node, true));
-    leads(&trio.nodes[2]).await;
-    assert_no_transfer_by(&trio.nodes[2..]).await;
+#[test]
+fn e14_priority_returns_leadership_only_once_the_disk_has_space() {
+    simulate(async {
+        let trio = Trio::start().await;
+        trio.nodes[..2].iter().for_each(|node| set_low_disk(node, true));
+        leads(&trio.nodes[2]).await;
+        assert_no_transfer_by(&trio.nodes[2..]).await;
 
-    set_low_disk(&trio.nodes[0], false);
-    leads(&trio.nodes[0]).await;
+        set_low_disk(&trio.nodes[0], false);
+        leads(&trio.nodes[0]).await;
+    });
 }
 
-#[tokio::test]
-async fn leader_stays_if_every_disk_is_low() {
-    let trio = Trio::start().await;
-    trio.nodes.iter().for_each(|node| set_low_disk(node, true));
-    assert_no_transfer_by(&trio.nodes).await;
+#[test]
+fn leader_stays_if_every_disk_is_low() {
+    simulate(async {
+        let trio = Trio::start().await;
+        trio.nodes.iter().for_each(|node| set_low_disk(node, true));
+        assert_no_transfer_by(&trio.nodes).await;
+    });
 }
 
-#[tokio::test]
-async fn stuck_follower_stalls_unless_it_replays_its_log() {
-    let mut trio = Trio::start().await;
-    trio.nodes.remove(1).shutdown().await;
-    trio.set_delays([0, FOREVER, FOREVER]);
-    trio.nodes.insert(1, trio.start_node(1).await);
-    trio.load(0);
+#[test]
+fn stuck_follower_stalls_unless_it_replays_its_log() {
+    simulate(async {
+        let mut trio = Trio::start().await;
+        trio.nodes.remove(1).shutdown().await;
+        trio.set_delays([0, FOREVER, FOREVER]);
+        trio.nodes.insert(1, trio.start_node(1).await);
+        trio.load(0);
 
-    eventually("the stall", async || is_stalled(&trio.nodes[2]).then_some(())).await;
-    sleep(REQUEST_TIMEOUT).await;
-    assert!(!is_stalled(&trio.nodes[1]));
+        eventually("the stall", async || is_stalled(&trio.nodes[2]).then_some(())).await;
+        sleep(REQUEST_TIMEOUT).await;
+        assert!(!is_stalled(&trio.nodes[1]));
+    });
 }
 
-#[tokio::test]
-async fn low_disk_moves_the_leaders_of_quiescent_groups_too() {
-    let network = MemoryNetwork::new();
-    let mut hosts = Vec::new();
-    let mut nodes = Vec::new();
-    for index in 0..3 {
-        let builder = Host::builder().storage(storage(index));
-        let host = builder.transport(network.transport(id(index))).open().await.unwrap();
-        // Balancing gives both groups to the first host.
-        for group in [0, 3].map(GroupId::new) {
-            host.create(group, membership()).await.unwrap();
-            nodes.push(host.group(group).start(Slow::default()).await.unwrap());
+#[test]
+fn low_disk_moves_the_leaders_of_quiescent_groups_too() {
+    simulate(async {
+        let network = MemoryNetwork::new();
+        let mut hosts = Vec::new();
+        let mut nodes = Vec::new();
+        for index in 0..3 {
+            let builder = Host::builder().storage(storage(index));
+            let host = builder.transport(network.transport(id(index))).open().await.unwrap();
+            // Balancing gives both groups to the first host.
+            for group in [0, 3].map(GroupId::new) {
+                host.create(group, membership()).await.unwrap();
+                nodes.push(host.group(group).start(Slow::default()).await.unwrap());
+            }
+            hosts.push(host);
         }
-        hosts.push(host);
-    }
 
-    let [busy, idle, ..] = &nodes[..] else { unreachable!() };
-    for is_low in [false, true, false] {
-        set_low_disk(busy, is_low);
-        drop(busy.client().execute(()).await);
+        let [busy, idle, ..] = &nodes[..] else { unreachable!() };
+        for is_low in [false, true, false] {
+            set_low_disk(busy, is_low);
+            drop(busy.client().execute(()).await);
 
-        let is_settled = async || {
-            let is_quiescent = idle.shared().published(|published| published.is_quiescent);
-            (is_quiescent && idle.watch().borrow().is_leader != is_low).then_some(())
-        };
-        eventually("the idle group's leader", is_settled).await;
-    }
+            let is_settled = async || {
+                let is_quiescent = idle.shared().published(|published| published.is_quiescent);
+                (is_quiescent && idle.watch().borrow().is_leader != is_low).then_some(())
+            };
+            eventually("the idle group's leader", is_settled).await;
+        }
+    });
 }

@@ -11,7 +11,7 @@ mod builder;
 mod error;
 mod group;
 mod handle;
-#[cfg(all(test, unix, feature = "wal", feature = "ctl"))]
+#[cfg(all(test, feature = "service"))]
 mod handover_tests;
 mod isolate;
 mod options;

@@ -145,4 +145,4 @@ pub async fn connect_machine<M: StateMachine>(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

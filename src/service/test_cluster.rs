@@ -86,11 +86,17 @@ impl TestCluster {
     /// as for a [benchmark](crate::bench). The temporary directory is made in `settings.dir`, if
     /// that is set. Addresses, credentials and admin sockets are always the cluster's own.
     pub fn with_settings(size: usize, mut settings: Settings) -> Result<Self, ServiceError> {
-        let parent = settings.dir.take().unwrap_or_else(std::env::temp_dir);
+        let parent = settings.dir.take().unwrap_or_else(temp_dir);
         let root = parent.join(format!("paxos-test-{:x}", random_id().bits()));
         let mut peers = Vec::new();
         let mut nodes = Vec::new();
         for _ in 0..size {
+            if paxos_env::is_simulated() {
+                peers.push(simulated_address());
+                nodes.push(TestNode::default());
+                continue;
+            }
+
             let no_port = |error| ServiceError::directory(&root, format!("no free port: {error}"));
             let socket = reserve_port().map_err(no_port)?;
             peers.push(socket.local_addr().map_err(no_port)?.to_string());
@@ -223,7 +229,10 @@ impl TestCluster {
     pub async fn stop(&self, index: usize) {
         let Some(shutdown) = self.nodes()[index].shutdown.take() else { return };
         shutdown.await;
-        self.nodes()[index].reservation = UdpSocket::bind(&self.settings.peers[index]).ok();
+
+        if !paxos_env::is_simulated() {
+            self.nodes()[index].reservation = UdpSocket::bind(&self.settings.peers[index]).ok();
+        }
     }
 
     /// Stops all nodes, and creates their replicas if none has run yet.
@@ -288,6 +297,15 @@ impl TestCluster {
         });
         try_join_all(created).await.map(drop)
     }
+}
+
+fn temp_dir() -> PathBuf {
+    if paxos_env::is_simulated() { "/".into() } else { std::env::temp_dir() }
+}
+
+/// Returns a loopback address with a port that the seed chooses.
+fn simulated_address() -> String {
+    format!("127.0.0.1:{}", 10_000 + paxos_env::random::next_u64() % 50_000)
 }
 
 /// Reserves a UDP port whose number is free for TCP too, as the settings may choose either.

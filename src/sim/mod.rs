@@ -60,6 +60,8 @@ mod groups;
 mod host;
 mod ledger;
 mod raiser;
+#[cfg(feature = "service")]
+mod script;
 mod self_spec;
 mod session_client;
 mod session_model;
@@ -84,6 +86,9 @@ pub use paxos_core::sim::{
 #[cfg(feature = "wal")]
 pub use paxos_storage::sim::SimWal;
 
+#[cfg(feature = "service")]
+#[doc(hidden)]
+pub use self::script::run_script;
 pub use self::simulation::{Failure, Report, Simulation};
 use crate::machine::StateMachine;
 

@@ -1,4 +1,5 @@
-//! Tests of the service layer's public API, with real directories and sockets on loopback.
+//! Tests of the service layer's public API. Those that do not call `simulate` use real directories,
+//! and sockets on loopback.
 //!
 //! The tests share a process. One that measures it must call `testkit::in_child_process`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

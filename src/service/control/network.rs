@@ -23,6 +23,12 @@ pub(crate) fn options(settings: &Settings) -> ControlOptions {
     let mut options = ControlOptions::new(settings.network.clone());
     options.carriers.clone_from(&settings.transport);
     options.custom.clone_from(&settings.adapters.carrier);
+
+    #[cfg(feature = "sim")]
+    if options.custom.is_none() && paxos_env::is_simulated() {
+        let carrier = crate::sim::cluster::world::SimCarrier;
+        options.custom = Some(paxos_transport_quic::CustomCarrier::new(carrier));
+    }
     options
 }
 

@@ -1,11 +1,11 @@
 //! Changes of credentials, and credentials that allow less than everything.
 
 use core::time::Duration;
-use std::fs;
 use std::time::UNIX_EPOCH;
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Change;
+use paxos_env::fs;
 use paxos_transport_quic::{ControlEndpoint, Identity};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, date_time_ymd};
@@ -13,7 +13,7 @@ use rcgen::{CertificateParams, date_time_ymd};
 use super::credentials::{Pki, with_secret};
 use super::support::groups::kinds;
 use super::support::nodes::{alone, connected};
-use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, waits_because};
+use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, simulate, waits_because};
 use crate::service::control::exchange::{call, describe, failure};
 use crate::service::control::network;
 use crate::service::directory::credentials::resolve;
@@ -45,41 +45,43 @@ async fn wait_for_problem(node: &AppNode<Words>, name: &str, is_expected: bool) 
     eventually(name, async || (is_reported() == is_expected).then_some(())).await;
 }
 
-#[tokio::test]
-async fn clients_joins_and_forwarded_requests_work_during_a_change_of_the_secret() {
-    let site = Site::new().await;
-    let new = Secret::generate();
-    let with_both = |node| Settings {
-        previous_secret: Some(site.secret.clone()),
-        ..with_secret(site.settings(node), &new)
-    };
-    let switch = async |node: &mut AppNode<Words>, at| {
-        ready(node).await;
-        node.shutdown().await.unwrap();
-        *node = open(with_both(at), Words::default()).await.unwrap();
-        ready(node).await;
-    };
-    let mut nodes = site.founded().await;
-    let mut client = with_secret(site.settings(3), &new.for_clients());
-    client.previous_secret = Some(site.secret.for_clients());
-    let client = connected(&client).await;
+#[test]
+fn clients_joins_and_forwarded_requests_work_during_a_change_of_the_secret() {
+    simulate(async {
+        let site = Site::new().await;
+        let new = Secret::generate();
+        let with_both = |node| Settings {
+            previous_secret: Some(site.secret.clone()),
+            ..with_secret(site.settings(node), &new)
+        };
+        let switch = async |node: &mut AppNode<Words>, at| {
+            ready(node).await;
+            node.shutdown().await.unwrap();
+            *node = open(with_both(at), Words::default()).await.unwrap();
+            ready(node).await;
+        };
+        let mut nodes = site.founded().await;
+        let mut client = with_secret(site.settings(3), &new.for_clients());
+        client.previous_secret = Some(site.secret.for_clients());
+        let client = connected(&client).await;
 
-    // The second restart finds a directory that has switched already.
-    switch(&mut nodes[0], 0).await;
-    switch(&mut nodes[0], 0).await;
-    wait_for_problem(&nodes[0], "secret_change", true).await;
-    for node in [&nodes[1], &nodes[0], &nodes[1]] {
-        eventually("a forwarded transfer", async || node.transfer(node.id()).await.ok()).await;
-    }
-    site.wipe(2, &nodes[2]).await;
-    nodes[2] = open(with_both(2), Words::default()).await.unwrap();
-    has_voters(&nodes[2], &[1, 2, 4]).await;
-    assert_eq!(client.execute("first".into()).await, Ok(2));
+        // The second restart finds a directory that has switched already.
+        switch(&mut nodes[0], 0).await;
+        switch(&mut nodes[0], 0).await;
+        wait_for_problem(&nodes[0], "secret_change", true).await;
+        for node in [&nodes[1], &nodes[0], &nodes[1]] {
+            eventually("a forwarded transfer", async || node.transfer(node.id()).await.ok()).await;
+        }
+        site.wipe(2, &nodes[2]).await;
+        nodes[2] = open(with_both(2), Words::default()).await.unwrap();
+        has_voters(&nodes[2], &[1, 2, 4]).await;
+        assert_eq!(client.execute("first".into()).await, Ok(2));
 
-    switch(&mut nodes[1], 1).await;
-    wait_for_problem(&nodes[0], "secret_change", false).await;
-    is_refused(&site.settings(3), &Request::Client(ReplicaId::new(1)), "wrong secret").await;
-    assert_eq!(client.execute("first".into()).await, Ok(3));
+        switch(&mut nodes[1], 1).await;
+        wait_for_problem(&nodes[0], "secret_change", false).await;
+        is_refused(&site.settings(3), &Request::Client(ReplicaId::new(1)), "wrong secret").await;
+        assert_eq!(client.execute("first".into()).await, Ok(3));
+    });
 }
 
 #[tokio::test]
@@ -122,37 +124,39 @@ async fn client_secret_allows_only_commands_and_only_members_change_the_membersh
     eventually("the refusal", refusal).await;
 }
 
-#[tokio::test]
-async fn shared_authority_admits_only_the_allowed_names() {
-    let site = Site::new().await;
-    let pki = Pki::new();
-    let issue = |node, name: &str| {
-        let params = CertificateParams::new(["127.0.0.1".to_owned(), name.to_owned()]).unwrap();
-        let mut settings = pki.issue_with(&site, node, &params);
-        settings.peers.truncate(1);
-        settings
-    };
-    let restricted = |settings| Settings {
-        member_names: vec!["*.Queue.test".to_owned()],
-        client_names: vec!["web.test".to_owned()],
-        ..settings
-    };
-    alone(restricted(issue(0, "a.queue.test"))).await.shutdown().await.unwrap();
-    // The directory remembers the names with the files.
-    let first = alone(Settings { credentials: None, ..site.settings(0) }).await;
+#[test]
+fn shared_authority_admits_only_the_allowed_names() {
+    simulate(async {
+        let site = Site::new().await;
+        let pki = Pki::new();
+        let issue = |node, name: &str| {
+            let params = CertificateParams::new(["127.0.0.1".to_owned(), name.to_owned()]).unwrap();
+            let mut settings = pki.issue_with(&site, node, &params);
+            settings.peers.truncate(1);
+            settings
+        };
+        let restricted = |settings| Settings {
+            member_names: vec!["*.Queue.test".to_owned()],
+            client_names: vec!["web.test".to_owned()],
+            ..settings
+        };
+        alone(restricted(issue(0, "a.queue.test"))).await.shutdown().await.unwrap();
+        // The directory remembers the names with the files.
+        let first = alone(Settings { credentials: None, ..site.settings(0) }).await;
 
-    let web = issue(3, "web.test");
-    assert_eq!(connected(&web).await.execute("first".into()).await, Ok(1));
-    is_refused(&web, &Request::Transfer(None), "not that of a node at a member's").await;
-    let error = open(restricted(web.clone()), Words::default()).await.unwrap_err();
-    assert!(error.to_string().contains("allowed member names"), "{error}");
-    waits_because(&open(web, Words::default()).await.unwrap(), "allowed member names").await;
-    let request = Request::Client(ReplicaId::new(1));
-    is_refused(&issue(4, "mail.test"), &request, "allowed member or client names").await;
+        let web = issue(3, "web.test");
+        assert_eq!(connected(&web).await.execute("first".into()).await, Ok(1));
+        is_refused(&web, &Request::Transfer(None), "not that of a node at a member's").await;
+        let error = open(restricted(web.clone()), Words::default()).await.unwrap_err();
+        assert!(error.to_string().contains("allowed member names"), "{error}");
+        waits_because(&open(web, Words::default()).await.unwrap(), "allowed member names").await;
+        let request = Request::Client(ReplicaId::new(1));
+        is_refused(&issue(4, "mail.test"), &request, "allowed member or client names").await;
 
-    let second = open(restricted(issue(1, "b.queue.test")), Words::default()).await.unwrap();
-    assert_eq!(count(&second, "first").await, 1);
-    has_voters(&first, &[1, 2]).await;
+        let second = open(restricted(issue(1, "b.queue.test")), Words::default()).await.unwrap();
+        assert_eq!(count(&second, "first").await, 1);
+        has_voters(&first, &[1, 2]).await;
+    });
 }
 
 #[tokio::test]
@@ -182,43 +186,50 @@ async fn connected_client_is_cut_off_when_its_authority_is_removed() {
     assert_eq!(other.execute("first".into()).await, Ok(2));
 }
 
-#[tokio::test]
-async fn certificate_near_its_expiry_is_reported_until_it_is_renewed() {
-    let site = Site::new().await;
-    let pki = Pki::new();
-    let issue = |expiry| {
-        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-        params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(expiry);
-        pki.issue_with(&site, 0, &params)
-    };
-    let sample = |expiry: u64| format!("\npaxos_certificate_expiry_timestamp_seconds {expiry}\n");
+#[test]
+fn certificate_near_its_expiry_is_reported_until_it_is_renewed() {
+    simulate(async {
+        let site = Site::new().await;
+        let pki = Pki::new();
+        let issue = |expiry| {
+            let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+            params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(expiry);
+            pki.issue_with(&site, 0, &params)
+        };
+        let sample =
+            |expiry: u64| format!("\npaxos_certificate_expiry_timestamp_seconds {expiry}\n");
 
-    let soon = UNIX_EPOCH.elapsed().unwrap().as_secs() + 3600;
-    let node = alone(issue(soon)).await;
-    wait_for_problem(&node, "certificate_expiry", true).await;
-    assert!(node.prometheus().contains(&sample(soon)));
+        let soon =
+            paxos_env::time::system_now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 3600;
+        let node = alone(issue(soon)).await;
+        wait_for_problem(&node, "certificate_expiry", true).await;
+        assert!(node.prometheus().contains(&sample(soon)));
 
-    let later = soon + 365 * 24 * 3600;
-    issue(later);
-    wait_for_problem(&node, "certificate_expiry", false).await;
-    assert!(node.prometheus().contains(&sample(later)));
+        let later = soon + 365 * 24 * 3600;
+        issue(later);
+        wait_for_problem(&node, "certificate_expiry", false).await;
+        assert!(node.prometheus().contains(&sample(later)));
+    });
 }
 
-#[tokio::test]
-async fn misread_value_is_refused_for_a_new_directory_and_reported_for_an_existing_one() {
-    let site = Site::new().await;
-    let reference = "${QUEUE_PRODUCTION_CLUSTER_SECRET}".parse().unwrap();
-    let unexpanded = with_secret(site.settings(0), &reference);
-    let quoted = Settings { dir: Some(site.dir(0).join("\"/data\"")), ..site.settings(0) };
-    for (settings, expected) in [(&unexpanded, "not expanded"), (&quoted, "quotes")] {
-        let error = open(settings.clone(), Words::default()).await.unwrap_err();
-        assert!(error.to_string().contains(expected), "{error}");
-        let error = Opener::new(settings.clone()).kinds(kinds()).host().await.unwrap_err();
-        assert!(error.to_string().contains(expected), "{error}");
-    }
-    assert!(!site.dir(0).exists());
+#[test]
+fn misread_value_is_refused_for_a_new_directory_and_reported_for_an_existing_one() {
+    simulate(async {
+        let site = Site::new().await;
+        let reference = "${QUEUE_PRODUCTION_CLUSTER_SECRET}".parse().unwrap();
+        let unexpanded = with_secret(site.settings(0), &reference);
+        let quoted = Settings { dir: Some(site.dir(0).join("\"/data\"")), ..site.settings(0) };
+        for (settings, expected) in [(&unexpanded, "not expanded"), (&quoted, "quotes")] {
+            let error = open(settings.clone(), Words::default()).await.unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+            let error = Opener::new(settings.clone()).kinds(kinds()).host().await.unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+        assert!(!fs::is_present(site.dir(0)));
 
-    alone(site.settings(0)).await.shutdown().await.unwrap();
-    let node = alone(Settings { previous_secret: Some(site.secret.clone()), ..unexpanded }).await;
-    wait_for_problem(&node, "misread_setting", true).await;
+        alone(site.settings(0)).await.shutdown().await.unwrap();
+        let node =
+            alone(Settings { previous_secret: Some(site.secret.clone()), ..unexpanded }).await;
+        wait_for_problem(&node, "misread_setting", true).await;
+    });
 }

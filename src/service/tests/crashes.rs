@@ -1,15 +1,14 @@
 //! Restarts from each state in which a crash can leave a founding or joining node's directory.
 
 use core::time::Duration;
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use paxos_core::ids::GroupId;
 use paxos_core::port::Format;
+use paxos_env::fs;
 use paxos_transport_quic::{ClusterCredentials, ControlEndpoint, Identity};
 
-use super::{Site, Words, count, eventually, has_voters, ready, say};
-use crate::service::control::exchange;
+use super::{Site, Words, count, eventually, has_voters, ready, say, simulate};
+use crate::service::control::{exchange, network};
 use crate::service::directory::{Directory, Record};
 use crate::service::open;
 use crate::service::protocol::description::{Description, Standing};
@@ -32,9 +31,9 @@ const STEPS: [Reached; 5] =
 /// Answers as the empty node 2 would, and never creates its replica.
 fn announce(site: &Site, key: &Identity) -> (ControlEndpoint, tokio::task::JoinHandle<()>) {
     let credentials = ClusterCredentials::from_secret(site.secret.expose(), key).unwrap();
-    let limits = site.settings(2).network;
+    let options = network::options(&site.settings(2));
     let (endpoint, mut listener) =
-        ControlEndpoint::bind(&site.addresses[2], &[], key, credentials, limits).unwrap();
+        ControlEndpoint::bind_with(&site.addresses[2], &[], key, credentials, options).unwrap();
     let mut founders = site.addresses[..3].to_vec();
     founders.sort();
 
@@ -125,18 +124,22 @@ async fn resumes_after(reached: Reached, joins: bool) {
     has_voters(&restarted, &[1, 2, if joins { 4 } else { 3 }]).await;
 }
 
-#[tokio::test]
-async fn founder_resumes_after_a_crash_at_each_step() {
-    for reached in STEPS {
-        resumes_after(reached, false).await;
-    }
+#[test]
+fn founder_resumes_after_a_crash_at_each_step() {
+    simulate(async {
+        for reached in STEPS {
+            resumes_after(reached, false).await;
+        }
+    });
 }
 
-#[tokio::test]
-async fn joining_node_resumes_after_a_crash_at_each_step() {
-    for reached in STEPS {
-        resumes_after(reached, true).await;
-    }
+#[test]
+fn joining_node_resumes_after_a_crash_at_each_step() {
+    simulate(async {
+        for reached in STEPS {
+            resumes_after(reached, true).await;
+        }
+    });
 }
 
 /// **J4** A key and its replica are created by one atomic rename, before the replica runs. A

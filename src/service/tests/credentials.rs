@@ -1,18 +1,19 @@
 //! Shared secrets and certificate authorities.
 
 use core::time::Duration;
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use futures::future::try_join_all;
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Change;
+use paxos_env::fs;
 use paxos_transport_quic::{ControlEndpoint, Identity};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tokio::time::timeout;
 
 use super::support::groups::{add, create, kinds, total};
-use super::{PATIENCE, Site, Words, count, eventually, has_voters, ready, say, waits_because};
+use super::{
+    PATIENCE, Site, Words, count, eventually, has_voters, ready, say, simulate, waits_because,
+};
 use crate::service::control::exchange::{call, failure};
 use crate::service::directory::credentials::resolve;
 use crate::service::protocol::message::Request;
@@ -156,38 +157,43 @@ async fn certificates_admit_nodes_by_host_and_clients_by_usage() {
     has_voters(&nodes[0], &[1, 2, 4]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_move_to_new_addresses_with_certificates_for_those_alone() {
-    let site = Site::new().await;
-    let pki = Pki::new();
-    let start = async |name: &str, addresses: &[String], seeds: usize| {
-        let hosts = (0..3).map(|host| {
-            let mut settings = pki.issue(&site, host, name, ExtendedKeyUsagePurpose::ServerAuth);
-            settings.peers = addresses[..seeds].to_vec();
-            let listen = addresses[host].replace(name, "127.0.0.1");
-            Opener::new(settings.listen(&listen).advertise(&addresses[host])).kinds(kinds()).host()
-        });
+#[test]
+fn hosts_move_to_new_addresses_with_certificates_for_those_alone() {
+    simulate(async {
+        let site = Site::new().await;
+        let pki = Pki::new();
+        let start = async |name: &str, addresses: &[String], seeds: usize| {
+            let hosts = (0..3).map(|host| {
+                let mut settings =
+                    pki.issue(&site, host, name, ExtendedKeyUsagePurpose::ServerAuth);
+                settings.peers = addresses[..seeds].to_vec();
+                let listen = addresses[host].replace(name, "127.0.0.1");
+                Opener::new(settings.listen(&listen).advertise(&addresses[host]))
+                    .kinds(kinds())
+                    .host()
+            });
 
-        let hosts = try_join_all(hosts).await.unwrap();
-        for host in &hosts {
-            let outcome = timeout(PATIENCE, host.ready()).await;
-            outcome.unwrap_or_else(|_| panic!("not ready: {}", host.health())).unwrap();
-        }
-        hosts
-    };
-    let hosts = start("127.0.0.1", &site.addresses, 3).await;
-    create(&hosts[0], [1], "sum").await;
-    assert_eq!(add(&hosts[0], 1, 10).await, 11);
-    try_join_all(hosts.iter().map(HostService::shutdown)).await.unwrap();
+            let hosts = try_join_all(hosts).await.unwrap();
+            for host in &hosts {
+                let outcome = timeout(PATIENCE, host.ready()).await;
+                outcome.unwrap_or_else(|_| panic!("not ready: {}", host.health())).unwrap();
+            }
+            hosts
+        };
+        let hosts = start("127.0.0.1", &site.addresses, 3).await;
+        create(&hosts[0], [1], "sum").await;
+        assert_eq!(add(&hosts[0], 1, 10).await, 11);
+        try_join_all(hosts.iter().map(HostService::shutdown)).await.unwrap();
 
-    let rename = |address: &String| address.replace("127.0.0.1", "localhost");
-    let new: Vec<_> = Site::free_addresses().iter().take(3).map(rename).collect();
-    let hosts = start("localhost", &new, 1).await;
-    assert_eq!(total(&hosts[2], 1).await, 11);
-    let are_recorded = async || {
-        let members = hosts[1].hosts()?;
-        let is_recorded = |address| members.members().any(|it| it.addresses.contains(address));
-        new.iter().all(is_recorded).then_some(())
-    };
-    eventually("the new addresses to be recorded", are_recorded).await;
+        let rename = |address: &String| address.replace("127.0.0.1", "localhost");
+        let new: Vec<_> = Site::free_addresses().iter().take(3).map(rename).collect();
+        let hosts = start("localhost", &new, 1).await;
+        assert_eq!(total(&hosts[2], 1).await, 11);
+        let are_recorded = async || {
+            let members = hosts[1].hosts()?;
+            let is_recorded = |address| members.members().any(|it| it.addresses.contains(address));
+            new.iter().all(is_recorded).then_some(())
+        };
+        eventually("the new addresses to be recorded", are_recorded).await;
+    });
 }

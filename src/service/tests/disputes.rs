@@ -2,6 +2,7 @@
 
 use paxos_core::ids::ReplicaId;
 use paxos_core::membership::Change;
+use paxos_env::fs;
 
 use super::audits::{
     Command, Ledger, alarm, confirmed, corrupt, funded, one_answer, read, send, shared, until,
@@ -42,82 +43,92 @@ async fn undecided(cluster: &TestCluster) -> Vec<AppNode<Ledger>> {
     nodes
 }
 
-#[tokio::test]
-async fn replay_repairs_a_wrong_leader_while_a_follower_is_down() {
-    for has_snapshot in [false, true] {
-        let cluster = TestCluster::new(3).unwrap();
-        let mut nodes = funded(&cluster, false).await;
-        for node in nodes.iter().filter(|_| has_snapshot) {
-            node.node().unwrap().snapshot().await.unwrap();
-            node.node().unwrap().trim(None).await.unwrap();
-            confirmed(&shared(node)).await;
+#[test]
+fn replay_repairs_a_wrong_leader_while_a_follower_is_down() {
+    simulate(async {
+        for has_snapshot in [false, true] {
+            let cluster = TestCluster::new(3).unwrap();
+            let mut nodes = funded(&cluster, false).await;
+            for node in nodes.iter().filter(|_| has_snapshot) {
+                node.node().unwrap().snapshot().await.unwrap();
+                node.node().unwrap().trim(None).await.unwrap();
+                confirmed(&shared(node)).await;
+            }
+
+            let leads = async || {
+                drop(nodes[0].transfer(nodes[0].id()).await);
+                (nodes[0].leader() == nodes[0].id()).then_some(())
+            };
+            eventually("the first node to lead", leads).await;
+            cluster.stop(2).await;
+            read(&nodes[0], corrupt).await;
+            send(&nodes[0], Command::Deposit(1)).await;
+            assert_eq!(one_answer(&nodes[..2], Ledger::balance).await, 101);
+            assert!(alarm(&shared(&nodes[0])).unwrap().contains("in `balance`"));
+            assert_eq!(alarm(&shared(&nodes[1])), None);
+            assert!(fs::is_present(cluster.dir(1).join("audit/0/disputed.cbor")));
+
+            nodes[2] = cluster.restart(2, Ledger::default()).await.unwrap();
+            assert_eq!(one_answer(&nodes, Ledger::balance).await, 101);
         }
+    });
+}
 
-        let leads = async || {
-            drop(nodes[0].transfer(nodes[0].id()).await);
-            (nodes[0].leader() == nodes[0].id()).then_some(())
-        };
-        eventually("the first node to lead", leads).await;
-        cluster.stop(2).await;
-        read(&nodes[0], corrupt).await;
-        send(&nodes[0], Command::Deposit(1)).await;
-        assert_eq!(one_answer(&nodes[..2], Ledger::balance).await, 101);
-        assert!(alarm(&shared(&nodes[0])).unwrap().contains("in `balance`"));
-        assert_eq!(alarm(&shared(&nodes[1])), None);
-        assert!(cluster.dir(1).join("audit/0/disputed.cbor").exists());
+#[test]
+fn dispute_outlasts_a_restart_and_ends_when_the_voter_returns() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let mut nodes = undecided(&cluster).await;
+        nodes[0] = cluster.open(0, Ledger::default()).await.unwrap();
+        assert!(shared(&nodes[0]).is_diverged());
+        waits_for_a_choice(&nodes).await;
 
-        nodes[2] = cluster.restart(2, Ledger::default()).await.unwrap();
+        nodes.push(cluster.restart(2, Ledger::default()).await.unwrap());
         assert_eq!(one_answer(&nodes, Ledger::balance).await, 101);
-    }
+    });
 }
 
-#[tokio::test]
-async fn dispute_outlasts_a_restart_and_ends_when_the_voter_returns() {
-    let cluster = TestCluster::new(3).unwrap();
-    let mut nodes = undecided(&cluster).await;
-    nodes[0] = cluster.open(0, Ledger::default()).await.unwrap();
-    assert!(shared(&nodes[0]).is_diverged());
-    waits_for_a_choice(&nodes).await;
+#[test]
+fn operator_chooses_either_state() {
+    simulate(async {
+        for (index, balance) in [(0, 1101), (1, 101)] {
+            let cluster = TestCluster::new(3).unwrap();
+            let nodes = undecided(&cluster).await;
+            assert!(matches!(keep_state(&nodes[index]).await, Answer::StateKept(_)));
+            assert_eq!(one_answer(&nodes, Ledger::balance).await, balance);
 
-    nodes.push(cluster.restart(2, Ledger::default()).await.unwrap());
-    assert_eq!(one_answer(&nodes, Ledger::balance).await, 101);
+            assert!(fs::is_present(cluster.dir(index).join("audit/0/disputed.cbor")));
+            assert!(matches!(keep_state(&nodes[index]).await, Answer::Error(_)));
+        }
+    });
 }
 
-#[tokio::test]
-async fn operator_chooses_either_state() {
-    for (index, balance) in [(0, 1101), (1, 101)] {
+#[test]
+fn lost_voter_is_replaced_during_a_dispute_and_decides_it() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let mut nodes = undecided(&cluster).await;
+        fs::remove_dir_all(cluster.dir(2)).unwrap();
+
+        nodes.push(cluster.restart(2, Ledger::default()).await.unwrap());
+        assert_eq!(one_answer(&nodes, Ledger::balance).await, 101);
+    });
+}
+
+#[test]
+fn removal_of_the_absent_voter_decides_nothing() {
+    simulate(async {
         let cluster = TestCluster::new(3).unwrap();
         let nodes = undecided(&cluster).await;
-        assert!(matches!(keep_state(&nodes[index]).await, Answer::StateKept(_)));
-        assert_eq!(one_answer(&nodes, Ledger::balance).await, balance);
+        nodes[0].reconfigure(Change::Remove(ReplicaId::new(3))).await.unwrap();
 
-        assert!(cluster.dir(index).join("audit/0/disputed.cbor").exists());
-        assert!(matches!(keep_state(&nodes[index]).await, Answer::Error(_)));
-    }
-}
-
-#[tokio::test]
-async fn lost_voter_is_replaced_during_a_dispute_and_decides_it() {
-    let cluster = TestCluster::new(3).unwrap();
-    let mut nodes = undecided(&cluster).await;
-    std::fs::remove_dir_all(cluster.dir(2)).unwrap();
-
-    nodes.push(cluster.restart(2, Ledger::default()).await.unwrap());
-    assert_eq!(one_answer(&nodes, Ledger::balance).await, 101);
-}
-
-#[tokio::test]
-async fn removal_of_the_absent_voter_decides_nothing() {
-    let cluster = TestCluster::new(3).unwrap();
-    let nodes = undecided(&cluster).await;
-    nodes[0].reconfigure(Change::Remove(ReplicaId::new(3))).await.unwrap();
-
-    let checks = || shared(&nodes[0]).metrics().state_checks;
-    let before = checks();
-    eventually("further checks", async || {
-        shared(&nodes[0]).request(crate::mailbox::Control::Recheck);
-        (checks() > before + 3).then_some(())
-    })
-    .await;
-    waits_for_a_choice(&nodes).await;
+        let checks = || shared(&nodes[0]).metrics().state_checks;
+        let before = checks();
+        eventually("further checks", async || {
+            shared(&nodes[0]).request(crate::mailbox::Control::Recheck);
+            (checks() > before + 3).then_some(())
+        })
+        .await;
+        waits_for_a_choice(&nodes).await;
+    });
 }

@@ -1,4 +1,5 @@
-//! Tests of nodes in one process, with real directories and QUIC on loopback.
+//! Tests of nodes in one process, most of them simulated. Those marked `tokio::test` use real
+//! threads, directories and sockets.
 //!
 //! Each file needs private items. Tests of the public API are in `tests/service`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
@@ -37,6 +38,7 @@ use tokio::time::{sleep, timeout};
 use self::support::nodes::{
     Site, Words, count, has_voters, ready, say, start, start_ready, waits_because,
 };
+pub(crate) use self::support::simulation::simulate;
 use super::{AppNode, Health, open};
 use crate::app::{App, Context};
 use crate::settings::{Secret, Settings};

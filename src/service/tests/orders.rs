@@ -1,9 +1,8 @@
 //! Which cluster serves after a restore or a recovery.
 
-use std::fs;
-
 use futures::future::join_all;
 use paxos_core::ids::ClusterId;
+use paxos_env::fs;
 use tokio::sync::mpsc;
 
 use super::support::nodes::{copy, loses_conflict, refusal};
@@ -57,70 +56,77 @@ async fn token(leader: &AppNode<Words>) -> u64 {
 /// **J9** A restored or recovered replica runs for the first time only once each node that it has seen
 /// with other data has answered without it, and a restored one only once a majority of its peers have
 /// durably recorded it. An explicit order ends both waits.
-#[tokio::test]
-async fn j9_backup_restored_on_every_node_gives_one_cluster_once_the_old_one_is_gone() {
-    let site = Site::new().await;
-    let old = site.founded().await;
-    let backup = export(&site, &old[0]).await;
-    stop(&old[..1]).await;
-    restore(&site, 0, &backup);
+#[test]
+fn j9_backup_restored_on_every_node_gives_one_cluster_once_the_old_one_is_gone() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = site.founded().await;
+        let backup = export(&site, &old[0]).await;
+        stop(&old[..1]).await;
+        restore(&site, 0, &backup);
 
-    let early = site.open(0).await;
-    waits_because(&early, "has other data").await;
-    assert_eq!(say(&old[1], "first").await, 2);
-    early.shutdown().await.unwrap();
-    stop(&old).await;
+        let early = site.open(0).await;
+        waits_because(&early, "has other data").await;
+        assert_eq!(say(&old[1], "first").await, 2);
+        early.shutdown().await.unwrap();
+        stop(&old).await;
 
-    let early = site.open(0).await;
-    waits_because(&early, "does not answer and has other data").await;
-    restore(&site, 1, &backup);
-    restore(&site, 2, &backup);
-    let mut nodes = join_all((1..=2).map(|node| site.open_ready(node))).await;
-    nodes.push(early);
-    for (node, expected) in nodes.iter().zip(2..) {
-        assert_eq!(say(node, "first").await, expected);
-    }
-    has_voters(&nodes[2], &[1, 2, 3]).await;
-}
-
-#[tokio::test]
-async fn late_restored_node_waits_for_its_siblings_and_joins_them() {
-    let site = Site::new().await;
-    let old = start_ready(site.listing(4, &[4])).await;
-    say(&old, "first").await;
-    let backup = export(&site, &old).await;
-    for node in 0..3 {
-        service::restore(&backup, &site.dir(node), &site.addresses[node]).unwrap();
-    }
-    let early = join_all((0..2).map(|node| site.open_ready(node))).await;
-    assert_eq!(say(&early[0], "first").await, 2);
-    stop(&early).await;
-
-    let late = site.open(2).await;
-    waits_because(&late, "only 1 of 3 peers").await;
-    let mistyped = supersede::answer(&late.parts.disputes, &[ClusterId::new(7)]).await.unwrap_err();
-    assert!(mistyped.contains("knows no cluster"), "{mistyped}");
-
-    let _early = join_all((0..2).map(|node| site.open_ready(node))).await;
-    assert_eq!(count(&late, "first").await, 2);
-}
-
-#[tokio::test]
-async fn restored_node_that_lists_only_itself_joins_its_sibling_instead_of_founding() {
-    let site = Site::new().await;
-    let old = start_ready(site.listing(4, &[4])).await;
-    say(&old, "first").await;
-    let backup = export(&site, &old).await;
-    let mut order = [0, 1];
-    order.sort_by_cached_key(|&node| {
-        service::restore(&backup, &site.dir(node), &site.addresses[node]).unwrap()
+        let early = site.open(0).await;
+        waits_because(&early, "does not answer and has other data").await;
+        restore(&site, 1, &backup);
+        restore(&site, 2, &backup);
+        let mut nodes = join_all((1..=2).map(|node| site.open_ready(node))).await;
+        nodes.push(early);
+        for (node, expected) in nodes.iter().zip(2..) {
+            assert_eq!(say(node, "first").await, expected);
+        }
+        has_voters(&nodes[2], &[1, 2, 3]).await;
     });
+}
 
-    let [starter, seed] = order;
-    let settings = [site.listing(starter, &order), site.listing(seed, &[seed])];
-    for (node, expected) in join_all(settings.map(start_ready)).await.iter().zip(2..) {
-        assert_eq!(say(node, "first").await, expected);
-    }
+#[test]
+fn late_restored_node_waits_for_its_siblings_and_joins_them() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = start_ready(site.listing(4, &[4])).await;
+        say(&old, "first").await;
+        let backup = export(&site, &old).await;
+        for node in 0..3 {
+            service::restore(&backup, &site.dir(node), &site.addresses[node]).unwrap();
+        }
+        let early = join_all((0..2).map(|node| site.open_ready(node))).await;
+        assert_eq!(say(&early[0], "first").await, 2);
+        stop(&early).await;
+
+        let late = site.open(2).await;
+        waits_because(&late, "only 1 of 3 peers").await;
+        let mistyped =
+            supersede::answer(&late.parts.disputes, &[ClusterId::new(7)]).await.unwrap_err();
+        assert!(mistyped.contains("knows no cluster"), "{mistyped}");
+
+        let _early = join_all((0..2).map(|node| site.open_ready(node))).await;
+        assert_eq!(count(&late, "first").await, 2);
+    });
+}
+
+#[test]
+fn restored_node_that_lists_only_itself_joins_its_sibling_instead_of_founding() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = start_ready(site.listing(4, &[4])).await;
+        say(&old, "first").await;
+        let backup = export(&site, &old).await;
+        let mut order = [0, 1];
+        order.sort_by_cached_key(|&node| {
+            service::restore(&backup, &site.dir(node), &site.addresses[node]).unwrap()
+        });
+
+        let [starter, seed] = order;
+        let settings = [site.listing(starter, &order), site.listing(seed, &[seed])];
+        for (node, expected) in join_all(settings.map(start_ready)).await.iter().zip(2..) {
+            assert_eq!(say(node, "first").await, expected);
+        }
+    });
 }
 
 #[tokio::test]
@@ -142,125 +148,137 @@ async fn printed_order_starts_a_waiting_restore_and_stops_the_old_cluster() {
 
 /// **J10** A member stops when an order that binds its cluster is announced by a cluster that may
 /// serve. A stopped directory does not start again by itself.
-#[tokio::test]
-async fn j10_lost_majority_that_returns_after_a_recovery_stops_and_can_be_recovered() {
-    let site = Site::new().await;
-    let old = site.founded().await;
-    assert_eq!(count(&old[1], "first").await, 1);
-    stop(&old).await;
-    recover(&site, 0);
-    let recovered = site.open_ready(0).await;
-    assert_eq!(say(&recovered, "later").await, 1);
+#[test]
+fn j10_lost_majority_that_returns_after_a_recovery_stops_and_can_be_recovered() {
+    simulate(async {
+        let site = Site::new().await;
+        let old = site.founded().await;
+        assert_eq!(count(&old[1], "first").await, 1);
+        stop(&old).await;
+        recover(&site, 0);
+        let recovered = site.open_ready(0).await;
+        assert_eq!(say(&recovered, "later").await, 1);
 
-    // Release 0.3 leaves only the old log as a trace of the order.
-    recovered.shutdown().await.unwrap();
-    fs::remove_file(site.dir(0).join("replica/lineage.json")).unwrap();
-    let recovered = site.open_ready(0).await;
+        // Release 0.3 leaves only the old log as a trace of the order.
+        recovered.shutdown().await.unwrap();
+        fs::remove_file(site.dir(0).join("replica/lineage.json")).unwrap();
+        let recovered = site.open_ready(0).await;
 
-    let returned = join_all((1..=2).map(|node| site.open(node))).await;
-    join_all(returned.iter().map(loses_conflict)).await;
-    assert_eq!(say(&recovered, "later").await, 2);
-    assert!(refusal(site.settings(1)).await.contains("an operator has replaced"));
+        let returned = join_all((1..=2).map(|node| site.open(node))).await;
+        join_all(returned.iter().map(loses_conflict)).await;
+        assert_eq!(say(&recovered, "later").await, 2);
+        assert!(refusal(site.settings(1)).await.contains("an operator has replaced"));
 
-    recover(&site, 1);
-    let back = site.open(1).await;
-    follow_advice(&back).await;
-    loses_conflict(&recovered).await;
-    assert_eq!(count(&back, "first").await, 1);
+        recover(&site, 1);
+        let back = site.open(1).await;
+        follow_advice(&back).await;
+        loses_conflict(&recovered).await;
+        assert_eq!(count(&back, "first").await, 1);
+    });
 }
 
-#[tokio::test]
-async fn recoveries_from_two_survivors_refuse_requests_until_an_order_chooses() {
-    let site = Site::new().await;
-    stop(&site.founded().await).await;
-    let mut tokens = Vec::new();
-    for node in 0..2 {
-        recover(&site, node);
-        let alone = start_ready(site.listing(node, &[node])).await;
-        tokens.push(token(&alone).await);
-        alone.shutdown().await.unwrap();
-    }
+#[test]
+fn recoveries_from_two_survivors_refuse_requests_until_an_order_chooses() {
+    simulate(async {
+        let site = Site::new().await;
+        stop(&site.founded().await).await;
+        let mut tokens = Vec::new();
+        for node in 0..2 {
+            recover(&site, node);
+            let alone = start_ready(site.listing(node, &[node])).await;
+            tokens.push(token(&alone).await);
+            alone.shutdown().await.unwrap();
+        }
 
-    let nodes = join_all((0..2).map(|node| site.open(node))).await;
-    for node in &nodes {
-        reports(node, "requests are refused").await;
-        node.execute("refused".to_owned()).await.unwrap_err();
-        node.read(|words| words.0.len()).await.unwrap_err();
-    }
+        let nodes = join_all((0..2).map(|node| site.open(node))).await;
+        for node in &nodes {
+            reports(node, "requests are refused").await;
+            node.execute("refused".to_owned()).await.unwrap_err();
+            node.read(|words| words.0.len()).await.unwrap_err();
+        }
 
-    follow_advice(&nodes[0]).await;
-    loses_conflict(&nodes[1]).await;
-    assert_eq!(say(&nodes[0], "refused").await, 1);
-    tokens.push(token(&nodes[0]).await);
-    assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
+        follow_advice(&nodes[0]).await;
+        loses_conflict(&nodes[1]).await;
+        assert_eq!(say(&nodes[0], "refused").await, 1);
+        tokens.push(token(&nodes[0]).await);
+        assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
+    });
 }
 
-#[tokio::test]
-async fn recovery_drill_on_a_copy_stops_itself_when_it_meets_production() {
-    let site = Site::new().await;
-    let production = site.founded().await;
-    stop(&production[..1]).await;
-    copy(&site, 0, 3);
-    recover(&site, 3);
-    start_ready(site.listing(3, &[3])).await.shutdown().await.unwrap();
+#[test]
+fn recovery_drill_on_a_copy_stops_itself_when_it_meets_production() {
+    simulate(async {
+        let site = Site::new().await;
+        let production = site.founded().await;
+        stop(&production[..1]).await;
+        copy(&site, 0, 3);
+        recover(&site, 3);
+        start_ready(site.listing(3, &[3])).await.shutdown().await.unwrap();
 
-    loses_conflict(&start(site.settings(3).advertise(&site.addresses[3])).await).await;
-    assert_eq!(say(&production[1], "first").await, 2);
+        loses_conflict(&start(site.settings(3).advertise(&site.addresses[3])).await).await;
+        assert_eq!(say(&production[1], "first").await, 2);
+    });
 }
 
 /// **J15** Without an order, a cluster stops only if it claims one with more voters, or if it is the
 /// younger of two that were founded empty, have equally many voters and claim each other.
-#[tokio::test]
-async fn j15_cluster_of_a_wiped_seed_stops_and_keeps_its_data_for_an_order() {
-    let site = Site::new().await;
-    let established = site.founded().await;
-    site.wipe(0, &established[0]).await;
-    stop(&established).await;
-    let second = start_ready(site.listing(0, &[0])).await;
-    say(&second, "second").await;
+#[test]
+fn j15_cluster_of_a_wiped_seed_stops_and_keeps_its_data_for_an_order() {
+    simulate(async {
+        let site = Site::new().await;
+        let established = site.founded().await;
+        site.wipe(0, &established[0]).await;
+        stop(&established).await;
+        let second = start_ready(site.listing(0, &[0])).await;
+        say(&second, "second").await;
 
-    let established = join_all((1..=2).map(|node| site.open_ready(node))).await;
-    loses_conflict(&second).await;
-    assert_eq!(say(&established[0], "first").await, 2);
-    assert!(refusal(site.listing(0, &[0])).await.contains("is established at"));
+        let established = join_all((1..=2).map(|node| site.open_ready(node))).await;
+        loses_conflict(&second).await;
+        assert_eq!(say(&established[0], "first").await, 2);
+        assert!(refusal(site.listing(0, &[0])).await.contains("is established at"));
 
-    service::supersede(&site.dir(0), &[established[0].cluster().unwrap()]).unwrap();
-    let second = start(site.listing(0, &[0])).await;
-    join_all(established.iter().map(loses_conflict)).await;
-    assert_eq!(count(&second, "second").await, 1);
+        service::supersede(&site.dir(0), &[established[0].cluster().unwrap()]).unwrap();
+        let second = start(site.listing(0, &[0])).await;
+        join_all(established.iter().map(loses_conflict)).await;
+        assert_eq!(count(&second, "second").await, 1);
+    });
 }
 
-#[tokio::test]
-async fn unfinished_restore_keeps_the_node_from_starting_empty() {
-    let site = Site::new().await;
-    let record = || RestoreOrder::record(&site.dir(0), &site.addresses[0]).unwrap();
-    record().withdraw().unwrap();
-    site.open(0).await.shutdown().await.unwrap();
+#[test]
+fn unfinished_restore_keeps_the_node_from_starting_empty() {
+    simulate(async {
+        let site = Site::new().await;
+        let record = || RestoreOrder::record(&site.dir(0), &site.addresses[0]).unwrap();
+        record().withdraw().unwrap();
+        site.open(0).await.shutdown().await.unwrap();
 
-    drop(record());
-    record().withdraw().unwrap();
-    assert!(refusal(site.settings(0)).await.contains("a restore into it has not finished"));
+        drop(record());
+        record().withdraw().unwrap();
+        assert!(refusal(site.settings(0)).await.contains("a restore into it has not finished"));
+    });
 }
 
 /// **B12** A leader hands out a fencing token only if its round has reached the floor of its cluster
 /// and, in a successor, a floor of its own. Otherwise it first campaigns again, above the floor.
-#[tokio::test]
-async fn b12_tokens_rise_through_a_recovery_and_two_restores_of_one_backup() {
-    let site = Site::new().await;
-    let mut node = start_ready(site.listing(0, &[0])).await;
-    say(&node, "first").await;
-    let backup = export(&site, &node).await;
-    let mut tokens = vec![token(&node).await];
+#[test]
+fn b12_tokens_rise_through_a_recovery_and_two_restores_of_one_backup() {
+    simulate(async {
+        let site = Site::new().await;
+        let mut node = start_ready(site.listing(0, &[0])).await;
+        say(&node, "first").await;
+        let backup = export(&site, &node).await;
+        let mut tokens = vec![token(&node).await];
 
-    for step in 0..3 {
-        node.shutdown().await.unwrap();
-        if step == 0 {
-            recover(&site, 0);
-        } else {
-            restore(&site, 0, &backup);
+        for step in 0..3 {
+            node.shutdown().await.unwrap();
+            if step == 0 {
+                recover(&site, 0);
+            } else {
+                restore(&site, 0, &backup);
+            }
+            node = start_ready(site.listing(0, &[0])).await;
+            tokens.push(token(&node).await);
         }
-        node = start_ready(site.listing(0, &[0])).await;
-        tokens.push(token(&node).await);
-    }
-    assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
+        assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
+    });
 }

@@ -1,11 +1,11 @@
 //! Restarts with a program that gives old commands another effect.
 
-use std::fs;
-
 use futures::future::join_all;
+use paxos_env::fs;
 
 use super::audits::{alarm, confirmed, one_answer, read, shared, until};
 use super::support::groups::{Counter, add, create, group, settled, sum_of};
+use super::support::simulation::{Scratch, copy_files};
 use super::*;
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateDigest;
@@ -74,61 +74,53 @@ fn record_path(cluster: &TestCluster, index: usize) -> PathBuf {
 /// **H15** A replica that starts below the slot of its record gives no answer, digest or snapshot
 /// until its replay has reproduced the record, a peer's snapshot has replaced that slot, or an
 /// operator has accepted the change.
-#[tokio::test]
-async fn h15_new_price_is_refused_and_the_remedy_keeps_the_past() {
-    for size in [1, 3] {
-        let cluster = sold(size).await;
-        for node in open_new(&cluster, size).await {
-            refuses(&node, "changed `total`").await;
-            node.node().unwrap().snapshot().await.unwrap_err();
-        }
+#[test]
+fn h15_new_price_is_refused_and_the_remedy_keeps_the_past() {
+    simulate(async {
+        for size in [1, 3] {
+            let cluster = sold(size).await;
+            for node in open_new(&cluster, size).await {
+                refuses(&node, "changed `total`").await;
+                node.node().unwrap().snapshot().await.unwrap_err();
+            }
 
-        let nodes = cluster.start(Old::default).await.unwrap();
-        assert_eq!(total(&nodes).await, 100);
-        for node in &nodes {
-            node.node().unwrap().snapshot().await.unwrap();
+            let nodes = cluster.start(Old::default).await.unwrap();
+            assert_eq!(total(&nodes).await, 100);
+            for node in &nodes {
+                node.node().unwrap().snapshot().await.unwrap();
+            }
+            let nodes = cluster.start(New::default).await.unwrap();
+            nodes[0].execute(()).await.unwrap();
+            assert_eq!(total(&nodes).await, 102);
         }
-        let nodes = cluster.start(New::default).await.unwrap();
-        nodes[0].execute(()).await.unwrap();
-        assert_eq!(total(&nodes).await, 102);
-    }
+    });
 }
 
-#[tokio::test]
-async fn new_price_is_refused_after_a_kill_of_all_nodes() {
-    for size in [1, 3] {
-        let cluster = sold(size).await;
-        let scratch = tempfile::tempdir().unwrap();
-        let copy = |index: usize| scratch.path().join(index.to_string());
-        // A kill leaves the files as they are while the nodes run.
-        for index in 0..size {
-            until("a record", || record_path(&cluster, index).exists()).await;
-        }
-        for index in 0..size {
-            copy_files(&cluster.dir(index), &copy(index));
-        }
-        stop_all(&cluster, size).await;
-        for index in 0..size {
-            fs::remove_dir_all(cluster.dir(index)).unwrap();
-            fs::rename(copy(index), cluster.dir(index)).unwrap();
-        }
+#[test]
+fn new_price_is_refused_after_a_kill_of_all_nodes() {
+    simulate(async {
+        for size in [1, 3] {
+            let cluster = sold(size).await;
+            let scratch = Scratch::new();
+            let copy = |index: usize| scratch.path().join(index.to_string());
+            // A kill leaves the files as they are while the nodes run.
+            for index in 0..size {
+                until("a record", || fs::is_present(record_path(&cluster, index))).await;
+            }
+            for index in 0..size {
+                copy_files(&cluster.dir(index), &copy(index));
+            }
+            stop_all(&cluster, size).await;
+            for index in 0..size {
+                fs::remove_dir_all(cluster.dir(index)).unwrap();
+                fs::rename(copy(index), cluster.dir(index)).unwrap();
+            }
 
-        for node in open_new(&cluster, size).await {
-            refuses(&node, "changed `total`").await;
+            for node in open_new(&cluster, size).await {
+                refuses(&node, "changed `total`").await;
+            }
         }
-    }
-}
-
-fn copy_files(from: &std::path::Path, to: &std::path::Path) {
-    paxos_storage::private::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().flatten() {
-        if entry.path().is_dir() {
-            copy_files(&entry.path(), &to.join(entry.file_name()));
-        } else {
-            // It may be a socket, or a temporary file that has gone.
-            let _ = fs::copy(entry.path(), to.join(entry.file_name()));
-        }
-    }
+    });
 }
 
 #[test]
@@ -139,7 +131,7 @@ fn last_command_is_recorded_by_a_shutdown_and_by_an_exit_without_one() {
         let slot = runtime().block_on(async {
             let nodes = cluster.start(Old::default).await.unwrap();
             sell_hundred(&nodes).await;
-            until("a record", || record_path(&cluster, 0).exists()).await;
+            until("a record", || fs::is_present(record_path(&cluster, 0))).await;
 
             let applied = nodes[0].execute_at(()).await.unwrap();
             if shuts_down {
@@ -154,108 +146,123 @@ fn last_command_is_recorded_by_a_shutdown_and_by_an_exit_without_one() {
     }
 }
 
-#[tokio::test]
-async fn rolling_upgrade_to_a_new_price_keeps_the_past() {
-    let cluster = sold(3).await;
-    let mut upgraded = Vec::new();
-    for index in 0..3 {
-        let node = cluster.open(index, New::default()).await.unwrap();
-        assert_eq!(read(&node, |till| till.total).await, 100);
-        upgraded.push(node);
-    }
-    assert!(alarm(&shared(&upgraded[0])).unwrap().contains("replaying the log"));
-    assert_eq!(total(&upgraded).await, 100);
-    assert_eq!(total(&cluster.start(New::default).await.unwrap()).await, 100);
+#[test]
+fn rolling_upgrade_to_a_new_price_keeps_the_past() {
+    simulate(async {
+        let cluster = sold(3).await;
+        let mut upgraded = Vec::new();
+        for index in 0..3 {
+            let node = cluster.open(index, New::default()).await.unwrap();
+            assert_eq!(read(&node, |till| till.total).await, 100);
+            upgraded.push(node);
+        }
+        assert!(alarm(&shared(&upgraded[0])).unwrap().contains("replaying the log"));
+        assert_eq!(total(&upgraded).await, 100);
+        assert_eq!(total(&cluster.start(New::default).await.unwrap()).await, 100);
+    });
 }
 
-#[tokio::test]
-async fn releases_that_differ_on_a_new_command_wait_for_the_third_voter() {
-    let cluster = sold(3).await;
-    let first = cluster.restart(0, New::default()).await.unwrap();
-    // Until its repair is confirmed it replays from the start, and loses the dispute at once.
-    confirmed(&shared(&first)).await;
-    cluster.stop(1).await;
-    eventually("a command", async || first.execute(()).await.ok()).await;
-    until("the dispute", || first.health().to_string().contains("keep-state")).await;
+#[test]
+fn releases_that_differ_on_a_new_command_wait_for_the_third_voter() {
+    simulate(async {
+        let cluster = sold(3).await;
+        let first = cluster.restart(0, New::default()).await.unwrap();
+        // Until its repair is confirmed it replays from the start, and loses the dispute at once.
+        confirmed(&shared(&first)).await;
+        cluster.stop(1).await;
+        eventually("a command", async || first.execute(()).await.ok()).await;
+        until("the dispute", || first.health().to_string().contains("keep-state")).await;
 
-    let second = cluster.restart(1, New::default()).await.unwrap();
-    assert!((101..200).contains(&total(&[first, second]).await));
+        let second = cluster.restart(1, New::default()).await.unwrap();
+        assert!((101..200).contains(&total(&[first, second]).await));
+    });
 }
 
-#[tokio::test]
-async fn node_that_missed_the_commands_does_not_spread_their_new_effect() {
-    let cluster = TestCluster::new(3).unwrap();
-    let nodes = cluster.start(Old::default).await.unwrap();
-    cluster.stop(2).await;
-    sell_hundred(&nodes[..2]).await;
+#[test]
+fn node_that_missed_the_commands_does_not_spread_their_new_effect() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let nodes = cluster.start(Old::default).await.unwrap();
+        cluster.stop(2).await;
+        sell_hundred(&nodes[..2]).await;
 
-    for _ in 0..2 {
+        for _ in 0..2 {
+            let nodes = open_new(&cluster, 3).await;
+            refuses(&nodes[0], "changed `total`").await;
+            refuses(&nodes[2], "of another member").await;
+        }
+
+        // One node of the previous release repairs the others.
         let nodes = open_new(&cluster, 3).await;
-        refuses(&nodes[0], "changed `total`").await;
-        refuses(&nodes[2], "of another member").await;
-    }
-
-    // One node of the previous release repairs the others.
-    let nodes = open_new(&cluster, 3).await;
-    let old = cluster.restart(0, Old::default()).await.unwrap();
-    assert_eq!(total(&nodes[1..]).await, 100);
-    confirmed(&shared(&old)).await;
+        let old = cluster.restart(0, Old::default()).await.unwrap();
+        assert_eq!(total(&nodes[1..]).await, 100);
+        confirmed(&shared(&old)).await;
+    });
 }
 
-#[tokio::test]
-async fn changed_initial_state_fails_ready_until_it_is_accepted() {
-    let mut cluster = sold(1).await;
-    let changed = || Old { total: 5, ..Old::default() };
-    let error = cluster.start(changed).await.unwrap_err();
-    assert!(matches!(error, ServiceError::ChangedReplay(why) if why.contains("`total`")));
+#[test]
+fn changed_initial_state_fails_ready_until_it_is_accepted() {
+    simulate(async {
+        let mut cluster = sold(1).await;
+        let changed = || Old { total: 5, ..Old::default() };
+        let error = cluster.start(changed).await.unwrap_err();
+        assert!(matches!(error, ServiceError::ChangedReplay(why) if why.contains("`total`")));
 
-    for value in ["true", "false"] {
-        let settings = cluster.settings_mut();
-        *settings = settings.clone().with_vars([("PAXOS_ACCEPT_CHANGED_REPLAY", value)]).unwrap();
-        assert_eq!(total(&cluster.start(changed).await.unwrap()).await, 105);
-    }
+        for value in ["true", "false"] {
+            let settings = cluster.settings_mut();
+            *settings =
+                settings.clone().with_vars([("PAXOS_ACCEPT_CHANGED_REPLAY", value)]).unwrap();
+            assert_eq!(total(&cluster.start(changed).await.unwrap()).await, 105);
+        }
+    });
 }
 
-#[tokio::test]
-async fn own_digest_may_change_and_hides_no_change() {
-    let cluster = TestCluster::new(1).unwrap();
-    sell_hundred(&cluster.start(|| Old { total: 0, has_digest: true }).await.unwrap()).await;
+#[test]
+fn own_digest_may_change_and_hides_no_change() {
+    simulate(async {
+        let cluster = TestCluster::new(1).unwrap();
+        sell_hundred(&cluster.start(|| Old { total: 0, has_digest: true }).await.unwrap()).await;
 
-    // The first has the old digest of another total, and the second another digest of the old total.
-    let free = |total| Till::<0> { total, has_digest: true };
-    refuses(&cluster.open(0, free(101)).await.unwrap(), "changed `total`").await;
-    assert_eq!(total(&cluster.start(|| free(100)).await.unwrap()).await, 100);
+        // The first has the old digest of another total, and the second another digest of the old total.
+        let free = |total| Till::<0> { total, has_digest: true };
+        refuses(&cluster.open(0, free(101)).await.unwrap(), "changed `total`").await;
+        assert_eq!(total(&cluster.start(|| free(100)).await.unwrap()).await, 100);
+    });
 }
 
-#[tokio::test]
-async fn damaged_record_is_a_warning() {
-    let cluster = sold(1).await;
-    cluster.stop(0).await;
-    let mut record = fs::read(record_path(&cluster, 0)).unwrap();
-    record[20] ^= 1;
-    fs::write(record_path(&cluster, 0), record).unwrap();
+#[test]
+fn damaged_record_is_a_warning() {
+    simulate(async {
+        let cluster = sold(1).await;
+        cluster.stop(0).await;
+        let mut record = fs::read(record_path(&cluster, 0)).unwrap();
+        record[20] ^= 1;
+        fs::write(record_path(&cluster, 0), record).unwrap();
 
-    let nodes = cluster.start(Old::default).await.unwrap();
-    assert_eq!(total(&nodes).await, 100);
-    assert!(nodes[0].prometheus().contains("replay_not_checked"));
+        let nodes = cluster.start(Old::default).await.unwrap();
+        assert_eq!(total(&nodes).await, 100);
+        assert!(nodes[0].prometheus().contains("replay_not_checked"));
+    });
 }
 
-#[tokio::test]
-async fn created_group_refuses_a_changed_replay_and_its_record_goes_with_it() {
-    let site = Site::new().await;
-    let start = async |initial| {
-        let kinds = Kinds::new().app("sum", move |_| Counter(initial));
-        Opener::new(site.listing(0, &[0])).kinds(kinds).host().await.unwrap()
-    };
-    let host = start(0).await;
-    create(&host, [1], "sum").await;
-    add(&host, 1, 100).await;
-    host.shutdown().await.unwrap();
+#[test]
+fn created_group_refuses_a_changed_replay_and_its_record_goes_with_it() {
+    simulate(async {
+        let site = Site::new().await;
+        let start = async |initial| {
+            let kinds = Kinds::new().app("sum", move |_| Counter(initial));
+            Opener::new(site.listing(0, &[0])).kinds(kinds).host().await.unwrap()
+        };
+        let host = start(0).await;
+        create(&host, [1], "sum").await;
+        add(&host, 1, 100).await;
+        host.shutdown().await.unwrap();
 
-    let host = start(5).await;
-    until("the refusal", || host.health().to_string().contains("changed `self`")).await;
-    sum_of(&host, 1).await.read(|sum| sum.0).await.unwrap_err();
+        let host = start(5).await;
+        until("the refusal", || host.health().to_string().contains("changed `self`")).await;
+        sum_of(&host, 1).await.read(|sum| sum.0).await.unwrap_err();
 
-    settled(async || host.retire(group(1)).await).await.unwrap();
-    until("the deletion", || !site.dir(0).join("audit/1").exists()).await;
+        settled(async || host.retire(group(1)).await).await.unwrap();
+        until("the deletion", || !fs::is_present(site.dir(0).join("audit/1"))).await;
+    });
 }

@@ -69,52 +69,54 @@ fn stored_id(host: &HostService) -> Option<ReplicaId> {
     host.host()?.replica_of(group(1))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_hosts_grow_to_five_and_shrink_again_under_load() {
-    const GROUPS: u64 = 5;
-    let site = Site::new().await;
-    let founders = site.ready_hosts([0, 1, 2]).await;
-    let first = &founders[0];
-    create(first, 1..=GROUPS, "sum").await;
+#[test]
+fn three_hosts_grow_to_five_and_shrink_again_under_load() {
+    simulate(async {
+        const GROUPS: u64 = 5;
+        let site = Site::new().await;
+        let founders = site.ready_hosts([0, 1, 2]).await;
+        let first = &founders[0];
+        create(first, 1..=GROUPS, "sum").await;
 
-    let cycle = async |round| {
-        let joiners = join_all([3, 4].map(|host| {
-            let dir = Some(site.dir(host).with_extension(format!("{round}")));
-            ready_host(Settings { dir, ..site.settings(host) })
-        }));
-        let joiners = joiners.await;
-        eventually("the joiners' shares", async || {
-            drop(first.rebalance().await);
-            let has_share = |host: &HostService| host.host().unwrap().groups().len() > 3;
-            let is_still = first.placements().iter().all(|placement| !placement.is_moving);
-            (is_still && joiners.iter().all(has_share)).then_some(())
-        })
-        .await;
-
-        for joiner in joiners {
-            let id = joiner.id().unwrap();
-            eventually("the removal", async || {
-                drop(first.remove_host(id).await);
-                (!first.hosts()?.contains(id)).then_some(())
+        let cycle = async |round| {
+            let joiners = join_all([3, 4].map(|host| {
+                let dir = Some(site.dir(host).with_extension(format!("{round}")));
+                ready_host(Settings { dir, ..site.settings(host) })
+            }));
+            let joiners = joiners.await;
+            eventually("the joiners' shares", async || {
+                drop(first.rebalance().await);
+                let has_share = |host: &HostService| host.host().unwrap().groups().len() > 3;
+                let is_still = first.placements().iter().all(|placement| !placement.is_moving);
+                (is_still && joiners.iter().all(has_share)).then_some(())
             })
             .await;
-            drop(joiner.shutdown().await);
-        }
-        all_moved_to(first, &[1, 2, 3]).await;
-    };
-    let cycles = async {
-        for round in 0..rounds(1) {
-            cycle(round).await;
-        }
-    };
-    under_load(first, GROUPS, cycles).await;
 
-    // Every quorum now needs both of the others.
-    let totals = join_all((1..=GROUPS).map(|number| total(first, number))).await;
-    first.shutdown().await.unwrap();
-    for (number, expected) in (1..).zip(totals) {
-        assert!(total(&founders[1], number).await >= expected && expected > number);
-    }
+            for joiner in joiners {
+                let id = joiner.id().unwrap();
+                eventually("the removal", async || {
+                    drop(first.remove_host(id).await);
+                    (!first.hosts()?.contains(id)).then_some(())
+                })
+                .await;
+                drop(joiner.shutdown().await);
+            }
+            all_moved_to(first, &[1, 2, 3]).await;
+        };
+        let cycles = async {
+            for round in 0..rounds(1) {
+                cycle(round).await;
+            }
+        };
+        under_load(first, GROUPS, cycles).await;
+
+        // Every quorum now needs both of the others.
+        let totals = join_all((1..=GROUPS).map(|number| total(first, number))).await;
+        first.shutdown().await.unwrap();
+        for (number, expected) in (1..).zip(totals) {
+            assert!(total(&founders[1], number).await >= expected && expected > number);
+        }
+    });
 }
 
 /// Moves a replica between two hosts while old frames keep arriving. If `crashes`, a host loses
@@ -164,64 +166,70 @@ async fn move_back_and_forth(crashes: bool) {
     under_load(&first, 1, moves).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replica_moves_back_and_forth_among_delayed_frames() {
-    Box::pin(move_back_and_forth(false)).await;
+#[test]
+fn replica_moves_back_and_forth_among_delayed_frames() {
+    simulate(async {
+        Box::pin(move_back_and_forth(false)).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replica_moves_back_and_forth_with_a_crash_at_each_change_of_meta() {
-    Box::pin(move_back_and_forth(true)).await;
+#[test]
+fn replica_moves_back_and_forth_with_a_crash_at_each_change_of_meta() {
+    simulate(async {
+        Box::pin(move_back_and_forth(true)).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn offline_host_sees_departure_and_return_together_and_is_called_by_either_id() {
-    let site = Site::new().await;
-    let start = async |host| {
-        let mut settings = site.settings(host);
-        settings.host.balance_leaders = false;
-        let node = Opener::new(settings).kinds(kinds()).app(Words::default()).await.unwrap();
-        ready(&node).await;
-        node.host().clone()
-    };
-    let mut hosts = join_all((0..3).map(start)).await;
-    create(&hosts[0], [1], "sum").await;
-    assert_eq!(add(&hosts[2], 1, 10).await, 11);
-    sum_of(&hosts[2], 1).await.node().snapshot().await.unwrap();
-    hosts.push(start(3).await);
-    let [third, fourth] = [2, 3].map(|host| hosts[host].id().unwrap());
+#[test]
+fn offline_host_sees_departure_and_return_together_and_is_called_by_either_id() {
+    simulate(async {
+        let site = Site::new().await;
+        let start = async |host| {
+            let mut settings = site.settings(host);
+            settings.host.balance_leaders = false;
+            let node = Opener::new(settings).kinds(kinds()).app(Words::default()).await.unwrap();
+            ready(&node).await;
+            node.host().clone()
+        };
+        let mut hosts = join_all((0..3).map(start)).await;
+        create(&hosts[0], [1], "sum").await;
+        assert_eq!(add(&hosts[2], 1, 10).await, 11);
+        sum_of(&hosts[2], 1).await.node().snapshot().await.unwrap();
+        hosts.push(start(3).await);
+        let [third, fourth] = [2, 3].map(|host| hosts[host].id().unwrap());
 
-    hosts[2].shutdown().await.unwrap();
-    shift(&hosts[0], third, fourth).await;
-    // The next replica needs a snapshot.
-    for host in [0, 1, 3] {
-        let sum = sum_of(&hosts[host], 1).await;
-        eventually("a snapshot", async || sum.node().snapshot().await.ok()).await;
-        sum.node().trim(None).await.unwrap();
-    }
-    settled(async || hosts[0].move_replica(group(1), fourth, third).await).await.unwrap();
-    hosts[2] = start(2).await;
-    all_moved_to(&hosts[0], &[1, 2, 3]).await;
+        hosts[2].shutdown().await.unwrap();
+        shift(&hosts[0], third, fourth).await;
+        // The next replica needs a snapshot.
+        for host in [0, 1, 3] {
+            let sum = sum_of(&hosts[host], 1).await;
+            eventually("a snapshot", async || sum.node().snapshot().await.ok()).await;
+            sum.node().trim(None).await.unwrap();
+        }
+        settled(async || hosts[0].move_replica(group(1), fourth, third).await).await.unwrap();
+        hosts[2] = start(2).await;
+        all_moved_to(&hosts[0], &[1, 2, 3]).await;
 
-    // This start replays a catalog in which the host's replica is obsolete at first.
-    hosts[2].shutdown().await.unwrap();
-    hosts[2] = start(2).await;
-    assert_eq!(total(&hosts[2], 1).await, 11);
-    let returned = stored_id(&hosts[2]).unwrap();
-    assert!(returned != third && hosts[0].host_of(returned) == third);
+        // This start replays a catalog in which the host's replica is obsolete at first.
+        hosts[2].shutdown().await.unwrap();
+        hosts[2] = start(2).await;
+        assert_eq!(total(&hosts[2], 1).await, 11);
+        let returned = stored_id(&hosts[2]).unwrap();
+        assert!(returned != third && hosts[0].host_of(returned) == third);
 
-    let others = join_all(hosts[..2].iter().map(|host| sum_of(host, 1))).await;
-    let routed = settled(async || hosts[0].group::<Counter>(group(1)).await).await.unwrap();
-    eventually("the returned replica to lead", async || {
-        join_all(others.iter().map(|sum| sum.node().transfer(third))).await;
-        let ballot = others[0].node().watch().borrow().leader?;
-        (ballot.leader() == returned && routed.leader() == Some(third)).then_some(())
-    })
-    .await;
+        let others = join_all(hosts[..2].iter().map(|host| sum_of(host, 1))).await;
+        let routed = settled(async || hosts[0].group::<Counter>(group(1)).await).await.unwrap();
+        eventually("the returned replica to lead", async || {
+            join_all(others.iter().map(|sum| sum.node().transfer(third))).await;
+            let ballot = others[0].node().watch().borrow().leader?;
+            (ballot.leader() == returned && routed.leader() == Some(third)).then_some(())
+        })
+        .await;
 
-    hosts[2].serve_calls(|_, _| at_once(Bytes::from("third")).boxed());
-    let call = async || hosts[0].call(returned, Bytes::new(), PATIENCE).await.ok();
-    assert_eq!(eventually("a reply", call).await, "third");
+        hosts[2].serve_calls(|_, _| at_once(Bytes::from("third")).boxed());
+        let call = async || hosts[0].call(returned, Bytes::new(), PATIENCE).await.ok();
+        assert_eq!(eventually("a reply", call).await, "third");
+    });
 }
 
 /// Counts commands in a state that outlives its replica, as one in files would.
@@ -250,32 +258,34 @@ impl StateMachine for Lasting {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn durable_state_machine_continues_from_the_state_of_the_earlier_replica() {
-    let site = Site::new().await;
-    let start = async |host| {
-        let machine = Lasting::default();
-        let kinds = Kinds::new().machine("lasting", move |_| machine.clone());
-        let host = Opener::new(site.settings(host)).kinds(kinds).host().await.unwrap();
-        timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
-        host
-    };
-    let mut hosts = join_all((0..3).map(start)).await;
-    create(&hosts[0], [1], "lasting").await;
-    hosts.push(start(3).await);
+#[test]
+fn durable_state_machine_continues_from_the_state_of_the_earlier_replica() {
+    simulate(async {
+        let site = Site::new().await;
+        let start = async |host| {
+            let machine = Lasting::default();
+            let kinds = Kinds::new().machine("lasting", move |_| machine.clone());
+            let host = Opener::new(site.settings(host)).kinds(kinds).host().await.unwrap();
+            timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
+            host
+        };
+        let mut hosts = join_all((0..3).map(start)).await;
+        create(&hosts[0], [1], "lasting").await;
+        hosts.push(start(3).await);
 
-    let client = async |host: usize| {
-        settled(async || hosts[host].node::<Lasting>(group(1)).await).await.unwrap().client()
-    };
-    for [from, to] in [[2, 3], [3, 2]] {
-        let old = client(from).await;
-        eventually("a reply", async || old.execute(()).await.ok()).await;
-        shift(&hosts[0], hosts[from].id().unwrap(), hosts[to].id().unwrap()).await;
-    }
+        let client = async |host: usize| {
+            settled(async || hosts[host].node::<Lasting>(group(1)).await).await.unwrap().client()
+        };
+        for [from, to] in [[2, 3], [3, 2]] {
+            let old = client(from).await;
+            eventually("a reply", async || old.execute(()).await.ok()).await;
+            shift(&hosts[0], hosts[from].id().unwrap(), hosts[to].id().unwrap()).await;
+        }
 
-    let stayed = client(0).await;
-    let returned = client(2).await;
-    let expected = eventually("a count", async || stayed.query(()).await.ok()).await;
-    assert_eq!(eventually("a count", async || returned.query(()).await.ok()).await, expected);
-    assert!(expected >= 2);
+        let stayed = client(0).await;
+        let returned = client(2).await;
+        let expected = eventually("a count", async || stayed.query(()).await.ok()).await;
+        assert_eq!(eventually("a count", async || returned.query(()).await.ok()).await, expected);
+        assert!(expected >= 2);
+    });
 }

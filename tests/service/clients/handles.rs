@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::support::nodes::{Site, Words, Words3, count, has_voters, say};
+use crate::support::simulation::simulate;
 
 /// Returns the leader, then the followers.
 async fn by_role(nodes: &Words3) -> Words3 {
@@ -31,54 +32,58 @@ impl Drop for Cancelled {
     }
 }
 
-#[tokio::test]
-async fn leader_task_moves_with_the_leadership_under_a_rising_token() {
-    let site = Site::new().await;
-    let nodes = site.founded().await;
-    let (start, mut started) = mpsc::unbounded_channel();
-    let (end, mut ended) = mpsc::unbounded_channel();
-    for node in &nodes {
-        let id = node.id();
-        let start = start.clone();
-        let end = end.clone();
-        node.while_leading(move |leading| {
-            start.send((id, leading.token())).unwrap();
-            let cancelled = Cancelled(end.clone(), leading.token());
-            async move {
-                let _cancelled = cancelled;
-                core::future::pending::<()>().await;
-            }
-        });
-    }
+#[test]
+fn leader_task_moves_with_the_leadership_under_a_rising_token() {
+    simulate(async {
+        let site = Site::new().await;
+        let nodes = site.founded().await;
+        let (start, mut started) = mpsc::unbounded_channel();
+        let (end, mut ended) = mpsc::unbounded_channel();
+        for node in &nodes {
+            let id = node.id();
+            let start = start.clone();
+            let end = end.clone();
+            node.while_leading(move |leading| {
+                start.send((id, leading.token())).unwrap();
+                let cancelled = Cancelled(end.clone(), leading.token());
+                async move {
+                    let _cancelled = cancelled;
+                    core::future::pending::<()>().await;
+                }
+            });
+        }
 
-    let (first, token) = timeout(PATIENCE, started.recv()).await.unwrap().unwrap();
-    let followers: Vec<_> = nodes.iter().filter(|node| node.id() != first).collect();
-    let ballot = followers[0].transfer(followers[1].id()).await.unwrap();
-    assert_eq!(Some(ballot.leader()), followers[1].id());
-    assert_eq!(timeout(PATIENCE, ended.recv()).await.unwrap(), Some(token));
+        let (first, token) = timeout(PATIENCE, started.recv()).await.unwrap().unwrap();
+        let followers: Vec<_> = nodes.iter().filter(|node| node.id() != first).collect();
+        let ballot = followers[0].transfer(followers[1].id()).await.unwrap();
+        assert_eq!(Some(ballot.leader()), followers[1].id());
+        assert_eq!(timeout(PATIENCE, ended.recv()).await.unwrap(), Some(token));
 
-    let (second, next) = timeout(PATIENCE, started.recv()).await.unwrap().unwrap();
-    assert!(second == followers[1].id() && next > token);
-    followers[1].shutdown().await.unwrap();
-    assert_eq!(timeout(PATIENCE, ended.recv()).await.unwrap(), Some(next));
-    assert!(matches!(followers[1].health(), Health::Stopped(_)));
+        let (second, next) = timeout(PATIENCE, started.recv()).await.unwrap().unwrap();
+        assert!(second == followers[1].id() && next > token);
+        followers[1].shutdown().await.unwrap();
+        assert_eq!(timeout(PATIENCE, ended.recv()).await.unwrap(), Some(next));
+        assert!(matches!(followers[1].health(), Health::Stopped(_)));
+    });
 }
 
-#[tokio::test]
-async fn follower_removes_the_leader_and_then_itself() {
-    let site = Site::new().await;
-    let [leader, follower, last] = by_role(&site.founded().await).await;
-    let unknown = follower.reconfigure(Change::Remove(ReplicaId::new(9))).await;
-    assert_eq!(unknown, Err(OperationError::Refused("replica 9 is not a member".into())));
+#[test]
+fn follower_removes_the_leader_and_then_itself() {
+    simulate(async {
+        let site = Site::new().await;
+        let [leader, follower, last] = by_role(&site.founded().await).await;
+        let unknown = follower.reconfigure(Change::Remove(ReplicaId::new(9))).await;
+        assert_eq!(unknown, Err(OperationError::Refused("replica 9 is not a member".into())));
 
-    for removed in [&leader, &follower] {
-        follower.reconfigure(Change::Remove(removed.id().unwrap())).await.unwrap();
-        let error = timeout(PATIENCE, removed.stopped()).await.unwrap().to_string();
-        assert!(error.contains("removed from the cluster"), "{error}");
-    }
+        for removed in [&leader, &follower] {
+            follower.reconfigure(Change::Remove(removed.id().unwrap())).await.unwrap();
+            let error = timeout(PATIENCE, removed.stopped()).await.unwrap().to_string();
+            assert!(error.contains("removed from the cluster"), "{error}");
+        }
 
-    has_voters(&last, &[last.id().unwrap().number()]).await;
-    assert_eq!(count(&last, "first").await, 1);
+        has_voters(&last, &[last.id().unwrap().number()]).await;
+        assert_eq!(count(&last, "first").await, 1);
+    });
 }
 
 #[derive(Deserialize, Serialize)]
@@ -92,32 +97,34 @@ impl Query<Words> for Count {
     }
 }
 
-#[tokio::test]
-async fn remote_client_follows_the_cluster_to_addresses_that_it_was_never_given() {
-    let site = Site::new().await;
-    let nodes = site.founded().await;
-    let mut settings = site.listing(0, &[0]);
-    settings.dir = None;
-    let client = connect::<Words>(settings).await.unwrap().with_timeout(PATIENCE);
-    let session = client.open_session(Duration::from_secs(600)).await.unwrap();
-    let first = RequestNumber::new(1);
-    let request = SessionRequest { session, request: first, acknowledged_below: first };
-    assert_eq!(client.execute_in_session(request, "once".into()).await.unwrap().reply, 1);
+#[test]
+fn remote_client_follows_the_cluster_to_addresses_that_it_was_never_given() {
+    simulate(async {
+        let site = Site::new().await;
+        let nodes = site.founded().await;
+        let mut settings = site.listing(0, &[0]);
+        settings.dir = None;
+        let client = connect::<Words>(settings).await.unwrap().with_timeout(PATIENCE);
+        let session = client.open_session(Duration::from_secs(600)).await.unwrap();
+        let first = RequestNumber::new(1);
+        let request = SessionRequest { session, request: first, acknowledged_below: first };
+        assert_eq!(client.execute_in_session(request, "once".into()).await.unwrap().reply, 1);
 
-    let later: AppNode<Words> = site.open_ready(3).await;
-    later.serve_queries::<Count>();
-    let mut commands = later.commands().await.unwrap();
-    for node in &nodes {
-        later.reconfigure(Change::Remove(node.id().unwrap())).await.unwrap();
-        timeout(PATIENCE, node.stopped()).await.unwrap();
-        assert!(client.execute("moving".into()).await.is_ok());
-    }
-    assert_eq!(client.execute_in_session(request, "once".into()).await.unwrap().reply, 1);
-    assert_eq!(client.query(Count("moving".into())).await, Ok(3));
-    client.close_session(session).await.unwrap();
+        let later: AppNode<Words> = site.open_ready(3).await;
+        later.serve_queries::<Count>();
+        let mut commands = later.commands().await.unwrap();
+        for node in &nodes {
+            later.reconfigure(Change::Remove(node.id().unwrap())).await.unwrap();
+            timeout(PATIENCE, node.stopped()).await.unwrap();
+            assert!(client.execute("moving".into()).await.is_ok());
+        }
+        assert_eq!(client.execute_in_session(request, "once".into()).await.unwrap().reply, 1);
+        assert_eq!(client.query(Count("moving".into())).await, Ok(3));
+        client.close_session(session).await.unwrap();
 
-    say(&later, "last").await;
-    for expected in ["moving", "moving", "moving", "last"] {
-        assert_eq!(commands.next().await.unwrap().command, expected);
-    }
+        say(&later, "last").await;
+        for expected in ["moving", "moving", "moving", "last"] {
+            assert_eq!(commands.next().await.unwrap().command, expected);
+        }
+    });
 }

@@ -1,7 +1,6 @@
 //! A program's own `Transport` or `Storage` under `open`.
 
 use core::task::Poll;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,12 +18,14 @@ use paxos_core::port::{
     Blocking, DiskSpace, Frame, LoadRange, Loaded, Recovered, Sent, Storage, StorageError,
     Transport, TransportCounters, TransportEvent,
 };
+use paxos_env::fs;
 use paxos_storage::Wal;
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
 use crate::support::groups::{add, create, kinds};
 use crate::support::nodes::{Site, Words, alone, connected, has_voters, say, start_ready};
+use crate::support::simulation::simulate;
 
 /// Has only the required methods and `set_members`, and sends every frame twice.
 struct Doubling {
@@ -114,42 +115,47 @@ async fn is_refused(settings: Settings, expected: &str) {
     assert!(error.to_string().contains(expected), "{error}");
 }
 
-#[tokio::test]
-async fn transport_adapter_carries_a_cluster_that_founds_and_heals_itself() {
-    let site = Site::new().await;
-    let network = MemoryNetwork::new();
-    let nodes = join_all((0..3).map(|node| start_ready(over(&network, site.settings(node))))).await;
-    assert_eq!(connected(&site.settings(3)).await.execute("first".into()).await, Ok(1));
+#[test]
+fn transport_adapter_carries_a_cluster_that_founds_and_heals_itself() {
+    simulate(async {
+        let site = Site::new().await;
+        let network = MemoryNetwork::new();
+        let nodes =
+            join_all((0..3).map(|node| start_ready(over(&network, site.settings(node))))).await;
+        assert_eq!(connected(&site.settings(3)).await.execute("first".into()).await, Ok(1));
 
-    site.wipe(0, &nodes[0]).await;
-    let healed = start_ready(over(&network, site.settings(0))).await;
-    has_voters(&healed, &[2, 3, 4]).await;
-    assert_eq!(say(&healed, "first").await, 2);
+        site.wipe(0, &nodes[0]).await;
+        let healed = start_ready(over(&network, site.settings(0))).await;
+        has_voters(&healed, &[2, 3, 4]).await;
+        assert_eq!(say(&healed, "first").await, 2);
 
-    network.isolate(ReplicaId::new(4));
-    eventually("the isolation", async || healed.leader().is_none().then_some(())).await;
+        network.isolate(ReplicaId::new(4));
+        eventually("the isolation", async || healed.leader().is_none().then_some(())).await;
+    });
 }
 
-#[tokio::test]
-async fn storage_adapter_replaces_the_log_one_node_at_a_time_and_survives_a_restart() {
-    let site = Site::new().await;
-    let settings = |node| stored_at("log", site.settings(node));
-    let nodes = join_all([site.settings(0), settings(1), settings(2)].map(start_ready)).await;
-    assert_eq!(say(&nodes[0], "first").await, 1);
+#[test]
+fn storage_adapter_replaces_the_log_one_node_at_a_time_and_survives_a_restart() {
+    simulate(async {
+        let site = Site::new().await;
+        let settings = |node| stored_at("log", site.settings(node));
+        let nodes = join_all([site.settings(0), settings(1), settings(2)].map(start_ready)).await;
+        assert_eq!(say(&nodes[0], "first").await, 1);
 
-    nodes[0].shutdown().await.unwrap();
-    is_refused(settings(0), "it has a write-ahead log").await;
-    fs::remove_dir_all(site.dir(0)).unwrap();
-    let replaced = start_ready(settings(0)).await;
-    has_voters(&replaced, &[2, 3, 4]).await;
+        nodes[0].shutdown().await.unwrap();
+        is_refused(settings(0), "it has a write-ahead log").await;
+        fs::remove_dir_all(site.dir(0)).unwrap();
+        let replaced = start_ready(settings(0)).await;
+        has_voters(&replaced, &[2, 3, 4]).await;
 
-    for node in [&replaced, &nodes[1], &nodes[2]] {
-        node.shutdown().await.unwrap();
-    }
-    is_refused(site.settings(0), "its log is in a storage adapter").await;
-    let nodes = join_all((0..3).map(|node| start_ready(settings(node)))).await;
-    assert_eq!(say(&nodes[0], "first").await, 2);
-    assert!(!site.dir(0).join("replica/data").exists());
+        for node in [&replaced, &nodes[1], &nodes[2]] {
+            node.shutdown().await.unwrap();
+        }
+        is_refused(site.settings(0), "its log is in a storage adapter").await;
+        let nodes = join_all((0..3).map(|node| start_ready(settings(node)))).await;
+        assert_eq!(say(&nodes[0], "first").await, 2);
+        assert!(!fs::is_present(site.dir(0).join("replica/data")));
+    });
 }
 
 #[tokio::test]
@@ -181,36 +187,42 @@ async fn storage_that_is_empty_foreign_or_an_old_copy_is_refused() {
     }
 }
 
-#[tokio::test]
-async fn hosts_on_both_adapters_run_groups_and_each_call_once() {
-    let site = Site::new().await;
-    let network = MemoryNetwork::new();
-    let start_host = async |host| {
-        let settings = over(&network, site.listing(host, &[0, 1]));
-        let options = settings.wal.clone();
-        let settings = settings
-            .storage_adapter(move |dir, format| Wal::open_or_format(dir, format, options.clone()));
-        let host = Opener::new(settings).kinds(kinds()).host().await.unwrap();
-        timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
-        host
-    };
-    let hosts = join_all((0..2).map(start_host)).await;
-    create(&hosts[0], [7], "sum").await;
-    assert_eq!(add(&hosts[1], 7, 1).await, 8);
-
-    let runs = Arc::new(AtomicU32::new(0));
-    let counter = Arc::clone(&runs);
-    hosts[1].serve_calls(move |_, request| {
-        counter.fetch_add(1, Ordering::Relaxed);
-        async { request }.boxed()
-    });
-    let mut sent = 0;
-    for _ in 0..10 {
-        let call = async || {
-            sent += 1;
-            hosts[0].call(hosts[1].id()?, Bytes::new(), PATIENCE).await.ok()
+#[test]
+fn hosts_on_both_adapters_run_groups_and_each_call_once() {
+    simulate(async {
+        let site = Site::new().await;
+        let network = MemoryNetwork::new();
+        let start_host = async |host| {
+            let settings = over(&network, site.listing(host, &[0, 1]));
+            let options = settings.wal.clone();
+            let settings = settings.storage_adapter(move |dir, format| {
+                Wal::open_or_format(dir, format, options.clone())
+            });
+            let host = Opener::new(settings).kinds(kinds()).host().await.unwrap();
+            timeout(PATIENCE, host.ready()).await.unwrap().unwrap();
+            host
         };
-        eventually("an answer", call).await;
-    }
-    assert!((10..=sent).contains(&runs.load(Ordering::Relaxed)), "{runs:?} runs of {sent} calls");
+        let hosts = join_all((0..2).map(start_host)).await;
+        create(&hosts[0], [7], "sum").await;
+        assert_eq!(add(&hosts[1], 7, 1).await, 8);
+
+        let runs = Arc::new(AtomicU32::new(0));
+        let counter = Arc::clone(&runs);
+        hosts[1].serve_calls(move |_, request| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            async { request }.boxed()
+        });
+        let mut sent = 0;
+        for _ in 0..10 {
+            let call = async || {
+                sent += 1;
+                hosts[0].call(hosts[1].id()?, Bytes::new(), PATIENCE).await.ok()
+            };
+            eventually("an answer", call).await;
+        }
+        assert!(
+            (10..=sent).contains(&runs.load(Ordering::Relaxed)),
+            "{runs:?} runs of {sent} calls"
+        );
+    });
 }

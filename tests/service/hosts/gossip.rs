@@ -7,11 +7,13 @@ use futures::future::try_join_all;
 use paxos::LOAD_BYTES_MAX;
 use paxos::service::{HostService, Opener};
 use paxos::settings::Settings;
+use paxos_env::fs;
 use testkit::{PATIENCE, eventually};
 use tokio::time::timeout;
 
 use crate::support::groups::{add, create, group, kinds, total};
 use crate::support::nodes::Site;
+use crate::support::simulation::simulate;
 
 async fn sees(host: &HostService, of: &HostService, load: &str, is_reachable: bool) {
     let look = async || {
@@ -21,49 +23,53 @@ async fn sees(host: &HostService, of: &HostService, load: &str, is_reachable: bo
     eventually(load, look).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn load_reports_spread_and_a_restart_supersedes_them() {
-    let site = Site::new().await;
-    let [a, b, c] = site.ready_hosts([0, 1, 2]).await;
-    c.publish_load("busy".into());
-    c.publish_load(vec![0; LOAD_BYTES_MAX + 1].into());
+#[test]
+fn load_reports_spread_and_a_restart_supersedes_them() {
+    simulate(async {
+        let site = Site::new().await;
+        let [a, b, c] = site.ready_hosts([0, 1, 2]).await;
+        c.publish_load("busy".into());
+        c.publish_load(vec![0; LOAD_BYTES_MAX + 1].into());
 
-    for host in [&a, &b, &c] {
-        sees(host, &c, "busy", true).await;
-    }
+        for host in [&a, &b, &c] {
+            sees(host, &c, "busy", true).await;
+        }
 
-    c.shutdown().await.unwrap();
-    sees(&a, &c, "busy", false).await;
+        c.shutdown().await.unwrap();
+        sees(&a, &c, "busy", false).await;
 
-    let [c] = site.ready_hosts([2]).await;
-    c.publish_load("idle".into());
-    sees(&a, &c, "idle", true).await;
+        let [c] = site.ready_hosts([2]).await;
+        c.publish_load("idle".into());
+        sees(&a, &c, "idle", true).await;
+    });
 }
 
 fn last_write(path: &Path) -> Option<SystemTime> {
-    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-    let own = path.metadata().and_then(|metadata| metadata.modified()).ok();
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let own = fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
     entries.map(|entry| last_write(&entry.path())).chain([own]).max().flatten()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gossip_writes_nothing_to_disk_on_a_drained_host() {
-    let site = Site::new().await;
-    let [a, b, _c] = site.ready_hosts([0, 1, 2]).await;
-    a.host().unwrap().drain().await;
+#[test]
+fn gossip_writes_nothing_to_disk_on_a_drained_host() {
+    simulate(async {
+        let site = Site::new().await;
+        let [a, b, _c] = site.ready_hosts([0, 1, 2]).await;
+        a.host().unwrap().drain().await;
 
-    // A loaded machine may cause an election, which does write.
-    let mut reports = 0;
-    let is_silent = async || {
-        let before = last_write(&site.dir(0)).unwrap();
-        for (from, to) in [(&a, &b), (&b, &a)].repeat(3) {
-            reports += 1;
-            from.publish_load(reports.to_string().into());
-            sees(to, from, &reports.to_string(), true).await;
-        }
-        (last_write(&site.dir(0)) == Some(before)).then_some(())
-    };
-    eventually("six reports without a write", is_silent).await;
+        // A loaded machine may cause an election, which does write.
+        let mut reports = 0;
+        let is_silent = async || {
+            let before = last_write(&site.dir(0)).unwrap();
+            for (from, to) in [(&a, &b), (&b, &a)].repeat(3) {
+                reports += 1;
+                from.publish_load(reports.to_string().into());
+                sees(to, from, &reports.to_string(), true).await;
+            }
+            (last_write(&site.dir(0)) == Some(before)).then_some(())
+        };
+        eventually("six reports without a write", is_silent).await;
+    });
 }
 
 async fn open_all(settings: impl Fn(usize) -> Settings) -> Vec<HostService> {
@@ -117,7 +123,7 @@ async fn five_hosts_restarted_on_new_addresses_with_one_seed_serve_again() {
 
     // A wiped host can replace its predecessor only if the membership has its new address.
     hosts[4].shutdown().await.unwrap();
-    std::fs::remove_dir_all(site.dir(4)).unwrap();
+    fs::remove_dir_all(site.dir(4)).unwrap();
     let joiner = Opener::new(moved(4)).kinds(kinds()).host().await.unwrap();
     timeout(PATIENCE, joiner.ready()).await.unwrap().unwrap();
     assert!(!joiner.hosts().unwrap().contains(hosts[4].id().unwrap()));

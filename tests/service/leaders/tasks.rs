@@ -6,6 +6,7 @@ use tokio::time::timeout;
 
 use crate::support::counters::patient_cluster;
 use crate::support::groups::Counter;
+use crate::support::simulation::simulate;
 
 struct PanicOnDrop;
 
@@ -15,40 +16,42 @@ impl Drop for PanicOnDrop {
     }
 }
 
-#[tokio::test]
-async fn task_that_panics_once_runs_again_under_the_same_leader_and_is_reported() {
-    let cluster = patient_cluster(3);
-    let nodes = cluster.start(Counter::default).await.unwrap();
-    let (restarts_tx, mut restarts) = mpsc::unbounded_channel();
-    let mut tasks = Vec::new();
-    for (index, node) in nodes.iter().enumerate() {
-        let restarts_tx = restarts_tx.clone();
-        let mut previous = None;
-        tasks.push(node.while_leading(move |leading| {
-            let is_restart = previous.replace(leading) == Some(leading);
+#[test]
+fn task_that_panics_once_runs_again_under_the_same_leader_and_is_reported() {
+    simulate(async {
+        let cluster = patient_cluster(3);
+        let nodes = cluster.start(Counter::default).await.unwrap();
+        let (restarts_tx, mut restarts) = mpsc::unbounded_channel();
+        let mut tasks = Vec::new();
+        for (index, node) in nodes.iter().enumerate() {
             let restarts_tx = restarts_tx.clone();
-            async move {
-                if !is_restart {
-                    // Printing a backtrace could take long enough to cause an election.
-                    std::panic::resume_unwind(Box::new("the mail server is down"));
+            let mut previous = None;
+            tasks.push(node.while_leading(move |leading| {
+                let is_restart = previous.replace(leading) == Some(leading);
+                let restarts_tx = restarts_tx.clone();
+                async move {
+                    if !is_restart {
+                        // Printing a backtrace could take long enough to cause an election.
+                        std::panic::resume_unwind(Box::new("the mail server is down"));
+                    }
+                    let _guard = PanicOnDrop;
+                    restarts_tx.send(index).unwrap();
+                    std::future::pending::<()>().await;
                 }
-                let _guard = PanicOnDrop;
-                restarts_tx.send(index).unwrap();
-                std::future::pending::<()>().await;
-            }
-        }));
-    }
+            }));
+        }
 
-    let index = timeout(PATIENCE, restarts.recv()).await.unwrap().unwrap();
-    let leader = &nodes[index];
-    let problem =
-        || leader.problems().list().into_iter().find(|it| it.name == "leader_task_panicked");
-    assert!(problem().unwrap().cause.contains("the mail server is down"));
-    let metrics = leader.prometheus();
-    assert!(metrics.contains("\npaxos_leader_task_panics_total 1\n"), "{metrics}");
-    assert!(metrics.contains("paxos_problem{name=\"leader_task_panicked\""), "{metrics}");
+        let index = timeout(PATIENCE, restarts.recv()).await.unwrap().unwrap();
+        let leader = &nodes[index];
+        let problem =
+            || leader.problems().list().into_iter().find(|it| it.name == "leader_task_panicked");
+        assert!(problem().unwrap().cause.contains("the mail server is down"));
+        let metrics = leader.prometheus();
+        assert!(metrics.contains("\npaxos_leader_task_panics_total 1\n"), "{metrics}");
+        assert!(metrics.contains("paxos_problem{name=\"leader_task_panicked\""), "{metrics}");
 
-    tasks[index].cancel();
-    eventually("the problem's end", async || problem().is_none().then_some(())).await;
-    assert!(leader.prometheus().contains("\npaxos_leader_task_panics_total 2\n"));
+        tasks[index].cancel();
+        eventually("the problem's end", async || problem().is_none().then_some(())).await;
+        assert!(leader.prometheus().contains("\npaxos_leader_task_panics_total 2\n"));
+    });
 }

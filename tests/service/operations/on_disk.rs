@@ -1,10 +1,10 @@
 //! On-disk state machines, as the main group and as a created one: rebuilds, backups and recoveries.
 
 use std::collections::BTreeSet;
+use std::future;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, future};
 
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -13,11 +13,13 @@ use paxos::{
     Batch, GroupId, Kinds, Service, ServiceError, Settings, Slot, SnapshotError, SnapshotStream,
     StateDigest, StateDir, StateMachine, TestCluster, async_trait,
 };
+use paxos_env::fs;
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 
 use crate::support::operator::Operator;
+use crate::support::simulation::simulate;
 
 const MAIN: GroupId = GroupId::new(0);
 const CREATED: GroupId = GroupId::new(1);
@@ -123,7 +125,7 @@ async fn has_problem(node: &Node, name: &str) {
 }
 
 async fn is_deleted(dir: &Path) {
-    until_within(PATIENCE, "a deletion", || !dir.exists()).await;
+    until_within(PATIENCE, "a deletion", || !fs::is_present(dir)).await;
 }
 
 /// Three nodes whose groups hold 42: 40 only in the machines' files, and 2 only in the log.
@@ -132,7 +134,7 @@ struct Site {
     nodes: Vec<Node>,
     root: PathBuf,
     groups: &'static [GroupId],
-    _turn: SemaphorePermit<'static>,
+    _turn: Option<SemaphorePermit<'static>>,
 }
 
 impl Site {
@@ -140,7 +142,7 @@ impl Site {
         // Unoptimised handshakes are slow, and all nodes of a test share one thread.
         static RUNNING: Semaphore = Semaphore::const_new(4);
 
-        let turn = RUNNING.acquire().await.unwrap();
+        let turn = if paxos_env::is_simulated() { None } else { RUNNING.acquire().await.ok() };
         let mut settings = Settings::default();
         settings.network.handshake_timeout = Duration::from_secs(10);
         settings.network.backoff.1 = Duration::from_millis(200);
@@ -255,85 +257,95 @@ async fn rebuilds_after_each_fault(groups: &'static [GroupId]) -> BTreeSet<paxos
     host_ids
 }
 
-#[tokio::test]
-async fn node_with_an_unusable_main_state_joins_again() {
-    assert_eq!(rebuilds_after_each_fault(&[MAIN]).await.len(), FAULTS.len());
+#[test]
+fn node_with_an_unusable_main_state_joins_again() {
+    simulate(async {
+        assert_eq!(rebuilds_after_each_fault(&[MAIN]).await.len(), FAULTS.len());
+    });
 }
 
-#[tokio::test]
-async fn unusable_replica_is_rebuilt_and_its_host_stays() {
-    assert_eq!(rebuilds_after_each_fault(&[CREATED]).await.len(), 1);
+#[test]
+fn unusable_replica_is_rebuilt_and_its_host_stays() {
+    simulate(async {
+        assert_eq!(rebuilds_after_each_fault(&[CREATED]).await.len(), 1);
+    });
 }
 
-#[tokio::test]
-async fn reported_damage_rebuilds_a_replica_and_a_full_disk_does_not() {
-    let mut site = Site::new(&[MAIN, CREATED]).await;
-    let dir = site.dir(0, CREATED).await;
-    dir.report(&ErrorKind::StorageFull.into());
-    has_problem(&site.nodes[0], "stopped").await;
-    site.restart(0).await;
+#[test]
+fn reported_damage_rebuilds_a_replica_and_a_full_disk_does_not() {
+    simulate(async {
+        let mut site = Site::new(&[MAIN, CREATED]).await;
+        let dir = site.dir(0, CREATED).await;
+        dir.report(&ErrorKind::StorageFull.into());
+        has_problem(&site.nodes[0], "stopped").await;
+        site.restart(0).await;
 
-    let reopened = site.dir(0, CREATED).await;
-    assert_eq!(*reopened, *dir);
-    reopened.report(&ErrorKind::InvalidData.into());
-    is_deleted(&dir).await;
-    site.check().await;
+        let reopened = site.dir(0, CREATED).await;
+        assert_eq!(*reopened, *dir);
+        reopened.report(&ErrorKind::InvalidData.into());
+        is_deleted(&dir).await;
+        site.check().await;
 
-    let old_id = site.nodes[0].id();
-    site.dir(0, MAIN).await.report(&io::Error::new(ErrorKind::InvalidData, "bad checksum"));
-    let error = timeout(PATIENCE, site.nodes[0].stopped()).await.unwrap().to_string();
-    assert!(error.contains("bad checksum; they are damaged; restart this node"), "{error}");
-    site.restart(0).await;
-    assert_ne!(site.nodes[0].id(), old_id);
-    site.check().await;
+        let old_id = site.nodes[0].id();
+        site.dir(0, MAIN).await.report(&io::Error::new(ErrorKind::InvalidData, "bad checksum"));
+        let error = timeout(PATIENCE, site.nodes[0].stopped()).await.unwrap().to_string();
+        assert!(error.contains("bad checksum; they are damaged; restart this node"), "{error}");
+        site.restart(0).await;
+        assert_ne!(site.nodes[0].id(), old_id);
+        site.check().await;
+    });
 }
 
-#[tokio::test]
-async fn diverged_replica_is_rebuilt_and_a_retired_one_is_deleted() {
-    let mut site = Site::new(&[CREATED]).await;
-    let dir = site.dir(2, CREATED).await;
-    site.cluster.stop(2).await;
-    let mut machine = DiskSum::open(&dir).unwrap();
-    machine.sum += 1;
-    machine.save(machine.applied).unwrap();
+#[test]
+fn diverged_replica_is_rebuilt_and_a_retired_one_is_deleted() {
+    simulate(async {
+        let mut site = Site::new(&[CREATED]).await;
+        let dir = site.dir(2, CREATED).await;
+        site.cluster.stop(2).await;
+        let mut machine = DiskSum::open(&dir).unwrap();
+        machine.sum += 1;
+        machine.save(machine.applied).unwrap();
 
-    site.restart(2).await;
-    let write_until_rebuilt = async || {
-        add(&site.nodes[0], CREATED, 0).await;
-        (!dir.exists()).then_some(())
-    };
-    eventually("a rebuild", write_until_rebuilt).await;
-    site.check().await;
+        site.restart(2).await;
+        let write_until_rebuilt = async || {
+            add(&site.nodes[0], CREATED, 0).await;
+            (!fs::is_present(&dir)).then_some(())
+        };
+        eventually("a rebuild", write_until_rebuilt).await;
+        site.check().await;
 
-    let dir = site.dir(2, CREATED).await;
-    eventually("a retirement", async || site.nodes[0].host().retire(CREATED).await.ok()).await;
-    is_deleted(&dir).await;
+        let dir = site.dir(2, CREATED).await;
+        eventually("a retirement", async || site.nodes[0].host().retire(CREATED).await.ok()).await;
+        is_deleted(&dir).await;
 
-    // A crash between the retirement and the deletion leaves the directory behind.
-    let unknown = dir.with_file_name("9-3");
-    fs::create_dir(&dir).and_then(|()| fs::create_dir(&unknown)).unwrap();
-    site.restart(2).await;
-    is_deleted(&dir).await;
-    assert!(unknown.exists());
+        // A crash between the retirement and the deletion leaves the directory behind.
+        let unknown = dir.with_file_name("9-3");
+        fs::create_dir(&dir).and_then(|()| fs::create_dir(&unknown)).unwrap();
+        site.restart(2).await;
+        is_deleted(&dir).await;
+        assert!(fs::is_present(&unknown));
+    });
 }
 
-#[tokio::test]
-async fn node_that_a_group_needs_keeps_its_files() {
-    let mut site = Site::new(&[MAIN, CREATED]).await;
-    let dir = site.dir(2, MAIN).await;
-    let old_id = site.nodes[2].id();
-    site.dir(1, CREATED).await.report(&ErrorKind::StorageFull.into());
-    has_problem(&site.nodes[1], "stopped").await;
-    dir.report(&ErrorKind::InvalidData.into());
+#[test]
+fn node_that_a_group_needs_keeps_its_files() {
+    simulate(async {
+        let mut site = Site::new(&[MAIN, CREATED]).await;
+        let dir = site.dir(2, MAIN).await;
+        let old_id = site.nodes[2].id();
+        site.dir(1, CREATED).await.report(&ErrorKind::StorageFull.into());
+        has_problem(&site.nodes[1], "stopped").await;
+        dir.report(&ErrorKind::InvalidData.into());
 
-    let refusal = site.refusal(2).await;
-    assert!(refusal.contains("The files are kept"), "{refusal}");
-    assert!(refusal.contains("delete the file paxos-damaged"), "{refusal}");
+        let refusal = site.refusal(2).await;
+        assert!(refusal.contains("The files are kept"), "{refusal}");
+        assert!(refusal.contains("delete the file paxos-damaged"), "{refusal}");
 
-    fs::remove_file(dir.join("paxos-damaged")).unwrap();
-    site.restart(2).await;
-    assert_eq!(site.nodes[2].id(), old_id);
-    assert_eq!(read(&site.nodes[2], MAIN).await.0, 42);
+        fs::remove_file(dir.join("paxos-damaged")).unwrap();
+        site.restart(2).await;
+        assert_eq!(site.nodes[2].id(), old_id);
+        assert_eq!(read(&site.nodes[2], MAIN).await.0, 42);
+    });
 }
 
 #[tokio::test]
@@ -361,7 +373,7 @@ async fn group_with_two_damaged_replicas_waits_for_recover_groups() {
     };
     eventually("the lost group", is_listed).await;
     site.operator().refuses(&format!("recover-groups 0 {YES}"), "replicas on hosts 1, 2").await;
-    assert!(dirs.iter().all(|dir| dir.join(FILE).exists()));
+    assert!(dirs.iter().all(|dir| fs::is_present(dir.join(FILE))));
 
     site.operator().prints(&format!("recover-groups 0 --group 1 {YES}"), "replaced by").await;
     site.check().await;
@@ -374,7 +386,7 @@ async fn backup_restores_all_groups_and_a_stopped_node_is_not_exported() {
     let mut site = Site::new(&[MAIN, CREATED]).await;
     site.cluster.stop(2).await;
     site.operator().refuses("export --group 1 2 file", "the application's own files").await;
-    assert!(!site.root.join("file").exists());
+    assert!(!fs::is_present(site.root.join("file")));
 
     site.operator().prints("backup 0 backups", "backups").await;
     site.stop_all().await;
@@ -401,7 +413,7 @@ async fn main_group_without_a_quorum_is_recovered_from_an_intact_survivor() {
     site.operator().refuses(&format!("recover 2 {YES}"), "missing or damaged").await;
     site.operator().prints(&format!("recover 0 {YES}"), "new cluster").await;
     site.regrow().await;
-    assert!(intact.join(FILE).exists());
+    assert!(fs::is_present(intact.join(FILE)));
 }
 
 #[tokio::test]
@@ -457,28 +469,31 @@ async fn sync_that_fails_from_damage_rebuilds_the_replica() {
     site.check().await;
 }
 
-#[tokio::test]
-async fn faulty_release_does_not_cost_the_original_files() {
-    let mut site = Site::new(&[MAIN]).await;
-    let dir = site.dir(2, MAIN).await;
-    let never_opens =
-        |settings| Opener::new(settings).on_disk::<DiskSum>(|_| Err(ErrorKind::NotFound.into()));
-    let error = site.cluster.open_with(2, never_opens).await.unwrap_err().to_string();
-    assert!(error.contains("an empty directory fails too"), "{error}");
-    assert!(dir.join(FILE).exists());
+#[test]
+fn faulty_release_does_not_cost_the_original_files() {
+    simulate(async {
+        let mut site = Site::new(&[MAIN]).await;
+        let dir = site.dir(2, MAIN).await;
+        let never_opens = |settings| {
+            Opener::new(settings).on_disk::<DiskSum>(|_| Err(ErrorKind::NotFound.into()))
+        };
+        let error = site.cluster.open_with(2, never_opens).await.unwrap_err().to_string();
+        assert!(error.contains("an empty directory fails too"), "{error}");
+        assert!(fs::is_present(dir.join(FILE)));
 
-    let is_ahead =
-        |dir: &StateDir| Ok(DiskSum { applied: Slot::new(1 << 40), ..DiskSum::open(dir)? });
-    let relative = dir.strip_prefix(site.cluster.dir(2).join("replica")).unwrap();
-    let original = site.cluster.dir(2).join("replaced-replica").join(relative);
-    for _ in 0..2 {
-        let starting =
-            site.cluster.restart_with(2, |settings| Opener::new(settings).on_disk(is_ahead));
-        starting.await.unwrap_err();
-        assert!(original.join(FILE).exists());
-    }
+        let is_ahead =
+            |dir: &StateDir| Ok(DiskSum { applied: Slot::new(1 << 40), ..DiskSum::open(dir)? });
+        let relative = dir.strip_prefix(site.cluster.dir(2).join("replica")).unwrap();
+        let original = site.cluster.dir(2).join("replaced-replica").join(relative);
+        for _ in 0..2 {
+            let starting =
+                site.cluster.restart_with(2, |settings| Opener::new(settings).on_disk(is_ahead));
+            starting.await.unwrap_err();
+            assert!(fs::is_present(original.join(FILE)));
+        }
 
-    site.restart(2).await;
-    site.check().await;
-    is_deleted(&original).await;
+        site.restart(2).await;
+        site.check().await;
+        is_deleted(&original).await;
+    });
 }

@@ -1,4 +1,4 @@
-//! Fixtures that the tests share. The library's unit tests use `groups` and `nodes` too.
+//! Fixtures that the tests share. The library's unit tests use those with a `path` too.
 //!
 //! Each type of state machine adds seconds to the build, so prefer `Counter` or `Words` to a new one.
 
@@ -9,5 +9,7 @@ pub(crate) mod hosts;
 #[path = "../../../src/service/tests/support/nodes.rs"]
 pub(crate) mod nodes;
 pub(crate) mod operator;
+#[path = "../../../src/service/tests/support/simulation.rs"]
+pub(crate) mod simulation;
 
 use paxos as library;

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::support::groups::create;
 use crate::support::nodes::Site;
+use crate::support::simulation::simulate;
 
 #[derive(Clone, Deserialize, Serialize)]
 enum Plain {
@@ -132,143 +133,159 @@ async fn assert_stops_at_fee(cluster: &TestCluster, index: usize) {
 /// **U6** A node proposes a command only after every reachable member that can be asked has said,
 /// in its current incarnation, that it reads that command, or commands of the same shapes, without
 /// loss. A field that the member's release has removed is no loss.
-#[tokio::test]
-async fn u6_new_fields_and_variants_wait_for_the_last_member() {
-    let cluster = cluster();
-    let old = cluster.start(Ledger::default).await.unwrap();
-    let canary = restart(&cluster, 2, with_fees()).await;
+#[test]
+fn u6_new_fields_and_variants_wait_for_the_last_member() {
+    simulate(async {
+        let cluster = cluster();
+        let old = cluster.start(Ledger::default).await.unwrap();
+        let canary = restart(&cluster, 2, with_fees()).await;
 
-    assert_eq!(canary.execute(deposit(0)).await, Ok(100));
-    assert_unsupported(canary.execute(deposit(3)).await, ": `Deposit.fee` would", &[1, 2]);
-    assert_unsupported(canary.execute(Extended::Double).await, "`Double`", &[1, 2]);
-    assert_unsupported(canary.execute_all(vec![deposit(0), deposit(3)]).await, "fee", &[1, 2]);
-    assert_eq!(canary.execute_all(vec![deposit(0); 2]).await, Ok(vec![200, 300]));
-    assert_eq!(old[0].execute(DEPOSIT).await, Ok(400));
+        assert_eq!(canary.execute(deposit(0)).await, Ok(100));
+        assert_unsupported(canary.execute(deposit(3)).await, ": `Deposit.fee` would", &[1, 2]);
+        assert_unsupported(canary.execute(Extended::Double).await, "`Double`", &[1, 2]);
+        assert_unsupported(canary.execute_all(vec![deposit(0), deposit(3)]).await, "fee", &[1, 2]);
+        assert_eq!(canary.execute_all(vec![deposit(0); 2]).await, Ok(vec![200, 300]));
+        assert_eq!(old[0].execute(DEPOSIT).await, Ok(400));
 
-    let request = SessionRequest {
-        session: canary.open_session(10 * PATIENCE).await.unwrap(),
-        request: RequestNumber::new(1),
-        acknowledged_below: RequestNumber::new(1),
-    };
-    restart(&cluster, 1, with_fees()).await;
-    assert_unsupported(canary.execute_in_session(request, deposit(3)).await, "fee", &[1]);
+        let request = SessionRequest {
+            session: canary.open_session(10 * PATIENCE).await.unwrap(),
+            request: RequestNumber::new(1),
+            acknowledged_below: RequestNumber::new(1),
+        };
+        restart(&cluster, 1, with_fees()).await;
+        assert_unsupported(canary.execute_in_session(request, deposit(3)).await, "fee", &[1]);
 
-    let last = restart(&cluster, 0, with_fees()).await;
-    assert_eq!(last.execute_in_session(request, deposit(3)).await.unwrap().reply, 497);
-    let balances = try_join_all((0..200).map(|_| canary.execute(deposit(99)))).await.unwrap();
-    assert_eq!(balances, (498..698).collect::<Vec<_>>(), "held commands keep their order");
+        let last = restart(&cluster, 0, with_fees()).await;
+        assert_eq!(last.execute_in_session(request, deposit(3)).await.unwrap().reply, 497);
+        let balances = try_join_all((0..200).map(|_| canary.execute(deposit(99)))).await.unwrap();
+        assert_eq!(balances, (498..698).collect::<Vec<_>>(), "held commands keep their order");
 
-    // The approval of fees lapses when a member is rolled back.
-    assert_eq!(last.read(|ledger| ledger.balance).await, Ok(697));
-    last.node().unwrap().snapshot().await.unwrap();
-    let rolled_back = restart(&cluster, 0, Ledger::default()).await;
-    assert_unsupported(canary.execute(deposit(99)).await, "fee", &[1]);
-    assert_eq!(rolled_back.execute(DEPOSIT).await, Ok(797));
+        // The approval of fees lapses when a member is rolled back.
+        assert_eq!(last.read(|ledger| ledger.balance).await, Ok(697));
+        last.node().unwrap().snapshot().await.unwrap();
+        let rolled_back = restart(&cluster, 0, Ledger::default()).await;
+        assert_unsupported(canary.execute(deposit(99)).await, "fee", &[1]);
+        assert_eq!(rolled_back.execute(DEPOSIT).await, Ok(797));
+    });
 }
 
 /// **U7** A node rejects a remote client's command of which it would lose a part.
-#[tokio::test]
-async fn u7_newer_remote_client_is_refused_what_the_nodes_lack() {
-    let cluster = cluster();
-    let nodes = cluster.start(Ledger::default).await.unwrap();
-    for node in &nodes {
-        is_connected(node).await;
-    }
-    let client = connect::<FeeLedger>(cluster.settings(0)).await.unwrap();
+#[test]
+fn u7_newer_remote_client_is_refused_what_the_nodes_lack() {
+    simulate(async {
+        let cluster = cluster();
+        let nodes = cluster.start(Ledger::default).await.unwrap();
+        for node in &nodes {
+            is_connected(node).await;
+        }
+        let client = connect::<FeeLedger>(cluster.settings(0)).await.unwrap();
 
-    assert_eq!(client.execute(deposit(0)).await, Ok(100));
-    assert_unsupported(client.execute(deposit(3)).await, "`Deposit.fee`", &[1, 2, 3]);
-    assert_unsupported(client.execute(Extended::Double).await, "`Double`", &[1, 2, 3]);
-    assert_eq!(client.execute_all(vec![deposit(0); 2]).await, Ok(vec![200, 300]));
+        assert_eq!(client.execute(deposit(0)).await, Ok(100));
+        assert_unsupported(client.execute(deposit(3)).await, "`Deposit.fee`", &[1, 2, 3]);
+        assert_unsupported(client.execute(Extended::Double).await, "`Double`", &[1, 2, 3]);
+        assert_eq!(client.execute_all(vec![deposit(0); 2]).await, Ok(vec![200, 300]));
+    });
 }
 
 /// **U8** A replica stops before it applies a command if it would ignore a value other than the
 /// default, in a field that it knows a later release to have.
-#[tokio::test]
-async fn u8_old_replicas_stop_instead_of_losing_an_acknowledged_fee() {
-    let cluster = cluster();
-    cluster.start(Ledger::default).await.unwrap();
-    restart(&cluster, 1, with_fees()).await;
-    let node = restart(&cluster, 0, with_fees()).await;
+#[test]
+fn u8_old_replicas_stop_instead_of_losing_an_acknowledged_fee() {
+    simulate(async {
+        let cluster = cluster();
+        cluster.start(Ledger::default).await.unwrap();
+        restart(&cluster, 1, with_fees()).await;
+        let node = restart(&cluster, 0, with_fees()).await;
 
-    cluster.stop(2).await;
-    assert_eq!(node.execute(deposit(0)).await, Ok(100));
-    let returned = restart(&cluster, 2, Ledger::default()).await;
-    assert_eq!(returned.read(|ledger| ledger.balance).await, Ok(100));
+        cluster.stop(2).await;
+        assert_eq!(node.execute(deposit(0)).await, Ok(100));
+        let returned = restart(&cluster, 2, Ledger::default()).await;
+        assert_eq!(returned.read(|ledger| ledger.balance).await, Ok(100));
 
-    cluster.stop(2).await;
-    assert_eq!(node.execute(deposit(3)).await, Ok(197));
-    assert_stops_at_fee(&cluster, 2).await;
-    assert_eq!(node.execute(deposit(0)).await, Ok(297));
+        cluster.stop(2).await;
+        assert_eq!(node.execute(deposit(3)).await, Ok(197));
+        assert_stops_at_fee(&cluster, 2).await;
+        assert_eq!(node.execute(deposit(0)).await, Ok(297));
 
-    // No replica of the new release is left to say what the fee means.
-    cluster.stop(1).await;
-    assert_stops_at_fee(&cluster, 0).await;
+        // No replica of the new release is left to say what the fee means.
+        cluster.stop(1).await;
+        assert_stops_at_fee(&cluster, 0).await;
 
-    for node in cluster.start(with_fees).await.unwrap() {
-        assert_eq!(node.read(|ledger| ledger.balance).await, Ok(297));
-    }
+        for node in cluster.start(with_fees).await.unwrap() {
+            assert_eq!(node.read(|ledger| ledger.balance).await, Ok(297));
+        }
+    });
 }
 
-#[tokio::test]
-async fn removed_field_passes_from_the_log_old_members_and_old_clients() {
-    let with_memo = || Extended::Deposit { amount: 100, fee: 0, memo: Some("rent".to_owned()) };
-    let cluster = cluster();
-    let old = cluster.start(with_fees).await.unwrap();
-    assert_eq!(old[0].execute(with_memo()).await, Ok(100));
+#[test]
+fn removed_field_passes_from_the_log_old_members_and_old_clients() {
+    simulate(async {
+        let with_memo = || Extended::Deposit { amount: 100, fee: 0, memo: Some("rent".to_owned()) };
+        let cluster = cluster();
+        let old = cluster.start(with_fees).await.unwrap();
+        assert_eq!(old[0].execute(with_memo()).await, Ok(100));
 
-    let canary = restart(&cluster, 2, Ledger::default()).await;
-    assert_eq!(old[0].execute(with_memo()).await, Ok(200));
-    assert_eq!(canary.execute(DEPOSIT).await, Ok(300));
-    assert_unsupported(old[0].execute(Extended::Double).await, "`Double`", &[3]);
+        let canary = restart(&cluster, 2, Ledger::default()).await;
+        assert_eq!(old[0].execute(with_memo()).await, Ok(200));
+        assert_eq!(canary.execute(DEPOSIT).await, Ok(300));
+        assert_unsupported(old[0].execute(Extended::Double).await, "`Double`", &[3]);
 
-    cluster.start(Ledger::default).await.unwrap();
-    let client = connect::<FeeLedger>(cluster.settings(0)).await.unwrap();
-    assert_eq!(client.execute(with_memo()).await, Ok(400));
-    let rolled_back = restart(&cluster, 2, with_fees()).await;
-    assert_eq!(rolled_back.read(|ledger| ledger.balance).await, Ok(400));
+        cluster.start(Ledger::default).await.unwrap();
+        let client = connect::<FeeLedger>(cluster.settings(0)).await.unwrap();
+        assert_eq!(client.execute(with_memo()).await, Ok(400));
+        let rolled_back = restart(&cluster, 2, with_fees()).await;
+        assert_eq!(rolled_back.read(|ledger| ledger.balance).await, Ok(400));
+    });
 }
 
 /// **U9** At its first start, a founder of a cluster or group of the high-level API raises the log
 /// to the lowest state machine level that the members announce.
-#[tokio::test]
-async fn u9_first_command_runs_at_the_founders_common_level() {
-    for has_old_founder in [false, true] {
-        let cluster = cluster();
-        let node = cluster.open(0, FeeLedger::<1>::default()).await.unwrap();
-        cluster.open(1, FeeLedger::<1>::default()).await.unwrap();
-        if has_old_founder {
-            cluster.open(2, with_fees()).await.unwrap();
-        } else {
-            cluster.open(2, FeeLedger::<1>::default()).await.unwrap();
-        }
+#[test]
+fn u9_first_command_runs_at_the_founders_common_level() {
+    simulate(async {
+        for has_old_founder in [false, true] {
+            let cluster = cluster();
+            let node = cluster.open(0, FeeLedger::<1>::default()).await.unwrap();
+            cluster.open(1, FeeLedger::<1>::default()).await.unwrap();
+            if has_old_founder {
+                cluster.open(2, with_fees()).await.unwrap();
+            } else {
+                cluster.open(2, FeeLedger::<1>::default()).await.unwrap();
+            }
 
-        assert_eq!(node.execute(deposit(0)).await, Ok(100));
-        assert_eq!(node.read(|ledger| ledger.deposits).await, Ok((!has_old_founder).into()));
-        assert_eq!(node.execute(Extended::Double).await.is_err(), has_old_founder);
-    }
+            assert_eq!(node.execute(deposit(0)).await, Ok(100));
+            assert_eq!(node.read(|ledger| ledger.deposits).await, Ok((!has_old_founder).into()));
+            assert_eq!(node.execute(Extended::Double).await.is_err(), has_old_founder);
+        }
+    });
 }
 
-#[tokio::test]
-async fn derived_state_starts_at_the_raise_whatever_the_snapshots() {
-    let cluster = cluster();
-    cluster.start(Ledger::default).await.unwrap();
-    let upgraded = cluster.start(FeeLedger::<1>::default).await.unwrap();
-    assert_eq!(upgraded[0].node().unwrap().status().level.machine, 0, "an upgrade raises nothing");
+#[test]
+fn derived_state_starts_at_the_raise_whatever_the_snapshots() {
+    simulate(async {
+        let cluster = cluster();
+        cluster.start(Ledger::default).await.unwrap();
+        let upgraded = cluster.start(FeeLedger::<1>::default).await.unwrap();
+        assert_eq!(
+            upgraded[0].node().unwrap().status().level.machine,
+            0,
+            "an upgrade raises nothing"
+        );
 
-    for node in cluster.start(Ledger::default).await.unwrap() {
-        node.execute(DEPOSIT).await.unwrap();
-        node.node().unwrap().snapshot().await.unwrap();
-    }
-    let nodes = cluster.start(FeeLedger::<1>::default).await.unwrap();
-    eventually("the raise", async || nodes[0].node().unwrap().raise_level(1).await.ok()).await;
-    nodes[0].execute(deposit(0)).await.unwrap();
-    for node in nodes {
-        assert_eq!(node.read(|ledger| (ledger.balance, ledger.deposits)).await, Ok((400, 1)));
-    }
+        for node in cluster.start(Ledger::default).await.unwrap() {
+            node.execute(DEPOSIT).await.unwrap();
+            node.node().unwrap().snapshot().await.unwrap();
+        }
+        let nodes = cluster.start(FeeLedger::<1>::default).await.unwrap();
+        eventually("the raise", async || nodes[0].node().unwrap().raise_level(1).await.ok()).await;
+        nodes[0].execute(deposit(0)).await.unwrap();
+        for node in nodes {
+            assert_eq!(node.read(|ledger| (ledger.balance, ledger.deposits)).await, Ok((400, 1)));
+        }
 
-    let error = cluster.restart(2, Ledger::default()).await.unwrap_err().to_string();
-    assert!(error.contains("level"), "{error}");
+        let error = cluster.restart(2, Ledger::default()).await.unwrap_err().to_string();
+        assert!(error.contains("level"), "{error}");
+    });
 }
 
 async fn host<A: App + Default>(site: &Site, index: usize) -> Result<HostService, ServiceError> {
@@ -280,20 +297,22 @@ async fn host<A: App + Default>(site: &Site, index: usize) -> Result<HostService
     timeout(PATIENCE, host.ready()).await.unwrap().map(|()| host)
 }
 
-#[tokio::test]
-async fn groups_check_commands_and_start_at_their_level() {
-    let site = Site::new().await;
-    let hosts = try_join_all((0..3).map(|index| host::<Ledger>(&site, index))).await.unwrap();
-    create(&hosts[0], [1], "ledger").await;
-    create(&hosts[0], [2], "levels").await;
-    let levels = hosts[0].app::<FeeLedger<1>>(GroupId::new(2)).await.unwrap();
-    assert_eq!(levels.execute(Extended::Double).await, Ok(0));
+#[test]
+fn groups_check_commands_and_start_at_their_level() {
+    simulate(async {
+        let site = Site::new().await;
+        let hosts = try_join_all((0..3).map(|index| host::<Ledger>(&site, index))).await.unwrap();
+        create(&hosts[0], [1], "ledger").await;
+        create(&hosts[0], [2], "levels").await;
+        let levels = hosts[0].app::<FeeLedger<1>>(GroupId::new(2)).await.unwrap();
+        assert_eq!(levels.execute(Extended::Double).await, Ok(0));
 
-    hosts[2].shutdown().await.unwrap();
-    let canary = host::<FeeLedger>(&site, 2).await.unwrap();
-    let ledger = canary.app::<FeeLedger>(GroupId::new(1)).await.unwrap();
-    assert_eq!(ledger.execute(deposit(0)).await, Ok(100));
-    let own = ledger.node().status().replica.replica.number();
-    let others: Vec<_> = (1..=3).filter(|id| *id != own).collect();
-    assert_unsupported(ledger.execute(deposit(3)).await, "`Deposit.fee`", &others);
+        hosts[2].shutdown().await.unwrap();
+        let canary = host::<FeeLedger>(&site, 2).await.unwrap();
+        let ledger = canary.app::<FeeLedger>(GroupId::new(1)).await.unwrap();
+        assert_eq!(ledger.execute(deposit(0)).await, Ok(100));
+        let own = ledger.node().status().replica.replica.number();
+        let others: Vec<_> = (1..=3).filter(|id| *id != own).collect();
+        assert_unsupported(ledger.execute(deposit(3)).await, "`Deposit.fee`", &others);
+    });
 }

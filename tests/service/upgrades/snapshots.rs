@@ -6,6 +6,8 @@ use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use testkit::eventually;
 
+use crate::support::simulation::simulate;
+
 /// Only the new release has the field `fees`.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
@@ -49,46 +51,51 @@ async fn fees(node: &AppNode<New>) -> Option<u64> {
     eventually("a read", read).await
 }
 
-#[tokio::test]
-async fn old_release_drops_a_field_of_a_snapshot_only_if_told_to() {
-    let mut cluster = TestCluster::new(3).unwrap();
-    let nodes = cluster.start(New::default).await.unwrap();
-    cluster.stop(2).await;
-    eventually("a fee", async || nodes[0].execute(3).await.ok()).await;
-    for node in &nodes[..2] {
-        assert_eq!(fees(node).await, Some(3));
-        node.node().unwrap().snapshot().await.unwrap();
-        node.node().unwrap().trim(None).await.unwrap();
-    }
+#[test]
+fn old_release_drops_a_field_of_a_snapshot_only_if_told_to() {
+    simulate(async {
+        let mut cluster = TestCluster::new(3).unwrap();
+        let nodes = cluster.start(New::default).await.unwrap();
+        cluster.stop(2).await;
+        eventually("a fee", async || nodes[0].execute(3).await.ok()).await;
+        for node in &nodes[..2] {
+            assert_eq!(fees(node).await, Some(3));
+            node.node().unwrap().snapshot().await.unwrap();
+            node.node().unwrap().trim(None).await.unwrap();
+        }
 
-    // Node 2 is sent a snapshot, and node 1 starts from its own.
-    for index in [2, 1] {
-        let error = cluster.restart(index, Old::default()).await.unwrap_err().to_string();
-        assert!(error.contains("data in `fees`") && error.contains("DROP_FIELDS"), "{error}");
-        let upgraded = cluster.restart(index, New::default()).await.unwrap();
-        assert_eq!(fees(&upgraded).await, Some(3));
-    }
+        // Node 2 is sent a snapshot, and node 1 starts from its own.
+        for index in [2, 1] {
+            let error = cluster.restart(index, Old::default()).await.unwrap_err().to_string();
+            assert!(error.contains("data in `fees`") && error.contains("DROP_FIELDS"), "{error}");
+            let upgraded = cluster.restart(index, New::default()).await.unwrap();
+            assert_eq!(fees(&upgraded).await, Some(3));
+        }
 
-    let settings = cluster.settings_mut();
-    *settings = settings.clone().with_vars([("PAXOS_DROP_FIELDS", "other, fees")]).unwrap();
-    let nodes = cluster.start(Old::default).await.unwrap();
-    eventually("a command", async || nodes[1].execute(1).await.ok()).await;
+        let settings = cluster.settings_mut();
+        *settings = settings.clone().with_vars([("PAXOS_DROP_FIELDS", "other, fees")]).unwrap();
+        let nodes = cluster.start(Old::default).await.unwrap();
+        eventually("a command", async || nodes[1].execute(1).await.ok()).await;
+    });
 }
 
-#[tokio::test]
-async fn failed_snapshot_is_a_problem_until_one_succeeds() {
-    let cluster = TestCluster::new(1).unwrap();
-    let nodes = cluster.start(Old::default).await.unwrap();
-    let replica = nodes[0].node().unwrap();
-    let problem = || replica.problems().list().into_iter().find(|it| it.name == "snapshot_failed");
+#[test]
+fn failed_snapshot_is_a_problem_until_one_succeeds() {
+    simulate(async {
+        let cluster = TestCluster::new(1).unwrap();
+        let nodes = cluster.start(Old::default).await.unwrap();
+        let replica = nodes[0].node().unwrap();
+        let problem =
+            || replica.problems().list().into_iter().find(|it| it.name == "snapshot_failed");
 
-    nodes[0].execute(u64::MAX).await.unwrap();
-    replica.snapshot().await.unwrap_err();
-    assert!(problem().unwrap().cause.contains("`is_unrestorable`"));
+        nodes[0].execute(u64::MAX).await.unwrap();
+        replica.snapshot().await.unwrap_err();
+        assert!(problem().unwrap().cause.contains("`is_unrestorable`"));
 
-    // The state still holds a negative zero.
-    nodes[0].execute(1).await.unwrap();
-    replica.snapshot().await.unwrap();
-    assert_eq!(problem(), None);
-    cluster.restart(0, Old::default()).await.unwrap();
+        // The state still holds a negative zero.
+        nodes[0].execute(1).await.unwrap();
+        replica.snapshot().await.unwrap();
+        assert_eq!(problem(), None);
+        cluster.restart(0, Old::default()).await.unwrap();
+    });
 }

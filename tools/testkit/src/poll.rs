@@ -9,8 +9,8 @@ use tokio::time::{sleep, timeout};
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns the pause before the next attempt. It grows, because an attempt may start a process.
-fn pause(start: Instant) -> Duration {
-    (start.elapsed() / 20).clamp(Duration::from_millis(10), Duration::from_millis(100))
+fn pause(waited: Duration) -> Duration {
+    (waited / 20).clamp(Duration::from_millis(10), Duration::from_millis(100))
 }
 
 /// Repeats `attempt` until it succeeds. Returns its last error once `limit` has passed.
@@ -24,7 +24,7 @@ pub fn retry_within<T, E>(
         if result.is_ok() || start.elapsed() >= limit {
             return result;
         }
-        thread::sleep(pause(start));
+        thread::sleep(pause(start.elapsed()));
     }
 }
 
@@ -58,13 +58,13 @@ pub async fn eventually_within<T>(
     what: &str,
     mut attempt: impl AsyncFnMut() -> Option<T>,
 ) -> T {
-    let start = Instant::now();
+    let start = tokio::time::Instant::now();
     let attempts = async {
         loop {
             if let Some(value) = attempt().await {
                 return value;
             }
-            sleep(pause(start)).await;
+            sleep(pause(start.elapsed())).await;
         }
     };
 
@@ -73,7 +73,7 @@ pub async fn eventually_within<T>(
 
 /// Checks a cheap condition every 2 ms, so that it also sees brief states. Panics after `limit`.
 pub async fn until_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
+    let start = tokio::time::Instant::now();
     while !holds() {
         assert!(start.elapsed() < limit, "timed out waiting for {what}");
         sleep(Duration::from_millis(2)).await;

@@ -2,5 +2,6 @@
 
 pub(super) mod groups;
 pub(super) mod nodes;
+pub(super) mod simulation;
 
 use crate as library;

@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
+use paxos_env::fs;
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
-use testkit::{PATIENCE, eventually, free_ports};
+use testkit::{PATIENCE, eventually};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::library::app::{App, Context};
 use super::library::service::{AppClient, AppNode, Health, ServiceError, connect, open};
 use super::library::settings::{Secret, Settings};
+use super::simulation::{Scratch, copy_files, free_ports};
 
 /// How often each word was said.
 #[derive(Default, Deserialize, Serialize)]
@@ -32,10 +33,10 @@ pub(crate) type Words3 = [AppNode<Words>; 3];
 
 /// Directories and addresses for five nodes, of which the first three are the founders.
 pub(crate) struct Site {
-    pub(crate) scratch: TempDir,
+    pub(crate) scratch: Scratch,
     pub(crate) addresses: Vec<String>,
     pub(crate) secret: Secret,
-    _turn: SemaphorePermit<'static>,
+    _turn: Option<SemaphorePermit<'static>>,
 }
 
 impl Site {
@@ -43,9 +44,9 @@ impl Site {
         // Unoptimised handshakes are slow, and all nodes of a test share one thread.
         static RUNNING: Semaphore = Semaphore::const_new(3);
 
-        let turn = RUNNING.acquire().await.unwrap();
+        let turn = if paxos_env::is_simulated() { None } else { RUNNING.acquire().await.ok() };
         Self {
-            scratch: tempfile::tempdir().unwrap(),
+            scratch: Scratch::new(),
             addresses: Self::free_addresses(),
             secret: Secret::generate(),
             _turn: turn,
@@ -98,7 +99,7 @@ impl Site {
 
     pub(crate) async fn wipe(&self, node: usize, running: &AppNode<Words>) {
         running.shutdown().await.unwrap();
-        std::fs::remove_dir_all(self.dir(node)).unwrap();
+        fs::remove_dir_all(self.dir(node)).unwrap();
     }
 }
 
@@ -170,6 +171,5 @@ pub(crate) async fn loses_conflict(node: &AppNode<Words>) {
 }
 
 pub(crate) fn copy(site: &Site, from: usize, to: usize) {
-    let copied = testkit::command("cp").arg("-a").args([site.dir(from), site.dir(to)]).status();
-    assert!(copied.unwrap().success());
+    copy_files(&site.dir(from), &site.dir(to));
 }

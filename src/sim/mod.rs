@@ -54,6 +54,10 @@
 #[cfg(feature = "service")]
 mod app;
 mod clock;
+#[cfg(feature = "service")]
+pub(crate) mod cluster {
+    pub(crate) mod world;
+}
 mod fleet;
 #[cfg(feature = "wal")]
 mod groups;

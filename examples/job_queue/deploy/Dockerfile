@@ -1,11 +1,14 @@
 # Build from the repository root:
 #   docker build -f examples/job_queue/deploy/Dockerfile -t job-queue:0.1.0 .
-FROM rust:1-bookworm AS build
+ARG RUST_IMAGE=rust:1-bookworm
+ARG BASE_IMAGE=debian:bookworm-slim
+
+FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --release --example job_queue --bin paxosctl
 
-FROM debian:bookworm-slim
+FROM ${BASE_IMAGE}
 COPY --from=build /src/target/release/examples/job_queue /src/target/release/paxosctl /usr/local/bin/
 # A new Docker volume takes its owner from this directory.
 RUN install -d -o 10001 -g 10001 -m 0700 /data

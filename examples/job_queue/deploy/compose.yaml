@@ -10,8 +10,13 @@ x-node: &node
   environment:
     PAXOS_PEERS: queue1:7101,queue2:7101,queue3:7101
     PAXOS_SECRET: ${PAXOS_SECRET:?set it in .env to the output of openssl rand -hex 32}
+  healthcheck:
+    test: [CMD, paxosctl, health, /data/node]
+    interval: 5s
+    start_period: 5m
   restart: unless-stopped
   stop_grace_period: 30s
+  mem_limit: 512m
   read_only: true
   cap_drop: [ALL]
 

@@ -106,6 +106,8 @@ spec:
               exec: { command: [sleep, "5"] }
           resources:
             requests: { cpu: 250m, memory: 512Mi }
+            # The queue refuses new jobs before it reaches this limit.
+            limits: { memory: 512Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -52,21 +52,21 @@ def provide_image(tag: str, source: str | None, build_args: list[str], scratch: 
         return source
 
     context = ROOT
+    options = [f"--build-arg={argument}" for argument in build_args]
     if source:
         context = Path(source)
-        build_args = [*build_args, "PROGRAMS=prebuilt"]
+        options.append("--target=prebuilt")
     elif tag == "old":
         context = scratch / "release"
         archive = str(scratch / "release.tar")
         run("git", "-C", str(ROOT), "archive", "--prefix=release/", "--output", archive, RELEASE)
         run("tar", "-xf", archive, "-C", str(scratch))
-        build_args = [*build_args, f"CARGO_TARGETS={RELEASE_TARGETS}"]
+        options.append(f"--build-arg=CARGO_TARGETS={RELEASE_TARGETS}")
 
     image = f"localhost/paxos-check:{tag}"
     step(f"build {image}")
     command = ["docker", "build", f"--file={ROOT / 'deploy/Dockerfile'}", f"--tag={image}"]
-    command += [f"--build-arg={argument}" for argument in build_args]
-    result = subprocess.run([*command, str(context)], check=False)
+    result = subprocess.run([*command, *options, str(context)], check=False)
     require(result.returncode == 0, f"cannot build {image}")
     return image
 

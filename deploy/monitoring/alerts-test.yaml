@@ -236,6 +236,17 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{alertname="PaxosMemoryFilling"}', value: 1 }]
 
+  - name: PaxosStoreQuota
+    interval: 1m
+    input_series:
+      - series: paxos_problem{job="paxos", instance="a", name="quota", severity="warning"}
+        values: 1x90
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m }
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: [{ labels: '{alertname="PaxosStoreQuota"}', value: 1 }]
+
   - name: PaxosSnapshotFailing
     interval: 1m
     input_series:

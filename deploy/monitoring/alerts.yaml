@@ -155,6 +155,14 @@ groups:
           summary: "The data of {{ $labels.instance }} is near its memory quota."
           runbook_url: docs/troubleshooting.md#low-memory
 
+      - alert: PaxosStoreQuota
+        expr: paxos_problem{name="quota"}
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is near or at its quota."
+          runbook_url: examples/consistent-core/docs/semantics.md#quota
+
       - alert: PaxosSnapshotFailing
         expr: paxos_problem{name="snapshot_failed"}
         for: 10m
@@ -248,7 +256,7 @@ groups:
             severity="warning",
             name!~"state_diverged|state_disputed|divergence_alarm|history_conflict|contested",
             name!~"disk_low|disk_full|memory_low|members_missing|groups_under_replicated",
-            name!~"hosts_dead|memory_filling|snapshot_failed|clock|clock_fault",
+            name!~"hosts_dead|memory_filling|quota|snapshot_failed|clock|clock_fault",
             name!~"shard_clock_ahead|certificate_expiry|certificate_files",
             name!~"client_port_certificate_expiry|client_port_certificate_unusable",
             name!~"client_port_full|backup_failed|backup_slow|backup_unverified|backup_clock",

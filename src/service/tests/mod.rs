@@ -18,6 +18,7 @@ mod host_changes;
 mod large_states;
 mod majorities;
 mod orders;
+mod power_loss;
 mod replays;
 mod returns;
 mod rollouts;

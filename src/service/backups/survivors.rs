@@ -53,6 +53,12 @@ fn refusal(reason: impl ToString) -> RecoveryError {
     StorageError::Mismatch { what: super::text(reason) }.into()
 }
 
+/// Returns the plan of the restore or the recovery that created the surveyed cluster.
+fn read_plan(directory: &Directory, survey: &Survey) -> Option<Plan> {
+    let plan = directory.read_json::<Plan>(&format!("{RESTORE_DIR}/{PLAN_FILE}"));
+    plan.ok().filter(|plan| plan.cluster == survey.facts().cluster)
+}
+
 fn restored_already(dir: &Path) -> RecoveryError {
     refusal(format!("{} is restored or recovered already; start its node", dir.display()))
 }
@@ -97,9 +103,7 @@ impl Survivors {
         let first = survey(directory.log())?;
 
         let cluster = first.facts().cluster;
-        let plan = directory.read_json::<Plan>(&format!("{RESTORE_DIR}/{PLAN_FILE}"));
-        let plan = plan.ok().filter(|plan| plan.cluster == cluster);
-        if plan.as_ref().is_some_and(|plan| !plan.has_begun) {
+        if read_plan(&directory, &first).is_some_and(|plan| !plan.has_begun) {
             return Err(restored_already(dir));
         }
 
@@ -120,6 +124,14 @@ impl Survivors {
 
     async fn with_plan(mut self) -> Result<Self, RecoveryError> {
         let catalog = Box::pin(self.read_catalog()).await?;
+        // A crash can leave the plan of a restore that has ended, so the catalog decides.
+        if catalog.is_restoring() {
+            return Err(match read_plan(&self.directory, &self.first) {
+                Some(_) => restored_already(self.directory.path()),
+                None => refusal("the cluster's restore never finished; restore the backup again"),
+            });
+        }
+
         self.plan(&catalog)?;
         Ok(self)
     }

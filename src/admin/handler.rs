@@ -16,6 +16,7 @@ use crate::admin::alarm;
 use crate::admin::change::ChangeRequest;
 use crate::admin::diagnosis::Diagnosis;
 use crate::admin::dispute;
+use crate::admin::export::ExportStream;
 use crate::admin::groups::{
     DecommissionReport, DecommissionStep, DrainReport, GroupsReport, MoveReport, RetireReport,
 };
@@ -181,7 +182,9 @@ impl Handler {
                 alarm::clear(self.identity.replica, started.map(|(_, shared)| shared).collect())
                     .await
             }
-            (Request::Export { .. }, Some(groups)) if !groups.has_only_main_group() => {
+            (Request::Export { .. } | Request::ExportStream, Some(groups))
+                if !groups.has_only_main_group() =>
+            {
                 error_answer(
                     false,
                     &"a file holds one group, and this cluster has several: use `paxosctl backup`, \
@@ -249,6 +252,7 @@ impl Handler {
             }
             Request::KeepState => dispute::keep_state(self.identity.replica, &self.shared).await,
             Request::Export { file } => self.export(&file).await,
+            Request::ExportStream => error_answer(false, &"this request needs a connection"),
             Request::Change(change) => self.change(change).await,
             Request::Raise { level } => self.raise(level).await,
             Request::Groups
@@ -345,6 +349,22 @@ impl Handler {
         match control::trim(&self.shared, through).await {
             Ok(trimmed) => Answer::Trimmed(TrimReport { replica: self.identity.replica, trimmed }),
             Err(error) => error_answer(matches!(error, TrimLogError::Stopped), &error),
+        }
+    }
+
+    /// Returns the answer to [`Request::ExportStream`], and the bytes that follow it.
+    pub(crate) async fn export_stream(&self) -> (Answer, Option<ExportStream>) {
+        let started = self.now();
+        match ExportStream::open(&self.shared, self.identity).await {
+            Ok(stream) => {
+                let took = self.now().since(started);
+                let report = SnapshotReport::of(self.identity.replica, &stream.snapshot, took);
+                (Answer::Exporting(report), Some(stream))
+            }
+            Err(error) => {
+                let stopped = matches!(error, MakeSnapshotError::Stopped);
+                (error_answer(stopped, &BackupError::Snapshot(error)), None)
+            }
         }
     }
 

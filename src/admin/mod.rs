@@ -19,6 +19,7 @@ mod change;
 mod connection;
 mod diagnosis;
 mod dispute;
+mod export;
 mod groups;
 mod handler;
 mod health;

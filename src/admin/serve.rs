@@ -36,6 +36,8 @@ const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// connection, and the client could miss the last answer.
 pub(super) const DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an export waits for a client whose disk stalls.
+const EXPORT_WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// An open admin endpoint. Dropping it closes its connections and removes the socket file.
 ///
@@ -188,6 +190,9 @@ impl Connection {
                             if request == Request::Watch {
                                 return self.watch(handler).await;
                             }
+                            if request == Request::ExportStream {
+                                return self.export(handler).await;
+                            }
                             self.send(&handler.answer(request).await).await?;
                         }
                     },
@@ -243,6 +248,20 @@ impl Connection {
                 return Err(error);
             }
         }
+    }
+
+    /// Sends a backup file. After an error it lacks its end marker, which the client notices.
+    async fn export(&mut self, handler: &Handler) -> io::Result<()> {
+        let (answer, stream) = handler.export_stream().await;
+        self.send(&answer).await?;
+
+        if let Some(mut stream) = stream {
+            self.write_timeout = EXPORT_WRITE_TIMEOUT;
+            while let Some(bytes) = stream.next().await {
+                self.write(&bytes).await?;
+            }
+        }
+        self.end().await
     }
 
     /// Reports each leadership change until the client disconnects or the node stops.

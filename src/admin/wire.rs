@@ -105,12 +105,14 @@ pub enum Request {
         /// Whether to start, follow or cancel that.
         step: DecommissionStep,
     },
+    /// Like [`Request::Export`], but sends the file on this connection, for the client to write.
+    ExportStream,
 }
 
 /// A parser for one verb's arguments.
 type ParseArguments = fn(Value) -> Result<Request, serde_json::Error>;
 
-const VERBS: [(&str, ParseArguments); 21] = [
+const VERBS: [(&str, ParseArguments); 22] = [
     ("status", |rest| no_arguments(rest, Request::Status)),
     ("members", |rest| no_arguments(rest, Request::Members)),
     ("health", |rest| no_arguments(rest, Request::Health)),
@@ -131,6 +133,7 @@ const VERBS: [(&str, ParseArguments); 21] = [
         let ExportArguments { file } = arguments(rest)?;
         Ok(Request::Export { file })
     }),
+    ("export-stream", |rest| no_arguments(rest, Request::ExportStream)),
     ("backup", |rest| {
         let BackupArguments { url } = arguments(rest)?;
         Ok(Request::Backup { url })
@@ -275,6 +278,7 @@ impl Request {
             | Self::Snapshot
             | Self::ClearAlarm
             | Self::KeepState
+            | Self::ExportStream
             | Self::Groups
             | Self::Drain
             | Self::Undrain
@@ -296,6 +300,7 @@ impl Request {
             Self::ClearAlarm => "clear-alarm",
             Self::KeepState => "keep-state",
             Self::Export { .. } => "export",
+            Self::ExportStream => "export-stream",
             Self::Backup { .. } => "backup",
             Self::RecoverGroups(_) => "recover-groups",
             Self::Supersede { .. } => "supersede",
@@ -411,6 +416,8 @@ pub enum Answer {
     StateKept(KeptStateReport),
     /// The answer to [`Request::Supersede`].
     Superseded(SupersedeReport),
+    /// The answer to [`Request::ExportStream`]. The file's bytes follow, until the connection closes.
+    Exporting(SnapshotReport),
 }
 
 /// An error answer.
@@ -542,6 +549,7 @@ mod tests {
             Request::Snapshot,
             Request::ClearAlarm,
             Request::KeepState,
+            Request::ExportStream,
             Request::Trim { through: None },
             Request::Trim { through: Some(Slot::new(1 << 40)) },
             Request::Export { file: "/a \"b\"\n/c".to_owned() },

@@ -224,6 +224,11 @@ impl Drop for Writer {
 }
 
 impl Sink for Writer {
+    fn application(&mut self, name: &str) {
+        assert_eq!(self.encoder.info.file_bytes, 0, "the name precedes all else");
+        self.encoder = Encoder::new(self.encoder.info.origin, Some(name));
+    }
+
     fn snapshot_meta(&mut self, meta: &SnapshotMeta) -> Result<(), BackupError> {
         self.encoder.snapshot_meta(meta);
         self.write_encoded()
@@ -242,6 +247,22 @@ impl Sink for Writer {
         self.encoder.value(slot, &value);
         self.write_encoded()
     }
+}
+
+/// Verifies a backup as it arrives from `source`, and writes it to a new file. Blocks.
+///
+/// The file appears only once it is complete and durable. Only its owner can read it.
+pub fn receive(
+    source: &Path,
+    mut input: impl Read,
+    file: &Path,
+) -> Result<BackupInfo, BackupError> {
+    let head = Reader { path: source, input: &mut input, offset: 0, check: 0 }.take(HEAD_LEN)?;
+    let origin = Reader { path: source, input: &head[..], offset: 0, check: 0 }.head()?;
+
+    let mut writer = Writer::create(file, origin, None)?;
+    read(source, Read::chain(&head[..], input), &mut writer)?;
+    writer.finish()
 }
 
 /// Creates and locks a private file. A leftover of that name is removed rather than reused: it may

@@ -46,7 +46,7 @@ use crate::backup::sink::Sink;
 
 pub use bootstrap::Founded;
 pub use error::BackupError;
-pub use file::MAGIC;
+pub use file::{MAGIC, receive};
 pub use info::{BackupInfo, BackupOrigin, BackupSource};
 pub use progress::Progress;
 #[cfg(feature = "wal")]

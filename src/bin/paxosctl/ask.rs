@@ -181,6 +181,30 @@ pub(crate) fn all(
     asked.into_iter().map(|answers| answers.next(until)).collect()
 }
 
+/// Sends a request whose answer is followed by bytes, and returns both. The timeout applies to each
+/// read. Returns `None` if the node's release lacks the verb.
+pub(crate) fn open_stream(
+    socket: &Path,
+    request: &Request,
+    timeout: Duration,
+) -> Result<Option<(Answer, BufReader<UnixStream>)>, RequestError> {
+    let mut stream = UnixStream::connect(socket).map_err(|error| connect_error(socket, &error))?;
+    let silent = || RequestError::NoAnswer(format!("no answer from {} in time", socket.display()));
+    stream.set_read_timeout(Some(timeout)).map_err(|_| silent())?;
+    // The node may have sent its reason for closing the connection.
+    let _sent = stream.write_all(request.to_line().as_bytes());
+
+    let mut input = BufReader::new(stream);
+    let mut line = Vec::new();
+    input.read_until(b'\n', &mut line).ok().filter(|count| *count > 0).ok_or_else(silent)?;
+    match Answer::from_line(&line) {
+        Ok(Answer::Error(fault)) if fault.code == FaultCode::UnknownVerb => Ok(None),
+        Ok(Answer::Error(fault)) => Err(RequestError::Refused(fault.reason)),
+        Ok(answer) => Ok(Some((answer, input))),
+        Err(error) => Err(RequestError::Refused(format!("{}: {error}", socket.display()))),
+    }
+}
+
 /// Returns the error for an answer that does not match the request.
 pub(crate) fn unexpected(socket: &Path) -> RequestError {
     RequestError::Refused(format!(

@@ -1,13 +1,16 @@
 //! `backup`: backs up a whole running cluster.
 
+use std::path::Path;
+
 use paxos::admin::{Answer, Request};
 use serde_json::json;
 
 use crate::args::OneHost;
-use crate::outcome::{Failure, print_line};
+use crate::outcome::{Failure, print_error, print_line};
 use crate::{export, progress};
 
 pub(crate) fn run(target: &OneHost, url: Option<String>) -> Result<(), Failure> {
+    let is_named = url.is_some();
     let url = match url {
         Some(path) if !path.contains("://") => Some(export::absolute(&path)?),
         url => url,
@@ -15,6 +18,13 @@ pub(crate) fn run(target: &OneHost, url: Option<String>) -> Result<(), Failure> 
     let report = progress::ask(target, Request::Backup { url }, |answer| {
         if let Answer::BackedUp(report) = answer { Some(report) } else { None }
     })?;
+
+    // The node's own destination may be a volume that only its container has.
+    match report.url.strip_prefix("file://").map(|path| export::check_visible(Path::new(path))) {
+        Some(Err(why)) if is_named => return Err(Failure::Failed(why)),
+        Some(Err(why)) => print_error(&why),
+        Some(Ok(())) | None => {}
+    }
 
     if target.json {
         print_line(json!(report));

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -48,14 +49,8 @@ pub(crate) fn run(target: &OneNode, file: &str) -> Result<(), Failure> {
 
 fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
     let node = &target.node;
-    let exported = nodes::one("export", node).and_then(|socket| {
-        let request = in_group(target.group, Request::Export { file: absolute(file)? });
-        match ask::one(&socket, request, target.timeout) {
-            Ok(Answer::Exported(report)) => Ok(report),
-            Ok(_) => Err(ask::unexpected(&socket).into()),
-            Err(error) => Err(error.into()),
-        }
-    });
+    let exported =
+        nodes::one("export", node).and_then(|socket| export_running(target, &socket, file));
 
     let is_one_group = match target.group {
         Some(group) => group != GroupId::default() || !nodes::is_host_directory(node),
@@ -69,7 +64,7 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
         Err(Failure::NoAnswer(why)) if directory::is_data(node) => {
             match export_directory(node, target.group, file) {
                 Err(BackupError::Storage(StorageError::AlreadyOpen { .. })) => {
-                    let why = format!("{why}; the node is running and may still write the backup");
+                    let why = format!("{why}; the node is running");
                     Err(Failure::NoAnswer(why))
                 }
                 result => result.map_err(|error| Failure::Failed(error.to_string())),
@@ -77,6 +72,64 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
         }
         exported => exported,
     }
+}
+
+fn export_running(target: &OneNode, socket: &Path, file: &str) -> Result<ExportReport, Failure> {
+    let file = absolute(file)?;
+    let path = Path::new(&file);
+    let failed = |error: BackupError| Failure::Failed(error.to_string());
+    if path.symlink_metadata().is_ok() {
+        return Err(failed(BackupError::Exists { path: path.to_owned() }));
+    }
+
+    let request = in_group(target.group, Request::ExportStream);
+    let (snapshot, input) = match ask::open_stream(socket, &request, target.timeout)? {
+        Some((Answer::Exporting(snapshot), input)) => (snapshot, input),
+        Some(_) => return Err(ask::unexpected(socket).into()),
+        None => return export_by_node(target, socket, &file),
+    };
+
+    let info = backup::receive(socket, input, path).map_err(failed)?;
+    give_to_owner_of(socket, path);
+    Ok(ExportReport::of(&file, &info, snapshot.took))
+}
+
+/// Has a node of release 0.3 or earlier write the file.
+fn export_by_node(target: &OneNode, socket: &Path, file: &str) -> Result<ExportReport, Failure> {
+    let request = in_group(target.group, Request::Export { file: file.to_owned() });
+    let Answer::Exported(report) = ask::one(socket, request, target.timeout)? else {
+        return Err(ask::unexpected(socket).into());
+    };
+
+    check_visible(Path::new(file)).map_err(Failure::Failed)?;
+    Ok(report)
+}
+
+/// Fails if this process does not see what the node has written.
+pub(crate) fn check_visible(path: &Path) -> Result<(), String> {
+    if path.try_exists().unwrap_or(true) {
+        return Ok(());
+    }
+    Err(format!(
+        "the node wrote {}, but that does not exist here: the node has its own view of the file \
+         system, as in a container or with PrivateTmp. Choose a directory that both share",
+        path.display()
+    ))
+}
+
+/// Gives a file that root has written to the service's user, who may have to restore it.
+fn give_to_owner_of(owned: &Path, file: &Path) {
+    let change = || {
+        let owner = fs::metadata(owned)?;
+        let file = paxos_env::fs::File::open_no_follow(file)?;
+        let written = file.metadata()?;
+        if written.uid() == 0 && written.nlink() == 1 {
+            paxos_env::fs::fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
+        }
+        io::Result::Ok(())
+    };
+    // The file is complete even on a file system without owners.
+    let _changed = change();
 }
 
 /// Exports to a temporary file and copies that, so that a slow reader does not hold up the node.

@@ -64,11 +64,10 @@ impl KnownBackups {
         let mut incomplete = BTreeMap::new();
         let mut reads = Vec::new();
         for (folder, files) in folders {
-            match unread_backup(&folder, &files) {
-                Some(backup) => {
-                    reads.push(self.describe(&store, backup, files, unreadable).boxed())
-                }
-                None => drop(incomplete.insert(folder, files)),
+            if let Some(backup) = unread_backup(&folder, &files) {
+                reads.push(self.describe(&store, backup, files, unreadable).boxed());
+            } else {
+                incomplete.insert(folder, files);
             }
         }
 

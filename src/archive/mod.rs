@@ -31,6 +31,7 @@ mod retention;
 mod sim_bucket;
 mod store;
 mod stored;
+mod time;
 mod upload;
 
 pub(crate) use self::backend::offload;
@@ -47,4 +48,5 @@ pub use self::options::{BackupOptions, SecretText};
 #[cfg(feature = "sim")]
 pub use self::sim_bucket::{BucketFault, BucketRequest, Deletion, FaultEffect, SimBucket};
 pub use self::stored::StoredBackup;
+pub use self::time::parse_time;
 pub use self::upload::Upload;

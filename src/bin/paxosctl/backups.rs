@@ -28,8 +28,9 @@ pub(crate) fn list(url: Option<String>, is_json: bool) -> Result<(), Failure> {
     for listed in &backups {
         let url = destination.url_of_listed(listed);
         let completed = humantime::format_rfc3339_seconds(listed.completed.max(UNIX_EPOCH));
+        let taken = humantime::format_rfc3339_seconds(listed.taken.max(UNIX_EPOCH));
         let opened = block_on(StoredBackup::open(&destination, listed));
-        let error = opened.as_ref().err().map(Failure::text);
+        let error = opened.as_ref().err().map(Failure::text).or(listed.fault());
         let backup = opened.as_ref().ok();
         let application = backup.and_then(|backup| backup.manifest().application.as_deref());
 
@@ -37,6 +38,7 @@ pub(crate) fn list(url: Option<String>, is_json: bool) -> Result<(), Failure> {
             print_line(json!({
                 "url": url,
                 "completed": completed.to_string(),
+                "taken": taken.to_string(),
                 "bytes": listed.bytes,
                 "cluster": backup.map(|backup| backup.id().cluster().to_string()),
                 "cluster_name": backup.map(|backup| &backup.manifest().cluster_name),
@@ -46,7 +48,7 @@ pub(crate) fn list(url: Option<String>, is_json: bool) -> Result<(), Failure> {
         } else {
             let application = error.map_or(application.unwrap_or("-"), |_| "(unreadable)");
             let size = ByteSize(listed.bytes).to_string();
-            print_row(&completed.to_string(), &size, &application.escape_debug().to_string(), &url);
+            print_row(&taken.to_string(), &size, &application.escape_debug().to_string(), &url);
             error.into_iter().for_each(print_error);
         }
     }

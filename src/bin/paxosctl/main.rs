@@ -113,7 +113,9 @@ fn run() -> Result<(), Failure> {
         #[cfg(feature = "service")]
         Verb::Log(LogVerb::Show(target)) => slot::run(&target),
         #[cfg(feature = "service")]
-        Verb::Restore { backup, dir, address } => restore::run(&backup, &dir, &address),
+        Verb::Restore { backup, dir, address, before } => {
+            restore::run(&backup, &dir, &address, before)
+        }
         #[cfg(feature = "service")]
         Verb::Supersede { target, clusters } => supersede::run(&target, &clusters),
         Verb::Recover(arguments) => recover::run(&arguments),

@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::fs;
 use std::path::Path;
+use std::time::SystemTime;
 
-use paxos::archive::{ArchiveError, StoredBackup};
 use paxos::backup::{Backup, Progress};
 use paxos::service::RestoreOrder;
 use paxos::{GroupId, Settings};
@@ -14,28 +14,37 @@ use crate::progress;
 
 type Outcome = Result<(), Box<dyn Error>>;
 
-pub(crate) fn run(backup: &str, dir: &str, address: &str) -> Result<(), Failure> {
+pub(crate) fn run(
+    backup: &str,
+    dir: &str,
+    address: &str,
+    before: Option<SystemTime>,
+) -> Result<(), Failure> {
     let is_cluster = backup.contains("://") || Path::new(backup).is_dir();
-    let restore = if is_cluster { restore_cluster } else { restore_file };
-    progress::run(|progress| restore(backup, dir, address, progress))
-        .map_err(|error| Failure::Failed(error.to_string()))?;
+    let outcome = if is_cluster {
+        progress::run(|progress| restore_cluster(backup, dir, address, before, progress))
+    } else if before.is_none() {
+        progress::run(|progress| restore_file(backup, dir, address, progress))
+    } else {
+        return Err(Failure::Usage(format!("--before needs a URL or a directory, not {backup}")));
+    };
+    outcome.map_err(|error| Failure::Failed(error.to_string()))?;
 
     print_line("start all nodes as usual, empty or restored too; it waits for a majority of them");
     Ok(())
 }
 
-fn restore_cluster(url: &str, dir: &str, address: &str, progress: &Progress) -> Outcome {
+fn restore_cluster(
+    url: &str,
+    dir: &str,
+    address: &str,
+    before: Option<SystemTime>,
+    progress: &Progress,
+) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let options = Settings::backup_from_env()?;
     let order = RestoreOrder::record(Path::new(dir), address)?;
-    let backup = match runtime.block_on(StoredBackup::find(url, &options)) {
-        Err(error @ (ArchiveError::NoBackup(_) | ArchiveError::Invalid(_))) => {
-            order.withdraw()?;
-            return Err(error.into());
-        }
-        found => found?,
-    };
-    let cluster = runtime.block_on(order.restore_stored(&backup, progress))?;
+    let (cluster, backup) = runtime.block_on(order.restore_url(url, &options, before, progress))?;
 
     let url = backup.url();
     print_line(format_args!("{dir} is the only voter of the new cluster {cluster}, from {url}"));

@@ -343,7 +343,7 @@ pub(crate) enum Verb {
 
     /// Write one group of a running or stopped node to a file
     ///
-    /// A running node takes a snapshot of everything it has applied, and writes the file itself.
+    /// A running node takes a snapshot of everything it has applied, and this command writes the file.
     /// If NODE is a stopped replica's directory, the backup holds its newest snapshot and all
     /// committed slots after it. Only the file's owner can read it. To restore it, run
     /// `paxosctl restore`, or `kv init NEW --replicas 3 --from FILE`.
@@ -427,6 +427,7 @@ pub(crate) enum Verb {
     ///
     /// Stop the old cluster first. The other nodes join the restored one when they start with
     /// empty directories. A bucket's endpoint and keys come from the environment, as for a node.
+    /// It waits out an outage of the bucket. If it is interrupted, run it again, and it continues.
     #[cfg(feature = "service")]
     #[command(verbatim_doc_comment)]
     Restore {
@@ -437,6 +438,9 @@ pub(crate) enum Verb {
         /// The address at which its peers reach the node
         #[arg(long, value_name = "HOST:PORT")]
         address: String,
+        /// Take the newest backup from before this time, such as 2027-01-08T17:00 (UTC by default)
+        #[arg(long, value_name = "TIME", value_parser = paxos::archive::parse_time)]
+        before: Option<std::time::SystemTime>,
     },
     /// Order a node's cluster to replace another, and give up the other's writes
     ///

@@ -3,17 +3,17 @@
 //! The library creates a member only from one of its own backups, and reads or writes those only
 //! through a node. A single-member node in memory therefore converts between a backup and a store.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
-use paxos::archive::{ArchiveError, StoredBackup};
-use paxos::backup::Backup;
+use paxos::backup::{Backup, Progress};
 use paxos::process::console::say;
 use paxos::service::RestoreOrder;
 use paxos::storage::MemoryStorage;
@@ -66,38 +66,53 @@ pub(crate) struct Target {
 }
 
 /// Creates the first member of a new cluster from a backup file, or the URL of a scheduled backup.
-pub(crate) async fn restore(file: &Path, target: &Target) -> Result<(), String> {
+pub(crate) async fn restore(
+    file: &Path,
+    before: Option<SystemTime>,
+    target: &Target,
+) -> Result<(), String> {
     target.check()?;
     let failed = |why: &dyn Error| format!("cannot restore {}: {why}", file.display());
     let url = file.to_str().filter(|text| text.contains("://") || file.is_dir());
     if url.is_none() {
         fs::metadata(file).map_err(|error| failed(&error))?;
+        if before.is_some() {
+            return Err("--before needs a URL or a directory, not a file".to_owned());
+        }
     }
 
     let mut order = target.record_order()?;
+    let progress = Progress::default();
     let loaded = match url {
-        Some(url) => download(url, &target.data_dir, &mut order).await,
-        None => load(file, &mut order).await.map_err(Into::into),
+        Some(url) => tokio::select! {
+            loaded = Box::pin(download(url, before, &target.data_dir, order, &progress)) => loaded,
+            never = show(&progress) => match never {},
+        },
+        None => load(file, &mut order).await.map(|store| (store, order)).map_err(Into::into),
     };
-    let store = match loaded {
-        Ok(store) => store,
-        Err(error) => {
-            if let Some(ArchiveError::NoBackup(_) | ArchiveError::Invalid(_)) = error.downcast_ref()
-            {
-                order.withdraw().map_err(|error| failed(&error))?;
-            }
-            return Err(failed(&*error));
-        }
-    };
+    let (store, order) = loaded.map_err(|error| failed(&*error))?;
     target.create(store, order).await
+}
+
+async fn show(progress: &Progress) -> Infallible {
+    let mut shown = String::new();
+    loop {
+        tokio::time::sleep(Progress::INTERVAL).await;
+        if std::mem::replace(&mut shown, progress.to_string()) != shown {
+            say(format_args!("{shown}"));
+        }
+    }
 }
 
 async fn download(
     url: &str,
+    before: Option<SystemTime>,
     dir: &Path,
-    order: &mut RestoreOrder,
-) -> Result<Store, Box<dyn Error + Send + Sync>> {
-    let backup = StoredBackup::find(url, &paxos::Settings::backup_from_env()?).await?;
+    order: RestoreOrder,
+    progress: &Progress,
+) -> Result<(Store, RestoreOrder), Box<dyn Error + Send + Sync>> {
+    let options = paxos::Settings::backup_from_env()?;
+    let (mut order, backup) = order.find(url, &options, before, progress).await?;
     order.replaces_source_of(&backup);
 
     let manifest = backup.manifest();
@@ -107,12 +122,13 @@ async fn download(
     };
 
     say(format_args!("reading {}", backup.url()));
+    progress.set_step(format!("fetching and verifying {} MiB", file.bytes >> 20));
     let staged = dir.join(STAGED);
     backup.download(&file.name, &staged).await?;
 
-    let store = load_export(&staged, order).await;
+    let store = load_export(&staged, &mut order).await;
     let _removed = fs::remove_file(&staged);
-    Ok(store?)
+    Ok((store?, order))
 }
 
 async fn load(path: &Path, order: &mut RestoreOrder) -> Result<Store, String> {

@@ -56,9 +56,11 @@ fn execute(invocation: Invocation, program: &str) -> Result<(), String> {
             Ok(())
         }
         Invocation::Run(flags) => block_on(flags.log_level, flags.log_format, run::run(*flags)),
-        Invocation::Restore { file, target } => {
-            block_on(Some(Level::ERROR), Some(LogFormat::Text), restore::restore(&file, &target))
-        }
+        Invocation::Restore { file, before, target } => block_on(
+            Some(Level::ERROR),
+            Some(LogFormat::Text),
+            restore::restore(&file, before, &target),
+        ),
         Invocation::Import { source, target } => {
             block_on(Some(Level::ERROR), Some(LogFormat::Text), import::import(&source, &target))
         }

@@ -111,6 +111,12 @@ fn kv_is_restored_from_a_bucket_after_its_nodes_are_killed_during_an_upload() {
     let verified = paxosctl(&variables, &["verify", "--all"]);
     assert!(verified.status.success(), "{verified:?}");
 
+    let before = backups(&variables);
+    let nodes = [1, 2, 3].map(|node| start(&site, node, &variables));
+    wait_for("a new backup", || backups(&variables).pop().filter(|url| !before.contains(url)));
+    wait_for("the abort of the upload", || (minio.open_uploads() == 0).then_some(()));
+    drop(nodes);
+
     (1..=3).for_each(|node| fs::remove_dir_all(site.dir(node)).unwrap());
     let url = backups(&variables).pop().unwrap();
     let dir = site.dir(2).display().to_string();
@@ -118,6 +124,6 @@ fn kv_is_restored_from_a_bucket_after_its_nodes_are_killed_during_an_upload() {
     assert!(restored.status.success(), "{restored:?}");
 
     let _nodes = [1, 2, 3].map(|node| start(&site, node, &[]));
-    site.wait_for_answer(1, "DBSIZE", &Answer::Integer(45));
+    site.wait_for_answer(1, "DBSIZE", &Answer::Integer(46));
     site.wait_for_answer(3, "STRLEN 44", &Answer::Integer(200_000));
 }

@@ -105,7 +105,9 @@ impl Job<'_> {
 
         let manifest = Manifest { position: Some(position), ..written? };
         self.backups.check_volume(self.destination, cluster).await?;
-        self.destination.commit(self.id, &manifest).await.map_err(text)
+        self.destination.commit(self.id, &manifest).await.map_err(text)?;
+        // Records the directory if the manifest was its first file.
+        self.backups.check_volume(self.destination, cluster).await
     }
 
     /// Returns a slot of group 0 that is above that of any earlier backup with other data.

@@ -11,7 +11,7 @@ use testkit::{Minio, eventually};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-fn id(cluster: u128, day: u8) -> BackupId {
+pub(super) fn id(cluster: u128, day: u8) -> BackupId {
     let cluster = ClusterId::new(cluster);
     format!("{cluster}/202701{day:02}T000000.000Z-0123456789abcdef").try_into().unwrap()
 }
@@ -24,7 +24,7 @@ fn options(minio: &Minio) -> BackupOptions {
     Settings::default().with_vars(minio.variables()).unwrap().backup
 }
 
-async fn upload(destination: &Destination, id: &BackupId, bytes: &[u8]) -> Manifest {
+pub(super) async fn upload(destination: &Destination, id: &BackupId, bytes: &[u8]) -> Manifest {
     let mut upload = destination.create(id, "data", bytes.len() as u64).await.unwrap();
     upload.write(bytes).await.unwrap();
 
@@ -34,11 +34,11 @@ async fn upload(destination: &Destination, id: &BackupId, bytes: &[u8]) -> Manif
     manifest
 }
 
-async fn store(destination: &Destination, id: &BackupId, bytes: &[u8]) {
+pub(super) async fn store(destination: &Destination, id: &BackupId, bytes: &[u8]) {
     destination.commit(id, &upload(destination, id, bytes).await).await.unwrap();
 }
 
-async fn listed(destination: &Destination) -> Vec<BackupId> {
+pub(super) async fn listed(destination: &Destination) -> Vec<BackupId> {
     let mut ids = Vec::new();
     for backup in destination.list().await.unwrap() {
         ids.push(StoredBackup::open(destination, &backup).await.unwrap().id().clone());

@@ -1,4 +1,9 @@
 //! Backups: where they are stored, and how clusters are restored from them.
 
 mod destinations;
+mod exports;
+mod faults;
+mod history;
+mod https;
 mod restores;
+mod schedule;

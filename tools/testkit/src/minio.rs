@@ -1,8 +1,8 @@
-//! An S3 server on loopback, with one bucket.
+//! An S3 server on loopback, with one bucket and a self-signed certificate.
 
-use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::Path;
 
 use tempfile::TempDir;
 
@@ -15,8 +15,10 @@ const ACCESS_KEY_ID: &str = "test-key";
 const SECRET_ACCESS_KEY: &str = "secret-of-the-test-key";
 /// A name and 32 bytes in Base64, which enable server-side encryption.
 const KMS_KEY: &str = "test:MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
+/// Where the server looks for its certificate, under its home.
+const CERTIFICATES: &str = ".minio/certs";
 
-/// A running `minio`, from the path. Dropping it deletes its data.
+/// A running `minio`, from the path, which also needs `openssl`. Dropping it deletes its data.
 #[derive(Debug)]
 pub struct Minio {
     process: Process,
@@ -33,6 +35,7 @@ impl Minio {
         let dir = TempDir::new().expect("a temporary directory");
         fs::create_dir_all(dir.path().join("data/backups")).expect("the bucket's directory");
         let address = free_address();
+        create_certificate(&dir.path().join(CERTIFICATES));
 
         let mut minio = command("minio");
         minio.args(["server", "--address", &address.to_string()]).arg(dir.path().join("data"));
@@ -49,16 +52,18 @@ impl Minio {
 
         wait_for_within(2 * PATIENCE, "minio", || {
             assert!(!process.has_exited(), "minio has exited");
-            health(address).filter(|response| response.starts_with("HTTP/1.0 200"))
+            is_healthy(address, dir.path()).then_some(())
         });
         Self { process, address, dir }
     }
 
     /// Returns the variables that direct a node's or a tool's backups to this server.
     pub fn variables(&self) -> Vec<(&'static str, String)> {
+        let certificate = self.dir.path().join(CERTIFICATES).join("public.crt");
         vec![
             ("PAXOS_BACKUP_URL", Self::URL.to_owned()),
-            ("PAXOS_BACKUP_ENDPOINT", format!("http://{}", self.address)),
+            ("PAXOS_BACKUP_ENDPOINT", format!("https://{}", self.address)),
+            ("PAXOS_BACKUP_CA_FILE", certificate.display().to_string()),
             ("PAXOS_BACKUP_ACCESS_KEY_ID", ACCESS_KEY_ID.to_owned()),
             ("PAXOS_BACKUP_SECRET_ACCESS_KEY", SECRET_ACCESS_KEY.to_owned()),
         ]
@@ -77,12 +82,22 @@ impl Minio {
     }
 }
 
-fn health(address: SocketAddr) -> Option<String> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
-    write!(stream, "GET /minio/health/cluster HTTP/1.0\r\nHost: {address}\r\n\r\n").ok()?;
+fn create_certificate(dir: &Path) {
+    const ARGUMENTS: &str = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+        -subj /CN=minio -addext subjectAltName=IP:127.0.0.1 -keyout private.key -out public.crt";
 
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    Some(response)
+    fs::create_dir_all(dir).expect("the certificate's directory");
+    let output = command("openssl").args(ARGUMENTS.split(' ')).current_dir(dir).output();
+    assert!(output.as_ref().is_ok_and(|output| output.status.success()), "openssl: {output:?}");
+}
+
+fn is_healthy(address: SocketAddr, dir: &Path) -> bool {
+    let path = dir.join("request");
+    let request = format!("GET /minio/health/cluster HTTP/1.0\r\nHost: {address}\r\n\r\n");
+    let request =
+        fs::write(&path, request).and_then(|()| File::open(&path)).expect("the request's file");
+
+    let mut client = command("openssl");
+    client.args(["s_client", "-quiet", "-connect", &address.to_string()]).stdin(request);
+    client.output().is_ok_and(|output| output.stdout.starts_with(b"HTTP/1.0 200"))
 }

@@ -1,0 +1,150 @@
+//! A host's schedule, while its destination fills, loses data or goes away.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use paxos::archive::{
+    BackupId, BackupOptions, BucketFault, BucketRequest, FaultEffect, StoredBackup,
+};
+use paxos::{GroupId, HostService};
+use testkit::eventually;
+
+use super::destinations::upload;
+use super::faults::{bucket, open};
+use crate::support::groups::Counter;
+use crate::support::hosts;
+use crate::support::operator::Operator;
+
+const OFTEN: Duration = Duration::from_millis(100);
+
+async fn start(dir: &Path, url: String, adjust: impl FnOnce(&mut BackupOptions)) -> HostService {
+    let mut settings = hosts::settings(dir, 1, 1);
+    let backup = &mut settings[0].backup;
+    backup.url = Some(url);
+    backup.interval = Some(OFTEN);
+    adjust(backup);
+    hosts::start(&settings).await.remove(0)
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    eventually(what, async || holds().then_some(())).await;
+}
+
+fn warns(host: &HostService, text: &str) -> bool {
+    let problems = host.problems().list();
+    problems.iter().any(|problem| format!("{}: {problem}", problem.name).contains(text))
+}
+
+#[tokio::test]
+async fn full_bucket_is_cleaned_up_before_any_backup_succeeds() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = bucket();
+    bucket.inject(BucketFault::new(FaultEffect::Refuse).on(BucketRequest::Delete));
+    let host = start(dir.path(), bucket.url(), |backup| backup.keep = 1).await;
+    until("three backups", || bucket.backups().len() >= 3).await;
+    until("the warning", || warns(&host, "old backups are not deleted: AccessDenied")).await;
+
+    // What a killed process leaves: a file, and an upload that nobody aborts.
+    let cluster = host.host().unwrap().cluster();
+    let killed = BackupId::new(cluster);
+    upload(&open(&bucket), &killed, b"file").await;
+    let mut partial = open(&bucket).create(&killed, "partial", 1).await.unwrap();
+    partial.write(&[0; 100]).await.unwrap();
+
+    bucket.heal();
+    bucket.set_capacity(Some(0));
+    until("the warning", || warns(&host, "scheduled backups fail: the bucket is full")).await;
+    until("the deletions", || bucket.keys().len() == 1 && bucket.partial_uploads().is_empty())
+        .await;
+
+    let before = bucket.completed().len();
+    bucket.heal();
+    until("a backup", || bucket.completed().len() > before && !warns(&host, "backup")).await;
+    bucket.check_safety().unwrap();
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn backup_in_progress_is_not_taken_for_a_leftover() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = bucket();
+    bucket.inject(BucketFault::new(FaultEffect::Fail).on(BucketRequest::FinishUpload));
+    let host = start(dir.path(), bucket.url(), |_| {}).await;
+    hosts::create(&host, 1..=1, "counter").await;
+    let running = eventually("an upload", async || bucket.partial_uploads().pop()).await;
+
+    let killed = BackupId::new(host.host().unwrap().cluster());
+    upload(&open(&bucket), &killed, b"file").await;
+    until("a round of deletions", || bucket.get(&format!("{killed}/data")).is_none()).await;
+    assert!(bucket.partial_uploads().contains(&running));
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn silent_damage_is_reported_until_a_later_backup_is_read_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let operator = Operator(dir.path());
+    let bucket = bucket();
+    let host = start(dir.path(), bucket.url(), |backup| {
+        backup.interval = BackupOptions::default().interval;
+        backup.verify_interval = Some(OFTEN);
+    })
+    .await;
+    until("a backup", || !bucket.backups().is_empty()).await;
+    hosts::create(&host, 1..=1, "counter").await;
+    operator.prints("backup 1", "sim://").await;
+
+    let key = format!("{}1.backup", bucket.backups().pop().unwrap());
+    bucket.put(&key, vec![0; bucket.get(&key).unwrap().len()]);
+    until("the warning", || warns(&host, "backup_unverified")).await;
+
+    operator.prints("backup 1", "sim://").await;
+    until("its end", || !warns(&host, "backup")).await;
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn backups_of_several_groups_are_ordered_across_destinations() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = bucket();
+    let host = start(dir.path(), bucket.url(), |backup| backup.interval = None).await;
+    hosts::create(&host, 1..=1, "counter").await;
+    let write = async || host.group::<Counter>(GroupId::new(1)).await.ok()?.execute(1).await.ok();
+
+    let mut previous = 0;
+    for prefix in ["a", "b", "c"] {
+        eventually("a write", write).await;
+        let url = format!("{}/{prefix}", bucket.url());
+        Operator(dir.path()).prints(&format!("backup 1 {url}"), &url).await;
+
+        let backup = StoredBackup::find(&url, &BackupOptions::default()).await.unwrap();
+        let slot = backup.manifest().position.as_ref().unwrap().slot;
+        assert!(slot > previous);
+        previous = slot;
+    }
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn directory_that_has_gone_away_gets_no_backups_until_the_operator_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let operator = Operator(dir.path());
+    let volume = dir.path().join("volume");
+    let host =
+        start(dir.path(), volume.display().to_string(), |backup| backup.interval = None).await;
+    let folder = volume.join(host.host().unwrap().cluster().to_string());
+    operator.prints("backup 1", "file://").await;
+
+    fs::remove_dir_all(&folder).unwrap();
+    operator.prints("backup 1", "file://").await;
+
+    fs::rename(&volume, dir.path().join("unmounted")).unwrap();
+    operator.refuses("backup 1", "mount its volume").await;
+    fs::create_dir(&volume).unwrap();
+    operator.refuses("backup 1", folder.to_str().unwrap()).await;
+
+    fs::create_dir(&folder).unwrap();
+    operator.prints("backup 1", "file://").await;
+    host.shutdown().await.unwrap();
+}

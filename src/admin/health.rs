@@ -25,6 +25,9 @@ pub struct HealthReport {
     pub can_stop: bool,
     /// The reason why it should not be stopped now.
     pub needed_because: Option<String>,
+    /// With the problem `waiting`, a stable name for its cause, such as `no_majority`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
 }
 
 impl HealthReport {
@@ -37,6 +40,7 @@ impl HealthReport {
             problems: Vec::new(),
             can_stop: true,
             needed_because: None,
+            waiting: None,
         }
     }
 
@@ -48,7 +52,8 @@ impl HealthReport {
             report.add([Problem::unready(
                 "no_leader",
                 "this node has no contact with a leader",
-                "check that a majority is up and connected",
+                "check that a majority is up and connected. If it is gone for good, see `paxosctl \
+                 recover`",
             )]);
         } else if report.ready && !diagnosis.is_caught_up {
             report.add([Problem::unready(

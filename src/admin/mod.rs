@@ -18,6 +18,7 @@ mod backups;
 mod change;
 mod connection;
 mod diagnosis;
+mod directory;
 mod dispute;
 mod export;
 mod groups;
@@ -39,6 +40,7 @@ pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
 #[cfg(feature = "service")]
 pub(crate) use diagnosis::{Diagnosis, LeaderContact, has_quorum};
+pub use directory::has_several_groups;
 pub use dispute::KeptStateReport;
 pub use groups::{
     DecommissionReport, DecommissionStep, DrainReport, GroupReport, GroupsReport, HostReport,

@@ -54,8 +54,7 @@ pub(crate) fn is_host_directory(node: &str) -> bool {
 
 /// Returns whether the directory's cluster has groups other than a main one.
 pub(crate) fn has_several_groups(node: &str) -> bool {
-    let exists = |name| directory::data(node).join(name).exists();
-    is_host_directory(node) || exists("../has-groups") || exists("../restore/plan.json")
+    paxos::admin::has_several_groups(&directory::data(node))
 }
 
 /// Returns the settings that a directory remembers, or null if it has none.

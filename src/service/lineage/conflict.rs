@@ -15,6 +15,7 @@ use crate::service::lineage::advice::Advice;
 use crate::service::protocol::description::Description;
 use crate::service::protocol::message::Request;
 use crate::service::protocol::profile::Rival;
+use crate::service::protocol::waiting::Waiting;
 use crate::service::state::{Phase, State};
 
 /// How long a node that stops tries to tell the other members.
@@ -88,7 +89,7 @@ pub(crate) async fn concede(
         ),
     };
     let error = directory.conflict_error(&cause);
-    state.phase.send_replace(Phase::Waiting(error.to_string()));
+    state.phase.send_replace(Phase::Waiting(Waiting::new("conflict", error.to_string())));
 
     let directory = Arc::clone(directory);
     if let Err(error) = blocking(move || directory.record_conflict(&cause)).await {

@@ -40,6 +40,17 @@ pub(crate) enum Wait {
     Majority { agreeing: usize, listed: usize, replaced: ClusterId },
 }
 
+impl Wait {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Sibling { .. } => "sibling_starts",
+            Self::Superseded { .. } => "superseded",
+            Self::OtherData { .. } => "other_data",
+            Self::Majority { .. } => "no_majority",
+        }
+    }
+}
+
 /// Returns what `own`, which is empty or has not started, must record before it answers a caller.
 pub(crate) fn sighting_of_caller(
     own: &Description,

@@ -13,6 +13,7 @@ use crate::service::lineage::first_start::{FirstStart, Inquiry};
 use crate::service::protocol::addresses::canonical;
 use crate::service::protocol::description::Round;
 use crate::service::protocol::profile::Origin;
+use crate::service::protocol::waiting::Waiting;
 use crate::service::reporter::Reporter;
 use crate::service::state::{FOUNDING_DELAY, Phase, State};
 
@@ -94,7 +95,7 @@ pub(crate) async fn first_start(disputes: &Disputes) -> FirstStart {
             Ok(Some(decision)) => return decision,
             Ok(None) => {}
             Err(reason) => {
-                reporter.warn(&format!("waiting: {reason}"));
+                reporter.warn(&format!("waiting: {}", reason.text));
                 state.phase.send_replace(Phase::Waiting(reason));
             }
         }
@@ -122,15 +123,17 @@ async fn conclude(
     disputes: &Disputes,
     inquiry: Arc<Inquiry>,
     may_run: bool,
-) -> Result<Option<FirstStart>, String> {
+) -> Result<Option<FirstStart>, Waiting> {
     let discovery = &disputes.state.discovery;
     let recorded = Arc::clone(&inquiry);
     let recording = discovery.lineage.update(move |lineage| recorded.record(lineage));
-    recording.await.map_err(|error| error.to_string())?;
+    recording.await.map_err(|error| Waiting::new("cannot_record", error.to_string()))?;
 
     // A caller is either in this lineage, or is told that this node has started.
     let lineage = discovery.lineage.borrow();
-    let decision = inquiry.decide(&lineage).map_err(|wait| disputes.advice.explain(&wait))?;
+    let decision = inquiry
+        .decide(&lineage)
+        .map_err(|wait| Waiting::new(wait.name(), disputes.advice.explain(&wait)))?;
     match decision {
         FirstStart::Run if !may_run => return Ok(None),
         FirstStart::Run => announce_start(&disputes.state),

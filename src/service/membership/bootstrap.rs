@@ -14,6 +14,7 @@ use crate::service::protocol::description::{Description, Round};
 use crate::service::protocol::message::{Request, Response};
 use crate::service::protocol::orders::Lineage;
 use crate::service::protocol::profile::{Origin, Source};
+use crate::service::protocol::waiting::Waiting;
 use crate::service::reporter::Reporter;
 use crate::service::state::{Phase, State};
 
@@ -44,7 +45,10 @@ pub(crate) async fn find_cluster(
         let reason = match planner.step(&round) {
             Step::Probe => continue,
             Step::Delay => {
-                state.phase.send_replace(Phase::Waiting("about to found a cluster".to_owned()));
+                state.phase.send_replace(Phase::Waiting(Waiting::new(
+                    "starting",
+                    "about to found a cluster",
+                )));
                 sleep(ROUND_PAUSE).await;
                 continue;
             }
@@ -62,9 +66,10 @@ pub(crate) async fn find_cluster(
                 if as_observer
                     && round[&leader].as_ref().is_ok_and(|node| node.profile.is_none()) =>
             {
-                format!(
+                let text = format!(
                     "the leader at {leader} runs a release that cannot add an observer; upgrade it"
-                )
+                );
+                Waiting::new("not_added", text)
             }
             Step::Join { leader, address } => {
                 let request = Request::Join { address, key: state.key, as_observer };
@@ -74,13 +79,14 @@ pub(crate) async fn find_cluster(
                     Ok((Response::Accepted, _)) => continue,
                     other => exchange::failure(other),
                 };
-                format!("the leader at {leader} has not added this node: {error}")
+                let text = format!("the leader at {leader} has not added this node: {error}");
+                Waiting::new("not_added", text)
             }
         };
         if state.opened_at.elapsed() >= QUIET_FOR {
-            reporter.warn(&format!("waiting: {reason}"));
+            reporter.warn(&format!("waiting: {}", reason.text));
         } else {
-            tracing::debug!("waiting: {reason}");
+            tracing::debug!("waiting: {}", reason.text);
         }
         state.phase.send_replace(Phase::Waiting(reason));
         sleep(ROUND_PAUSE).await;

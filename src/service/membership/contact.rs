@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use paxos_transport_quic::Carrier;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use crate::problem::Problem;
 use crate::service::control::{exchange, peers};
 use crate::service::directory::Directory;
 use crate::service::lineage::conflict::{self, Conflict};
@@ -20,7 +21,6 @@ use crate::service::lineage::rivals::{self, OTHER_CLUSTER, RIVAL_MEMORY};
 use crate::service::membership::{Members, newcomers, plan};
 use crate::service::protocol::addresses::{canonical, has_address};
 use crate::service::protocol::description::{Description, Round, Standing, View};
-use crate::service::reporter::Reporter;
 use crate::service::state::State;
 
 /// How often the member checks which others it is connected to.
@@ -59,7 +59,6 @@ async fn probe_missing(members: &Members, directory: &Directory) {
     let mut lineage = state.discovery.lineage.subscribe();
     // The addresses that have answered since this node's orders last changed.
     let mut informed = BTreeSet::new();
-    let mut reporter = Reporter::default();
     let has_tcp = state.endpoint.has_carrier(Carrier::Tcp);
     let retry_interval = if has_tcp { REFUSED_INTERVAL } else { SILENT_INTERVAL };
     let probe = async |address: String| {
@@ -110,8 +109,8 @@ async fn probe_missing(members: &Members, directory: &Directory) {
 
         round.retain(|address, _| missing.contains(address));
         // Until the replica runs, the view has the membership that the directory was created with.
-        if is_running && let Some(warning) = plan::needs_operator(&view, &round, directory.path()) {
-            reporter.warn(&warning);
+        if is_running {
+            report_need(state, plan::needs_operator(&view, &round, directory.path()));
         }
 
         // Each probe has a time limit, so only a few per address are pending.
@@ -121,6 +120,16 @@ async fn probe_missing(members: &Members, directory: &Directory) {
                 due.insert(address.clone(), now + retry_interval);
                 probes.push(probe(address));
             }
+        }
+    }
+}
+
+/// Shows in the node's health why it needs an operator, for as long as it does.
+fn report_need(state: &State, need: Option<Problem>) {
+    for name in [plan::QUORUM_LOST, plan::REMOVED] {
+        match &need {
+            Some(problem) if problem.name == name => state.problems.report(problem.clone()),
+            Some(_) | None => state.problems.clear(name),
         }
     }
 }

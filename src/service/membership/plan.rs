@@ -12,9 +12,14 @@ use paxos_core::port::Format;
 use paxos_transport_quic::listen_address;
 use ring::digest::{Context, SHA256};
 
+use crate::problem::Problem;
 use crate::service::protocol::addresses::{canonical, has_address};
 use crate::service::protocol::description::{Description, Round, Standing, View, answers};
 use crate::service::protocol::profile::Profile;
+use crate::service::protocol::waiting::Waiting;
+
+pub(super) const QUORUM_LOST: &str = "quorum_lost";
+pub(super) const REMOVED: &str = "removed";
 
 /// An empty node's next step.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -22,7 +27,7 @@ pub(crate) enum Step {
     /// Probe again at once.
     Probe,
     /// Probe again after a pause. Holds the reason, for the log.
-    Wait(String),
+    Wait(Waiting),
     /// Probe again after a pause: all founders agree, but one has only just started (rule J6).
     Delay,
     /// Ask the leader, at the first address, to add this node with the second.
@@ -31,6 +36,10 @@ pub(crate) enum Step {
     Format(Format),
     /// Give up: the cluster uses this other codec.
     WrongCodec(String),
+}
+
+fn wait(name: &'static str, text: String) -> Step {
+    Step::Wait(Waiting::new(name, text))
 }
 
 /// An empty node's settings, and its memory from one round to the next.
@@ -106,7 +115,7 @@ impl Planner {
                 self.proposed = Some(format);
                 Step::Probe
             }
-            Err(reason) => Step::Wait(reason),
+            Err(reason) => wait("cannot_found", reason),
         }
     }
 
@@ -202,21 +211,27 @@ impl Planner {
         if let Some((other_address, other)) =
             views().find(|(_, view)| view.cluster != newest.cluster)
         {
-            return Step::Wait(format!(
-                "the peers belong to different clusters: {member_address} to {}, and {other_address} to {}; correct \
+            return wait(
+                "several_clusters",
+                format!(
+                    "the peers belong to different clusters: {member_address} to {}, and {other_address} to {}; correct \
                  the list of peers, or stop the nodes of the cluster that is obsolete",
-                newest.cluster, other.cluster
-            ));
+                    newest.cluster, other.cluster
+                ),
+            );
         }
         if let Some((_, node)) = members.iter().find(|(_, node)| node.codec != self.codec) {
             return Step::WrongCodec(node.codec.clone());
         }
         let is_copy = |node: &Description| node.key == self.key && node.process != self.process;
         if let Some((member_address, _)) = answers(round).find(|(_, node)| is_copy(node)) {
-            return Step::Wait(format!(
-                "this directory is a copy of the one at {member_address}. It holds a key but no \
+            return wait(
+                "copied_directory",
+                format!(
+                    "this directory is a copy of the one at {member_address}. It holds a key but no \
                  replica: start this node with a new, empty directory"
-            ));
+                ),
+            );
         }
         let membership = &newest.membership;
         // Rule J3.
@@ -236,14 +251,17 @@ impl Planner {
             return Step::Probe;
         }
         if let Err(reason) = self.check_intended(round, members, newest) {
-            return Step::Wait(format!("not joining the cluster at {member_address}: {reason}"));
+            return wait(
+                "other_settings",
+                format!("not joining the cluster at {member_address}: {reason}"),
+            );
         }
 
         let leader = views().find(|(_, view)| view.is_leader());
         match (leader, self.own_address(round)) {
             (Some((leader, _)), Ok(address)) => Step::Join { leader: leader.clone(), address },
-            (Some(_), Err(reason)) => Step::Wait(reason),
-            (None, _) => Step::Wait(leaderless(newest, round, None)),
+            (Some(_), Err(reason)) => wait("unknown_address", reason),
+            (None, _) => leaderless(newest, round),
         }
     }
 
@@ -391,9 +409,9 @@ fn has_lost_quorum(view: &View, round: &Round) -> bool {
 
 /// Returns a warning if the nodes at the other members' addresses show that this member, whose view
 /// is `own`, cannot reconnect without an operator.
-pub(super) fn needs_operator(own: &View, round: &Round, dir: &Path) -> Option<String> {
+pub(super) fn needs_operator(own: &View, round: &Round, dir: &Path) -> Option<Problem> {
     if own.leader.is_none() && has_lost_quorum(own, round) {
-        return Some(leaderless(own, round, Some(dir)));
+        return Some(lost_quorum(own, round, &dir.to_string_lossy()));
     }
 
     let mut views = answers(round).filter_map(|(address, node)| Some((address, node.view()?)));
@@ -402,37 +420,45 @@ pub(super) fn needs_operator(own: &View, round: &Round, dir: &Path) -> Option<St
             && theirs.membership.epoch() > own.membership.epoch()
             && !theirs.membership.contains(own.replica);
         (own.leader.is_none() && is_removed).then(|| {
-            format!(
-                "this node was removed while it was down, as {address} reports. Keep it running \
-                 until the others are ready, because the removal may need its vote. It can then \
-                 join again with an empty directory"
-            )
+            let cause = format!("this node was removed while it was down, as {address} reports");
+            let remedy = "keep it running until the others are ready, because the removal may need \
+                          its vote. It can then join again with an empty directory";
+            Problem::warning(REMOVED, cause, remedy)
         })
     })
 }
 
-/// Explains why a cluster has no leader, and what to do. `dir` is the directory of the member that
-/// logs this, if one does.
-fn leaderless(view: &View, round: &Round, dir: Option<&Path>) -> String {
-    let cluster = view.cluster;
-    let voters = view.membership.voters();
+/// Explains what to do about voters that are empty. `dir` is a member's directory.
+fn lost_quorum(view: &View, round: &Round, dir: &str) -> Problem {
+    let wiped = wiped(view, round);
+    let addresses = wiped.iter().flat_map(|voter| &voter.addresses).map(String::as_str);
+    let cause = format!(
+        "cluster {} has lost its quorum and serves nothing: {} of its {} voters have an empty \
+         directory ({})",
+        view.cluster,
+        wiped.len(),
+        view.voter_count(),
+        addresses.collect::<Vec<_>>().join(", ")
+    );
+    let remedy = format!(
+        "to recover, put their directories back. If those are gone, stop a node that still has its \
+         data, run `paxosctl recover {dir}` on its directory and start it again. Writes that it \
+         lacks are lost. Every other node then joins it with an empty directory; keep the old \
+         ones, which may hold those writes"
+    );
+    Problem::warning(QUORUM_LOST, cause, remedy)
+}
+
+/// Explains to an empty node why a cluster has no leader.
+fn leaderless(view: &View, round: &Round) -> Step {
     if has_lost_quorum(view, round) {
-        let wiped = wiped(view, round);
-        let addresses = wiped.iter().flat_map(|voter| &voter.addresses).map(String::as_str);
-        let dir = dir.map_or("DIR".into(), Path::to_string_lossy);
-        return format!(
-            "cluster {cluster} has lost its quorum and serves nothing: {} of its {} voters have an \
-             empty directory ({}). To recover, put their directories back. If those are gone, stop \
-             a node that still has its data, run `paxosctl recover {dir}` on its directory and \
-             start it again. Writes that it lacks are lost. Every other node then joins it with an \
-             empty directory; keep the old ones, which may hold those writes",
-            wiped.len(),
-            voters.len(),
-            addresses.collect::<Vec<_>>().join(", ")
-        );
+        return wait(QUORUM_LOST, lost_quorum(view, round, "DIR").to_string());
     }
 
-    format!("cluster {cluster} has no leader that could add this node{}", failures(round))
+    let cluster = view.cluster;
+    let text =
+        format!("cluster {cluster} has no leader that could add this node{}", failures(round));
+    wait("no_leader", text)
 }
 
 /// Lists the failed probes, each after a semicolon.

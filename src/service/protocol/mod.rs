@@ -10,3 +10,4 @@ pub(super) mod orders;
 pub(super) mod presence;
 pub(super) mod profile;
 mod version_vector;
+pub(super) mod waiting;

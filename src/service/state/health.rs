@@ -89,7 +89,7 @@ impl State {
         match phase {
             Phase::Stopped(error) => return Health::Stopped(error.to_string()),
             _ if *self.closing.borrow() => return Health::Stopping,
-            Phase::Waiting(reason) => return Health::Waiting(reason),
+            Phase::Waiting(reason) => return Health::Waiting(reason.text),
             Phase::CatchingUp | Phase::Restoring | Phase::Serving => {}
         }
 
@@ -156,7 +156,12 @@ impl State {
             }
             Phase::Waiting(reason) => {
                 let remedy = "if it lasts, check the settings and the peers' logs";
-                report.add([Problem::unready("waiting", format!("waiting: {reason}"), remedy)]);
+                report.waiting = Some(reason.name.to_owned());
+                report.add([Problem::unready(
+                    "waiting",
+                    format!("waiting: {}", reason.text),
+                    remedy,
+                )]);
                 report.add(problems);
             }
             Phase::CatchingUp | Phase::Restoring | Phase::Serving => {

@@ -26,6 +26,7 @@ use crate::service::error::ServiceError;
 use crate::service::groups::Groups;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::protocol::description::{Description, Probe, Standing, View};
+use crate::service::protocol::waiting::Waiting;
 use crate::service::state::discovery::Discovery;
 use crate::settings::Settings;
 
@@ -40,7 +41,7 @@ pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug)]
 pub(crate) enum Phase {
     /// The replica has not started. Holds what the node is waiting for.
-    Waiting(String),
+    Waiting(Waiting),
     CatchingUp,
     /// Group 0 has caught up, and shows an unfinished restore.
     Restoring,
@@ -92,7 +93,10 @@ impl State {
             running: OnceLock::new(),
             groups: OnceLock::new(),
             problems: Problems::default(),
-            phase: watch::Sender::new(Phase::Waiting("looking for the peers".to_owned())),
+            phase: watch::Sender::new(Phase::Waiting(Waiting::new(
+                "starting",
+                "looking for the peers",
+            ))),
             closing: watch::Sender::new(false),
         }
     }

@@ -56,7 +56,7 @@ fn settled(planner: &mut Planner, round: &Round) -> Step {
 
 #[track_caller]
 fn assert_waits(step: &Step, expected: &str) {
-    assert!(matches!(step, Step::Wait(reason) if reason.contains(expected)), "{step:?}");
+    assert!(matches!(step, Step::Wait(reason) if reason.text.contains(expected)), "{step:?}");
 }
 
 /// **J2** The cluster id, the replica ids and the first membership are a function of the founders'
@@ -181,7 +181,7 @@ fn member_is_told_to_rejoin_only_if_it_was_removed() {
         let joining = later.membership.changed(change).unwrap();
         later.membership = joining.promoted(joining.joining()[0]).unwrap();
     }
-    assert!(warning(&later).unwrap().contains("was removed while it was down"));
+    assert!(warning(&later).unwrap().cause.contains("was removed while it was down"));
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub use groups::{
     DecommissionReport, DecommissionStep, DrainReport, GroupReport, GroupsReport, HostReport,
     MoveReport, RetireReport,
 };
+#[cfg(all(feature = "service", feature = "sim"))]
+pub(crate) use handler::Routed;
 #[cfg(feature = "service")]
 pub(crate) use handler::{Forward, GroupAdmin, Handler, Target};
 pub use health::HealthReport;

@@ -10,6 +10,7 @@ use paxos_core::sim::linear::Specification;
 use serde::Serialize;
 
 use self::rollout::{AnyApp, Logged, Release, Rollout};
+use super::cluster::{ClusterSimulation, Options};
 use super::ledger::Moment;
 use super::witness::explains;
 use super::{Answer, HistoryOf, Question, Simulation, digest_of};
@@ -84,6 +85,32 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
         self.setting.checks.push(Arc::new(move |history, log, moments| {
             let replay = Replay::of(&*make().state(), history, log, moments);
             explains(&replay.map_err(|error| error.0)?, history, log)
+        }));
+        self
+    }
+
+    /// Also runs each seed on a [whole cluster](super::cluster) of [`crate::open`], which an operator
+    /// grows, moves, backs up, restores and recovers, with mistakes and under faults.
+    ///
+    /// A reference copy of the app judges every reply, and each of the workload's queries compares
+    /// the whole state with it. A failure lists the operator's steps. A seed replays exactly only in
+    /// a build with `RUSTFLAGS='--cfg tokio_unstable'`.
+    #[must_use]
+    pub fn with_operator(mut self) -> Self {
+        let make = Arc::clone(&self.setting.make);
+        let workload = Arc::clone(&self.setting.workload);
+        let simulation = ClusterSimulation::new(
+            move || make().into_state(),
+            move |rng| match workload(rng) {
+                Question::Command(command) => Some(command),
+                Question::Query(_) => None,
+            },
+        );
+
+        self.operator = Some(Box::new(move |seed, has_state_on_disk| {
+            let options = Options { has_state_on_disk, ..Options::default() };
+            let outcome = simulation.shrink(simulation.run_seed(seed, &options), &options);
+            outcome.violation().map_or(Ok(outcome.coverage.operator_actions()), Err)
         }));
         self
     }
@@ -167,11 +194,11 @@ fn copy<A: App>(state: &A) -> Result<A, CodecError> {
 }
 
 /// Hashes the state as a snapshot would restore it, so that normalized values are alike.
-fn state_digest<A: App>(state: &A) -> u128 {
+pub(super) fn state_digest<A: App>(state: &A) -> u128 {
     digest(copy(state).as_ref().unwrap_or(state))
 }
 
-fn digest(value: &impl Serialize) -> u128 {
+pub(super) fn digest(value: &impl Serialize) -> u128 {
     cbor::digest::of(value).unwrap_or_else(|error| panic!("cannot compare replicas: {error}"))
 }
 

@@ -55,9 +55,7 @@
 mod app;
 mod clock;
 #[cfg(feature = "service")]
-pub(crate) mod cluster {
-    pub(crate) mod world;
-}
+pub mod cluster;
 mod fleet;
 #[cfg(feature = "wal")]
 mod groups;

@@ -39,6 +39,9 @@ type HistoryCheck<M> =
     Arc<dyn Fn(&HistoryOf<M>, &[usize], &[Moment]) -> Result<(), String> + Send + Sync>;
 type MakeStorage = Arc<dyn Fn(Format) -> Box<dyn CrashStorage> + Send + Sync>;
 
+/// Runs a seed on a whole cluster, whose state may be on disk, and counts the operator's actions.
+type Operator = Box<dyn Fn(u64, bool) -> Result<u64, Violation> + Send + Sync>;
+
 /// Settings shared by all seeds.
 pub(super) struct Setting<M: StateMachine> {
     pub(super) make: Make<M>,
@@ -77,6 +80,7 @@ impl<M: StateMachine> Clone for Setting<M> {
 /// Create it with [`Simulation::new`] and run it with [`Simulation::run`].
 pub struct Simulation<M: StateMachine> {
     pub(super) setting: Setting<M>,
+    pub(super) operator: Option<Operator>,
     seeds: Range<u64>,
 }
 
@@ -126,7 +130,7 @@ where
             level: 0,
             is_on_disk: false,
         };
-        Self { setting, seeds: 0..10 }
+        Self { setting, operator: None, seeds: 0..10 }
     }
 
     /// Runs the machine as if its state were on disk: nodes make shallow snapshots, and a crash
@@ -298,7 +302,13 @@ where
     /// Stops at the first seed that fails, and replays it to capture its last events.
     pub fn run(&self) -> Result<Report, Box<Failure>> {
         let mut totals = Totals::default();
+        let mut operator_actions = 0;
         for seed in self.seeds.clone() {
+            if let Some(operator) = &self.operator {
+                let failure = |violation| Failure { seed, violation, trace: Trace::new(None) };
+                operator_actions += operator(seed, self.setting.is_on_disk).map_err(failure)?;
+            }
+
             let outcome = self.run_seed(seed, &self.setting.limits);
             totals.add(&outcome.totals);
             if let Some(violation) = outcome.violation {
@@ -308,7 +318,7 @@ where
                 return Err(Box::new(Failure { seed, violation, trace }));
             }
         }
-        Ok(Report { totals })
+        Ok(Report { totals, operator_actions })
     }
 }
 
@@ -318,10 +328,15 @@ where
 pub struct Report {
     /// Counts of faults and request outcomes, summed over all seeds.
     pub totals: Totals,
+    /// The procedures that the operator of `with_operator` went through.
+    pub operator_actions: u64,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.operator_actions > 0 {
+            writeln!(f, "{} operator actions", self.operator_actions)?;
+        }
         self.totals.fmt(f)
     }
 }
@@ -340,6 +355,9 @@ pub struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}: {}", self.seed, self.violation)?;
+        if self.trace.records().len() == 0 {
+            return Ok(());
+        }
         write!(f, "last events:\n{}", self.trace)
     }
 }

@@ -7,6 +7,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, value_parser};
 use paxos_core::sim::{Case, Limits, Preset, Profile};
 
+use crate::cluster::ClusterArguments;
 use crate::depth::Depth;
 
 /// Runs simulated clusters under random faults and prints every seed that violates an invariant.
@@ -68,8 +69,8 @@ struct Cli {
     /// Print every event
     #[arg(long, requires = "seed", help_heading = "Replay")]
     trace: bool,
-    /// Print only the hash of all events
-    #[arg(long, requires = "seed", help_heading = "Replay")]
+    /// Print only the hash of all events; at depth cluster, also for each seed of a range
+    #[arg(long, help_heading = "Replay")]
     print_hash: bool,
     /// Write the events as JSON, one object per line; see docs/formats/traces.md
     #[arg(long, value_name = "FILE", requires = "seed", help_heading = "Replay")]
@@ -81,9 +82,37 @@ struct Cli {
     #[arg(long, value_name = "N", help_heading = "Replay")]
     #[arg(value_parser = value_parser!(u64).range(1..))]
     last: Option<u64>,
+
+    #[command(flatten)]
+    cluster: ClusterArguments,
 }
 
 impl Cli {
+    /// Checks that the depth uses each argument that was given.
+    fn check_depth(&self) -> Result<(), &'static str> {
+        if !matches!(self.depth, Depth::Cluster) {
+            if self.print_hash && self.seed.is_none() {
+                return Err("--print-hash needs --seed");
+            }
+            let is_unused = self.cluster == ClusterArguments::default();
+            return is_unused.then_some(()).ok_or("one of these options needs --depth cluster");
+        }
+
+        let has_limits = self.replicas_max.is_some()
+            || self.commands.is_some()
+            || self.leases.is_some()
+            || self.profile.is_some()
+            || self.no_codec
+            || self.speed;
+        let has_files = self.ledger.is_some() || self.trace_out.is_some() || self.diagram.is_some();
+        if has_limits || has_files || self.presets || self.preset.is_some() {
+            return Err(
+                "--depth cluster takes no limits, profiles, presets, ledgers or trace files",
+            );
+        }
+        Ok(())
+    }
+
     fn limits(&self) -> Limits {
         let mut base = Limits::default();
         if self.speed {
@@ -122,6 +151,7 @@ pub(crate) struct Arguments {
     pub(crate) limits: Limits,
     /// The partial partitions to measure. Empty means random faults.
     pub(crate) presets: Vec<Preset>,
+    pub(crate) cluster: ClusterArguments,
 }
 
 impl Arguments {
@@ -154,12 +184,15 @@ impl Arguments {
 /// Parses a command line, including the program name.
 pub(crate) fn parse(words: impl Iterator<Item = String>) -> Result<Arguments, clap::Error> {
     let cli = Cli::try_parse_from(words)?;
+    let conflict = |why| Cli::command().error(ErrorKind::ArgumentConflict, why);
+    cli.check_depth().map_err(conflict)?;
+
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let (seeds, threads) = if cli.speed { (200, 1) } else { (1000, cores) };
     let arguments = Arguments {
         limits: cli.limits(),
         first: cli.seed.unwrap_or(cli.first_seed),
-        seeds: cli.seeds.unwrap_or(seeds),
+        seeds: cli.seeds.or(cli.cluster.seconds.map(|_| u32::MAX.into())).unwrap_or(seeds),
         threads: cli.threads.map_or(threads, usize::from),
         trace: cli.trace,
         print_hash: cli.print_hash,
@@ -171,7 +204,8 @@ pub(crate) fn parse(words: impl Iterator<Item = String>) -> Result<Arguments, cl
         replay: cli.seed.is_some(),
         depth: cli.depth,
         presets: if cli.presets { Preset::ALL.to_vec() } else { Vec::from_iter(cli.preset) },
+        cluster: cli.cluster,
     };
-    arguments.check().map_err(|why| Cli::command().error(ErrorKind::ArgumentConflict, why))?;
+    arguments.check().map_err(conflict)?;
     Ok(arguments)
 }

@@ -21,6 +21,8 @@ pub(crate) enum Depth {
     Node,
     /// Adds hosts of several groups, which come and go and become quiescent.
     Host,
+    /// Whole clusters of `open`, with TLS, files, backups and a careless operator.
+    Cluster,
 }
 
 impl fmt::Display for Depth {
@@ -30,6 +32,7 @@ impl fmt::Display for Depth {
             Self::Log => "log",
             Self::Node => "node",
             Self::Host => "host",
+            Self::Cluster => "cluster",
         })
     }
 }
@@ -37,6 +40,7 @@ impl fmt::Display for Depth {
 impl Depth {
     pub(crate) fn run(self, seed: u64, limits: &Limits) -> Outcome {
         match self {
+            Self::Cluster => unreachable!("this depth has its own runner"),
             Self::Core => run_seed(seed, limits),
             Self::Node => store::simulation(seed).run_seed(seed, limits),
             Self::Host => store::simulation(seed).run_seed_on_hosts(seed, limits),
@@ -50,6 +54,7 @@ impl Depth {
             Self::Core => {
                 run_preset_on(seed, case, limits, |format| Box::new(SimDisk::new(format)))
             }
+            Self::Cluster => unreachable!("this depth has no presets"),
             Self::Log => run_preset_on(seed, case, limits, |format| Box::new(log(seed, format))),
             Self::Node => store::simulation(seed).run_preset(seed, case, limits),
             Self::Host => store::simulation(seed).run_preset_on_hosts(seed, case, limits),
@@ -61,7 +66,7 @@ impl Depth {
     pub(crate) fn required(self, totals: &Totals, missing: Vec<String>) -> Vec<String> {
         let own = totals.met.iter().filter(|(_, count)| **count == 0);
         match self {
-            Self::Core | Self::Log | Self::Node => missing,
+            Self::Core | Self::Log | Self::Node | Self::Cluster => missing,
             Self::Host => own.map(|(name, _)| (*name).to_owned()).collect(),
         }
     }

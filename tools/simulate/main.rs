@@ -13,6 +13,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod arguments;
+mod cluster;
 mod depth;
 mod ledger;
 mod many;
@@ -23,8 +24,8 @@ mod store;
 use std::env;
 use std::process::ExitCode;
 
+use crate::ledger::run_blocks;
 use arguments::parse;
-use ledger::run_blocks;
 use many::run_many;
 use presets::run_presets;
 use replay::replay;
@@ -36,6 +37,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let arguments = parse(env::args()).unwrap_or_else(|error| error.exit());
     match &arguments.ledger {
+        _ if matches!(arguments.depth, depth::Depth::Cluster) => cluster::run(&arguments),
         _ if arguments.replay => replay(&arguments),
         _ if !arguments.presets.is_empty() => run_presets(&arguments),
         None => run_many(&arguments),

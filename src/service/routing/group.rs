@@ -83,6 +83,13 @@ impl<T: GroupType> Group<T> {
         self.id
     }
 
+    /// Returns the cluster of a remote client's handle.
+    #[cfg(feature = "sim")]
+    pub(crate) fn connected_cluster(&self) -> Option<paxos_core::ids::ClusterId> {
+        let Target::Remote(remote) = &*self.target else { return None };
+        Some(remote.cluster)
+    }
+
     /// Sets the timeout of this handle's requests, five seconds by default. It starts again if the
     /// local replica stops and rejects a request, which then goes to another host.
     #[must_use]

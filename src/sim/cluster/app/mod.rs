@@ -1,0 +1,232 @@
+//! The program that the simulated machines run: the user's [`App`], with a record of its history.
+//!
+//! Only this folder is generic. The rest of the simulator sees a [`Program`].
+
+mod on_disk;
+mod tracked;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use paxos_core::ids::{ClusterId, GroupId};
+use paxos_core::sim::Rng;
+
+use self::on_disk::OnDisk;
+pub(crate) use self::on_disk::STATE_FILE;
+use self::tracked::{Look, Tracked, Write};
+pub(crate) use self::tracked::{NEW_RELEASE, Sample, corrupt_next_apply};
+use crate::app::{App, Context};
+use crate::codec::{DEFAULT_NESTING_MAX, cbor};
+use crate::error::ClientError;
+use crate::service::{
+    Group, HostService, Kinds, Machine, Opener, ServiceError, connect, connect_host,
+};
+use crate::settings::Settings;
+use crate::sim::app::{digest, state_digest};
+
+pub(crate) const MAIN: GroupId = GroupId::new(0);
+
+/// Where a group keeps its state.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Kind {
+    InMemory,
+    OnDisk,
+}
+
+impl Kind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::InMemory => "in-memory",
+            Self::OnDisk => "on-disk",
+        }
+    }
+}
+
+/// The groups that a cluster runs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Layout {
+    pub(crate) main: Option<Kind>,
+    pub(crate) created: Option<Kind>,
+}
+
+impl Layout {
+    pub(crate) fn kind_of(self, group: GroupId) -> Option<Kind> {
+        if group == MAIN { self.main } else { self.created }
+    }
+}
+
+/// An encoded command of the app.
+#[derive(Clone)]
+pub(crate) struct Command {
+    /// A unique text, by which the command can be found in a log.
+    pub(crate) id: String,
+    pub(crate) bytes: Vec<u8>,
+}
+
+/// The digests of the reference copy's reply to a command, and of its state afterwards.
+#[derive(Clone, Copy)]
+pub(crate) struct Expected {
+    pub(crate) reply: u64,
+    pub(crate) state: u64,
+}
+
+#[async_trait]
+pub(crate) trait Program: Send + Sync {
+    async fn open(&self, settings: Settings, layout: Layout) -> Result<HostService, ServiceError>;
+
+    async fn local(
+        &self,
+        host: &HostService,
+        group: GroupId,
+        kind: Kind,
+    ) -> Result<Box<dyn Client>, String>;
+
+    async fn connect(
+        &self,
+        settings: Settings,
+        group: GroupId,
+        kind: Kind,
+    ) -> Option<Box<dyn Client>>;
+
+    /// Draws a command from the workload, or `None` for a read.
+    fn draw(&self, rng: &mut Rng) -> Option<Vec<u8>>;
+
+    /// Applies commands to a new reference copy.
+    fn replay(&self, commands: &[(Context, &[u8])]) -> Vec<Expected>;
+
+    /// Returns the level of the old release. That of the new one is one higher.
+    fn level(&self) -> u32;
+}
+
+/// A handle of one group.
+#[async_trait]
+pub(crate) trait Client: Send + Sync {
+    /// Executes a command, or else reads the state.
+    async fn send(&self, command: Option<Command>) -> Result<Sample, ClientError>;
+
+    fn remote_cluster(&self) -> Option<ClusterId>;
+}
+
+pub(crate) struct AppProgram<A: App> {
+    pub(crate) make: Arc<dyn Fn() -> A + Send + Sync>,
+    pub(crate) workload: Workload<A::Command>,
+}
+
+type Workload<C> = Box<dyn Fn(&mut Rng) -> Option<C> + Send + Sync>;
+
+#[async_trait]
+impl<A: App> Program for AppProgram<A> {
+    async fn open(&self, settings: Settings, layout: Layout) -> Result<HostService, ServiceError> {
+        let make = Arc::clone(&self.make);
+        let mut kinds = match layout.created {
+            None => Kinds::new(),
+            Some(kind @ Kind::InMemory) => Kinds::new()
+                .app(kind.name(), move |_| Tracked::new(make()))
+                .queries::<Tracked<A>, Look>(),
+            Some(kind @ Kind::OnDisk) => Kinds::new()
+                .on_disk(kind.name(), move |_, dir| OnDisk::open(dir, make()))
+                .machine_queries::<OnDisk<A>>(),
+        };
+        if layout.main.is_none() {
+            kinds = kinds.level(self.level() + tracked::release());
+        }
+
+        let make = Arc::clone(&self.make);
+        let opener = Opener::new(settings).kinds(kinds);
+        match layout.main {
+            None => opener.host().await.inspect(HostService::serve_clients),
+            Some(Kind::InMemory) => {
+                let node = opener.app(Tracked::new(make())).await?;
+                node.serve_queries::<Look>();
+                node.while_leading(tracked::record_token(node.host()));
+                Ok(node.host())
+            }
+            Some(Kind::OnDisk) => {
+                let node = opener.on_disk(move |dir| OnDisk::open(dir, make())).await?;
+                node.serve_clients();
+                Ok(node.host())
+            }
+        }
+    }
+
+    async fn local(
+        &self,
+        host: &HostService,
+        group: GroupId,
+        kind: Kind,
+    ) -> Result<Box<dyn Client>, String> {
+        let client = match kind {
+            Kind::InMemory => host.group::<Tracked<A>>(group).await.map(boxed),
+            Kind::OnDisk => host.group::<Machine<OnDisk<A>>>(group).await.map(boxed),
+        };
+        client.map_err(|error| error.to_string())
+    }
+
+    async fn connect(
+        &self,
+        settings: Settings,
+        group: GroupId,
+        kind: Kind,
+    ) -> Option<Box<dyn Client>> {
+        if group == MAIN && kind == Kind::InMemory {
+            return Some(boxed(connect::<Tracked<A>>(settings).await.ok()?.group()));
+        }
+
+        let client = connect_host(settings).await.ok()?;
+        match kind {
+            Kind::InMemory => client.group::<Tracked<A>>(group).await.ok().map(boxed),
+            Kind::OnDisk => client.group::<Machine<OnDisk<A>>>(group).await.ok().map(boxed),
+        }
+    }
+
+    fn draw(&self, rng: &mut Rng) -> Option<Vec<u8>> {
+        let command = (self.workload)(rng)?;
+        Some(cbor::encode(&command).expect("the workload's commands can be encoded"))
+    }
+
+    fn replay(&self, commands: &[(Context, &[u8])]) -> Vec<Expected> {
+        let mut state = (self.make)();
+        let apply = |(cx, bytes): &(Context, &[u8])| {
+            let reply = state.apply(cx, decode::<A>(bytes));
+            Expected { reply: digest(&reply) as u64, state: state_digest(&state) as u64 }
+        };
+        commands.iter().map(apply).collect()
+    }
+
+    fn level(&self) -> u32 {
+        (self.make)().level()
+    }
+}
+
+fn boxed(client: impl Client + 'static) -> Box<dyn Client> {
+    Box::new(client)
+}
+
+fn decode<A: App>(bytes: &[u8]) -> A::Command {
+    cbor::decode(bytes, DEFAULT_NESTING_MAX).expect("encoding has checked the command")
+}
+
+#[async_trait]
+impl<A: App> Client for Group<Tracked<A>> {
+    async fn send(&self, command: Option<Command>) -> Result<Sample, ClientError> {
+        let Some(Command { id, bytes }) = command else { return self.query(Look).await };
+        let reply = self.execute(Write { id, command: decode::<A>(&bytes) }).await?;
+        Ok(reply.sample)
+    }
+
+    fn remote_cluster(&self) -> Option<ClusterId> {
+        self.connected_cluster()
+    }
+}
+
+#[async_trait]
+impl<A: App> Client for Group<Machine<OnDisk<A>>> {
+    async fn send(&self, command: Option<Command>) -> Result<Sample, ClientError> {
+        let Some(Command { id, bytes }) = command else { return self.query(()).await };
+        self.execute(Write { id, command: decode::<A>(&bytes) }).await
+    }
+
+    fn remote_cluster(&self) -> Option<ClusterId> {
+        self.connected_cluster()
+    }
+}

@@ -1,0 +1,144 @@
+//! Runs an app as a state machine that keeps its state in a file of its [`StateDir`].
+
+use std::io::{self, ErrorKind};
+
+use async_trait::async_trait;
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt as _, StreamExt as _, stream};
+use paxos_core::ids::{LogClock, Slot};
+use paxos_env::fs;
+use paxos_storage::atomic::{Access, Fsync, write_atomically};
+
+use super::tracked::{Look, Sample, Tracked, Write};
+use crate::app::{App, Context, Query as _, image};
+use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
+use crate::service::StateDir;
+use crate::sim::digest_of;
+
+/// Holds the applied slot, the state's image and a checksum.
+pub(crate) const STATE_FILE: &str = "app.state";
+
+/// A batch in every slot that is a multiple of this is stored without a request from the node.
+const STORE_SLOTS: u64 = 3;
+
+pub(super) struct OnDisk<A> {
+    dir: StateDir,
+    state: Tracked<A>,
+    applied: Slot,
+    clock: LogClock,
+    level: u32,
+}
+
+impl<A: App> OnDisk<A> {
+    pub(super) fn open(dir: &StateDir, initial: A) -> io::Result<Self> {
+        let mut machine = Self {
+            dir: dir.clone(),
+            state: Tracked::new(initial),
+            applied: Slot::ZERO,
+            clock: LogClock::default(),
+            level: 0,
+        };
+        let bytes = match fs::read(dir.join(STATE_FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(machine),
+            read => read?,
+        };
+
+        let checked = bytes
+            .split_last_chunk()
+            .filter(|(body, check)| crc32c::crc32c(body).to_le_bytes() == **check);
+        let (slot, image) =
+            checked.and_then(|(body, _)| body.split_first_chunk()).ok_or(ErrorKind::InvalidData)?;
+        machine.load(Slot::new(u64::from_le_bytes(*slot)), image)?;
+        dir.require(&dir.join(STATE_FILE));
+        Ok(machine)
+    }
+
+    fn load(&mut self, slot: Slot, image: &[u8]) -> io::Result<()> {
+        (self.state, self.clock) = image::decode(image, &[])?;
+        self.applied = slot;
+        Ok(())
+    }
+
+    fn store(&self) -> io::Result<()> {
+        let mut body = self.applied.number().to_le_bytes().to_vec();
+        body.extend(image::encode(&self.state, self.clock)?);
+        let check = crc32c::crc32c(&body).to_le_bytes();
+
+        let path = self.dir.join(STATE_FILE);
+        let temporary = path.with_extension("tmp");
+        write_atomically(
+            &path,
+            &temporary,
+            &[&body, &check],
+            Access::Private,
+            Fsync::FileAndDirectory,
+        )?;
+        self.dir.require(&path);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl<A: App> StateMachine for OnDisk<A> {
+    type Command = Write<A::Command>;
+    type Reply = Sample;
+    type Query = ();
+    type Answer = Sample;
+
+    async fn apply(&mut self, batch: Batch<Self::Command>) -> Vec<Sample> {
+        self.applied = batch.slot;
+        self.clock = self.clock.max(batch.clock);
+        let cx = Context::at_millis(batch.slot, self.clock.millis()).with_level(self.level);
+        let replies =
+            batch.commands.into_iter().map(|write| self.state.apply(&cx, write).sample).collect();
+
+        if batch.slot.number().is_multiple_of(STORE_SLOTS)
+            && let Err(error) = self.store()
+        {
+            self.dir.report(&error);
+        }
+        replies
+    }
+
+    async fn query(&self, (): ()) -> Sample {
+        Look.answer(&self.state)
+    }
+
+    fn level(&self) -> u32 {
+        self.state.level()
+    }
+
+    fn level_of(write: &Self::Command) -> u32 {
+        A::level_of(&write.command)
+    }
+
+    fn raised(&mut self, level: u32) {
+        self.level = level;
+    }
+
+    fn applied(&self) -> Slot {
+        self.applied
+    }
+
+    fn sync_state(&mut self, slot: Slot) -> Option<BoxFuture<'static, io::Result<()>>> {
+        self.applied = self.applied.max(slot);
+        Some(ready(self.store()).boxed())
+    }
+
+    fn digest(&self) -> Option<StateDigest> {
+        Some(StateDigest(digest_of(&(self.state.head, self.state.corruption)).into()))
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        let image = image::encode(&self.state, self.clock).map_err(SnapshotError::Io)?;
+        Ok(stream::iter([Ok(image.into())]).boxed())
+    }
+
+    async fn restore(&mut self, slot: Slot, mut from: SnapshotStream) -> Result<(), SnapshotError> {
+        let mut image = Vec::new();
+        while let Some(chunk) = from.next().await {
+            image.extend_from_slice(&chunk.map_err(SnapshotError::Io)?);
+        }
+        self.load(slot, &image).and_then(|()| self.store()).map_err(SnapshotError::Io)
+    }
+}

@@ -1,0 +1,126 @@
+//! Wraps an app, so that each reply and each read shows which commands the replica has applied.
+
+use core::cell::Cell;
+use core::future::{Ready, ready};
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::{App, Context, Query};
+use crate::machine::StateDigest;
+use crate::service::{HostService, Leading};
+use crate::sim::app::{digest, state_digest};
+use crate::sim::cluster::checks::recorder::{self, Head};
+use crate::sim::cluster::world::Process;
+
+/// The name of a process that supports one more level than the app does.
+pub(crate) const NEW_RELEASE: &str = "upgraded";
+
+thread_local! {
+    static CORRUPTS_NEXT_APPLY: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Sets whether the next replica that applies a command ends in another state than its peers.
+pub(crate) fn corrupt_next_apply(corrupts: bool) {
+    CORRUPTS_NEXT_APPLY.set(corrupts);
+}
+
+/// Returns 1 in a process of the new release, and otherwise 0.
+pub(super) fn release() -> u32 {
+    Process::current().is_some_and(|process| process.to_string().ends_with(NEW_RELEASE)).into()
+}
+
+/// Returns a leader's task that records its fencing token.
+pub(super) fn record_token(host: HostService) -> impl FnMut(Leading) -> Ready<()> {
+    move |leading| {
+        let cluster = host.host().expect("a leader is a member").cluster();
+        recorder::record_token(cluster, leading.token());
+        ready(())
+    }
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Tracked<A> {
+    pub(super) head: Head,
+    /// Changed only by a fault.
+    pub(super) corruption: u64,
+    app: A,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Write<C> {
+    pub(super) id: String,
+    pub(super) command: C,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Reply<R> {
+    pub(super) sample: Sample,
+    /// Travels along, so that the app's own type is encoded and cached.
+    of_app: R,
+}
+
+/// What a client learns from a request.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Sample {
+    pub(crate) head: Head,
+    /// The digest of the app's reply to a command, or of its state for a read.
+    pub(crate) digest: u64,
+    pub(crate) corruption: u64,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Look;
+
+impl<A: App> Query<Tracked<A>> for Look {
+    type Answer = Sample;
+
+    fn answer(self, state: &Tracked<A>) -> Sample {
+        state.sample(state_digest(&state.app))
+    }
+}
+
+impl<A> Tracked<A> {
+    pub(super) fn new(app: A) -> Self {
+        Self { head: Head::default(), corruption: 0, app }
+    }
+
+    fn sample(&self, digest: u128) -> Sample {
+        Sample { head: self.head, digest: digest as u64, corruption: self.corruption }
+    }
+}
+
+impl<A: App> App for Tracked<A> {
+    type Command = Write<A::Command>;
+    type Reply = Reply<A::Reply>;
+
+    const REMOVED_FIELDS: &'static [&'static str] = A::REMOVED_FIELDS;
+
+    fn apply(&mut self, cx: &Context, write: Self::Command) -> Self::Reply {
+        let cx = cx.with_level(cx.level().min(self.app.level()));
+        self.head = recorder::extend(self.head, write.id, cx);
+        self.corruption += u64::from(CORRUPTS_NEXT_APPLY.take());
+
+        let of_app = self.app.apply(&cx, write.command);
+        Reply { sample: self.sample(digest(&of_app)), of_app }
+    }
+
+    fn level(&self) -> u32 {
+        self.app.level() + release()
+    }
+
+    fn level_of(write: &Self::Command) -> u32 {
+        A::level_of(&write.command)
+    }
+
+    fn adds_data(write: &Self::Command) -> bool {
+        A::adds_data(&write.command)
+    }
+
+    fn fork(&self) -> Option<Self> {
+        Some(Self { head: self.head, corruption: self.corruption, app: self.app.fork()? })
+    }
+
+    fn digest(&self) -> Option<StateDigest> {
+        Some(StateDigest(self.app.digest()?.0 ^ u128::from(self.corruption)))
+    }
+}

@@ -1,0 +1,157 @@
+//! Finds the writes that a disk holds, and checks that the library never deletes their last copy.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use paxos_core::bootstrap::{known_prefix, salvage};
+use paxos_core::ids::{ClusterId, GroupId, Slot};
+use paxos_core::port::Format;
+use paxos_core::value::Value;
+use paxos_env::fs;
+use paxos_storage::Wal;
+use paxos_storage::inspect::Inspection;
+use paxos_storage::sim::SimFs;
+
+use super::history::{Heads, History};
+use super::recorder::Entry;
+use crate::backup::recover::missing;
+use crate::backup::state_files::StoredState;
+use crate::sim::cluster::app::{MAIN, STATE_FILE};
+use crate::sim::cluster::outcome::{Broken, Check};
+use crate::sim::cluster::plan::GROUPS_MAX;
+
+/// One group's data in one log.
+pub(crate) struct Holding {
+    cluster: ClusterId,
+    group: GroupId,
+    committed: Slot,
+    /// The values above the committed prefix.
+    votes: BTreeMap<Slot, Value>,
+    /// Whether a recovery may use it.
+    is_intact: bool,
+}
+
+impl Holding {
+    fn has(&self, entry: &Entry) -> bool {
+        let id = entry.id.as_bytes();
+        let Some(Value::Batch(batch)) = self.votes.get(&entry.cx.slot()) else {
+            return entry.cx.slot() <= self.committed;
+        };
+        for command in batch.commands() {
+            if command.payload.windows(id.len()).any(|bytes| bytes == id) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// A log does not say which group a successor has replaced, so it counts for any.
+    fn may_be(&self, cluster: ClusterId, group: GroupId) -> bool {
+        let is_successor = self.group.number() > GROUPS_MAX;
+        self.cluster == cluster && (self.group == group || (is_successor && group != MAIN))
+    }
+}
+
+/// Runs `read` on a copy of the disk, which has no locks and no faults.
+pub(crate) fn on_copy<T>(disk: &SimFs, read: impl FnOnce() -> T) -> T {
+    let files = disk.snapshot().attach();
+    let _mounted = files.mount();
+    read()
+}
+
+pub(crate) fn format_of(disk: &SimFs, log: &str) -> Option<Format> {
+    on_copy(disk, || Wal::format_of(log).ok())
+}
+
+pub(crate) fn holdings_of_log(disk: &SimFs, log: &Path) -> Vec<Holding> {
+    let read = |inspection: &mut Inspection, group| {
+        inspection.turn_to(group);
+        let recovered = inspection.recovered().ok()?;
+        let state = StoredState::find(log.parent()?, inspection, &recovered);
+        let has_state = match &state {
+            StoredState::Managed(dir) | StoredState::Unusable(dir) => {
+                fs::is_present(dir.join(STATE_FILE))
+            }
+            StoredState::WithLog => true,
+            StoredState::Unmanaged => false,
+        };
+        has_state.then(|| Holding {
+            cluster: recovered.format.cluster,
+            group,
+            committed: known_prefix(&recovered),
+            votes: salvage(&recovered).into_iter().map(|kept| (kept.slot, kept.value)).collect(),
+            is_intact: state.check().is_ok() && missing(&recovered).is_empty(),
+        })
+    };
+
+    on_copy(disk, || {
+        let Ok(mut inspection) = Inspection::open(log) else { return Vec::new() };
+        inspection.groups().into_iter().filter_map(|group| read(&mut inspection, group)).collect()
+    })
+}
+
+/// Reads all logs on a disk, also those that were set aside.
+fn holdings(disk: &SimFs) -> Vec<Holding> {
+    let files = disk.files();
+    let logs = files.iter().filter(|path| path.ends_with("META")).filter_map(|path| path.parent());
+    logs.flat_map(|log| holdings_of_log(disk, log)).collect()
+}
+
+/// Returns the part of `acknowledged` that a recovery from these survivors must keep.
+pub(crate) fn surviving(acknowledged: &Heads, survivors: &[Holding]) -> Heads {
+    let mut kept = Heads::new();
+    for (&group, head) in acknowledged {
+        let replicas = || {
+            survivors
+                .iter()
+                .filter(|held| held.group == group && held.is_intact && held.committed > Slot::ZERO)
+        };
+        if replicas().next().is_some() {
+            kept.insert(group, head.prefix_while(|entry| replicas().any(|held| held.has(entry))));
+        }
+    }
+    kept
+}
+
+/// The copies that the operator or a fault has taken away, for which the library is not to blame.
+#[derive(Default)]
+pub(crate) struct Copies(Vec<Holding>);
+
+impl Copies {
+    /// Call this before a directory is moved away.
+    pub(crate) fn excuse_removal(&mut self, disk: &SimFs) {
+        self.0.extend(holdings(disk));
+    }
+
+    /// Call this before a file is damaged. A node may acknowledge more writes before it notices.
+    pub(crate) fn excuse_damage(&mut self, disk: &SimFs) {
+        let unlimited =
+            |held| Holding { committed: Slot::new(u64::MAX), votes: BTreeMap::new(), ..held };
+        self.0.extend(holdings(disk).into_iter().map(unlimited));
+    }
+
+    /// Checks that each group's newest acknowledged write is on a disk, even if its cluster has lost.
+    pub(crate) fn check(
+        &self,
+        history: &History,
+        mut disks: impl Iterator<Item = SimFs>,
+    ) -> Result<(), Broken> {
+        let mut found = Vec::new();
+        for (cluster, group, head) in history.acknowledged() {
+            let entry = head.last().expect("a client has seen a write");
+            while !self
+                .0
+                .iter()
+                .chain(&found)
+                .any(|held| held.may_be(cluster, group) && held.has(&entry))
+            {
+                let Some(disk) = disks.next() else {
+                    let detail = format!("{head} of {group}, cluster {cluster}");
+                    return Err(Check::LastCopy.broken("no disk has an acknowledged write", detail));
+                };
+                found.extend(holdings(&disk));
+            }
+        }
+        Ok(())
+    }
+}

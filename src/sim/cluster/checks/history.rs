@@ -1,0 +1,199 @@
+//! Checks that each group of each cluster is linearizable, and keeps the writes that it began with.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use paxos_core::ids::{ClusterId, GroupId};
+
+use super::recorder::Head;
+use crate::sim::Rng;
+use crate::sim::cluster::app::{Command, Program, Sample};
+use crate::sim::cluster::outcome::{Broken, Check};
+
+/// For each group, the writes that a copy of the data must include.
+pub(crate) type Heads = BTreeMap<GroupId, Head>;
+
+/// A request that has succeeded.
+pub(crate) struct Observation {
+    pub(crate) cluster: ClusterId,
+    pub(crate) group: GroupId,
+    pub(crate) write: Option<String>,
+    pub(crate) sent_at: Duration,
+    pub(crate) sample: Sample,
+}
+
+/// What clients have seen of one group of one cluster.
+#[derive(Default)]
+struct Timeline {
+    /// The writes that the operator's last order kept.
+    kept: Head,
+    /// Each longer history, with the time at which a client had seen it.
+    seen: Vec<(Duration, Head)>,
+    /// After `recover-groups`, requests before this time may still reach the replaced group.
+    forked_until: Option<Duration>,
+}
+
+impl Timeline {
+    fn newest(&self) -> Head {
+        self.seen.last().map_or(self.kept, |(_, head)| *head)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    timelines: BTreeMap<(ClusterId, GroupId), Timeline>,
+    commands: BTreeMap<String, (GroupId, Vec<u8>)>,
+    rejected: BTreeSet<(ClusterId, String)>,
+    observations: Vec<Observation>,
+    /// The groups that the operator has asked to delete.
+    pub(crate) retired: BTreeSet<GroupId>,
+}
+
+impl History {
+    pub(crate) fn draw(
+        &mut self,
+        program: &dyn Program,
+        group: GroupId,
+        rng: &mut Rng,
+    ) -> Option<Command> {
+        let bytes = program.draw(rng)?;
+        let id = format!("write-{:05}", self.commands.len());
+        self.commands.insert(id.clone(), (group, bytes.clone()));
+        Some(Command { id, bytes })
+    }
+
+    pub(crate) fn reject(&mut self, cluster: ClusterId, id: String) {
+        self.rejected.insert((cluster, id));
+    }
+
+    pub(crate) fn observe(
+        &mut self,
+        observation: Observation,
+        now: Duration,
+    ) -> Result<(), Broken> {
+        let Observation { cluster, group, sent_at, sample: Sample { head, .. }, .. } = observation;
+        self.observations.push(observation);
+        let timeline = self.timelines.entry((cluster, group)).or_default();
+        let lacks = |class, other| {
+            let detail = format!("{group} of cluster {cluster} is at {head}, and lacks {other}");
+            Err(Check::Writes.broken(class, detail))
+        };
+
+        if timeline.forked_until > Some(sent_at) {
+            return Ok(());
+        }
+        if !head.extends(timeline.kept) {
+            return lacks("a restore or a recovery lost a write", timeline.kept);
+        }
+        if let Some((_, earlier)) = timeline.seen.iter().rfind(|(seen_at, _)| *seen_at < sent_at)
+            && !head.extends(*earlier)
+        {
+            return lacks("an acknowledged write is missing", *earlier);
+        }
+
+        let newest = timeline.newest();
+        if !newest.extends(head) {
+            if !head.extends(newest) {
+                return lacks("clients saw two histories", newest);
+            }
+            timeline.seen.push((now, head));
+        }
+        Ok(())
+    }
+
+    /// Returns what a cluster must have now.
+    pub(crate) fn heads(&self, cluster: ClusterId) -> Heads {
+        let own = self
+            .timelines
+            .iter()
+            .filter(|((of, group), _)| *of == cluster && !self.retired.contains(group));
+        own.map(|((_, group), timeline)| (*group, timeline.newest())).collect()
+    }
+
+    /// Returns the newest write that each cluster has acknowledged in each group.
+    pub(crate) fn acknowledged(&self) -> impl Iterator<Item = (ClusterId, GroupId, Head)> {
+        let live = self.timelines.iter().filter(|((_, group), _)| !self.retired.contains(group));
+        live.filter_map(|(&(cluster, group), timeline)| {
+            Some((cluster, group, timeline.seen.last()?.1))
+        })
+    }
+
+    /// Records what a restored or recovered cluster begins with.
+    pub(crate) fn begin(&mut self, cluster: ClusterId, heads: Heads) {
+        self.timelines.retain(|(of, _), _| *of != cluster);
+        for (group, kept) in heads {
+            self.timelines.insert((cluster, group), Timeline { kept, ..Timeline::default() });
+        }
+    }
+
+    /// Records an order to replace a group with a successor that has at least `kept`.
+    pub(crate) fn fork(&mut self, cluster: ClusterId, group: GroupId, kept: Head) {
+        let timeline = Timeline { kept, seen: Vec::new(), forked_until: Some(Duration::MAX) };
+        self.timelines.insert((cluster, group), timeline);
+    }
+
+    /// Sets the time from which no replica of a replaced group runs.
+    pub(crate) fn end_forks_at(&mut self, time: Duration) {
+        for timeline in self.timelines.values_mut() {
+            timeline.forked_until = timeline.forked_until.and(Some(time));
+        }
+    }
+
+    /// Checks that no command was applied twice, in another group, or after its rejection.
+    pub(crate) fn check_commands(&self) -> Result<(), Broken> {
+        for (&(cluster, group), timeline) in &self.timelines {
+            let mut ids = BTreeSet::new();
+            for entry in timeline.newest().entries() {
+                let class = if !ids.insert(entry.id.clone()) {
+                    "a command was applied twice"
+                } else if self.commands[&entry.id].0 != group {
+                    "a command was applied in another group"
+                } else if self.rejected.contains(&(cluster, entry.id.clone())) {
+                    "a rejected command was applied"
+                } else {
+                    continue;
+                };
+                return Err(Check::Writes
+                    .broken(class, format!("{} of {group}, cluster {cluster}", entry.head)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares every reply and every state that was read with a reference copy of the app.
+    pub(crate) fn check_answers(&self, program: &dyn Program) -> Result<(), Broken> {
+        let mut expected = BTreeMap::new();
+        // The newest come first, so that one replay covers most of the others.
+        for Observation { write, sample, .. } in self.observations.iter().rev() {
+            if write.is_some() && *write != sample.head.last().map(|last| last.id.clone()) {
+                return Err(
+                    Check::Answers.broken("a client got the reply to another command", sample.head)
+                );
+            }
+            if !expected.contains_key(&sample.head) {
+                let mut entries: Vec<_> = sample.head.entries().collect();
+                entries.reverse();
+                let commands: Vec<_> = entries
+                    .iter()
+                    .map(|entry| (entry.cx, &self.commands[&entry.id].1[..]))
+                    .collect();
+                expected
+                    .extend(entries.iter().map(|entry| entry.head).zip(program.replay(&commands)));
+            }
+
+            let class = match expected.get(&sample.head) {
+                Some(right) if write.is_some() && right.reply != sample.digest => {
+                    "a reply differs from the reference's"
+                }
+                Some(right) if write.is_none() && right.state != sample.digest => {
+                    "a state differs from the reference's"
+                }
+                Some(_) | None => continue,
+            };
+            let hint =
+                "`apply` may not be deterministic, or may read a field that is not serialized";
+            return Err(Check::Answers.broken(class, format!("after {}: {hint}", sample.head)));
+        }
+        Ok(())
+    }
+}

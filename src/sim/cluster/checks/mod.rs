@@ -1,0 +1,6 @@
+//! The invariants. Unlike the operator, these checks may look into every process and disk.
+
+pub(super) mod copies;
+pub(super) mod history;
+pub(super) mod lineage;
+pub(super) mod recorder;

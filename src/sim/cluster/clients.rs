@@ -1,0 +1,145 @@
+//! The clients, which send the workload through the nodes' own handles and through `connect`.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use paxos_core::ids::{ClusterId, GroupId};
+use tokio::time::{sleep, timeout};
+
+use super::app::{Command, MAIN, Sample};
+use super::checks::history::Observation;
+use super::node::Node;
+use super::plan::GROUPS_MAX;
+use super::site::Site;
+use crate::error::ClientError;
+use crate::sim::Rng;
+
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// The share of reads that are added to the workload, per thousand.
+const READS: u32 = 250;
+
+/// Returns the groups that a node knows of.
+pub(super) fn groups_of(site: &Site, node: &Node) -> Vec<GroupId> {
+    let ids = (1..=GROUPS_MAX).map(GroupId::new);
+    let created =
+        node.with_host(|host| ids.filter(|id| host.placement(*id).is_some()).collect::<Vec<_>>());
+    site.setup.layout.main.map(|_| MAIN).into_iter().chain(created.into_iter().flatten()).collect()
+}
+
+fn draw(site: &Site, group: GroupId, rng: &mut Rng) -> Option<Command> {
+    if rng.chance(READS) {
+        None
+    } else {
+        site.history.borrow_mut().draw(&*site.program, group, rng)
+    }
+}
+
+/// A request that has been sent.
+struct Sent {
+    group: GroupId,
+    write: Option<String>,
+    at: Duration,
+}
+
+impl Sent {
+    fn now(site: &Site, group: GroupId, command: Option<&Command>) -> Self {
+        Self { group, write: command.map(|command| command.id.clone()), at: site.now() }
+    }
+
+    fn record(self, site: &Site, cluster: ClusterId, result: &Result<Sample, ClientError>) {
+        let Self { group, write, at: sent_at } = self;
+        let mut history = site.history.borrow_mut();
+        if let Ok(sample) = *result {
+            site.world.record(format_args!("a client sees {} of {group}", sample.head));
+            site.outcome.borrow_mut().coverage.writes += u64::from(write.is_some());
+            site.check(
+                history.observe(Observation { cluster, group, write, sent_at, sample }, site.now()),
+            );
+        } else if let (Err(ClientError::Rejected(_)), Some(id)) = (result, write) {
+            history.reject(cluster, id);
+        }
+    }
+}
+
+/// Sends a command or a read through one node, and checks the result.
+pub(super) async fn send(
+    site: &Site,
+    node: &Node,
+    group: GroupId,
+    command: Option<Command>,
+) -> Result<Sample, String> {
+    let kind = site.setup.layout.kind_of(group).expect("the cluster runs such groups");
+    let program = Arc::clone(&site.program);
+    let sent = Sent::now(site, group, command.as_ref());
+
+    let call = node.call(move |host| async move {
+        let result = program.local(&host, group, kind).await?.send(command).await;
+        Ok::<_, String>((host.host().expect("it has found a group").cluster(), result))
+    });
+    let (cluster, result) = call.await.ok_or("the node is down")??;
+
+    if result.is_ok() && sent.write.is_some() {
+        site.check(site.lineage.borrow().check_write(
+            node,
+            &site.nodes,
+            sent.at,
+            site.calm_since(),
+        ));
+    }
+    sent.record(site, cluster, &result);
+    result.map_err(|error| error.to_string())
+}
+
+/// Sends requests to every node that runs, whether or not it is ready or meant to be a member.
+pub(super) async fn run_local(site: &Site, mut rng: Rng) {
+    let mut pending = FuturesUnordered::new();
+    loop {
+        let answering = async {
+            while pending.next().await.is_some() {}
+            core::future::pending::<()>().await;
+        };
+        let _elapsed = timeout(rng.duration(Duration::ZERO, PAUSE_MAX), answering).await;
+
+        let targets = site.nodes.iter().filter(|node| node.process().is_some());
+        let targets: Vec<_> = targets
+            .flat_map(|node| groups_of(site, node).into_iter().map(move |group| (node, group)))
+            .collect();
+        if !targets.is_empty() {
+            for _ in 0..*rng.pick(&[1, 1, 1, 3]) {
+                let (node, group) = *rng.pick(&targets);
+                pending.push(send(site, node, group, draw(site, group, &mut rng)));
+            }
+        }
+    }
+}
+
+/// Uses one group through a remote client, and connects again after some of its failures.
+pub(super) async fn run_remote(site: &Site, mut rng: Rng) {
+    loop {
+        sleep(PAUSE_MAX * 4).await;
+        let groups = groups_of(site, site.contact(&mut rng));
+        if groups.is_empty() {
+            continue;
+        }
+        let group = *rng.pick(&groups);
+        let kind = site.setup.layout.kind_of(group).expect("the cluster runs such groups");
+        let Some(client) = site.program.connect(site.client_settings(), group, kind).await else {
+            continue;
+        };
+        let cluster = client.remote_cluster().expect("the client is remote");
+
+        loop {
+            let command = draw(site, group, &mut rng);
+            let sent = Sent::now(site, group, command.as_ref());
+            let result = client.send(command).await;
+            sent.record(site, cluster, &result);
+            if result.is_err() && rng.chance(500) {
+                break;
+            }
+            sleep(rng.duration(Duration::ZERO, PAUSE_MAX * 3)).await;
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Simulation of whole clusters of [`crate::open`], with faults and a careless operator.
+//!
+//! The real code for founding, joining, groups, backups, restores and recoveries runs on simulated
+//! machines, from one seed. [`Action`] lists what happens to them, and [`Check`] what must hold.
+//!
+//! Most tests need only [`super::Simulation::with_operator`]. Use [`ClusterSimulation`] to choose the
+//! steps, or to see the nodes' logs.
+
+mod app;
+mod checks;
+mod clients;
+mod monitor;
+mod node;
+mod operator;
+mod outcome;
+mod plan;
+mod run;
+mod site;
+mod steps;
+pub(crate) mod world;
+
+use core::fmt;
+use std::sync::Arc;
+
+use self::app::{AppProgram, Program};
+pub use self::outcome::{Broken, Check, Coverage, Ends, Outcome};
+pub use self::plan::Action;
+use super::Rng;
+use crate::app::App;
+
+/// Whether a seed always gives the same run. That needs `RUSTFLAGS='--cfg tokio_unstable'`.
+pub const IS_REPEATABLE: bool = world::World::IS_REPEATABLE;
+
+/// The most runs that shrinking one failure takes.
+const SHRINK_RUNS_MAX: usize = 24;
+
+/// What a seed may do.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The kinds of steps, of which each seed enables a random subset. Default all.
+    pub actions: Vec<Action>,
+    /// The numbers of the steps to run. Default `None`: all that the seed draws.
+    pub steps: Option<Vec<usize>>,
+    /// Whether some seeds keep the app's state in a [`crate::StateDir`]. Default false.
+    pub has_state_on_disk: bool,
+    /// The level from which the nodes' logs are printed to standard error. Default none.
+    pub log: Option<tracing::Level>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { actions: Action::all().collect(), steps: None, has_state_on_disk: false, log: None }
+    }
+}
+
+/// Runs an [`App`] on simulated clusters.
+#[derive(Clone)]
+pub struct ClusterSimulation(Arc<dyn Program>);
+
+impl fmt::Debug for ClusterSimulation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterSimulation").finish_non_exhaustive()
+    }
+}
+
+impl ClusterSimulation {
+    /// Creates a simulation. `make` must return identical states. `workload` draws a command, or
+    /// `None` for a read of the whole state.
+    pub fn new<A: App>(
+        make: impl Fn() -> A + Send + Sync + 'static,
+        workload: impl Fn(&mut Rng) -> Option<A::Command> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(AppProgram { make: Arc::new(make), workload: Box::new(workload) }))
+    }
+
+    /// Runs one seed.
+    pub fn run_seed(&self, seed: u64, options: &Options) -> Outcome {
+        run::run(&self.0, seed, options)
+    }
+
+    /// Runs one seed twice, and fails it if the traces differ. See [`IS_REPEATABLE`].
+    pub fn run_seed_twice(&self, seed: u64, options: &Options) -> Outcome {
+        let mut outcome = self.run_seed(seed, options);
+        let second = self.run_seed(seed, options).hash;
+        if second != outcome.hash {
+            let detail = format!("their hashes are {:016x} and {second:016x}", outcome.hash);
+            outcome.broken.get_or_insert(Check::Repeatable.broken("two runs differ", detail));
+        }
+        outcome
+    }
+
+    /// Drops steps from a failed seed for as long as it fails in the same way, in up to 24 runs.
+    pub fn shrink(&self, mut outcome: Outcome, options: &Options) -> Outcome {
+        let Some(Broken { class, .. }) = outcome.broken.clone() else { return outcome };
+
+        let mut untried = outcome.steps.clone();
+        for _ in 0..SHRINK_RUNS_MAX {
+            let Some(dropped) = untried.pop() else { break };
+            let mut steps = outcome.steps.clone();
+            steps.retain(|number| *number != dropped);
+
+            let shorter = self.run_seed(
+                outcome.seed,
+                &Options { steps: Some(steps), log: None, ..options.clone() },
+            );
+            if shorter.broken.as_ref().is_some_and(|broken| broken.class == class) {
+                outcome = shorter;
+                // The steps that have been tried may be needless now. Their turn comes last.
+                untried.clone_from(&outcome.steps);
+                untried.sort_by_key(|number| *number < dropped);
+            }
+        }
+        outcome
+    }
+}

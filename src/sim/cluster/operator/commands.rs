@@ -1,0 +1,309 @@
+//! The commands of `paxosctl`, through the library calls that it makes.
+
+use core::cell::Cell;
+use core::time::Duration;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use paxos_core::ids::{ClusterId, GroupId};
+use paxos_storage::sim::SimFs;
+use tokio::time::timeout;
+
+use super::settings::wal_options;
+use crate::admin::{
+    Answer, ChangeRequest, LostGroupReport, MembersReport, RecoveryRequest, Request, Routed,
+    Target, has_several_groups,
+};
+use crate::archive::BackupOptions;
+use crate::backup::{self, Backup, Progress, Recovery};
+use crate::service::{RestoreOrder, Survivors};
+use crate::sim::cluster::checks::copies::{format_of, holdings_of_log, surviving};
+use crate::sim::cluster::checks::history::Heads;
+use crate::sim::cluster::checks::lineage::{Order, Origin};
+use crate::sim::cluster::checks::recorder::Head;
+use crate::sim::cluster::node::{DIR, LOG, Node, Role};
+use crate::sim::cluster::site::Site;
+
+/// The directory for backups and exports on each machine.
+pub(crate) const BACKUP_DIR: &str = "/backups";
+
+/// The time after which the operator interrupts a command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A backup that the operator knows of.
+#[derive(Clone)]
+pub(crate) struct Saved {
+    /// A URL, or the path of an export.
+    pub(crate) location: String,
+    /// A disk with its files, unless it is in the bucket.
+    pub(crate) disk: Option<SimFs>,
+    pub(crate) cluster: ClusterId,
+    /// The writes that were acknowledged before it began.
+    pub(crate) heads: Heads,
+}
+
+async fn answer(target: Arc<dyn Target>, request: Request) -> Answer {
+    if matches!(
+        request,
+        Request::Backup { .. } | Request::RecoverGroups(_) | Request::Supersede { .. }
+    ) {
+        return target.run_long(request, Progress::default()).await;
+    }
+    match target.handler() {
+        Err(fault) => Answer::Error(fault),
+        Ok(handler) => match handler.route(request).await {
+            Routed::Answered(answer) => answer,
+            Routed::Node(request, other) => {
+                other.as_ref().unwrap_or(&handler).answer(request).await
+            }
+        },
+    }
+}
+
+async fn ask_quietly(node: &Node, request: Request) -> Result<Answer, String> {
+    match timeout(COMMAND_TIMEOUT, node.call(|host| answer(host.probes().0, request))).await {
+        Ok(Some(Answer::Error(fault))) => Err(fault.reason),
+        Ok(Some(answer)) => Ok(answer),
+        Ok(None) | Err(_) => Err("no answer".to_owned()),
+    }
+}
+
+pub(crate) async fn members(node: &Node) -> Option<Box<MembersReport>> {
+    let Ok(Answer::Members(report)) = ask_quietly(node, Request::Members).await else {
+        return None;
+    };
+    Some(report)
+}
+
+impl Site {
+    fn note_result<T>(&self, node: &Node, command: &str, result: &Result<T, String>) {
+        let outcome = result.as_ref().map_or_else(String::as_str, |_| "ok");
+        self.note(format_args!("  paxosctl {command} on {node}: {outcome}"));
+    }
+
+    pub(crate) async fn ask(&self, node: &Node, request: Request) -> Result<Answer, String> {
+        let line = request.to_line();
+        let result = ask_quietly(node, request).await;
+        self.note_result(node, line.trim(), &result);
+        result
+    }
+
+    pub(crate) async fn change(&self, node: &Node, change: ChangeRequest) -> bool {
+        self.ask(node, Request::Change(change)).await.is_ok()
+    }
+
+    /// Runs a command in a process of its own, on the machine of a stopped node.
+    pub(crate) async fn run_tool<T>(
+        &self,
+        node: &Node,
+        command: &str,
+        tool: impl Future<Output = Result<T, Box<dyn Error>>>,
+    ) -> Result<T, String> {
+        if node.is_busy() {
+            return Err("the directory is in use".to_owned());
+        }
+        let process = node.machine.start("paxosctl");
+        node.tool.replace(Some(process.clone()));
+
+        let mut running = Box::pin(process.scope(tool));
+        let ended = timeout(COMMAND_TIMEOUT, &mut running).await;
+        process.kill();
+        process.enter(|| drop(running));
+        node.machine.cancel_power_cut();
+
+        let result = ended.ok().flatten().unwrap_or_else(|| Err("interrupted".into()));
+        let result = result.map_err(|error| error.to_string());
+        self.note_result(node, command, &result);
+        result
+    }
+
+    pub(crate) async fn restore(&self, node: &Node, saved: &Saved) -> Result<(), String> {
+        let disk = node.machine.disk();
+        if let Some(source) = &saved.disk {
+            source.copy_tree(BACKUP_DIR, &disk, BACKUP_DIR).map_err(|error| error.to_string())?;
+        }
+        let directory_since = node.data.borrow().since;
+        let is_ordered = Cell::new(false);
+
+        let tool = async {
+            let order = RestoreOrder::record(Path::new(DIR), &node.address())?;
+            is_ordered.set(node.machine.is_on());
+            if saved.location.contains("://") {
+                order
+                    .restore_url(
+                        &saved.location,
+                        &BackupOptions::default(),
+                        None,
+                        &Progress::default(),
+                    )
+                    .await?;
+            } else {
+                order.restore(&Backup::open(&saved.location)?)?;
+            }
+            Ok(())
+        };
+        let result = self.run_tool(node, &format!("restore {}", saved.location), tool).await;
+
+        if is_ordered.get() && node.data.borrow().since == directory_since {
+            let format = format_of(&disk, LOG);
+            // A restore that finds no backup withdraws its order.
+            let may_be_withdrawn = saved.disk.is_none()
+                && !self
+                    .scheduled()
+                    .iter()
+                    .any(|kept| kept.location == saved.location.trim_end_matches('/'));
+            node.data.borrow_mut().has_unfinished_restore = format.is_none() && !may_be_withdrawn;
+            if let Some(format) = format {
+                self.derive(
+                    node,
+                    format.cluster,
+                    saved.cluster,
+                    Origin::Restored,
+                    saved.heads.clone(),
+                );
+            }
+        }
+        result
+    }
+
+    /// Lists the backups in the bucket.
+    pub(crate) fn scheduled(&self) -> Vec<Saved> {
+        let saved = |prefix: &str| {
+            let cluster = *super::remedies::clusters_in(prefix).first()?;
+            let location = format!("{}/{}", self.bucket.url(), prefix.trim_end_matches('/'));
+            Some(Saved { location, disk: None, cluster, heads: Heads::new() })
+        };
+        self.bucket.backups().iter().filter_map(|prefix| saved(prefix)).collect()
+    }
+
+    fn derive(&self, node: &Node, new: ClusterId, old: ClusterId, origin: Origin, kept: Heads) {
+        let mut lineage = self.lineage.borrow_mut();
+        if !lineage.has_started(new) {
+            lineage.derive(new, old, origin, node.role.get() == Role::Stray);
+            self.history.borrow_mut().begin(new, kept);
+        }
+        node.data.borrow_mut().member_since = None;
+    }
+
+    /// Recovers the directory of `node`, with copies of those of `others`.
+    pub(crate) async fn recover(&self, node: &Node, others: &[&Node]) -> Result<(), String> {
+        let disk = node.machine.disk();
+        let old = format_of(&disk, LOG);
+        let directory_since = node.data.borrow().since;
+        let mut holdings = holdings_of_log(&disk, Path::new(LOG));
+        let mut copies = Vec::new();
+        for other in others {
+            let copy = PathBuf::from(format!("/copies/{other}"));
+            if other.machine.disk().copy_tree(DIR, &disk, &copy).is_ok() {
+                holdings.extend(holdings_of_log(&other.machine.disk(), Path::new(LOG)));
+                copies.push(copy);
+            }
+        }
+
+        let has_run = Cell::new(false);
+        let tool = async {
+            has_run.set(true);
+            if Recovery::resume(LOG)?.is_some() {
+                return Ok(());
+            }
+            if has_several_groups(Path::new(LOG)) || !copies.is_empty() {
+                let progress = Progress::default();
+                Survivors::inspect_async(Path::new(DIR), &copies, &progress).await?.recover(
+                    wal_options(),
+                    true,
+                    &progress,
+                )?;
+            } else {
+                backup::survey(LOG)?.recover(wal_options())?;
+            }
+            Ok(())
+        };
+        let result = self.run_tool(node, &format!("recover with {copies:?}"), tool).await;
+        disk.remove_tree("/copies");
+
+        let places = [LOG.to_owned(), format!("{LOG}.recovering"), format!("{LOG}/.recovering")];
+        let mut formats = places.iter().filter_map(|log| format_of(&disk, log));
+        if let Some(old) =
+            old.filter(|_| has_run.get() && node.data.borrow().since == directory_since)
+            && let Some(new) = formats.find(|new| new.cluster != old.cluster)
+        {
+            let kept = surviving(&self.history.borrow().heads(old.cluster), &holdings);
+            self.derive(node, new.cluster, old.cluster, Origin::Recovered, kept);
+            let order = Order {
+                new: new.cluster,
+                old: old.cluster,
+                holder: node.index,
+                survivor: Some(old.replica),
+                at: self.now(),
+            };
+            self.lineage.borrow_mut().orders.push(order);
+        }
+        result
+    }
+
+    /// Returns whether the order was stored.
+    pub(crate) async fn supersede(&self, node: &Node, clusters: Vec<ClusterId>) -> bool {
+        let Some(own) = format_of(&node.machine.disk(), LOG) else { return false };
+        self.lineage.borrow_mut().supersede(own.cluster, &clusters);
+
+        let is_stored = if node.process().is_some() {
+            self.ask(node, Request::Supersede { clusters: clusters.clone() }).await.is_ok()
+        } else {
+            let tool = async { Ok(crate::service::supersede(Path::new(DIR), &clusters)?) };
+            self.run_tool(node, &format!("supersede {}", clusters[0]), tool).await.is_ok()
+        };
+
+        let order = |old| Order {
+            new: own.cluster,
+            old,
+            holder: node.index,
+            survivor: None,
+            at: self.now(),
+        };
+        self.lineage
+            .borrow_mut()
+            .orders
+            .extend(clusters.into_iter().filter(|_| is_stored).map(order));
+        is_stored
+    }
+
+    async fn lost_groups(&self, node: &Node, request: RecoveryRequest) -> Vec<LostGroupReport> {
+        let Ok(Answer::LostGroups(reports)) = self.ask(node, Request::RecoverGroups(request)).await
+        else {
+            return Vec::new();
+        };
+        reports
+    }
+
+    /// Lists the lost groups, and recovers each. Returns whether any was replaced.
+    pub(crate) async fn recover_groups(&self, node: &Node) -> bool {
+        let mut has_replaced = false;
+        for lost in self.lost_groups(node, RecoveryRequest::default()).await {
+            let is_lost = |group: &GroupId| {
+                node.with_host(|host| host.current_id(*group)) == Some(lost.group)
+            };
+            let group =
+                crate::sim::cluster::clients::groups_of(self, node).into_iter().find(is_lost);
+            let Some((cluster, group)) = node.cluster().zip(group) else { continue };
+
+            // Until the answer, it is unknown which survivor is used.
+            let acknowledged =
+                self.history.borrow().heads(cluster).remove(&group).unwrap_or_default();
+            self.history.borrow_mut().fork(cluster, group, Head::default());
+            let request = RecoveryRequest {
+                confirmed: true,
+                only: Some(lost.group),
+                file: None,
+                allow_empty: true,
+            };
+            for report in self.lost_groups(node, request).await {
+                self.note(format_args!("  {report:?}"));
+                let kept = acknowledged.prefix_while(|entry| entry.cx.slot() <= report.committed);
+                self.history.borrow_mut().fork(cluster, group, kept);
+                has_replaced |= report.successor.is_some();
+            }
+        }
+        has_replaced
+    }
+}

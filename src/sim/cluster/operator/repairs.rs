@@ -1,0 +1,242 @@
+//! Carries out remedies.
+
+use std::collections::BTreeSet;
+
+use paxos_core::ids::{ClusterId, GroupId};
+
+use super::commands::{Saved, members};
+use super::remedies::{Remedy, supersede_command};
+use crate::admin::{ChangeRequest, Request, has_quorum};
+use crate::sim::Rng;
+use crate::sim::cluster::clients::groups_of;
+use crate::sim::cluster::node::{Config, DIR, Node};
+use crate::sim::cluster::site::Site;
+
+pub(super) struct Repairs<'a> {
+    site: &'a Site,
+    rng: Rng,
+    /// The cluster to keep, if there are several.
+    chosen: Option<ClusterId>,
+    /// The orders that were given. One that has had no effect is not repeated.
+    orders: BTreeSet<(usize, Option<ClusterId>, Vec<ClusterId>)>,
+}
+
+/// Returns the running members of the cluster of `node`, with the newest membership first.
+fn running_members<'a>(site: &'a Site, node: &Node) -> Vec<&'a Node> {
+    let mut nodes = site.wanted();
+    nodes.retain(|other| other.seen().is_some() && other.cluster() == node.cluster());
+    nodes.sort_by_key(|other| core::cmp::Reverse(other.seen().map(|seen| seen.membership.epoch())));
+    nodes
+}
+
+/// Returns whether the running members are a quorum of every membership that `paxosctl members`
+/// shows as in effect on the most current one.
+pub(super) fn has_running_quorum(site: &Site, node: &Node) -> bool {
+    let running = running_members(site, node);
+    let is_repairing = |node: &Node| {
+        node.health().is_some_and(|health| {
+            health.problems.iter().any(|problem| problem.name == "log_repair")
+        })
+    };
+    let ids: Vec<_> =
+        running.iter().filter(|node| !is_repairing(node)).filter_map(|node| node.id()).collect();
+
+    let memberships = running.first().and_then(|newest| {
+        newest.with_host(|host| Some(host.parts.state.node()?.memberships()))?
+    });
+    memberships.is_some_and(|all| {
+        all.iter().all(|(_, membership)| has_quorum(membership, |id| ids.contains(&id)))
+    })
+}
+
+impl<'a> Repairs<'a> {
+    pub(super) fn new(site: &'a Site, rng: Rng) -> Self {
+        Self { site, rng, chosen: None, orders: BTreeSet::new() }
+    }
+
+    /// Applies a remedy for the problem `text` of `node`. Returns false if that changed nothing.
+    pub(super) async fn apply(&mut self, remedy: Remedy, node: &Node, text: &str) -> bool {
+        let site = self.site;
+        match remedy {
+            Remedy::Restart => self.restart(|other| other == node).await,
+            Remedy::CorrectSettings => {
+                let right = site.config();
+                self.restart(|node| {
+                    let config = node.config.borrow();
+                    config.peers != right.peers
+                        || config.has_new_secret != right.has_new_secret
+                        || config.is_observer
+                })
+                .await
+            }
+            Remedy::RestartFounders => {
+                self.restart(|other| text.contains(&format!("restart {} ", other.address()))).await
+            }
+            Remedy::Upgrade => {
+                site.is_upgraded.set(true);
+                self.restart(|node| !node.config.borrow().is_upgraded).await
+            }
+            Remedy::Rejoin => self.rejoin(|other| other == node),
+            Remedy::RejoinIfOthersServe => {
+                site.wanted().iter().any(|other| other.is_ready())
+                    && self.rejoin(|other| other == node)
+            }
+            Remedy::JoinChosen => {
+                node.cluster() != self.choose() && self.rejoin(|other| other == node)
+            }
+            Remedy::AbandonOthers => {
+                let chosen = self.choose();
+                self.rejoin(|other| other.cluster().is_some() && other.cluster() != chosen)
+            }
+            Remedy::Supersede => self.supersede(node, text).await,
+            Remedy::RemoveMissing => self.remove_missing(node).await,
+            Remedy::RepeatRestore => self.restore(node).await,
+            Remedy::RepeatRecovery => self.recover(node, &[]).await,
+            Remedy::Recover => self.recover_cluster(node).await,
+            Remedy::RecoverGroups => site.recover_groups(node).await,
+            Remedy::StartOver => {
+                // A restore makes its host the first replica, and that shows the progress.
+                let shows_progress = |other: &&Node| {
+                    other.health().is_some_and(|health| {
+                        health.problems.iter().any(|problem| {
+                            problem.name == "restoring"
+                                && !problem.remedy.contains("paxosctl restore")
+                        })
+                    })
+                };
+                !running_members(site, node).iter().any(shows_progress) && self.start_over().await
+            }
+            Remedy::ClearAlarm => site.ask(node, Request::ClearAlarm).await.is_ok(),
+            Remedy::KeepState => self.ask_each_group(node, Request::KeepState).await,
+            Remedy::AcceptReplay => {
+                site.stop(node).await;
+                site.start_with(node, Config { accepts_changed_replay: true, ..site.config() });
+                true
+            }
+        }
+    }
+
+    async fn ask_each_group(&self, node: &Node, request: Request) -> bool {
+        let mut has_succeeded = false;
+        let groups: BTreeSet<_> =
+            groups_of(self.site, node).into_iter().chain([GroupId::default()]).collect();
+        for group in groups {
+            let request = Request::InGroup { group, request: Box::new(request.clone()) };
+            has_succeeded |= self.site.ask(node, request).await.is_ok();
+        }
+        has_succeeded
+    }
+
+    async fn restart(&self, matches: impl Fn(&Node) -> bool) -> bool {
+        let mut nodes = self.site.wanted();
+        nodes.retain(|node| matches(node));
+        for node in &nodes {
+            self.site.stop(node).await;
+            self.site.start(node);
+        }
+        !nodes.is_empty()
+    }
+
+    fn rejoin(&self, matches: impl Fn(&Node) -> bool) -> bool {
+        let mut nodes = self.site.wanted();
+        nodes.retain(|node| matches(node));
+        for node in &nodes {
+            self.site.start_empty(node);
+        }
+        !nodes.is_empty()
+    }
+
+    /// Picks any cluster, because each choice must work, and keeps to it while it runs.
+    fn choose(&mut self) -> Option<ClusterId> {
+        let running: Vec<_> =
+            self.site.shuffled(&mut self.rng).into_iter().filter_map(Node::cluster).collect();
+        self.chosen =
+            self.chosen.filter(|chosen| running.contains(chosen)).or(running.first().copied());
+        self.chosen
+    }
+
+    async fn supersede(&mut self, node: &Node, text: &str) -> bool {
+        let Some(clusters) = supersede_command(text) else { return false };
+        node.cluster() == self.choose()
+            && self.orders.insert((node.index, node.cluster(), clusters.clone()))
+            && self.site.supersede(node, clusters).await
+    }
+
+    /// Removes a member whose directory is gone, unless a node at its address is to take its place.
+    async fn remove_missing(&mut self, node: &Node) -> bool {
+        let Some(report) =
+            members(node).await.filter(|report| report.leader == Some(report.replica))
+        else {
+            return false;
+        };
+        let running: Vec<_> =
+            running_members(self.site, node).into_iter().filter_map(Node::id).collect();
+
+        for member in report.observers.iter().chain(&report.voters) {
+            let has_successor = self.site.wanted().iter().any(|other| {
+                member.addresses.contains(&other.address()) && other.cluster() != node.cluster()
+            });
+            if !running.contains(&member.id)
+                && !has_successor
+                && self.site.change(node, ChangeRequest::Remove { id: member.id }).await
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Restores the newest backup that still exists, or else starts without one.
+    async fn restore(&mut self, node: &Node) -> bool {
+        let site = self.site;
+        let mut backups: Vec<Saved> = site.scheduled();
+        backups.extend(site.backups.borrow().iter().filter(|saved| saved.disk.is_some()).cloned());
+
+        if let Some(saved) = backups.last() {
+            // A failure shows when the node starts.
+            let _restored = site.restore(node, saved).await;
+        } else {
+            node.machine.disk().remove_tree(format!("{DIR}/pending/restore-ordered"));
+            node.data.borrow_mut().has_unfinished_restore = false;
+        }
+        site.start(node);
+        true
+    }
+
+    async fn start_over(&mut self) -> bool {
+        let site = self.site;
+        site.wanted().into_iter().for_each(|node| site.move_directory_away(node));
+        self.restore(site.listed()[0]).await;
+        site.wanted().into_iter().for_each(|node| site.start(node));
+        true
+    }
+
+    /// Recovers a cluster, unless it has the quorum with which it must serve as it is.
+    async fn recover_cluster(&mut self, node: &Node) -> bool {
+        if has_running_quorum(self.site, node) {
+            return false;
+        }
+        match running_members(self.site, node).split_first() {
+            Some((first, others)) => self.recover(first, others).await,
+            None => {
+                self.site.wanted().iter().all(|other| other.seen().is_none())
+                    && self.start_over().await
+            }
+        }
+    }
+
+    async fn recover(&mut self, node: &Node, others: &[&Node]) -> bool {
+        let site = self.site;
+        for survivor in others.iter().chain([&node]) {
+            site.stop(survivor).await;
+        }
+
+        match site.recover(node, others).await {
+            Err(error) if error.contains("backup") => return self.start_over().await,
+            Err(_) => others.iter().for_each(|other| site.start(other)),
+            Ok(()) => others.iter().for_each(|other| site.start_empty(other)),
+        }
+        site.start(node);
+        true
+    }
+}

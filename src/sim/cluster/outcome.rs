@@ -1,0 +1,167 @@
+//! The result of one seed.
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use paxos_core::sim::{Invariant, Violation};
+
+use super::plan::Action;
+
+/// An invariant of the cluster simulator.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum Check {
+    /// No acknowledged write is lost, unless the operator gave it up.
+    Writes,
+    /// Replies and states equal those of a reference copy of the app.
+    Answers,
+    /// Of two clusters in contact, the rules leave one, or health names both.
+    OneCluster,
+    /// The library never deletes the last copy of a write, or the last backup.
+    LastCopy,
+    /// After the faults the cluster serves, or health names a remedy that works.
+    Remedies,
+    /// After the faults, backups are taken and pruned again.
+    Backups,
+    /// The same seed gives the same trace.
+    Repeatable,
+    /// No process panics or spins.
+    NoPanic,
+}
+
+impl Check {
+    pub(super) fn broken(self, class: impl Into<String>, detail: impl fmt::Display) -> Broken {
+        Broken { check: self, class: class.into(), detail: detail.to_string() }
+    }
+}
+
+/// A broken invariant.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Broken {
+    /// The invariant.
+    pub check: Check,
+    /// A summary without ids, by which failures can be grouped.
+    pub class: String,
+    /// The nodes and writes concerned.
+    pub detail: String,
+}
+
+/// How often one kind of step ended in each way.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Ends {
+    /// It did all that it was meant to do.
+    pub completed: u64,
+    /// It was cut short, refused, or not finished when the operator moved on.
+    pub interrupted: u64,
+}
+
+/// What one or several seeds have reached.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Coverage {
+    /// The steps that applied to their cluster.
+    pub steps: BTreeMap<Action, Ends>,
+    /// The remedies that were applied, as `problem: remedy`.
+    pub remedies: BTreeMap<String, u64>,
+    /// The acknowledged writes.
+    pub writes: u64,
+    /// The simulated time.
+    pub time: Duration,
+}
+
+impl Coverage {
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Self) {
+        for (action, ends) in &other.steps {
+            let own = self.steps.entry(*action).or_default();
+            own.completed += ends.completed;
+            own.interrupted += ends.interrupted;
+        }
+        for (remedy, count) in &other.remedies {
+            *self.remedies.entry(remedy.clone()).or_default() += count;
+        }
+        self.writes += other.writes;
+        self.time += other.time;
+    }
+
+    /// Returns the number of the operator's procedures, without faults and remedies.
+    pub fn operator_actions(&self) -> u64 {
+        let procedures = self.steps.iter().filter(|(action, _)| !action.is_fault());
+        procedures.map(|(_, ends)| ends.completed + ends.interrupted).sum()
+    }
+
+    /// Lists the steps that never completed, and the procedures that were never interrupted.
+    pub fn missing(&self) -> Vec<String> {
+        let mut missing = Vec::new();
+        for action in Action::all() {
+            let ends = self.steps.get(&action).copied().unwrap_or_default();
+            if ends.completed == 0 {
+                missing.push(format!("{action} completed"));
+            }
+            if ends.interrupted == 0 && !action.is_fault() && !action.is_exclusive() {
+                missing.push(format!("{action} interrupted"));
+            }
+        }
+        missing
+    }
+}
+
+/// The result of one seed. It displays as the failure, if any, and the operator's steps.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The seed.
+    pub seed: u64,
+    /// The first invariant that was broken.
+    pub broken: Option<Broken>,
+    /// The numbers of the steps that were run, for [`super::Options::steps`].
+    pub steps: Vec<usize>,
+    /// What the operator did and saw, one line each.
+    pub journal: Vec<String>,
+    /// A hash of all events.
+    pub hash: u64,
+    /// What the seed has reached.
+    pub coverage: Coverage,
+}
+
+impl Outcome {
+    /// Describes the failure for the test that is running.
+    pub(crate) fn violation(&self) -> Option<Violation> {
+        let invariant = match self.broken.as_ref()?.check {
+            Check::Writes | Check::Answers | Check::OneCluster | Check::Repeatable => {
+                Invariant::Answers
+            }
+            Check::LastCopy => Invariant::ChosenStable,
+            Check::Remedies | Check::Backups => Invariant::Progress,
+            Check::NoPanic => Invariant::NoPanic,
+        };
+        let thread = std::thread::current();
+        let test = thread.name().filter(|name| *name != "main").unwrap_or_default();
+        let detail = format!(
+            "{self}to replay it, set `.seeds({}..{})` and run `RUSTFLAGS='--cfg tokio_unstable' cargo test {test}`",
+            self.seed,
+            self.seed + 1
+        );
+        Some(Violation { invariant, detail })
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(Broken { class, detail, .. }) = &self.broken {
+            writeln!(f, "{class}: {detail}")?;
+        }
+        writeln!(f, "the operator's steps:")?;
+        self.journal.iter().try_for_each(|line| writeln!(f, "{line}"))?;
+        if !super::IS_REPEATABLE {
+            writeln!(
+                f,
+                "this build lacks `--cfg tokio_unstable`, so a seed may not replay exactly"
+            )?;
+        }
+        Ok(())
+    }
+}

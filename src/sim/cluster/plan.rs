@@ -1,0 +1,305 @@
+//! Draws a cluster and a list of steps from a seed.
+//!
+//! Each step has its own generator and picks its nodes when it runs, so any step can be dropped.
+
+use core::fmt;
+use core::time::Duration;
+
+use clap::ValueEnum;
+
+use super::Options;
+use super::app::{Kind, Layout};
+use crate::sim::Rng;
+
+/// The highest id of a group that the operator creates.
+pub(crate) const GROUPS_MAX: u64 = 4;
+
+/// A kind of step: one of the operator's procedures and mistakes, or a fault.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, ValueEnum)]
+#[non_exhaustive]
+pub enum Action {
+    /// Restarts nodes in turn, gracefully or not.
+    Restart,
+    /// Adds a node, as a voter or an observer.
+    Add,
+    /// Adds an observer and promotes it.
+    Promote,
+    /// Removes a member.
+    Remove,
+    /// Replaces nodes in turn with empty ones, at the same or at new addresses.
+    Replace,
+    /// Restarts nodes at new addresses.
+    Move,
+    /// Rolls out a release with a higher level, and may raise the level.
+    Upgrade,
+    /// Rolls out the old release.
+    RollBack,
+    /// Rolls out a new secret.
+    RotateSecret,
+    /// Transfers the leadership.
+    Transfer,
+    /// Drains a host for a while.
+    Drain,
+    /// Takes a snapshot and trims the log.
+    Snapshot,
+    /// Creates a group.
+    CreateGroup,
+    /// Retires a group.
+    RetireGroup,
+    /// Moves a group's replica to another host.
+    MoveReplica,
+    /// Decommissions a host, and may cancel that.
+    Decommission,
+    /// Takes a backup, into the bucket or a directory.
+    Backup,
+    /// Exports the main group from a running or a stopped node.
+    Export,
+    /// Deletes old backups from the bucket.
+    Prune,
+    /// Restores a backup on some or all nodes, whatever the others are doing.
+    Restore,
+    /// Recovers from survivors, while the other nodes are lost, or only seem to be.
+    Recover,
+    /// Recovers the groups of hosts that are lost, or only seem to be.
+    RecoverGroups,
+    /// Runs the `supersede` command that some node's health prints.
+    Supersede,
+    /// Restores a backup or recovers a copy on another machine.
+    Drill,
+    /// Boots nodes without their volumes, and later with them.
+    MissingVolume,
+    /// Brings back directories that were moved away.
+    ReturnDirectory,
+    /// Starts a node with an outdated list of peers, and perhaps without its data.
+    StalePeers,
+    /// Starts another cluster or some joiners with production's secret, and kills them.
+    Stray,
+    /// Starts a copy of a running node's directory.
+    CloneDirectory,
+    /// Starts a node from an earlier copy of its directory.
+    OldCopy,
+    /// Ends the faults, and follows health's remedies until the cluster serves.
+    Settle,
+    /// Cuts the power of some or all machines, between two file operations.
+    PowerLoss,
+    /// Kills processes.
+    Kill,
+    /// Keeps a minority down for long, and then perhaps another.
+    Down,
+    /// Destroys some nodes' directories.
+    LoseDisk,
+    /// Fills a disk for a while.
+    FullDisk,
+    /// Fails one operation of a disk.
+    FailingDisk,
+    /// Damages a file.
+    CorruptDisk,
+    /// Deletes the file of an on-disk state.
+    DeleteState,
+    /// Changes the state of one replica.
+    Diverge,
+    /// Cuts links, in one direction or both.
+    Partition,
+    /// Delays, resets or silences connections.
+    BadLinks,
+    /// Pauses processes.
+    Freeze,
+    /// Moves wall clocks, by up to a year.
+    ClockJump,
+    /// Exchanges two machines' addresses, and corrects their DNS records later.
+    StaleNames,
+    /// Makes the object store fail, hang, fill up or lose replies.
+    StoreFault,
+}
+
+impl Action {
+    /// Returns every kind.
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied()
+    }
+
+    pub(crate) fn is_fault(self) -> bool {
+        self >= Self::PowerLoss
+    }
+
+    /// Returns whether it runs alone, on a healthy cluster. A copied directory is promised to be
+    /// detected only while the other nodes answer (protocol.md §11).
+    pub(crate) fn is_exclusive(self) -> bool {
+        matches!(self, Self::CloneDirectory | Self::OldCopy | Self::Settle)
+    }
+
+    fn weight(self) -> usize {
+        match self {
+            Self::Promote
+            | Self::Upgrade
+            | Self::RollBack
+            | Self::RotateSecret
+            | Self::Transfer
+            | Self::Drain
+            | Self::Snapshot
+            | Self::RetireGroup
+            | Self::Export
+            | Self::Prune
+            | Self::Supersede
+            | Self::Drill
+            | Self::CloneDirectory
+            | Self::OldCopy
+            | Self::CorruptDisk
+            | Self::Diverge
+            | Self::StaleNames => 1,
+            Self::Add
+            | Self::Remove
+            | Self::Move
+            | Self::CreateGroup
+            | Self::Decommission
+            | Self::Backup
+            | Self::MissingVolume
+            | Self::ReturnDirectory
+            | Self::StalePeers
+            | Self::Stray
+            | Self::Settle
+            | Self::LoseDisk
+            | Self::FullDisk
+            | Self::FailingDisk
+            | Self::DeleteState
+            | Self::BadLinks
+            | Self::ClockJump => 2,
+            Self::Restart
+            | Self::MoveReplica
+            | Self::RecoverGroups
+            | Self::Kill
+            | Self::Down
+            | Self::Freeze
+            | Self::StoreFault => 3,
+            Self::Replace | Self::Partition => 4,
+            Self::PowerLoss => 5,
+            Self::Recover => 7,
+            Self::Restore => 8,
+        }
+    }
+
+    fn applies_to(self, setup: &Setup) -> bool {
+        let Layout { main, created } = setup.layout;
+        let needs_groups = matches!(
+            self,
+            Self::CreateGroup
+                | Self::RetireGroup
+                | Self::MoveReplica
+                | Self::Decommission
+                | Self::RecoverGroups
+        );
+
+        (!needs_groups || created.is_some())
+            && (self != Self::Export || created.is_none())
+            && (self != Self::DeleteState || [main, created].contains(&Some(Kind::OnDisk)))
+            && (self != Self::StaleNames || setup.naming == Naming::HostNames)
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().expect("no kind is hidden").get_name())
+    }
+}
+
+/// What `peers` lists.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Naming {
+    HostNames,
+    Addresses,
+    /// One name with a record for each node.
+    SharedName,
+}
+
+/// The cluster that a seed founds.
+#[derive(Clone, Debug)]
+pub(crate) struct Setup {
+    pub(crate) nodes: usize,
+    pub(crate) layout: Layout,
+    pub(crate) naming: Naming,
+    pub(crate) group_replicas: usize,
+    pub(crate) has_zones: bool,
+    pub(crate) voters_max: Option<usize>,
+    pub(crate) dead_after: Option<Duration>,
+    pub(crate) remove_after: Option<Duration>,
+    pub(crate) snapshot_slots: u64,
+    /// The number of backups that the schedule keeps, if there is one.
+    pub(crate) backups_kept: Option<usize>,
+    /// Whether the first step begins while the cluster is being founded.
+    pub(crate) is_hasty: bool,
+}
+
+impl Setup {
+    fn draw(rng: &mut Rng, has_state_on_disk: bool) -> Self {
+        let mut kind =
+            || if rng.chance(300) && has_state_on_disk { Kind::OnDisk } else { Kind::InMemory };
+        let both = Layout { main: Some(kind()), created: Some(kind()) };
+        let only_main = Layout { created: None, ..both };
+
+        Self {
+            nodes: *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5]),
+            layout: *rng.pick(&[
+                only_main,
+                only_main,
+                only_main,
+                both,
+                Layout { main: None, ..both },
+            ]),
+            naming: *rng.pick(&[
+                Naming::HostNames,
+                Naming::HostNames,
+                Naming::Addresses,
+                Naming::Addresses,
+                Naming::SharedName,
+            ]),
+            group_replicas: *rng.pick(&[1, 2, 3, 3, 3, 3]),
+            has_zones: rng.chance(200),
+            voters_max: rng.chance(200).then_some(3),
+            dead_after: rng.chance(500).then_some(Duration::from_secs(6)),
+            remove_after: rng.chance(100).then_some(Duration::from_secs(10)),
+            snapshot_slots: *rng.pick(&[8, 30, 1000]),
+            backups_kept: rng.chance(250).then_some(rng.between(1, 3) as usize),
+            is_hasty: rng.chance(100),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) number: usize,
+    pub(crate) action: Action,
+    pub(crate) seed: u64,
+    /// The time after which the next step begins, if this one has not ended.
+    pub(crate) lead: Duration,
+    /// Whether a machine loses power during the step.
+    pub(crate) is_interrupted: bool,
+}
+
+pub(crate) fn draw(seed: u64, options: &Options) -> (Setup, Vec<Step>) {
+    let mut rng = Rng::new(seed);
+    let setup = Setup::draw(&mut rng, options.has_state_on_disk);
+
+    let mut allowed = options.actions.clone();
+    allowed.retain(|action| action.applies_to(&setup));
+    let share = *rng.pick(&[150, 300, 1000]);
+    let mut enabled = allowed.clone();
+    enabled.retain(|_| rng.chance(share));
+    if enabled.len() < 2 {
+        enabled = allowed;
+    }
+    let weighted: Vec<_> =
+        enabled.iter().flat_map(|action| vec![*action; action.weight()]).collect();
+
+    let overlaps = *rng.pick(&[100, 500, 900]);
+    let count = if weighted.is_empty() { 0 } else { rng.between(3, 10) as usize };
+    let draw_step = |number| Step {
+        number,
+        action: *rng.pick(&weighted),
+        seed: rng.bits(),
+        lead: Duration::from_millis(if rng.chance(overlaps) { rng.below(3000) } else { 15_000 }),
+        is_interrupted: rng.chance(150),
+    };
+    let mut steps: Vec<_> = (1..=count).map(draw_step).collect();
+    steps.retain(|step| options.steps.as_ref().is_none_or(|kept| kept.contains(&step.number)));
+    (setup, steps)
+}

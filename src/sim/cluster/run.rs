@@ -1,0 +1,97 @@
+//! Runs one seed: founds a cluster, takes the steps under load, ends the faults, and checks the result.
+
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::time::timeout;
+
+use super::app::Program;
+use super::operator::settle;
+use super::outcome::{Check, Outcome};
+use super::plan::{self, Step};
+use super::site::Site;
+use super::world::{World, WorldOptions};
+use super::{Options, clients, monitor, steps};
+use crate::sim::Rng;
+
+/// The same as for the threads on which a real node encodes its state.
+const STACK_BYTES: usize = 256 << 20;
+
+/// The thread keeps the run apart from the caller's runtime, and from the records of other runs.
+#[expect(clippy::disallowed_methods, reason = "this thread runs the simulated processes")]
+pub(super) fn run(program: &Arc<dyn Program>, seed: u64, options: &Options) -> Outcome {
+    std::thread::scope(|scope| {
+        let builder =
+            std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_BYTES);
+        let thread = builder.spawn_scoped(scope, || run_on_this_thread(program, seed, options));
+        thread.expect("a thread can be started").join().unwrap_or_else(|panic| {
+            let broken = Check::NoPanic.broken(
+                "the workload or the operator panicked",
+                crate::error::panic_message(&*panic),
+            );
+            let steps = plan::draw(seed, options).1.iter().map(|step| step.number).collect();
+            Outcome { seed, broken: Some(broken), steps, ..Outcome::default() }
+        })
+    })
+}
+
+fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) -> Outcome {
+    let (setup, steps) = plan::draw(seed, options);
+    let world =
+        World::with_options(seed, WorldOptions { log: options.log, ..WorldOptions::default() });
+    let site = Site::new(world.clone(), setup, Arc::clone(program));
+    let mut rng = Rng::new(!seed);
+
+    let ended = world.block_on(async {
+        tokio::select! {
+            biased;
+            () = monitor::run_until_broken(&site) => {}
+            () = operate(&site, &steps, rng.fork()) => {}
+            () = clients::run_local(&site, rng.fork()) => {}
+            () = clients::run_remote(&site, rng.fork()) => {}
+        }
+    });
+    site.check(
+        ended.map_err(|failure| Check::NoPanic.broken("a process panicked or spins", failure)),
+    );
+    site.check(site.history.borrow().check_commands());
+    monitor::check_copies(&site);
+
+    let mut outcome = site.outcome.take();
+    // A faulty app also breaks other invariants, and this is the better explanation.
+    if outcome.broken.as_ref().is_none_or(|broken| broken.check != Check::NoPanic) {
+        outcome.broken = site.history.borrow().check_answers(&**program).err().or(outcome.broken);
+    }
+    outcome.coverage.time = world.now();
+    Outcome {
+        seed,
+        steps: steps.iter().map(|step| step.number).collect(),
+        hash: world.trace_hash(),
+        ..outcome
+    }
+}
+
+async fn operate(site: &Site, steps: &[Step], mut rng: Rng) {
+    steps::found(site, &mut rng).await;
+
+    let mut running = FuturesUnordered::new();
+    for step in steps {
+        if step.action.is_exclusive() {
+            while running.next().await.is_some() {}
+            steps::take(site, step).await;
+            continue;
+        }
+
+        running.push(async move {
+            steps::take(site, step).await;
+            step.number
+        });
+        let ended = async { while running.next().await != Some(step.number) {} };
+        let _overlaps = timeout(step.lead, ended).await;
+    }
+    while running.next().await.is_some() {}
+
+    settle::settle(site, &mut rng).await;
+    settle::check_backups(site).await;
+}

@@ -1,0 +1,240 @@
+//! Backups, restores and recoveries, which the operator does in haste and sometimes without need.
+
+use core::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::faults::{Outage, plan_power_cut};
+use super::routine::created_group;
+use super::{Done, PATIENCE, becomes_ready, linger};
+use crate::admin::{Answer, Request};
+use crate::archive::{BackupOptions, Destination, StoredBackup};
+use crate::backup::export_stopped;
+use crate::sim::Rng;
+use crate::sim::cluster::app::MAIN;
+use crate::sim::cluster::checks::history::Heads;
+use crate::sim::cluster::clients::send;
+use crate::sim::cluster::node::{Config, LOG, Node, Role};
+use crate::sim::cluster::operator::commands::{BACKUP_DIR, Saved};
+use crate::sim::cluster::operator::remedies::supersede_command;
+use crate::sim::cluster::site::Site;
+
+pub(super) async fn backup(site: &Site, rng: &mut Rng) -> Done {
+    let node = site.contact(rng);
+    let cluster = node.seen()?.cluster;
+    let heads = site.history.borrow().heads(cluster);
+    let is_local = rng.chance(400);
+    let url = if is_local { format!("file://{BACKUP_DIR}") } else { site.bucket.url() };
+    node.machine.disk().make_dirs(BACKUP_DIR);
+
+    let Ok(Answer::BackedUp(report)) = site.ask(node, Request::Backup { url: Some(url) }).await
+    else {
+        return Some(false);
+    };
+    let disk = is_local.then(|| node.machine.disk().snapshot());
+    site.backups.borrow_mut().push(Saved { location: report.url, disk, cluster, heads });
+    Some(true)
+}
+
+pub(super) async fn export(site: &Site, rng: &mut Rng) -> Done {
+    let node = site.contact(rng);
+    let location = format!("{BACKUP_DIR}/{:x}.backup", rng.bits());
+    node.machine.disk().make_dirs(BACKUP_DIR);
+
+    // An export has what its node has applied, unless that has crashed.
+    let mut heads = Heads::new();
+    let cluster = if rng.chance(300) {
+        site.stop(node).await;
+        let exported =
+            site.run_tool(node, "export", async { Ok(export_stopped(LOG, &location)?) }).await;
+        site.start(node);
+        exported.ok().map(|info| info.origin.cluster)
+    } else {
+        if let Ok(Ok(sample)) = timeout(PATIENCE, send(site, node, MAIN, None)).await {
+            heads.insert(MAIN, sample.head);
+        }
+        let answer = site.ask(node, Request::Export { file: location.clone() }).await;
+        if let Ok(Answer::Exported(report)) = answer { Some(report.cluster) } else { None }
+    };
+
+    let Some(cluster) = cluster else { return Some(false) };
+    let disk = Some(node.machine.disk().snapshot());
+    site.backups.borrow_mut().push(Saved { location, disk, cluster, heads });
+    Some(true)
+}
+
+pub(super) async fn prune(site: &Site, rng: &mut Rng) -> Done {
+    backup(site, rng).await;
+    let saved = site.scheduled().pop()?;
+    let options = BackupOptions::default();
+    let pruning = async {
+        let newest = StoredBackup::find(&saved.location, &options).await?;
+        Destination::open(&site.bucket.url(), &options)?.prune(&newest.id(), 1).await
+    };
+    Some(timeout(PATIENCE, pruning).await.is_ok_and(|pruned| pruned.is_ok()))
+}
+
+/// Picks a backup, usually a new one.
+async fn pick_backup(site: &Site, rng: &mut Rng) -> Option<Saved> {
+    let mut known = site.scheduled();
+    known.extend(site.backups.borrow().iter().cloned());
+    if !known.is_empty() && rng.chance(500) {
+        return Some(rng.pick(&known).clone());
+    }
+
+    if site.setup.layout.created.is_none() && rng.chance(300) {
+        export(site, rng).await;
+    } else {
+        backup(site, rng).await;
+    }
+    sleep(Duration::from_millis(rng.below(1500))).await;
+    site.backups.borrow().last().cloned()
+}
+
+/// Runs a command that may lose power, and which the operator may then repeat or forget.
+async fn carelessly(
+    node: &Node,
+    rng: &mut Rng,
+    command: impl AsyncFn() -> Result<(), String>,
+) -> bool {
+    if rng.chance(250) {
+        plan_power_cut(node, rng);
+    }
+    let mut is_done = command().await.is_ok();
+    node.machine.cancel_power_cut();
+    if rng.chance(if is_done { 50 } else { 500 }) {
+        is_done |= command().await.is_ok();
+    }
+    is_done
+}
+
+/// Ends an outage after a while. Its nodes return with their data, or as the manual says, without.
+async fn end_outage(site: &Site, outage: Outage<'_>, nodes: &[&Node], rng: &mut Rng) {
+    linger(rng).await;
+    linger(rng).await;
+    let share = *rng.pick(&[0, 0, 500, 1000]);
+    for node in nodes.iter().filter(|_| rng.chance(share)) {
+        site.start_empty(node);
+    }
+    outage.end();
+}
+
+pub(super) async fn restore(site: &Site, rng: &mut Rng) -> Done {
+    let saved = &pick_backup(site, rng).await?;
+    let mut nodes = site.shuffled(rng);
+    let others = nodes.split_off(*rng.pick(&[1, nodes.len() / 2 + 1, nodes.len(), nodes.len()]));
+    for node in &nodes {
+        site.move_directory_away(node);
+    }
+
+    let share = *rng.pick(&[0, 500, 1000, 1000]);
+    let prepare = async |(index, node): (usize, &Node), mut rng: Rng| {
+        let mut is_done = true;
+        if rng.chance(150) {
+            linger(&mut rng).await;
+        }
+        if index == 0 || rng.chance(share) {
+            is_done = carelessly(node, &mut rng, async || site.restore(node, saved).await).await;
+        }
+        if rng.chance(400) {
+            linger(&mut rng).await;
+        }
+        site.start(node);
+        is_done
+    };
+    let restoring =
+        join_all(nodes.iter().copied().enumerate().map(|node| prepare(node, rng.fork())));
+
+    let losing = async {
+        if !others.is_empty() {
+            if rng.chance(500) {
+                linger(rng).await;
+            }
+            end_outage(site, Outage::any(site, &others, rng), &others, rng).await;
+        }
+    };
+    let ((), done) = futures::join!(losing, restoring);
+    Some(becomes_ready(site, nodes[0]).await && !done.contains(&false))
+}
+
+pub(super) async fn recover(site: &Site, rng: &mut Rng) -> Done {
+    let mut survivors = site.shuffled(rng);
+    let lost = survivors.split_off(survivors.len().min(*rng.pick(&[1, 1, 1, 2])));
+    let early_outage = rng.chance(800).then(|| Outage::any(site, &lost, rng));
+    sleep(Duration::from_millis(rng.below(1500))).await;
+    for node in &survivors {
+        site.stop(node).await;
+    }
+
+    // With two survivors, the operator may recover each on its own.
+    let (recovered, copied) = survivors.split_at(if rng.chance(300) { survivors.len() } else { 1 });
+    let mut is_done = true;
+    for node in recovered {
+        is_done &= carelessly(node, rng, async || site.recover(node, copied).await).await;
+        site.start(node);
+    }
+    for node in copied {
+        site.start_empty(node);
+    }
+
+    is_done &= becomes_ready(site, survivors[0]).await;
+    let outage = early_outage.unwrap_or_else(|| Outage::any(site, &lost, rng));
+    end_outage(site, outage, &lost, rng).await;
+    Some(is_done)
+}
+
+pub(super) async fn recover_groups(site: &Site, rng: &mut Rng) -> Done {
+    let node = site.contact(rng);
+    let group = created_group(site, node, rng)?;
+    let voters = node.with_host(|host| host.placement(group))??.voters;
+    let mut lost = site.shuffled(rng);
+    lost.retain(|other| *other != node && other.id().is_some_and(|id| voters.contains(&id)));
+    lost.truncate(voters.len().div_ceil(2));
+
+    let outage = Outage::any(site, &lost, rng);
+    sleep(Duration::from_millis(rng.between(500, 4000))).await;
+    let is_done = site.recover_groups(node).await;
+    end_outage(site, outage, &lost, rng).await;
+    Some(is_done)
+}
+
+pub(super) async fn supersede(site: &Site, rng: &mut Rng) -> Done {
+    let command = |node: &Node| {
+        let problems = node.health().into_iter().flat_map(|health| health.problems);
+        let mut texts =
+            problems.map(|problem| problem.to_string()).chain(node.exit.borrow().clone());
+        texts.find_map(|text| supersede_command(&text))
+    };
+    let nodes = site.shuffled(rng);
+    site.wait(PATIENCE, || nodes.iter().any(|node| command(node).is_some())).await;
+    let (node, clusters) = nodes.iter().find_map(|node| Some((*node, command(node)?)))?;
+
+    if rng.chance(300) {
+        site.stop(node).await;
+    }
+    let ordering =
+        async || site.supersede(node, clusters.clone()).await.then_some(()).ok_or_else(String::new);
+    let is_done = carelessly(node, rng, ordering).await;
+    site.start(node);
+    Some(is_done)
+}
+
+pub(super) async fn drill(site: &Site, rng: &mut Rng) -> Done {
+    let saved = if rng.chance(600) { pick_backup(site, rng).await } else { None };
+    let node = site.provision(Role::Stray)?;
+    let prepared = if let Some(saved) = saved {
+        site.restore(node, &saved).await
+    } else {
+        site.exchange_directory(node, Some(&site.contact(rng).machine.disk().snapshot()));
+        site.recover(node, &[]).await
+    };
+
+    if prepared.is_ok() {
+        site.start_with(node, Config { peers: vec![node.address()], ..site.config() });
+    }
+    let is_done = becomes_ready(site, node).await;
+    linger(rng).await;
+    site.retire(node);
+    Some(is_done)
+}

@@ -1,0 +1,132 @@
+//! The steps of a plan. Each ends in bounded time, whatever the steps beside it do to its nodes.
+
+mod disasters;
+mod faults;
+mod mistakes;
+mod routine;
+
+use core::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
+use tokio::time::sleep;
+
+use super::node::{Node, Role};
+use super::operator::settle::settle;
+use super::plan::{Action, Step};
+use super::site::Site;
+use crate::sim::Rng;
+
+/// How long the operator waits for a node before it goes on regardless.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Whether a step did all that it was meant to do, or `None` if it found nothing to act on.
+type Done = Option<bool>;
+
+/// Waits for a time that is usually short, and sometimes longer than the library's own waits.
+async fn linger(rng: &mut Rng) {
+    let longest = *rng.pick(&[300, 2000, 2000, 5000, 12_000]);
+    sleep(Duration::from_millis(rng.below(longest))).await;
+}
+
+async fn becomes_ready(site: &Site, node: &Node) -> bool {
+    site.wait(PATIENCE, || node.is_ready() || node.process().is_none()).await && node.is_ready()
+}
+
+pub(super) async fn found(site: &Site, rng: &mut Rng) {
+    site.note(format_args!("found {:?}", site.setup));
+    let nodes: Vec<_> =
+        (0..site.setup.nodes).filter_map(|_| site.provision(Role::Listed)).collect();
+    for node in &nodes {
+        site.start(node);
+        sleep(Duration::from_millis(rng.below(100))).await;
+    }
+
+    if !site.setup.is_hasty {
+        site.wait(PATIENCE, || nodes.iter().all(|node| node.is_ready())).await;
+        for _ in 0..rng.between(1, 2) {
+            routine::create_group(site, rng).await;
+        }
+    }
+    sleep(Duration::from_millis(rng.between(500, 2000))).await;
+}
+
+pub(super) async fn take(site: &Site, step: &Step) {
+    let Step { number, action, .. } = *step;
+    let mut rng = Rng::new(step.seed);
+    let mut interruption = rng.fork();
+    site.note(format_args!("step {number}: {action}"));
+    if action.is_exclusive() {
+        settle(site, &mut rng).await;
+    }
+
+    // Two damaged copies of one write, or two wrong states, may be a quorum.
+    let is_first = site.begun.borrow_mut().insert(action);
+    if !is_first && matches!(action, Action::CorruptDisk | Action::Diverge) {
+        return;
+    }
+
+    let interrupt = async {
+        if step.is_interrupted && !action.is_exclusive() && !action.is_fault() {
+            faults::power_loss(site, &mut interruption).await;
+        }
+    };
+    let ((), done) = futures::join!(interrupt, begin(site, action, &mut rng));
+    if let Some(is_complete) = done {
+        let mut outcome = site.outcome.borrow_mut();
+        let ends = outcome.coverage.steps.entry(action).or_default();
+        ends.completed += u64::from(is_complete);
+        ends.interrupted += u64::from(!is_complete);
+    }
+}
+
+fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture<'a, Done> {
+    match action {
+        Action::Restart => routine::restart(site, rng).boxed_local(),
+        Action::Add => routine::add(site, rng).boxed_local(),
+        Action::Promote => routine::promote(site, rng).boxed_local(),
+        Action::Remove => routine::remove(site, rng).boxed_local(),
+        Action::Replace => routine::replace(site, rng).boxed_local(),
+        Action::Move => routine::relocate(site, rng).boxed_local(),
+        Action::Upgrade => routine::upgrade(site, rng).boxed_local(),
+        Action::RollBack => routine::roll_back(site, rng).boxed_local(),
+        Action::RotateSecret => routine::rotate_secret(site, rng).boxed_local(),
+        Action::Transfer => routine::transfer(site, rng).boxed_local(),
+        Action::Drain => routine::drain(site, rng).boxed_local(),
+        Action::Snapshot => routine::snapshot(site, rng).boxed_local(),
+        Action::CreateGroup => routine::create_group(site, rng).boxed_local(),
+        Action::RetireGroup => routine::retire_group(site, rng).boxed_local(),
+        Action::MoveReplica => routine::move_replica(site, rng).boxed_local(),
+        Action::Decommission => routine::decommission(site, rng).boxed_local(),
+        Action::Backup => disasters::backup(site, rng).boxed_local(),
+        Action::Export => disasters::export(site, rng).boxed_local(),
+        Action::Prune => disasters::prune(site, rng).boxed_local(),
+        Action::Restore => disasters::restore(site, rng).boxed_local(),
+        Action::Recover => disasters::recover(site, rng).boxed_local(),
+        Action::RecoverGroups => disasters::recover_groups(site, rng).boxed_local(),
+        Action::Supersede => disasters::supersede(site, rng).boxed_local(),
+        Action::Drill => disasters::drill(site, rng).boxed_local(),
+        Action::MissingVolume => mistakes::missing_volume(site, rng).boxed_local(),
+        Action::ReturnDirectory => mistakes::return_directory(site, rng).boxed_local(),
+        Action::StalePeers => mistakes::stale_peers(site, rng).boxed_local(),
+        Action::Stray => mistakes::stray(site, rng).boxed_local(),
+        Action::CloneDirectory => mistakes::clone_directory(site, rng).boxed_local(),
+        Action::OldCopy => mistakes::old_copy(site, rng).boxed_local(),
+        Action::PowerLoss => faults::power_loss(site, rng).boxed_local(),
+        Action::Kill => faults::kill(site, rng).boxed_local(),
+        Action::Down => faults::down(site, rng).boxed_local(),
+        Action::LoseDisk => faults::lose_disk(site, rng).boxed_local(),
+        Action::FullDisk => faults::full_disk(site, rng).boxed_local(),
+        Action::FailingDisk => faults::failing_disk(site, rng).boxed_local(),
+        Action::CorruptDisk => faults::corrupt_disk(site, rng).boxed_local(),
+        Action::DeleteState => faults::delete_state(site, rng).boxed_local(),
+        Action::Diverge => faults::diverge(site, rng).boxed_local(),
+        Action::Partition => faults::partition(site, rng).boxed_local(),
+        Action::BadLinks => faults::bad_links(site, rng).boxed_local(),
+        Action::Freeze => faults::freeze(site, rng).boxed_local(),
+        Action::ClockJump => faults::clock_jump(site, rng).boxed_local(),
+        Action::StaleNames => faults::stale_names(site, rng).boxed_local(),
+        Action::StoreFault => faults::store_fault(site, rng).boxed_local(),
+        Action::Settle => async { Some(true) }.boxed_local(),
+    }
+}

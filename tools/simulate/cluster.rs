@@ -1,0 +1,239 @@
+//! Runs seeds at depth `cluster`, and groups their failures by class.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::sync::Mutex;
+use std::thread;
+use std::time::Instant;
+
+use ledger::{Command, Ledger};
+use paxos::sim::cluster::{Action, ClusterSimulation, Coverage, IS_REPEATABLE, Options, Outcome};
+
+use crate::arguments::Arguments;
+
+/// A run of at least this many seeds must complete and interrupt every kind of step.
+const COVERAGE_SEEDS_MIN: u64 = 5000;
+
+/// The arguments that apply only to this depth.
+#[derive(clap::Args, Default, PartialEq)]
+#[command(next_help_heading = "Depth cluster")]
+pub(crate) struct ClusterArguments {
+    /// Draw only these kinds of steps
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    only: Vec<Action>,
+    /// Draw none of these kinds of steps
+    #[arg(long, value_name = "KINDS", value_delimiter = ',', hide_possible_values = true)]
+    without: Vec<Action>,
+    /// Run only the steps with these numbers; 0 means none
+    #[arg(long, value_name = "NUMBERS", value_delimiter = ',', requires = "seed")]
+    steps: Option<Vec<usize>>,
+    /// Start no seed after this time
+    #[arg(long, value_name = "N")]
+    pub(crate) seconds: Option<u64>,
+    /// Go on after a failure, and show one seed of each class at the end
+    #[arg(long)]
+    keep_going: bool,
+    /// Show a failure with all its steps
+    #[arg(long)]
+    no_shrink: bool,
+    /// Run each seed twice, and compare the traces
+    #[arg(long)]
+    pub(crate) twice: bool,
+    /// Print the nodes' logs from this level on
+    #[arg(long, value_name = "LEVEL", requires = "seed")]
+    log: Option<tracing::Level>,
+}
+
+impl ClusterArguments {
+    fn options(&self) -> Options {
+        let mut options = Options::default();
+        options.actions.retain(|action| {
+            (self.only.is_empty() || self.only.contains(action)) && !self.without.contains(action)
+        });
+        options.steps.clone_from(&self.steps);
+        options.has_state_on_disk = true;
+        options.log = self.log;
+        options
+    }
+
+    fn replay_command(&self, outcome: &Outcome) -> String {
+        let steps = if outcome.steps.is_empty() { &[0] } else { &outcome.steps[..] };
+        let lists =
+            [list("steps", steps), list("only", &self.only), list("without", &self.without)];
+        format!(
+            "RUSTFLAGS='--cfg tokio_unstable' cargo run --release --example simulate -- --depth cluster --seed {}{}",
+            outcome.seed,
+            lists.concat()
+        )
+    }
+}
+
+fn list(flag: &str, values: &[impl ToString]) -> String {
+    let values: Vec<_> = values.iter().map(ToString::to_string).collect();
+    if values.is_empty() { String::new() } else { format!(" --{flag} {}", values.join(",")) }
+}
+
+fn draw(rng: &mut paxos::sim::Rng) -> Command {
+    let account = (*rng.pick(&["cash", "savings"])).to_owned();
+    let amount = rng.below(100);
+    if rng.chance(500) {
+        Command::Deposit { account, amount }
+    } else {
+        Command::Withdraw { account, amount }
+    }
+}
+
+fn simulation() -> ClusterSimulation {
+    ClusterSimulation::new(Ledger::default, |rng| Some(draw(rng)))
+}
+
+#[derive(Default)]
+struct Results {
+    seeds: u64,
+    coverage: Coverage,
+    /// The failed seeds, by class.
+    failed: BTreeMap<String, Vec<Outcome>>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> ExitCode {
+    let cluster = &arguments.cluster;
+    if cluster.twice && !IS_REPEATABLE {
+        eprintln!("--twice needs a build with RUSTFLAGS='--cfg tokio_unstable'");
+        return ExitCode::from(2);
+    }
+    let began = Instant::now();
+    let results = run_seeds(arguments);
+    if !arguments.replay && !arguments.print_hash {
+        print_coverage(&results, began.elapsed().as_secs_f64());
+    }
+
+    for outcomes in results.failed.values() {
+        let mut outcome = outcomes
+            .iter()
+            .min_by_key(|outcome| outcome.journal.len())
+            .expect("a class has a seed")
+            .clone();
+        if !cluster.no_shrink && cluster.steps.is_none() {
+            outcome = simulation().shrink(outcome, &cluster.options());
+        }
+        println!(
+            "\nseed {}: {outcome}to replay it: {}",
+            outcome.seed,
+            cluster.replay_command(&outcome)
+        );
+    }
+    for (class, outcomes) in &results.failed {
+        let seeds: Vec<_> = outcomes.iter().take(10).map(|outcome| outcome.seed).collect();
+        println!("{:5} failed: {class}, such as {seeds:?}", outcomes.len());
+    }
+    if !results.failed.is_empty() {
+        return ExitCode::FAILURE;
+    }
+
+    let missing = results.coverage.missing();
+    let has_all_kinds = cluster.only.is_empty() && cluster.without.is_empty();
+    if results.seeds >= COVERAGE_SEEDS_MIN && has_all_kinds && !missing.is_empty() {
+        println!("no coverage, because these never happened: {}", missing.join(", "));
+        return ExitCode::FAILURE;
+    }
+    if !arguments.print_hash {
+        println!("no invariant was broken");
+    }
+    ExitCode::SUCCESS
+}
+
+fn run_seeds(arguments: &Arguments) -> Results {
+    let cluster = &arguments.cluster;
+    let mut options = cluster.options();
+    options.log = options.log.or(arguments.trace.then_some(tracing::Level::INFO));
+    let run_seed =
+        if cluster.twice { ClusterSimulation::run_seed_twice } else { ClusterSimulation::run_seed };
+    let seeds = if arguments.replay { 1 } else { arguments.seeds };
+    let began = Instant::now();
+    let results = Mutex::new(Results::default());
+    let lock = || results.lock().expect("a worker reports failed seeds, never panics");
+
+    let next_seed = || {
+        let mut results = lock();
+        let has_time = cluster.seconds.is_none_or(|limit| began.elapsed().as_secs() < limit);
+        let goes_on =
+            results.seeds < seeds && has_time && (cluster.keep_going || results.failed.is_empty());
+        let seed = arguments.first + results.seeds;
+        results.seeds += u64::from(goes_on);
+        goes_on.then_some(seed)
+    };
+    let work = || {
+        while let Some(seed) = next_seed() {
+            let outcome = run_seed(&simulation(), seed, &options);
+            if arguments.print_hash {
+                println!("seed {seed}: {:016x}", outcome.hash);
+            } else if arguments.replay && outcome.broken.is_none() {
+                print!("{outcome}");
+            }
+
+            lock().coverage.add(&outcome.coverage);
+            if let Some(broken) = &outcome.broken {
+                println!("seed {seed} FAILED: {}: {}", broken.class, broken.detail);
+                lock().failed.entry(broken.class.clone()).or_default().push(outcome);
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..arguments.threads {
+            scope.spawn(work);
+        }
+    });
+    std::mem::take(&mut *lock())
+}
+
+#[expect(clippy::cast_precision_loss, reason = "rates are printed rounded")]
+fn print_coverage(results: &Results, seconds: f64) {
+    let Results { seeds, coverage, .. } = results;
+    println!("{:18} completed interrupted", "step");
+    for (action, ends) in &coverage.steps {
+        println!("{:18} {:9} {:11}", action.to_string(), ends.completed, ends.interrupted);
+    }
+    for (remedy, count) in &coverage.remedies {
+        println!("{count:7} times {remedy}");
+    }
+
+    let actions = coverage.operator_actions();
+    println!(
+        "{seeds} seeds in {seconds:.1} s: {} simulated seconds, {} writes, {actions} operator actions ({:.0} a minute)",
+        coverage.time.as_secs(),
+        coverage.writes,
+        actions as f64 * 60.0 / seconds
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use paxos::sim::{Question, Simulation};
+
+    use super::*;
+
+    #[test]
+    fn tutorial_app_survives_the_operator() {
+        let simulation = Simulation::for_app(Ledger::default, |rng| Question::Command(draw(rng)));
+        let report = simulation.with_operator().seeds(0..1).run().unwrap();
+        assert!(report.operator_actions > 0);
+    }
+
+    #[test]
+    fn differing_initial_states_fail_and_shrink_to_no_steps() {
+        let starts = AtomicU64::new(0);
+        let make = move || Ledger {
+            balances: [("cash".to_owned(), starts.fetch_add(1, Ordering::Relaxed))].into(),
+        };
+        let simulation = ClusterSimulation::new(make, |rng| Some(draw(rng)));
+        let mut options = Options::default();
+        options.actions = vec![Action::Transfer];
+        options.steps = Some(vec![1]);
+
+        let outcome = simulation.shrink(simulation.run_seed(0, &options), &options);
+        assert!(outcome.to_string().contains("differs from the reference"), "{outcome}");
+        assert!(outcome.steps.is_empty());
+    }
+}

@@ -7,6 +7,8 @@ use paxos_core::sim::Rng;
 
 /// The start of a range that is reserved for tests (RFC 2544).
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+/// The longest one-way delay of a healthy link.
+const DELAY_MILLIS_MAX: u64 = 3;
 
 pub(super) type MachineId = usize;
 
@@ -21,8 +23,6 @@ pub(super) struct Links {
     pub(super) interfaces: Vec<Interface>,
     addresses_used: u32,
     blocked: BTreeSet<(MachineId, MachineId)>,
-    shortest_delay: u64,
-    longest_delay: u64,
     extra_delays: BTreeMap<(MachineId, MachineId), u64>,
 }
 
@@ -33,8 +33,6 @@ impl Links {
             interfaces: Vec::new(),
             addresses_used: 0,
             blocked: BTreeSet::new(),
-            shortest_delay: 1,
-            longest_delay: 3,
             extra_delays: BTreeMap::new(),
         }
     }
@@ -65,12 +63,7 @@ impl Links {
     /// Draws a one-way delay, which is never zero.
     pub(super) fn delay(&mut self, from: MachineId, to: MachineId) -> u64 {
         let extra = self.extra_delays.get(&(from, to)).unwrap_or(&0);
-        self.rng.between(self.shortest_delay, self.longest_delay) + extra
-    }
-
-    pub(super) fn set_delay(&mut self, shortest: u64, longest: u64) {
-        self.shortest_delay = shortest.max(1);
-        self.longest_delay = longest.max(self.shortest_delay);
+        self.rng.between(1, DELAY_MILLIS_MAX) + extra
     }
 
     pub(super) fn set_extra_delay(&mut self, from: MachineId, to: MachineId, extra: u64) {
@@ -83,10 +76,5 @@ impl Links {
 
     pub(super) fn unblock(&mut self, from: MachineId, to: MachineId) {
         self.blocked.remove(&(from, to));
-    }
-
-    pub(super) fn heal(&mut self) {
-        self.blocked.clear();
-        self.extra_delays.clear();
     }
 }

@@ -3,14 +3,14 @@
 use core::fmt;
 use core::time::Duration;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use paxos_storage::sim::SimFs;
 
 use super::links::MachineId;
-use super::{Process, Task, World, lock};
+use super::{Process, World, lock};
 
 /// The true time at which every world begins, 2030-01-01, in milliseconds since 1970.
 const BEGINNING: u64 = 1_893_456_000_000;
@@ -22,7 +22,7 @@ struct State {
     world: World,
     id: MachineId,
     name: String,
-    disk: Mutex<SimFs>,
+    disk: SimFs,
     /// By how many milliseconds the wall clock is ahead.
     clock_error: AtomicI64,
     power_cuts: AtomicU64,
@@ -36,7 +36,7 @@ impl Machine {
             world,
             id,
             name,
-            disk: Mutex::new(SimFs::for_machine(id as u64 + 1)),
+            disk: SimFs::for_machine(id as u64 + 1),
             clock_error: AtomicI64::new(0),
             power_cuts: AtomicU64::new(0),
             is_power_cut_planned: AtomicBool::new(false),
@@ -78,13 +78,7 @@ impl Machine {
     }
 
     pub(crate) fn disk(&self) -> SimFs {
-        lock(&self.0.disk).clone()
-    }
-
-    /// Cuts the power, and returns the previous disk.
-    pub(crate) fn replace_disk(&self, disk: SimFs) -> SimFs {
-        self.cut_power();
-        core::mem::replace(&mut lock(&self.0.disk), disk)
+        self.0.disk.clone()
     }
 
     pub(crate) fn wall_clock(&self) -> SystemTime {
@@ -134,7 +128,7 @@ impl Machine {
 
     /// Returns whether the disk has lost power, and the processes are yet to be ended.
     pub(super) fn is_losing_power(&self) -> bool {
-        self.0.is_power_cut_planned.load(Relaxed) && lock(&self.0.disk).has_lost_power()
+        self.0.is_power_cut_planned.load(Relaxed) && self.0.disk.has_lost_power()
     }
 
     pub(super) fn finish_power_cut(&self) {
@@ -151,34 +145,6 @@ impl Machine {
         let process = Process::start(self, name.into());
         self.world().record(format_args!("{process} starts"));
         process
-    }
-
-    /// Starts a process that exits when `future` ends.
-    pub(crate) fn run_tool<T: Send + 'static>(
-        &self,
-        name: impl Into<String>,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> Task<T> {
-        let process = self.start(name);
-        let (task, running) = Task::new(process.clone(), future);
-        task.process().spawn_detached(Box::pin(async move {
-            running.await;
-            if process.is_running() {
-                process.kill();
-            }
-        }));
-        task
-    }
-
-    /// Calls `action` with the machine's disk and clock, even if it is off.
-    pub(crate) fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
-        self.finish_power_cut();
-        let process = Process::start(self, "shell".to_owned());
-        let output = process.enter(action);
-
-        process.end();
-        self.finish_power_cut();
-        output
     }
 }
 

@@ -85,6 +85,7 @@ impl World {
     /// Whether a seed always gives the same trace. Tokio accepts a seed only with this flag.
     pub(crate) const IS_REPEATABLE: bool = cfg!(tokio_unstable);
 
+    #[cfg(test)]
     pub(crate) fn new(seed: u64) -> Self {
         Self::with_options(seed, WorldOptions::default())
     }
@@ -150,6 +151,7 @@ impl World {
     }
 
     /// Runs the processes for `duration`, or until one fails.
+    #[cfg(test)]
     pub(crate) fn run_for(&self, duration: Duration) -> Result<(), WorldFailure> {
         let end = self.now_millis() + millis(duration);
         while let Some(process) = self.advance(end)? {
@@ -203,7 +205,7 @@ impl World {
 
     /// Adds an event to the trace.
     pub(crate) fn record(&self, event: impl Display) {
-        let event = event.to_string();
+        let event = event.to_string().replace('\n', " ");
         if self.shared.log.is_some() {
             log::print(self.now_millis(), &event);
         }
@@ -233,29 +235,6 @@ impl World {
         self.record(format_args!("{from} can reach {to}"));
         self.network().links.unblock(from.id(), to.id());
         self.network().retransmit(self.now_millis());
-    }
-
-    /// Blocks both directions between the two sides. Other machines still reach both.
-    pub(crate) fn partition(&self, side: &[Machine], other_side: &[Machine]) {
-        for machine in side {
-            for other in other_side {
-                self.block(machine, other);
-                self.block(other, machine);
-            }
-        }
-    }
-
-    /// Ends all blocks and link delays.
-    pub(crate) fn heal(&self) {
-        self.record("the network heals");
-        self.network().links.heal();
-        self.network().retransmit(self.now_millis());
-    }
-
-    /// Sets the range of the one-way delay between machines.
-    pub(crate) fn set_delay(&self, shortest: Duration, longest: Duration) {
-        self.record(format_args!("the network takes {shortest:?} to {longest:?}"));
-        self.network().links.set_delay(millis(shortest), millis(longest));
     }
 
     pub(crate) fn set_link_delay(&self, from: &Machine, to: &Machine, extra: Duration) {

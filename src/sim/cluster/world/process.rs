@@ -151,13 +151,11 @@ impl Process {
         future: impl Future<Output = T> + Send + 'static,
     ) -> Task<T> {
         let (task, running) = Task::new(self.clone(), future);
-        self.spawn_detached(Box::pin(running));
-        task
-    }
+        let running: futures::future::BoxFuture<'static, ()> = Box::pin(running);
 
-    pub(super) fn spawn_detached(&self, future: futures::future::BoxFuture<'static, ()>) {
         // A process that has ended drops the future here.
-        self.enter(|| drop(tokio::spawn(future)));
+        self.enter(|| drop(tokio::spawn(running)));
+        task
     }
 
     /// Calls `action` with this process's runtime, clocks and files.
@@ -238,16 +236,13 @@ impl Process {
 
     /// Ends the process as `SIGKILL` does. What it wrote stays in the machine's page cache.
     pub(crate) fn kill(&self) {
-        if !self.0.has_ended.load(Relaxed) {
-            let changes = self.0.machine.disk().changes();
-            self.world().record(format_args!("{self} ends, at change {changes} of its disk"));
-            self.end();
+        if self.0.has_ended.swap(true, Relaxed) {
+            return;
         }
-    }
 
-    pub(super) fn end(&self) {
         let world = self.world();
-        self.0.has_ended.store(true, Relaxed);
+        let changes = self.0.machine.disk().changes();
+        world.record(format_args!("{self} ends, at change {changes} of its disk"));
         lock(&world.shared.processes).retain(|process| process != self);
 
         // Tokio drops tasks in an order that no seed controls, so they must find nothing left to do.

@@ -53,7 +53,7 @@ fn one_way_block_holds_back_one_direction_and_loses_nothing() {
         assert_eq!(exchange(stream, 1).await, Err(ErrorKind::TimedOut));
         assert_eq!(server.machine().disk().contents("/last").unwrap(), [1]);
 
-        world.heal();
+        world.unblock(server.machine(), client);
         assert_eq!(timeout(SECOND, stream.read_u8()).await.unwrap().unwrap(), 1);
     });
 }

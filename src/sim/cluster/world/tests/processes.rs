@@ -16,7 +16,7 @@ fn timers_of_all_processes_fire_on_time_and_in_order() {
     for (name, period) in [("a", 7), ("b", 100), ("c", 9)] {
         let clock = world.clone();
         let times = Arc::clone(&times);
-        world.add_machine(name).run_tool("timer", async move {
+        world.add_machine(name).start("timer").spawn(async move {
             let began = time::now();
             for _ in 0..2 {
                 sleep(Duration::from_millis(period)).await;
@@ -34,7 +34,7 @@ fn timers_of_all_processes_fire_on_time_and_in_order() {
 fn frozen_process_sees_the_gap_only_if_its_clock_runs() {
     for (clock, expected) in [(FrozenClock::Running, 6), (FrozenClock::Stopped, 2)] {
         let world = World::new(1);
-        let task = world.add_machine("a").run_tool("sleeper", async {
+        let task = world.add_machine("a").start("sleeper").spawn(async {
             let began = time::now();
             sleep(2 * SECOND).await;
             time::since(began)
@@ -61,7 +61,7 @@ fn destructors_of_a_killed_process_write_nothing() {
 
     let world = World::new(1);
     let machine = world.add_machine("a");
-    let task = machine.run_tool("writer", async {
+    let task = machine.start("writer").spawn(async {
         let _guard = WritesOnDrop;
         fs::write("/file", "before").unwrap();
         sleep(2 * SECOND).await;
@@ -73,7 +73,7 @@ fn destructors_of_a_killed_process_write_nothing() {
         task.await
     });
     assert_eq!(output.unwrap(), None);
-    assert_eq!(machine.enter(|| fs::read_to_string("/file")).unwrap(), "before");
+    assert_eq!(machine.start("reader").enter(|| fs::read_to_string("/file")).unwrap(), "before");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn panic_in_a_detached_task_stops_the_world() {
 #[test]
 fn task_that_never_waits_is_a_livelock() {
     let world = World::new(1);
-    world.add_machine("a").run_tool("spinner", async {
+    world.add_machine("a").start("spinner").spawn(async {
         let began = time::now();
         while time::since(began) < SECOND {
             tokio::task::yield_now().await;

@@ -1,7 +1,7 @@
 //! Runs seeds at depth `cluster`, and groups their failures by class.
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
+use std::process::{self, ExitCode};
 use std::sync::Mutex;
 use std::thread;
 use std::time::Instant;
@@ -17,6 +17,7 @@ const COVERAGE_SEEDS_MIN: u64 = 5000;
 /// The arguments that apply only to this depth.
 #[derive(clap::Args, Default, PartialEq)]
 #[command(next_help_heading = "Depth cluster")]
+#[expect(clippy::struct_excessive_bools, reason = "one field per flag")]
 pub(crate) struct ClusterArguments {
     /// Draw only these kinds of steps
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
@@ -36,9 +37,12 @@ pub(crate) struct ClusterArguments {
     /// Show a failure with all its steps
     #[arg(long)]
     no_shrink: bool,
-    /// Run each seed twice, and compare the traces
+    /// Repeat each seed in a new process, and show the first event that differs
     #[arg(long)]
     pub(crate) twice: bool,
+    /// Print only the events that --twice compares
+    #[arg(long, requires = "seed", conflicts_with = "twice")]
+    events: bool,
     /// Print the nodes' logs from this level on
     #[arg(long, value_name = "LEVEL", requires = "seed")]
     log: Option<tracing::Level>,
@@ -53,18 +57,42 @@ impl ClusterArguments {
         options.steps.clone_from(&self.steps);
         options.has_state_on_disk = true;
         options.log = self.log;
+        options.keeps_events = self.twice || self.events;
         options
     }
 
-    fn replay_command(&self, outcome: &Outcome) -> String {
+    fn replay_arguments(&self, outcome: &Outcome) -> String {
         let steps = if outcome.steps.is_empty() { &[0] } else { &outcome.steps[..] };
         let lists =
             [list("steps", steps), list("only", &self.only), list("without", &self.without)];
-        format!(
-            "RUSTFLAGS='--cfg tokio_unstable' cargo run --release --example simulate -- --depth cluster --seed {}{}",
-            outcome.seed,
-            lists.concat()
-        )
+        format!("--depth cluster --seed {}{}", outcome.seed, lists.concat())
+    }
+
+    fn replay_command(&self, outcome: &Outcome) -> String {
+        let program = "RUSTFLAGS='--cfg tokio_unstable' cargo run --release --example simulate";
+        let twice = if self.twice { " --twice" } else { "" };
+        format!("{program} -- {}{twice}", self.replay_arguments(outcome))
+    }
+
+    /// Repeats a run in a process that has run no other seed.
+    fn events_in_new_process(&self, outcome: &Outcome) -> Vec<String> {
+        let output = std::env::current_exe().and_then(|program| {
+            let mut command = process::Command::new(program);
+            command.args(self.replay_arguments(outcome).split(' ')).arg("--events").output()
+        });
+        let output = output.unwrap_or_else(|error| {
+            eprintln!("cannot start a second process: {error}");
+            process::exit(1)
+        });
+
+        if !output.status.success() {
+            return vec![format!("the process ended with {}", output.status)];
+        }
+        String::from_utf8_lossy(&output.stdout)
+            .trim_end_matches('\n')
+            .lines()
+            .map(String::from)
+            .collect()
     }
 }
 
@@ -101,6 +129,14 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         eprintln!("--twice needs a build with RUSTFLAGS='--cfg tokio_unstable'");
         return ExitCode::from(2);
     }
+    if cluster.events {
+        println!(
+            "{}",
+            simulation().run_seed(arguments.first, &cluster.options()).events.join("\n")
+        );
+        return ExitCode::SUCCESS;
+    }
+
     let began = Instant::now();
     let results = run_seeds(arguments);
     if !arguments.replay && !arguments.print_hash {
@@ -146,8 +182,6 @@ fn run_seeds(arguments: &Arguments) -> Results {
     let cluster = &arguments.cluster;
     let mut options = cluster.options();
     options.log = options.log.or(arguments.trace.then_some(tracing::Level::INFO));
-    let run_seed =
-        if cluster.twice { ClusterSimulation::run_seed_twice } else { ClusterSimulation::run_seed };
     let seeds = if arguments.replay { 1 } else { arguments.seeds };
     let began = Instant::now();
     let results = Mutex::new(Results::default());
@@ -164,7 +198,11 @@ fn run_seeds(arguments: &Arguments) -> Results {
     };
     let work = || {
         while let Some(seed) = next_seed() {
-            let outcome = run_seed(&simulation(), seed, &options);
+            let mut outcome = simulation().run_seed(seed, &options);
+            if cluster.twice {
+                outcome.check_repeated(&cluster.events_in_new_process(&outcome));
+                outcome.events = Vec::new();
+            }
             if arguments.print_hash {
                 println!("seed {seed}: {:016x}", outcome.hash);
             } else if arguments.replay && outcome.broken.is_none() {

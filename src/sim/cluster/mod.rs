@@ -46,11 +46,19 @@ pub struct Options {
     pub has_state_on_disk: bool,
     /// The level from which the nodes' logs are printed to standard error. Default none.
     pub log: Option<tracing::Level>,
+    /// Whether to fill in [`Outcome::events`]. Default false.
+    pub keeps_events: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { actions: Action::all().collect(), steps: None, has_state_on_disk: false, log: None }
+        Self {
+            actions: Action::all().collect(),
+            steps: None,
+            has_state_on_disk: false,
+            log: None,
+            keeps_events: false,
+        }
     }
 }
 
@@ -77,17 +85,6 @@ impl ClusterSimulation {
     /// Runs one seed.
     pub fn run_seed(&self, seed: u64, options: &Options) -> Outcome {
         run::run(&self.0, seed, options)
-    }
-
-    /// Runs one seed twice, and fails it if the traces differ. See [`IS_REPEATABLE`].
-    pub fn run_seed_twice(&self, seed: u64, options: &Options) -> Outcome {
-        let mut outcome = self.run_seed(seed, options);
-        let second = self.run_seed(seed, options).hash;
-        if second != outcome.hash {
-            let detail = format!("their hashes are {:016x} and {second:016x}", outcome.hash);
-            outcome.broken.get_or_insert(Check::Repeatable.broken("two runs differ", detail));
-        }
-        outcome
     }
 
     /// Drops steps from a failed seed for as long as it fails in the same way, in up to 24 runs.

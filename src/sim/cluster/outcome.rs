@@ -123,11 +123,28 @@ pub struct Outcome {
     pub journal: Vec<String>,
     /// A hash of all events.
     pub hash: u64,
+    /// The steps, faults and socket writes, one line each, if [`super::Options::keeps_events`] is set.
+    pub events: Vec<String>,
     /// What the seed has reached.
     pub coverage: Coverage,
 }
 
 impl Outcome {
+    /// Fails the seed unless another run of it had the same events. See [`super::IS_REPEATABLE`].
+    pub fn check_repeated(&mut self, other_events: &[String]) {
+        if self.events == other_events {
+            return;
+        }
+
+        let index =
+            self.events.iter().zip(other_events).take_while(|(own, other)| own == other).count();
+        let own = self.events.get(index).map_or("the end", |event| event.trim_start());
+        let other = other_events.get(index).map_or("the end", |event| event.trim_start());
+        let detail = format!("event {} is `{own}` in one, and `{other}` in the other", index + 1);
+        // This replaces any other failure, which could not be replayed.
+        self.broken = Some(Check::Repeatable.broken("two runs differ", detail));
+    }
+
     /// Describes the failure for the test that is running.
     pub(crate) fn violation(&self) -> Option<Violation> {
         let invariant = match self.broken.as_ref()?.check {
@@ -163,5 +180,24 @@ impl fmt::Display for Outcome {
             )?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comparison_of_two_runs_names_the_first_event_that_differs() {
+        let events = |text: &str| text.chars().map(String::from).collect::<Vec<_>>();
+        let detail = |other| {
+            let mut outcome = Outcome { events: events("abc"), ..Outcome::default() };
+            outcome.check_repeated(&events(other));
+            outcome.broken.map(|broken| broken.detail).unwrap_or_default()
+        };
+
+        assert_eq!(detail("abc"), "");
+        assert_eq!(detail("axy"), "event 2 is `b` in one, and `x` in the other");
+        assert_eq!(detail("ab"), "event 3 is `c` in one, and `the end` in the other");
     }
 }

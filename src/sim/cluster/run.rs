@@ -38,8 +38,14 @@ pub(super) fn run(program: &Arc<dyn Program>, seed: u64, options: &Options) -> O
 
 fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) -> Outcome {
     let (setup, steps) = plan::draw(seed, options);
-    let world =
-        World::with_options(seed, WorldOptions { log: options.log, ..WorldOptions::default() });
+    let world = World::with_options(
+        seed,
+        WorldOptions {
+            log: options.log,
+            keeps_events: options.keeps_events,
+            tolerates_panics: false,
+        },
+    );
     let site = Site::new(world.clone(), setup, Arc::clone(program));
     let mut rng = Rng::new(!seed);
 
@@ -68,6 +74,7 @@ fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) 
         seed,
         steps: steps.iter().map(|step| step.number).collect(),
         hash: world.trace_hash(),
+        events: world.events(),
         ..outcome
     }
 }

@@ -39,9 +39,12 @@ const WAVE_BYTES_MAX: u64 = 512 << 20;
 const RETIRED_MAX: usize = 1024;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-fn report(state: &State, progress: &str) {
+const FIRST_HOST_REMEDY: &str = "start all hosts, and keep the restored one running";
+const JOINER_REMEDY: &str = "start all hosts, and keep the restored one running. If its directory is \
+    lost, move all directories away, and begin again with `paxosctl restore` or `paxosctl recover`";
+
+fn report(state: &State, progress: &str, remedy: &str) {
     let cause = format!("the cluster is being restored: {progress}");
-    let remedy = "start all hosts, and keep the restored one running";
     state.problems.report(Problem::unready(PROBLEM, cause, remedy));
 }
 
@@ -55,7 +58,7 @@ pub(crate) async fn wait_for_restore(state: &State) {
     state.phase.send_replace(Phase::Restoring);
     while is_restoring() {
         if state.problems.list().iter().all(|problem| problem.name != PROBLEM) {
-            report(state, "the restored host shows the progress");
+            report(state, "the restored host shows the progress", JOINER_REMEDY);
         }
         sleep(POLL_PAUSE).await;
     }
@@ -178,7 +181,7 @@ impl Restoring {
             loop {
                 sleep(Progress::INTERVAL).await;
                 if self.groups.catalog().is_restoring() {
-                    report(&self.backups.state, &self.progress.to_string());
+                    report(&self.backups.state, &self.progress.to_string(), FIRST_HOST_REMEDY);
                 }
             }
         };

@@ -64,6 +64,8 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
     Some(match name {
         "catching_up"
         | "behind"
+        | "driver_stuck"
+        | "apply_stuck"
         | "replicas_catching_up"
         | "log_repair"
         | "stopping"

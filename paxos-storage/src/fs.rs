@@ -199,7 +199,12 @@ pub(crate) fn read_around(
     len: usize,
     buffer: &mut Vec<u8>,
 ) -> io::Result<Option<Unreadable>> {
-    buffer.resize(len, 0);
+    // `resize` is slow in an unoptimized build.
+    if buffer.len() < len {
+        *buffer = vec![0; len];
+    }
+    buffer.truncate(len);
+
     let error = match fill(file, 0, buffer) {
         Ok(filled) => {
             buffer.truncate(filled);
@@ -354,7 +359,8 @@ impl FileSystem for RealFs {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        fs::sync_dir(path).map_err(final_error)
+        // Only the fsync is final. An open that lacked a descriptor is retried.
+        fs::File::open(path)?.sync_all().map_err(final_error)
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<RealLock>> {

@@ -9,8 +9,7 @@ mod system;
 use core::fmt;
 
 pub(crate) use self::guard::{MemoryAccount, MemoryGuard};
-pub(crate) use self::system::mapping_limit;
-pub use self::system::{MemoryLimit, memory_limit, resident_bytes};
+pub use self::system::{MemoryLimit, mapping_limit, memory_limit, resident_bytes};
 
 /// What a node lacks for a larger state. It displays with its remedy.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

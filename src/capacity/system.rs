@@ -5,6 +5,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+/// The stacks and the allocator's spare pages, which only resource limits count.
+const UNTOUCHED_BYTES: u64 = 96 << 20;
+
 /// The most memory that a process may use.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
@@ -12,7 +15,8 @@ pub struct MemoryLimit {
     /// The lowest of the machine's memory, the limits of all enclosing cgroups, `RLIMIT_DATA` and
     /// half of `RLIMIT_AS`.
     pub bytes: u64,
-    /// The part of that which other processes in those cgroups leave, but at least a quarter.
+    /// What other processes in those cgroups, or untouched pages under a resource limit, leave of
+    /// that. At least a quarter.
     pub available_bytes: u64,
     /// The machine's memory.
     pub machine_bytes: u64,
@@ -28,8 +32,9 @@ pub fn resident_bytes() -> Option<u64> {
     kibibytes(&read(&root()?.join("proc/self/status")), "VmRSS:")
 }
 
-/// Returns the limit that also counts untouched pages, such as those of a large stack.
-pub(crate) fn mapping_limit() -> Option<u64> {
+/// Returns the lower of `RLIMIT_DATA` and half of `RLIMIT_AS`, as of the first call. Unlike a
+/// cgroup's limit, these count untouched pages too, such as those of a large stack.
+pub fn mapping_limit() -> Option<u64> {
     static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| resource_limit(Path::new("/")));
     root().and_then(|_| *LIMIT)
 }
@@ -47,8 +52,9 @@ pub(super) fn anonymous_bytes(root: &Path) -> Option<u64> {
 
 pub(super) fn limit_under(root: &Path) -> Option<MemoryLimit> {
     let machine_bytes = kibibytes(&read(&root.join("proc/meminfo")), "MemTotal:")?;
-    let mut bytes = resource_limit(root).unwrap_or(u64::MAX).min(machine_bytes);
-    let mut available_bytes = bytes;
+    let mappable = resource_limit(root).unwrap_or(u64::MAX);
+    let mut bytes = mappable.min(machine_bytes);
+    let mut available_bytes = bytes.min(mappable - UNTOUCHED_BYTES.min(mappable / 2));
 
     for cgroup in cgroups(root) {
         let stat = read(&cgroup.join("memory.stat"));

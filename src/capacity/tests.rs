@@ -32,8 +32,8 @@ fn check_limits(steps: &[(&str, &str, u64, u64)]) {
 fn soft_resource_limits_count() {
     check_limits(&[
         ("proc/self/limits", "Max data size  unlimited  unlimited  bytes\n", 8192, 8192),
-        ("proc/self/limits", "Max data size  5000  7000  bytes\n", 5000, 5000),
-        ("proc/self/limits", "Max data size  5000\nMax address space  6000\n", 3000, 3000),
+        ("proc/self/limits", "Max data size  5000  7000  bytes\n", 5000, 2500),
+        ("proc/self/limits", "Max data size  5000\nMax address space  6000\n", 3000, 1500),
     ]);
 }
 

@@ -33,5 +33,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    server_kit::allocators::fit_to_limits();
     program::main()
 }

@@ -1,5 +1,6 @@
 //! The flags, messages and directories that the example servers share, on top of `paxos::process`.
 
+pub mod allocators;
 pub mod console;
 pub mod demo;
 pub mod descriptors;

@@ -32,6 +32,7 @@ use crate::replica::{Prepared, Replica, memory};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
+    server_kit::allocators::fit_to_limits();
     run_with_parser("kv", cli::parse, run)
 }
 

@@ -14,7 +14,7 @@ fn full_host_refuses_to_grow_restarts_and_recovers_by_deletions() {
     let base = free_base_port();
     let host = host_command(dir.path(), base, 1, 1);
     let mut limited = testkit::command("sh");
-    limited.args(["-c", "ulimit -d 400000 && exec \"$@\"", "sh"]);
+    limited.args(["-c", "ulimit -v 800000 && exec \"$@\"", "sh"]);
     limited.arg(host.get_program()).args(host.get_args());
     limited.envs(host.get_envs().filter_map(|(name, value)| Some((name, value?))));
     // The limit counts each thread's stack.
@@ -25,7 +25,7 @@ fn full_host_refuses_to_grow_restarts_and_recovers_by_deletions() {
     let is_refused = |key: &u32| format!("{:?}", set(*key)).contains("BUSY memory is low");
     let mut process = Process::spawn(&mut limited);
     wait_until_ready(&mut process);
-    let stored = (0..500).find(is_refused).expect("a refusal before half of the limit");
+    let stored = (0..500).find(is_refused).expect("a refusal before a quarter of the limit");
     assert!(stored > 100, "refused after {stored} values");
 
     process.kill();

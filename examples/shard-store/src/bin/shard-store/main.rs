@@ -34,6 +34,7 @@ use crate::host::Host;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    server_kit::allocators::fit_to_limits();
     server_kit::program::run("shard-store", start)
 }
 

@@ -30,6 +30,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn main() -> ExitCode {
+    server_kit::allocators::fit_to_limits();
     program::run("topics", start)
 }
 

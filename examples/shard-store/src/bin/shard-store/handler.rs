@@ -136,7 +136,8 @@ impl Handler for StoreHandler {
     const SERVER: &'static str = "multi-paxos shard-store";
 
     fn has_data(&self) -> bool {
-        self.gateway.hosted.service().is_restored()
+        let hosted = &self.gateway.hosted;
+        hosted.service().is_restored() && hosted.store().map().version() > 0
     }
 
     fn plan(&mut self, request: Result<&mut Vec<Bytes>, String>) -> Option<Next> {

@@ -15,6 +15,7 @@ use paxos_core::ids::ClusterId;
 use super::backend::{Object, PartialUpload};
 use super::id::{MANIFEST, backup_prefix};
 use super::inventory::{Inventory, Unreadable};
+use super::listing::is_in_future;
 use super::retention::Retention;
 use super::{ArchiveError, BackupId, Destination};
 
@@ -79,6 +80,12 @@ impl Destination {
 
     /// Deletes the backups that the options do not keep.
     pub(crate) async fn delete_expired(&self, inventory: &Inventory) -> Result<(), ArchiveError> {
+        // A backup that only a wrong clock puts last must not displace the real newest.
+        let now = paxos_env::time::system_now();
+        let newest = inventory.backups.last();
+        if newest.is_some_and(|newest| newest.rank().is_none() && is_in_future(newest.taken, now)) {
+            return Ok(());
+        }
         self.delete_prefixes(self.retention.expired(&inventory.backups)).await
     }
 
@@ -145,8 +152,15 @@ impl Destination {
     }
 
     async fn delete_prefix(&self, prefix: String) -> Result<(), ArchiveError> {
-        self.store.delete(&format!("{prefix}{MANIFEST}")).await?;
-        self.delete_files(self.store.list(&prefix).await?).await
+        let manifest = format!("{prefix}{MANIFEST}");
+        self.store.delete(&manifest).await?;
+
+        let files = self.store.list(&prefix).await?;
+        // Any deletion removes an empty folder, which an upload's abort may have left just now.
+        if files.is_empty() && self.is_local() {
+            return self.store.delete(&manifest).await;
+        }
+        self.delete_files(files).await
     }
 
     async fn delete_files(&self, files: Vec<Object>) -> Result<(), ArchiveError> {

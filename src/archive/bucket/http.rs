@@ -11,6 +11,8 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
 };
+use reqwest::StatusCode;
+use reqwest::header::CONTENT_RANGE;
 
 use super::errors::{Cause, describe};
 use super::trust::Trust;
@@ -56,13 +58,17 @@ impl HttpConnector for Http {
 impl HttpService for Http {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-        let response = self.client.call(request).await.map_err(|error| {
+        let mut response = self.client.call(request).await.map_err(|error| {
             let of_tls = Cause::of_tls(&error, &server);
             self.has_failed.fetch_or(of_tls.is_some(), Ordering::Relaxed);
             of_tls.unwrap_or_else(|| Cause::of_connection(&error, &server))
         })?;
 
         let status = response.status();
+        // rclone sends a range with the status of a whole object.
+        if status == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
         if status.is_success() {
             return Ok(response);
         }

@@ -24,17 +24,21 @@ fn answer(config: &Arc<ServerConfig>, socket: TcpStream) -> io::Result<()> {
     let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
     let head: String = lines.take_while(|line| !line.is_empty()).collect();
 
-    let (status, body) = if !head.contains("Credential=current/") || !head.contains("list-type") {
+    let (status, body) = if !head.contains("Credential=current/") {
         (403, REFUSAL)
+    } else if head.contains("MANIFEST") {
+        (200, "x")
     } else if head.contains("continuation-token=a%2Bb") {
         (200, LAST_PAGE)
     } else {
         (200, FIRST_PAGE)
     };
     let length = body.len();
+    // Like rclone, it sends a range with the status 200.
+    let range = if head.contains("bytes=0-0") { "Content-Range: bytes 0-0/1\r\n" } else { "" };
     write!(
         stream,
-        "HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+        "HTTP/1.1 {status} X\r\nConnection: close\r\n{range}Content-Length: {length}\r\n\r\n{body}"
     )?;
     stream.flush()
 }
@@ -108,7 +112,8 @@ async fn changed_certificate_and_key_files_take_effect_without_a_restart() {
     write("ca", &self_signed("127.0.0.1", 2999, &KeyPair::generate().unwrap()).pem());
     assert_refused(&destination, "is not trusted").await;
     write("ca", &trusted);
-    assert_eq!(destination.list().await.unwrap().len(), 1);
+    let listed = destination.list().await.unwrap();
+    assert!(listed[0].fault().unwrap().contains("it is not a manifest"), "{listed:?}");
 
     write("id", "revoked");
     assert_refused(&destination, "InvalidAccessKeyId: Unknown: cannot").await;

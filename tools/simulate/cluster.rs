@@ -246,8 +246,6 @@ fn print_coverage(results: &Results, seconds: f64) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use paxos::sim::{Question, Simulation};
 
     use super::*;
@@ -260,11 +258,10 @@ mod tests {
     }
 
     #[test]
-    fn differing_initial_states_fail_and_shrink_to_no_steps() {
-        let starts = AtomicU64::new(0);
-        let make = move || Ledger {
-            balances: [("cash".to_owned(), starts.fetch_add(1, Ordering::Relaxed))].into(),
-        };
+    fn app_that_differs_from_its_reference_fails_without_any_step() {
+        // Only the reference copy runs outside a simulated process.
+        let make =
+            || Ledger { balances: [("cash".to_owned(), paxos_env::is_simulated().into())].into() };
         let simulation = ClusterSimulation::new(make, |rng| Some(draw(rng)));
         let mut options = Options::default();
         options.actions = vec![Action::Transfer];
@@ -273,5 +270,16 @@ mod tests {
         let outcome = simulation.shrink(simulation.run_seed(0, &options), &options);
         assert!(outcome.to_string().contains("differs from the reference"), "{outcome}");
         assert!(outcome.steps.is_empty());
+    }
+
+    #[test]
+    fn health_of_a_survivor_names_the_recovery() {
+        let mut options = Options::default();
+        options.actions = vec![Action::LoseDisk];
+        options.steps = Some(vec![1]);
+
+        let outcome = simulation().run_seed(3, &options);
+        assert!(outcome.broken.is_none(), "{outcome}");
+        assert!(outcome.coverage.remedies.contains_key("quorum_lost: Recover"), "{outcome}");
     }
 }

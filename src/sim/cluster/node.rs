@@ -34,6 +34,7 @@ pub(crate) enum Role {
 
 /// The settings in which nodes may differ.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub(crate) struct Config {
     pub(crate) peers: Vec<String>,
     pub(crate) has_new_secret: bool,

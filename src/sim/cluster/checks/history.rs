@@ -181,18 +181,18 @@ impl History {
                     .extend(entries.iter().map(|entry| entry.head).zip(program.replay(&commands)));
             }
 
-            let class = match expected.get(&sample.head) {
-                Some(right) if write.is_some() && right.reply != sample.digest => {
-                    "a reply differs from the reference's"
-                }
-                Some(right) if write.is_none() && right.state != sample.digest => {
-                    "a state differs from the reference's"
-                }
-                Some(_) | None => continue,
+            let Some(right) = expected.get(&sample.head) else { continue };
+            let (what, digest) = if write.is_some() {
+                ("the reply to", right.reply)
+            } else {
+                ("the state after", right.state)
             };
-            let hint =
-                "`apply` may not be deterministic, or may read a field that is not serialized";
-            return Err(Check::Answers.broken(class, format!("after {}: {hint}", sample.head)));
+            if digest != sample.digest {
+                let hint =
+                    "`apply` may not be deterministic, or may read a field that is not serialized";
+                let detail = format!("{what} {}; {hint}", sample.head);
+                return Err(Check::Answers.broken("an answer differs from the reference's", detail));
+            }
         }
         Ok(())
     }

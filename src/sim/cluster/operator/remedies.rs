@@ -62,7 +62,9 @@ pub(super) fn may_last(name: &str) -> bool {
 
 pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
     Some(match name {
-        "catching_up"
+        "restoring" if text.contains("paxosctl restore") => &[(StartOver, 10)],
+        "restoring"
+        | "catching_up"
         | "behind"
         | "driver_stuck"
         | "apply_stuck"
@@ -91,8 +93,6 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "awaiting_replacement"
         | "groups_under_replicated" => &[(RemoveMissing, 3)],
         "groups_unavailable" | "state_damaged" => &[(RecoverGroups, 6)],
-        "restoring" if text.contains("paxosctl restore") => &[(StartOver, 10)],
-        "restoring" => &[],
         "recovery_interrupted" => &[(RepeatRecovery, 1)],
         "other_cluster" => &[(Supersede, 9), (AbandonOthers, 10)],
         "contested" => &[(Supersede, 2), (AbandonOthers, 10)],

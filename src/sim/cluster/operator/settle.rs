@@ -4,15 +4,18 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
+use paxos_core::membership::Member;
 use tokio::time::sleep;
 
 use super::remedies::{self, Remedies, Remedy};
 use super::repairs::{Repairs, has_running_quorum};
+use crate::cluster::standby::is_standby;
 use crate::sim::Rng;
 use crate::sim::cluster::app::corrupt_next_apply;
 use crate::sim::cluster::clients::{groups_of, send};
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::outcome::{Broken, Check};
+use crate::sim::cluster::plan::{Action, Naming};
 use crate::sim::cluster::site::{POLL, Site};
 
 const REMEDIES_MAX: usize = 30;
@@ -60,7 +63,7 @@ async fn check_quorums(site: &Site) -> Result<(), Broken> {
     // After a move, nodes are promised to find each other only with current lists of peers.
     let is_findable =
         |node: &&Node| node.seen().is_none() || node.config.borrow().peers == site.config().peers;
-    let has_moved = site.has_begun(crate::sim::cluster::Action::Move);
+    let has_moved = site.has_begun(Action::Move);
     if has_moved && !nodes.iter().all(is_findable) {
         return Ok(());
     }
@@ -207,6 +210,12 @@ async fn try_requests<'a>(site: &'a Site, rng: &mut Rng) -> Result<(), Complaint
         });
     };
 
+    let has_plain_votes =
+        site.setup.layout.created.is_none() && site.setup.naming != Naming::SharedName;
+    if has_plain_votes && nodes.iter().any(|node| keeps_vote_with_joiner(node)) {
+        return Err(complaint("healthy, but a joiner has a listed member's vote", String::new()));
+    }
+
     site.history.borrow_mut().end_forks_at(site.now());
     let groups: BTreeSet<_> =
         site.history.borrow().heads(cluster).into_keys().chain(groups_of(site, node)).collect();
@@ -223,6 +232,20 @@ async fn try_requests<'a>(site: &'a Site, rng: &mut Rng) -> Result<(), Complaint
         }
     }
     Ok(())
+}
+
+/// Returns whether `node` leads, and has yet to return a vote to a member that it lists. Rule J14.
+fn keeps_vote_with_joiner(node: &Node) -> bool {
+    let Some(seen) = node.seen().filter(|seen| seen.leads_since.is_some()) else { return false };
+    let membership = &seen.membership;
+    let is_listed = |member: &Member| node.config.borrow().peers.contains(&member.addresses[0]);
+    let is_joiner = |voter: &Member| {
+        let older = membership.members().filter(|member| member.id < voter.id).count();
+        older >= 3 && voter.id != seen.replica && !is_listed(voter)
+    };
+
+    membership.observers().iter().any(|member| is_standby(member) && is_listed(member))
+        && membership.voters().iter().any(is_joiner)
 }
 
 fn describe(site: &Site, complaints: &[Complaint<'_>]) -> String {

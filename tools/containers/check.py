@@ -101,7 +101,7 @@ def check_compose(server: str, old_image: str, new_image: str, scratch: Path) ->
         "PAXOS_SECRET": os.urandom(32).hex(),
         "PAXOS_BACKUP_URL": "file:///backups",
         "PAXOS_BACKUP_INTERVAL": "1m",
-        # With the defaults, debug builds keep no leader on a busy machine.
+        # Debug builds may miss the default timeout on a busy machine.
         "PAXOS_HEARTBEAT_INTERVAL": "500ms",
         "PAXOS_ELECTION_TIMEOUT": "3s",
     }

@@ -1,8 +1,7 @@
 //! A replicated counter: three durable replicas in one process, linked by QUIC with mutual TLS. On
 //! three machines, each would start one replica after exchanging key pins with the others.
 
-#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
-#![allow(clippy::print_stdout, reason = "an example prints")]
+#![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "it prints and uses files")]
 
 use std::{env, error::Error, fs, path::Path};
 

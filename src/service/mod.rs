@@ -48,6 +48,8 @@ pub use self::aliases::{
 pub use self::backups::{
     Dump, DumpError, RestoreOrder, SurvivingGroup, Survivors, restore, restore_stored,
 };
+#[cfg(feature = "sim")]
+pub(crate) use self::control::network::SIMULATED_CARRIER;
 pub use self::directory::state_dir::StateDir;
 pub use self::error::{OperationError, ServiceError};
 pub use self::gossip::HostInfo;

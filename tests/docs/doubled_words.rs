@@ -53,11 +53,12 @@ fn doubling_lines(text: &str) -> Vec<usize> {
 
     for (index, line) in lines.iter().enumerate() {
         let doubles = |(type_name, word): (&str, &str)| {
-            has_display_field(line, word)
-                || variables_after(line, word)
-                    .any(|variable| is_declared_as(&lines[..index], variable, type_name))
+            line.contains(word)
+                && (has_display_field(line, word)
+                    || variables_after(line, word)
+                        .any(|variable| is_declared_as(&lines[..index], variable, type_name)))
         };
-        if line.contains(['%', '"']) && PREFIXES.into_iter().any(doubles) {
+        if (line.contains('%') || line.contains('"')) && PREFIXES.into_iter().any(doubles) {
             numbers.push(index + 1);
         }
     }

@@ -18,6 +18,11 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a starting node checks whether its port is free.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
+/// The default carrier of simulated processes, which the simulator supplies. It has no state.
+#[cfg(feature = "sim")]
+pub(crate) static SIMULATED_CARRIER: std::sync::OnceLock<paxos_transport_quic::CustomCarrier> =
+    std::sync::OnceLock::new();
+
 /// Returns the options of an endpoint that has no directory.
 pub(crate) fn options(settings: &Settings) -> ControlOptions {
     let mut options = ControlOptions::new(settings.network.clone());
@@ -26,8 +31,7 @@ pub(crate) fn options(settings: &Settings) -> ControlOptions {
 
     #[cfg(feature = "sim")]
     if options.custom.is_none() && paxos_env::is_simulated() {
-        let carrier = crate::sim::cluster::world::SimCarrier;
-        options.custom = Some(paxos_transport_quic::CustomCarrier::new(carrier));
+        options.custom = SIMULATED_CARRIER.get().cloned();
     }
     options
 }

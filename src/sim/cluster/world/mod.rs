@@ -33,6 +33,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use paxos_core::sim::Rng;
+use paxos_transport_quic::CustomCarrier;
 
 pub(crate) use self::carrier::SimCarrier;
 pub(crate) use self::failure::WorldFailure;
@@ -42,6 +43,7 @@ use self::network::Network;
 pub(crate) use self::process::{FrozenClock, Process};
 pub(crate) use self::task::Task;
 use self::trace::Trace;
+use crate::service::SIMULATED_CARRIER;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -92,6 +94,7 @@ impl World {
 
     pub(crate) fn with_options(seed: u64, options: WorldOptions) -> Self {
         failure::watch_panics();
+        SIMULATED_CARRIER.get_or_init(|| CustomCarrier::new(SimCarrier));
 
         let mut rng = Rng::new(seed);
         let shared = Shared {

@@ -68,6 +68,8 @@ async fn start_blocked(forks: bool) -> (TestCluster, Vec<AppNode<Slow>>, Arc<Con
     let control = Arc::new(Control { forks, ..Control::default() });
     let mut settings = Settings::default();
     settings.node.snapshot_slots = 20;
+    // Near its quota, a state is also serialized to measure it.
+    settings.host.memory_quota_bytes = 1 << 50;
     settings.config.election_timeout = Duration::from_secs(2);
 
     let cluster = TestCluster::with_settings(3, settings).unwrap();

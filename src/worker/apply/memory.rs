@@ -75,12 +75,15 @@ impl StateMemory {
         filling.max(cost * factor as u32)
     }
 
-    /// Returns whether a measurement would delay commands although the quota is out of reach.
+    /// Returns whether the process is too small for its states to be near the quota.
     fn is_needless(&self, usage: &MemoryUsage) -> bool {
         let Some((resident, quota)) = usage.resident_bytes.zip(usage.quota_bytes) else {
             return false;
         };
-        self.last.cost > COST_NOTICED && resident < quota / 4 && !usage.is_filling()
+
+        // A group that stays idle is not measured later, so cheap measurements begin early.
+        let divisor = if self.last.cost > COST_NOTICED { 4 } else { 16 };
+        resident < quota / divisor && usage.data_bytes < quota / divisor
     }
 }
 
@@ -117,11 +120,17 @@ impl<M: StateMachine> Applier<M> {
             memory.record(finished.await.ok().flatten());
         } else if memory.running.is_none() {
             memory.has_changed = false;
-            if let Some(measurement) = app.measure(INLINE_VALUES_MAX) {
-                memory.record(Some(measurement));
-            } else if let Some(fork) = app.fork() {
+            if memory.is_needless(&self.inbox.shared.meters.memory.usage()) {
+                return;
+            }
+
+            if let Some(fork) = app.fork() {
                 memory.running = Some(spawn_blocking(move || fork.measure(u64::MAX)));
-            } else if !memory.is_needless(&self.inbox.shared.meters.memory.usage()) {
+            } else if memory.last.cost <= COST_NOTICED
+                && let Some(measurement) = app.measure(INLINE_VALUES_MAX)
+            {
+                memory.record(Some(measurement));
+            } else {
                 let measuring = spawn_blocking(move || app.measure(u64::MAX));
                 let measured = self.inbox.drive(measuring).await;
                 memory.record(measured.ok().and_then(Result::ok).flatten());

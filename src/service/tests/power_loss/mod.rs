@@ -1,7 +1,7 @@
 //! Kills and power losses between any two file operations on a node's directory.
 
-mod directories;
-mod procedures;
+mod directory_tests;
+mod procedure_tests;
 
 use std::path::{Path, PathBuf};
 

@@ -20,7 +20,7 @@ pub(crate) fn simulate(test: impl Future<Output = ()>) {
 }
 
 fn run(test: LocalBoxFuture<'_, ()>) {
-    if env::var_os("SEED").is_none() {
+    if env::var_os("REAL_TIME").is_some() {
         return tokio::runtime::Runtime::new().unwrap().block_on(test);
     }
 

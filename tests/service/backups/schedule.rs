@@ -105,6 +105,38 @@ async fn silent_damage_is_reported_until_a_later_backup_is_read_back() {
 }
 
 #[tokio::test]
+async fn future_backup_without_a_position_does_not_displace_the_real_newest() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = bucket();
+    let host = start(dir.path(), bucket.url(), |backup| {
+        backup.interval = BackupOptions::default().interval;
+        backup.verify_interval = Some(OFTEN);
+        backup.keep = 1;
+    })
+    .await;
+    let real = eventually("a backup", async || bucket.backups().pop()).await;
+
+    let cluster = host.host().unwrap().cluster();
+    let misdated: BackupId =
+        format!("{cluster}/21000101T000000.000Z-0123456789abcdef").try_into().unwrap();
+    let mut manifest = upload(&open(&bucket), &misdated, b"good").await;
+    manifest.taken_millis = Some(4_102_444_800_000);
+    open(&bucket).commit(&misdated, &manifest).await.unwrap();
+
+    // The warning's end and its return show that a whole round has seen the backup intact.
+    for data in ["torn", "good", "torn"] {
+        bucket.put(&format!("{misdated}/data"), data);
+        until("a reading", || warns(&host, "backup_unverified") == (data == "torn")).await;
+    }
+    assert!(bucket.backups().contains(&real));
+
+    Operator(dir.path()).prints("backup 1", "sim://").await;
+    until("the deletions", || bucket.backups().len() == 1).await;
+    assert_eq!(bucket.backups().pop(), bucket.completed().pop());
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn backups_of_several_groups_are_ordered_across_destinations() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = bucket();

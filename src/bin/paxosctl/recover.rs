@@ -67,6 +67,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
 
     let survey = backup::survey(&dir).map_err(|error| failed(&error))?;
+    #[cfg(feature = "service")]
+    let mut survey = survey;
+    // The node may have stopped before it marked its directory.
+    #[cfg(feature = "service")]
+    if survey.lists_other_groups() {
+        drop(survey);
+        return crate::survivors::recover(arguments).map(|done| print_recovery(&done, target.json));
+    }
+
     if !target.json {
         print_line(survey.words());
     }

@@ -63,6 +63,20 @@ fn restored_already(dir: &Path) -> RecoveryError {
     refusal(format!("{} is restored or recovered already; start its node", dir.display()))
 }
 
+impl Survey {
+    /// Returns whether the log's catalog lists groups beside the main one. Only [`Survivors`] keeps
+    /// those. Blocks on the disk, and leaves it to the recovery to report damage.
+    pub fn lists_other_groups(&mut self) -> bool {
+        if !self.home.ends_with(REPLICA) || !self.facts().missing.is_empty() {
+            return false;
+        }
+
+        let Ok(recovered) = self.inspection.recovered() else { return false };
+        let catalog = stored_catalog::read_embedded(&mut self.inspection, &recovered);
+        catalog.is_ok_and(|catalog| !catalog.specs().is_empty())
+    }
+}
+
 impl Survivors {
     /// Inspects the node directory `dir`, which is to become the first of the new cluster, and
     /// those of the other survivors, or copies of them.

@@ -86,6 +86,9 @@ fn restored_main_group_does_not_recreate_the_other_groups_empty() {
         let file = site.scratch.path().join("backup");
         backup::export_stopped(site.dir(0).join("replica/data"), &file).unwrap();
         restore(&Backup::open(&file).unwrap(), &site.dir(1), &site.addresses[1]).unwrap();
+        assert!(backup::survey(site.dir(0).join("replica/data")).unwrap().lists_other_groups());
+        assert!(!backup::survey(site.dir(1).join("replica/data")).unwrap().lists_other_groups());
+
         let node = start_with_kinds(site.listing(1, &[1])).await;
         assert_eq!(count(&node, "first").await, 1);
         assert_eq!(node.host().placements(), []);

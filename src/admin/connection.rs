@@ -60,7 +60,7 @@ enum Protocol {
 pub(crate) struct AdminConn {
     received: Vec<u8>,
     protocol: Protocol,
-    is_head: bool,
+    method: Option<String>,
     is_http_1_0: bool,
     path: Option<String>,
 }
@@ -70,7 +70,7 @@ impl AdminConn {
         Self {
             received: Vec::new(),
             protocol: Protocol::Unknown,
-            is_head: false,
+            method: None,
             is_http_1_0: false,
             path: None,
         }
@@ -90,14 +90,18 @@ impl AdminConn {
 
     /// Returns whether the request has the HTTP method `HEAD`.
     pub(crate) fn is_head(&self) -> bool {
-        self.is_head
+        self.method.as_deref() == Some("HEAD")
+    }
+
+    pub(crate) fn is_get_or_head(&self) -> bool {
+        matches!(self.method.as_deref(), Some("GET" | "HEAD"))
     }
 
     pub(crate) fn is_http_1_0(&self) -> bool {
         self.is_http_1_0
     }
 
-    /// Returns the path of an HTTP `GET` or `HEAD` request, without its query.
+    /// Returns the path of an HTTP request, without its query.
     pub(crate) fn path(&self) -> Option<&str> {
         self.path.as_deref()
     }
@@ -120,12 +124,11 @@ impl AdminConn {
             match (self.protocol, page(&line)) {
                 (Protocol::Unknown, Some(page)) => {
                     self.protocol = Protocol::Http(page, length);
-                    self.is_head = line.starts_with(b"HEAD ");
                     self.is_http_1_0 = line.ends_with(b"HTTP/1.0");
-                    if self.is_head || line.starts_with(b"GET ") {
-                        let line = String::from_utf8_lossy(&line);
-                        self.path = line.split([' ', '?']).nth(1).map(str::to_owned);
-                    }
+
+                    let line = String::from_utf8_lossy(&line);
+                    self.method = line.split(' ').next().map(str::to_owned);
+                    self.path = line.split([' ', '?']).nth(1).map(str::to_owned);
                 }
                 (Protocol::Unknown | Protocol::Json, _) => {
                     self.protocol = Protocol::Json;

@@ -86,12 +86,14 @@ impl ProbeResponse {
             200 => "OK",
             400 => "Bad Request",
             404 => "Not Found",
+            405 => "Method Not Allowed",
             _ => "Service Unavailable",
         };
+        let allow = if *status == 405 { "allow: GET,HEAD\r\n" } else { "" };
 
         format!(
             "HTTP/1.1 {status} {reason}\r\ncontent-type: {content_type}\r\ncontent-length: {}\r\n\
-             cache-control: no-store\r\n\
+             {allow}cache-control: no-store\r\n\
              content-security-policy: default-src 'none'; style-src 'unsafe-inline'\r\n\
              x-content-type-options: nosniff\r\nconnection: close\r\n\r\n{}",
             body.len(),
@@ -148,6 +150,7 @@ impl Probes {
 
     /// Like [`Probes::serve`], but first offers the path of each request to `pages`, which must not
     /// block. Browsers are told to run no scripts in these pages, and to load nothing for them.
+    /// A request for a known path gets the status 405 unless its method is `GET` or `HEAD`.
     pub async fn serve_with(
         self,
         listener: TcpListener,
@@ -184,7 +187,7 @@ impl Probes {
         let response = loop {
             match parser.next() {
                 Some(Input::Http(page)) => {
-                    let own = parser.path().and_then(|path| pages.as_ref()?(path));
+                    let own = pages.as_deref().and_then(|pages| own_response(pages, &parser));
                     break own.unwrap_or_else(|| ProbeResponse::of(page, &*self.0));
                 }
                 Some(Input::Request(_) | Input::Fault(_)) => {
@@ -208,4 +211,15 @@ impl Probes {
         let mut unread = stream.take(DRAIN_BYTES_MAX as u64);
         tokio::io::copy(&mut unread, &mut tokio::io::sink()).await.map(drop)
     }
+}
+
+/// Returns the response of a server with its own `pages`, where it differs from a plain one's.
+fn own_response(pages: &Pages, parser: &AdminConn) -> Option<ProbeResponse> {
+    let path = parser.path()?;
+    if parser.is_get_or_head() {
+        return pages(path);
+    }
+
+    let is_known = Page::at(path) != Page::None || pages(path).is_some();
+    is_known.then(|| ProbeResponse::text(405, "only GET and HEAD are allowed"))
 }

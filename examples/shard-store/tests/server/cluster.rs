@@ -22,8 +22,12 @@ pub(crate) fn retry(client: &mut Client, request: &str) -> String {
 
 /// Returns the whole HTTP response.
 pub(crate) fn get(port: u16, path: &str) -> String {
+    http(port, "GET", path)
+}
+
+fn http(port: u16, method: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").unwrap();
+    write!(stream, "{method} {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").unwrap();
 
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -40,6 +44,9 @@ fn the_demo_serves_on_three_hosts_and_keeps_its_data_and_ports_across_restarts()
     assert_eq!(retry(&mut connect(base + 3), "MGET alice bob"), "['90' '10']");
     assert_eq!(fs::metadata(dir.path().join("secret")).unwrap().permissions().mode() & 0o077, 0);
     assert!(get(base + 12, "/").starts_with("HTTP/1.0 200"));
+    for (path, status) in [("/", "405"), ("/readyz", "405"), ("/other", "404")] {
+        assert_eq!(http(base + 12, "POST", path).split(' ').nth(1), Some(status), "{path}");
+    }
     assert!(first.terminate().success(), "{}", first.output());
 
     let mut moved = demo(&["--base-port", &(base + 1).to_string()]);

@@ -15,10 +15,15 @@ fn clients_max(cluster: &Cluster, id: u16) -> usize {
     wait_for("INFO", || cluster.info_of("clients", id, "maxclients")).parse().unwrap()
 }
 
+fn wait_until_loaded(client: &mut Client) {
+    wait_for("the data", || (client.say("PING").unwrap().error_word() != "LOADING").then_some(()));
+}
+
 /// Connects more idle clients to each replica than the limit allows, then writes through several
 /// log segments and a snapshot.
 fn survives_idle_clients(cluster: &Cluster, process: &mut Process, idle_count: usize) {
     let mut writer = cluster.client(cluster.leader());
+    wait_until_loaded(&mut writer);
     assert_eq!(writer.say("PING").unwrap().error_word(), "");
     let mut idle = Vec::new();
     for id in cluster.ids() {
@@ -70,6 +75,7 @@ fn the_soft_limit_is_raised_to_the_hard_limit() {
     let _kv = start_after("ulimit -n 1000 && ulimit -Sn 64", &["serve", home.to_str().unwrap()]);
     assert!((700..1000).contains(&clients_max(&cluster, 1)));
     let mut clients: Vec<_> = (0..100).map(|_| cluster.client(1)).collect();
+    wait_until_loaded(&mut clients[0]);
     for client in &mut clients {
         assert_eq!(client.say("PING").unwrap(), Answer::Simple("PONG".into()));
     }

@@ -156,7 +156,6 @@ impl<M: StateMachine> CatalogLog for MainLog<M> {
             return Ok(Err(GroupError::Refused(reason.to_owned())));
         }
 
-        // `RandomState` is the standard library's only source of randomness.
         let number = random::next_u64();
         let entry = self.catalog.encode(&(number, command)).expect("a command can be encoded");
         let (caller, mut outcome) = oneshot::channel();

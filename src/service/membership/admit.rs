@@ -12,7 +12,7 @@ use crate::service::groups::any_replica::AnyReplica;
 use crate::service::membership::policy::as_standby;
 use crate::service::membership::{Members, voters};
 use crate::service::protocol::addresses::has_address;
-use crate::service::state::Phase;
+use crate::service::state::{Phase, State};
 
 /// Adds the empty node that has `key` and listens at `address`, unless it is a member already.
 pub(crate) async fn admit(
@@ -50,7 +50,7 @@ pub(crate) async fn admit(
         }
 
         let holder = holder_of(&membership, address).map(|holder| holder.id);
-        if let Some(id) = holder.filter(|id| state.up_members().contains(id)) {
+        if let Some(id) = holder.filter(|id| is_running(state, *id)) {
             return unavailable(format!("{id} has the address {address} and is still running"));
         }
 
@@ -83,6 +83,12 @@ pub(crate) async fn admit(
             (None, _) => {}
         }
     }
+}
+
+/// After a restart, a member's host answers heartbeats before its replica counts as connected.
+fn is_running(state: &State, member: ReplicaId) -> bool {
+    let switch = state.groups.get().map(|groups| &groups.host.resources().switch);
+    state.up_members().contains(&member) || switch.is_some_and(|switch| switch.is_reachable(member))
 }
 
 /// Returns the member with this address: an observer if there is one, else a voter.

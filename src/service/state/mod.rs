@@ -80,7 +80,6 @@ impl State {
 
         Self {
             endpoint,
-            // `RandomState` is the standard library's only source of randomness.
             process: random::next_u64(),
             key: opened.key.pin(),
             codec: settings.codec.name(),

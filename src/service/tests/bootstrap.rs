@@ -119,23 +119,26 @@ fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {
     });
 }
 
-#[tokio::test]
-async fn node_with_a_running_members_address_does_not_displace_it() {
-    let site = Site::new().await;
-    let nodes = site.founded().await;
-    let mistaken = site.settings(3).advertise(&site.addresses[0]);
-    let mistaken = open(mistaken, Words::default()).await.unwrap();
-    waits_because(&mistaken, "another node answers at").await;
+#[test]
+fn node_with_a_running_members_address_does_not_displace_it() {
+    simulate(async {
+        let site = Site::new().await;
+        let nodes = site.founded().await;
+        let mistaken = site.settings(3).advertise(&site.addresses[0]);
+        let mistaken = open(mistaken, Words::default()).await.unwrap();
+        waits_because(&mistaken, "another node answers at").await;
 
-    // A member that listens elsewhere is still running, even if its address is free.
-    nodes[2].shutdown().await.unwrap();
-    let moved = open(site.settings(2).listen(&site.addresses[4]), Words::default()).await.unwrap();
-    assert_eq!(count(&moved, "first").await, 1);
-    mistaken.shutdown().await.unwrap();
-    let usurper =
-        open(site.settings(3).listen(&site.addresses[2]), Words::default()).await.unwrap();
-    waits_because(&usurper, "is still running").await;
-    has_voters(&nodes[1], &[1, 2, 3]).await;
+        // A member that listens elsewhere is still running, even if its address is free.
+        nodes[2].shutdown().await.unwrap();
+        let moved =
+            open(site.settings(2).listen(&site.addresses[4]), Words::default()).await.unwrap();
+        assert_eq!(count(&moved, "first").await, 1);
+        mistaken.shutdown().await.unwrap();
+        let usurper =
+            open(site.settings(3).listen(&site.addresses[2]), Words::default()).await.unwrap();
+        waits_because(&usurper, "is still running").await;
+        has_voters(&nodes[1], &[1, 2, 3]).await;
+    });
 }
 
 #[test]

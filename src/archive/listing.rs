@@ -49,6 +49,13 @@ impl ListedBackup {
         }
     }
 
+    /// Keeps it from taking an intact backup's place in retention.
+    pub(crate) fn mark_unverified(&mut self) {
+        if self.fault().is_none() {
+            self.condition = Condition::Damaged("it could not be read back".to_owned());
+        }
+    }
+
     pub(crate) fn is_damaged(&self) -> bool {
         matches!(self.condition, Condition::Damaged(_))
     }

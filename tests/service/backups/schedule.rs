@@ -105,6 +105,33 @@ async fn silent_damage_is_reported_until_a_later_backup_is_read_back() {
 }
 
 #[tokio::test]
+async fn backups_that_cannot_be_read_back_do_not_displace_the_last_readable_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let operator = Operator(dir.path());
+    let bucket = bucket();
+    let host = start(dir.path(), bucket.url(), |backup| {
+        backup.interval = BackupOptions::default().interval;
+        backup.verify_interval = Some(OFTEN);
+        backup.keep = 2;
+    })
+    .await;
+    let readable = eventually("a backup", async || bucket.backups().pop()).await;
+
+    bucket.inject(BucketFault::new(FaultEffect::Refuse).on(BucketRequest::Read).key("/1.backup"));
+    hosts::create(&host, 1..=1, "counter").await;
+    operator.prints("backup 1", "sim://").await;
+    until("the warning", || warns(&host, "backup_unverified")).await;
+    let unreadable = bucket.completed().pop().unwrap();
+
+    for _ in 0..2 {
+        operator.prints("backup 1", "sim://").await;
+    }
+    until("a deletion", || !bucket.backups().contains(&unreadable)).await;
+    assert!(bucket.backups().contains(&readable));
+    host.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn future_backup_without_a_position_does_not_displace_the_real_newest() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = bucket();

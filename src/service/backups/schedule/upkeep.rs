@@ -3,6 +3,7 @@
 //! Each round starts from a new listing, so whatever has failed is tried again, by any leader.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use tokio::time::{Instant, timeout};
@@ -22,11 +23,18 @@ struct Upkeep<'a> {
     read_at: Option<Instant>,
     /// The prefix of the backup that was read last, if that failed.
     unverified: Option<String>,
+    /// The prefixes of all backups whose reading has failed since one succeeded.
+    failed: BTreeSet<String>,
 }
 
 pub(super) async fn run(schedule: &Schedule<'_>) {
-    let mut upkeep =
-        Upkeep { schedule, leftovers: Leftovers::default(), read_at: None, unverified: None };
+    let mut upkeep = Upkeep {
+        schedule,
+        leftovers: Leftovers::default(),
+        read_at: None,
+        unverified: None,
+        failed: BTreeSet::new(),
+    };
     let longest_pause =
         schedule.longest_pause().min(schedule.verify_interval.unwrap_or(Duration::MAX));
     let mut backoff = schedule.backoff();
@@ -68,6 +76,11 @@ impl Upkeep<'_> {
             return Ok(());
         }
 
+        for backup in &mut inventory.backups {
+            if self.failed.contains(&backup.prefix) {
+                backup.mark_unverified();
+            }
+        }
         let (expired, leftovers) = tokio::join!(
             destination.delete_expired(&inventory),
             self.leftovers.delete_abandoned(self.schedule, &inventory),
@@ -95,10 +108,12 @@ impl Upkeep<'_> {
         self.unverified = outcome.is_err().then(|| backup.prefix.clone());
 
         let Err(error) = outcome else {
+            self.failed.clear();
             let now = unix_seconds(paxos_env::time::system_now());
             backups.meters.verified_seconds.store(now, Ordering::Relaxed);
             return backups.state.problems.clear(UNVERIFIED);
         };
+        self.failed.insert(backup.prefix.clone());
         backups.meters.verify_failures.fetch_add(1, Ordering::Relaxed);
         let cause = format!("the newest backup cannot be read back: {error}");
         let remedy = "check the destination, and the older backups with `paxosctl verify --all`";

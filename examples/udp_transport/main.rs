@@ -1,6 +1,7 @@
 //! A replicated counter over a custom transport, which is implemented in `transport.rs`.
 //! [docs/adapters.md](../../docs/adapters.md) describes what a transport must do.
 
+#![allow(clippy::disallowed_methods, reason = "runs only in real processes")]
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::{collections::BTreeMap, error::Error, net::SocketAddr, net::UdpSocket};

@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn tutorial_app_survives_the_operator() {
         let simulation = Simulation::for_app(Ledger::default, |rng| Question::Command(draw(rng)));
-        let report = simulation.with_operator().seeds(0..1).run().unwrap();
+        let report = simulation.with_operator().seeds(0..1).run().expect("the seed passes");
         assert!(report.operator_actions > 0);
     }
 

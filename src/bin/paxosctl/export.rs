@@ -118,9 +118,9 @@ pub(crate) fn check_visible(path: &Path) -> Result<(), String> {
 }
 
 /// Gives a file that root has written to the service's user, who may have to restore it.
-fn give_to_owner_of(owned: &Path, file: &Path) {
+fn give_to_owner_of(reference: &Path, file: &Path) {
     let change = || {
-        let owner = fs::metadata(owned)?;
+        let owner = fs::metadata(reference)?;
         let file = paxos_env::fs::File::open_no_follow(file)?;
         let written = file.metadata()?;
         if written.uid() == 0 && written.nlink() == 1 {

@@ -110,7 +110,7 @@ async fn probe_missing(members: &Members, directory: &Directory) {
         round.retain(|address, _| missing.contains(address));
         // Until the replica runs, the view has the membership that the directory was created with.
         if is_running {
-            report_need(state, plan::needs_operator(&view, &round, directory.path()));
+            report_need(state, plan::needs_operator(&view, &round, directory.path()).as_ref());
         }
 
         // Each probe has a time limit, so only a few per address are pending.
@@ -125,9 +125,9 @@ async fn probe_missing(members: &Members, directory: &Directory) {
 }
 
 /// Shows in the node's health why it needs an operator, for as long as it does.
-fn report_need(state: &State, need: Option<Problem>) {
+fn report_need(state: &State, need: Option<&Problem>) {
     for name in [plan::QUORUM_LOST, plan::REMOVED] {
-        match &need {
+        match need {
             Some(problem) if problem.name == name => state.problems.report(problem.clone()),
             Some(_) | None => state.problems.clear(name),
         }

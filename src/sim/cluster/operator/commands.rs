@@ -207,7 +207,10 @@ impl Site {
             if Recovery::resume(LOG)?.is_some() {
                 return Ok(());
             }
-            if has_several_groups(Path::new(LOG)) || !copies.is_empty() {
+            if has_several_groups(Path::new(LOG))
+                || !copies.is_empty()
+                || backup::survey(LOG)?.lists_other_groups()
+            {
                 let progress = Progress::default();
                 Survivors::inspect_async(Path::new(DIR), &copies, &progress).await?.recover(
                     wal_options(),

@@ -70,7 +70,7 @@ pub(super) async fn prune(site: &Site, rng: &mut Rng) -> Done {
     let options = BackupOptions::default();
     let pruning = async {
         let newest = StoredBackup::find(&saved.location, &options).await?;
-        Destination::open(&site.bucket.url(), &options)?.prune(&newest.id(), 1).await
+        Destination::open(&site.bucket.url(), &options)?.prune(newest.id(), 1).await
     };
     Some(timeout(PATIENCE, pruning).await.is_ok_and(|pruned| pruned.is_ok()))
 }

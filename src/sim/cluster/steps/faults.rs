@@ -59,7 +59,7 @@ impl<'a> Outage<'a> {
                 Cause::PowerLoss => site.cut_power(node),
                 Cause::Kill => site.kill(node),
                 Cause::Freeze(clock) => {
-                    frozen.extend(node.process().inspect(|process| process.freeze(clock)))
+                    frozen.extend(node.process().inspect(|process| process.freeze(clock)));
                 }
                 Cause::Partition { outgoing, incoming } => {
                     for other in site.nodes.iter().filter(|other| !nodes.contains(other)) {

@@ -1,5 +1,7 @@
 //! Limits from copies of `/proc` and `/sys`, and the guard's decisions.
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use std::sync::Arc;
 
 use paxos_env::fs;

@@ -114,6 +114,8 @@ pub(super) fn escaped_line(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
     use super::*;
 
     #[test]

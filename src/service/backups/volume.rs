@@ -96,6 +96,8 @@ fn innermost<'a>(dir: &Path, table: &'a str, column: usize) -> Option<(PathBuf, 
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
     use super::*;
 
     #[test]

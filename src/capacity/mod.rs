@@ -25,7 +25,7 @@ impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Disk => "the disk is low: delete data or enlarge the volume",
-            Self::Memory => "memory is low: delete data or raise the memory limit",
+            Self::Memory => "memory is low: delete data or raise the memory limit or quota",
         })
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn parse(address: &str) -> Result<(String, u16), String> {
         return Err(invalid("it contains a space, a quote or a separator; lists use commas"));
     }
     if address.trim_start_matches(':').parse::<u16>().is_ok() && !address.starts_with("::") {
-        return Err(invalid("the host is missing; `listen` takes [::] for all interfaces"));
+        return Err(invalid("the host is missing; to listen on all interfaces, use [::]"));
     }
 
     let unbracketed = address.matches(':').count() > 1 && !address.starts_with('[');

@@ -17,6 +17,7 @@ use paxos_env::fs;
 use tokio::sync::Semaphore;
 
 use crate::audit::{AuditDir, Capture, Durability, Replayable};
+#[cfg(feature = "service")]
 use crate::blocking::spawn_blocking;
 use crate::problem::Problem;
 use crate::shared::Shared;

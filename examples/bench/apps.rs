@@ -84,9 +84,15 @@ impl Apps {
         self.nodes.iter().filter_map(|node| node.node())
     }
 
-    /// Returns the index of the leader.
-    pub(crate) fn leader(&self) -> Result<usize, &'static str> {
-        self.replicas().position(|node| node.watch().borrow().is_leader).ok_or("no node leads")
+    /// Returns the index of the leader, and waits up to 30 s if there is an election.
+    pub(crate) async fn leader(&self) -> Result<usize, &'static str> {
+        for _ in 0..3000 {
+            if let Some(index) = self.replicas().position(|node| node.watch().borrow().is_leader) {
+                return Ok(index);
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Err("no node leads")
     }
 
     /// Returns a caller at the node with this index.

@@ -107,7 +107,7 @@ impl Target {
                 }
             }
             Self::Apps(apps) => {
-                for index in placement.nodes(apps.leader()?, apps.replicas().count()) {
+                for index in placement.nodes(apps.leader().await?, apps.replicas().count()) {
                     callers.push(apps.caller(index, mix));
                 }
             }
@@ -135,7 +135,10 @@ impl Target {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => {
                 Some(cluster.nodes[cluster.leader().await?].metrics())
             }
-            Self::Apps(apps) => apps.replicas().nth(apps.leader()?).map(paxos::Node::metrics),
+            Self::Apps(apps) => {
+                let leader = apps.leader().await?;
+                apps.replicas().nth(leader).map(paxos::Node::metrics)
+            }
             Self::Hosts(_) | Self::Kv(_) => None,
         })
     }

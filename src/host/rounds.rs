@@ -29,7 +29,8 @@ use crate::host::lock;
 use crate::priority::prioritized;
 
 /// A round ends after this long, even if drivers are still queued.
-const ROUND_MAX: Duration = Duration::from_millis(2);
+/// Unoptimised drivers need more time to fill a round.
+const ROUND_MAX: Duration = Duration::from_millis(if cfg!(debug_assertions) { 6 } else { 2 });
 /// Another runner starts when this many drivers are queued for each one that runs.
 const QUEUED_PER_RUNNER: usize = 32;
 

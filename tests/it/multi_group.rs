@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use paxos::host::{Host, HostError};
 use paxos::storage::MemoryStorage;
 use paxos::{
-    Batch, GroupId, Leadership, Membership, MemoryNetwork, Node, ReplicaId, StateMachine,
+    Batch, Config, GroupId, Leadership, Membership, MemoryNetwork, Node, ReplicaId, StateMachine,
     StopReason, async_trait,
 };
 use tokio::time::sleep;
@@ -21,15 +21,20 @@ struct Fleet {
     network: MemoryNetwork,
     storages: Vec<MemoryStorage>,
     groups: u64,
+    config: Config,
     hosts: BTreeMap<usize, Host>,
     nodes: BTreeMap<(usize, u64), Node<Marks>>,
 }
 
 impl Fleet {
     async fn start(count: usize, groups: u64) -> Self {
+        Self::with_config(count, groups, config()).await
+    }
+
+    async fn with_config(count: usize, groups: u64, config: Config) -> Self {
         let storages = (0..count).map(|place| storage(place, count)).collect();
         let (network, hosts, nodes) = (MemoryNetwork::new(), BTreeMap::new(), BTreeMap::new());
-        let mut all = Self { network, storages, groups, hosts, nodes };
+        let mut all = Self { network, storages, groups, config, hosts, nodes };
         for place in 0..count {
             all.start_host(place).await;
         }
@@ -41,7 +46,8 @@ impl Fleet {
     }
 
     async fn start_host(&mut self, place: usize) {
-        let builder = Host::builder().config(config()).storage(self.storages[place].clone());
+        let builder =
+            Host::builder().config(self.config.clone()).storage(self.storages[place].clone());
         let host = builder.transport(self.network.transport(id(place))).open().await.unwrap();
         let start = async |group| {
             host.create(GroupId::new(group), self.members()).await?;

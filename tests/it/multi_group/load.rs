@@ -11,7 +11,7 @@ use paxos::core::trace::{Event, Packet};
 use paxos::host::Host;
 use paxos::storage::{Wal, WalOptions};
 use paxos::{
-    ClientError, ClusterId, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions,
+    ClientError, ClusterId, Config, Format, GroupId, Membership, MemoryNetwork, Node, NodeOptions,
     Rejection, ReplicaId, TraceSink,
 };
 use tokio::time::sleep;
@@ -82,7 +82,17 @@ async fn replace_blocked_leader(probe: &Probe, nodes: &[Node<Marks>]) {
 /// follower. A change of leader, link or epoch ends the delay at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn busy_groups_send_few_heartbeats_and_replace_only_failed_leaders() {
-    let mut fleet = Fleet::start(3, 129).await;
+    // With the usual intervals, so many unoptimised groups would saturate two slow cores.
+    let interval = config().heartbeat_interval * 3;
+    let slow_config = Config {
+        heartbeat_interval: interval,
+        election_timeout: interval * 10,
+        election_jitter: interval * 5,
+        retransmit_interval: interval,
+        fetch_timeout: interval * 2,
+        ..config()
+    };
+    let mut fleet = Fleet::with_config(3, 129, slow_config).await;
     let (probe, nodes) = start_probed(&fleet).await;
     fleet.settle(&[43, 43, 43]).await;
     for node in fleet.nodes.values().chain(&nodes).filter(|node| leads(node)) {
@@ -91,7 +101,7 @@ async fn busy_groups_send_few_heartbeats_and_replace_only_failed_leaders() {
             for _ in 0..1000 {
                 // Some of these leaders are about to fail.
                 let _ = client.execute(Op::Mark(0)).await;
-                sleep(config().heartbeat_interval * 4).await;
+                sleep(interval * 4).await;
             }
         });
     }
@@ -102,7 +112,7 @@ async fn busy_groups_send_few_heartbeats_and_replace_only_failed_leaders() {
         loop {
             let before = campaigns();
             probe.heartbeats.store(0, Ordering::Relaxed);
-            sleep(config().heartbeat_interval * 50).await;
+            sleep(interval * 50).await;
             if campaigns() == before && probe.heartbeats.load(Ordering::Relaxed) < 34 {
                 break;
             }

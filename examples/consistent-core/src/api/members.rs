@@ -191,6 +191,7 @@ pub(crate) async fn add(
     let number = highest.map_or(0, ReplicaId::number).checked_add(2);
     let number = number.ok_or_else(|| Status::failed_precondition("no replica ids are left"))?;
     let key = generate(&SystemRandom::new()).map_err(|_| Status::internal("no random numbers"))?;
+    let peer_urls = vec![member.roster.peer_url(&address)];
     let addresses = vec![address];
     let keys = vec![key.expose()];
     let placeholder = paxos::Member { id: ReplicaId::new(number), addresses, keys };
@@ -201,9 +202,15 @@ pub(crate) async fn add(
     // earlier, a node that is already asking could join as a voter instead of a learner.
     roster::set_removed(&member, id, false).await?;
 
-    let MemberListResponse { header, members } = local_list(&member).await?;
-    let added = members.iter().find(|one| one.id == id).cloned().ok_or_else(fault::timed_out)?;
-    Ok(MemberAddResponse { header, member: Some(added), members })
+    // A node that was already waiting may have removed the placeholder, and not be a member yet.
+    let MemberListResponse { header, mut members } = local_list(&member).await?;
+    if members.iter().all(|one| one.id != id) {
+        let is_learner = request.is_learner;
+        members.push(WireMember { id, peer_urls, is_learner, ..WireMember::default() });
+    }
+
+    let added = members.iter().find(|one| one.id == id).cloned();
+    Ok(MemberAddResponse { header, member: added, members })
 }
 
 /// Changes a member's peer URL. The others dial a started member at its old address until it

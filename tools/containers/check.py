@@ -101,10 +101,11 @@ def check_compose(server: str, old_image: str, new_image: str, scratch: Path) ->
         "PAXOS_SECRET": os.urandom(32).hex(),
         "PAXOS_BACKUP_URL": "file:///backups",
         "PAXOS_BACKUP_INTERVAL": "1m",
-        # Debug builds may miss the default timeout on a busy machine.
-        "PAXOS_HEARTBEAT_INTERVAL": "500ms",
-        "PAXOS_ELECTION_TIMEOUT": "3s",
     }
+    if variables["SERVER"] in ("shard-store", "topics"):
+        # With many groups, debug builds may miss the default timeout on a busy machine.
+        variables |= {"PAXOS_HEARTBEAT_INTERVAL": "500ms", "PAXOS_ELECTION_TIMEOUT": "3s"}
+
     cluster = Cluster(ROOT / "deploy/compose/compose.yaml", variables)
     prometheus = Prometheus(scratch / server)
     load = Load(client_of(server))

@@ -24,6 +24,8 @@ mod export;
 mod groups;
 mod handler;
 mod health;
+#[cfg(feature = "wal")]
+mod offline;
 mod options;
 mod plain;
 mod probes;
@@ -40,17 +42,17 @@ pub use change::ChangeRequest;
 pub use connection::LINE_BYTES_MAX;
 #[cfg(feature = "service")]
 pub(crate) use diagnosis::{Diagnosis, LeaderContact, has_quorum};
-pub use directory::has_several_groups;
+pub use directory::{has_several_groups, node_record};
 pub use dispute::KeptStateReport;
 pub use groups::{
     DecommissionReport, DecommissionStep, DrainReport, GroupReport, GroupsReport, HostReport,
     MoveReport, RetireReport,
 };
-#[cfg(all(feature = "service", feature = "sim"))]
-pub(crate) use handler::Routed;
 #[cfg(feature = "service")]
 pub(crate) use handler::{Forward, GroupAdmin, Handler, Target};
 pub use health::HealthReport;
+#[cfg(feature = "wal")]
+pub use offline::{OfflineExport, RecoveryMethod};
 pub use options::{AdminError, AdminOptions};
 pub use probes::{ProbeResponse, Probes};
 #[cfg(feature = "service")]
@@ -63,4 +65,6 @@ pub use report::{
 };
 pub use rule::{RuleRequest, RuleTextError, WeightRequest};
 pub use serve::AdminServing;
+#[cfg(all(feature = "service", feature = "sim"))]
+pub(crate) use serve::serve_connection;
 pub use wire::{Answer, AnswerError, Fault, FaultCode, Request, VERSION};

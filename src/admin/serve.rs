@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use paxos_core::pacing::Throttle;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -115,12 +115,8 @@ async fn accept_connections(
 
         match accepted {
             Ok((stream, _)) if connections.len() < options.connections_max => {
-                let connection = Connection { stream, write_timeout: options.write_timeout };
-                connections.spawn(serve_connection(
-                    connection,
-                    Arc::clone(&target),
-                    options.idle_timeout,
-                ));
+                let target = Arc::clone(&target);
+                connections.spawn(serve_connection(Box::new(stream), target, options.clone()));
             }
             Ok((stream, _)) => refuse(&stream),
             Err(error) => {
@@ -142,20 +138,25 @@ fn refuse(stream: &UnixStream) {
 }
 
 /// Serves one connection. Clients may disconnect at any time, so errors are logged at debug level.
-async fn serve_connection(
-    mut connection: Connection,
+pub(crate) async fn serve_connection(
+    stream: Box<dyn Stream>,
     target: Arc<dyn Target>,
-    idle_timeout: Duration,
+    options: AdminOptions,
 ) {
-    let ended = connection.run(&target, idle_timeout).await;
+    let mut connection = Connection { stream, write_timeout: options.write_timeout };
+    let ended = connection.run(&target, options.idle_timeout).await;
     if let Err(error) = ended {
         tracing::debug!(%error, "an admin connection broke");
     }
 }
 
-#[derive(Debug)]
+/// A Unix socket, or the cluster simulator's stream in memory.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
 struct Connection {
-    stream: UnixStream,
+    stream: Box<dyn Stream>,
     write_timeout: Duration,
 }
 

@@ -72,7 +72,7 @@ pub enum ServiceError {
     /// running and voting. Holds the field and the remedy.
     #[error("{0}")]
     ChangedReplay(String),
-    /// The backup to restore cannot be found or fetched.
+    /// The backup to restore cannot be found, fetched or read.
     #[error("{0}")]
     Backup(String),
 }

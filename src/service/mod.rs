@@ -46,7 +46,8 @@ pub use self::aliases::{
     open_host, open_machine, open_machine_with, open_on_disk, open_on_disk_with, open_with,
 };
 pub use self::backups::{
-    Dump, DumpError, RestoreOrder, SurvivingGroup, Survivors, restore, restore_stored,
+    Dump, DumpError, RestoreOrder, RestoreSource, SurvivingGroup, Survivors, restore,
+    restore_stored,
 };
 #[cfg(feature = "sim")]
 pub(crate) use self::control::network::SIMULATED_CARRIER;

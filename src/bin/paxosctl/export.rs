@@ -6,8 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use paxos::GroupId;
-use paxos::admin::{Answer, ExportReport, Request};
+use paxos::admin::{Answer, ExportReport, OfflineExport, Request};
 use paxos::backup::{self, BackupError};
 use paxos::core::port::StorageError;
 use paxos::storage::report::directory;
@@ -52,25 +51,26 @@ fn to_file(target: &OneNode, file: &str) -> Result<ExportReport, Failure> {
     let exported =
         nodes::one("export", node).and_then(|socket| export_running(target, &socket, file));
 
-    let is_one_group = match target.group {
-        Some(group) => group != GroupId::default() || !nodes::is_host_directory(node),
-        None => !nodes::has_several_groups(node),
-    };
-    match exported {
-        // The replica is probably stopped. If it is not, it still holds the directory's lock.
-        Err(Failure::NoAnswer(why)) if !is_one_group => Err(Failure::NoAnswer(format!(
+    let Err(Failure::NoAnswer(why)) = exported else { return exported };
+
+    // The replica is probably stopped. If it is not, it still holds the directory's lock.
+    let dir = directory::data(node);
+    let Some(export) = OfflineExport::select(&dir, target.group) else {
+        return Err(Failure::NoAnswer(format!(
             "name one of the application's groups with --group to export a stopped host: {why}"
-        ))),
-        Err(Failure::NoAnswer(why)) if directory::is_data(node) => {
-            match export_directory(node, target.group, file) {
-                Err(BackupError::Storage(StorageError::AlreadyOpen { .. })) => {
-                    let why = format!("{why}; the node is running");
-                    Err(Failure::NoAnswer(why))
-                }
-                result => result.map_err(|error| Failure::Failed(error.to_string())),
-            }
+        )));
+    };
+    if !directory::is_data(node) {
+        return Err(Failure::NoAnswer(why));
+    }
+
+    let began = Instant::now();
+    match export.write(Path::new(file)) {
+        Ok(info) => Ok(ExportReport::of(file, &info, began.elapsed())),
+        Err(BackupError::Storage(StorageError::AlreadyOpen { .. })) => {
+            Err(Failure::NoAnswer(format!("{why}; the node is running")))
         }
-        exported => exported,
+        Err(error) => Err(Failure::Failed(error.to_string())),
     }
 }
 
@@ -177,18 +177,4 @@ pub(crate) fn absolute(file: &str) -> Result<String, Failure> {
     let path = path.map_err(|error| Failure::Failed(format!("cannot resolve {file}: {error}")))?;
     let text = path.to_str().map(ToOwned::to_owned);
     text.ok_or_else(|| Failure::Usage(format!("{} is not UTF-8", path.display())))
-}
-
-fn export_directory(
-    node: &str,
-    group: Option<GroupId>,
-    file: &str,
-) -> Result<ExportReport, BackupError> {
-    let began = Instant::now();
-    let record = nodes::record(node);
-    let application = record["names"]["application"].as_str();
-    let info =
-        backup::export_stopped_group(&directory::data(node), group, application, Path::new(file))?;
-    let took: Duration = began.elapsed();
-    Ok(ExportReport::of(file, &info, took))
 }

@@ -4,8 +4,6 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use paxos::storage::report::directory;
-
 use crate::outcome::Failure;
 
 /// The name of the socket in a node's directory.
@@ -45,22 +43,6 @@ pub(crate) fn one(verb: &str, node: &str) -> Result<PathBuf, Failure> {
             Err(Failure::Usage(format!("{verb} takes one node, not {}", sockets.len())))
         }
     }
-}
-
-/// Returns whether `paxos::Opener::host` created this directory. See docs/formats/control.md.
-pub(crate) fn is_host_directory(node: &str) -> bool {
-    record(node)["is_host"] == true
-}
-
-/// Returns whether the directory's cluster has groups other than a main one.
-pub(crate) fn has_several_groups(node: &str) -> bool {
-    paxos::admin::has_several_groups(&directory::data(node))
-}
-
-/// Returns the settings that a directory remembers, or null if it has none.
-pub(crate) fn record(node: &str) -> serde_json::Value {
-    let record = fs::read(directory::data(node).join("../node.json")).unwrap_or_default();
-    serde_json::from_slice(&record).unwrap_or_default()
 }
 
 /// Returns the sockets of `node`. If there are none, returns the expected path, so that connecting

@@ -4,14 +4,15 @@
 
 use clap::Args;
 use paxos::StorageError;
-use paxos::backup::{self, BackupError, Recovery, RecoveryError, Survey};
+use paxos::admin::RecoveryMethod;
+use paxos::backup::{BackupError, Recovery, RecoveryError, Survey};
 use paxos::storage::WalOptions;
 use paxos::storage::report::directory;
 use serde_json::{Value, json};
 
 use crate::args::{Directory, YES};
 use crate::outcome::{Failure, print_line};
-use crate::{nodes, progress};
+use crate::progress;
 
 #[derive(Args, Debug, Eq, PartialEq)]
 pub(crate) struct Arguments {
@@ -51,48 +52,42 @@ pub(crate) fn failed(error: &RecoveryError) -> Failure {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let target = &arguments.target;
-    let yes = arguments.yes;
-    let path = &target.dir;
-    let dir = directory::data(path);
-    if yes && let Some(ended) = Recovery::resume(&dir).map_err(|error| failed(&error))? {
-        print_recovery(&ended, target.json);
-        return Ok(());
-    }
+    let dir = directory::data(&target.dir);
+    let method = RecoveryMethod::choose(&dir, arguments.others.len(), arguments.yes);
 
-    if nodes::has_several_groups(path) || !arguments.others.is_empty() {
+    let recovery = match method.map_err(|error| failed(&error))? {
+        RecoveryMethod::Resumed(recovery) => recovery,
+        RecoveryMethod::OneLog(survey) => recover_log(*survey, arguments)?,
         #[cfg(feature = "service")]
-        return crate::survivors::recover(arguments).map(|done| print_recovery(&done, target.json));
+        RecoveryMethod::Survivors => crate::survivors::recover(arguments)?,
         #[cfg(not(feature = "service"))]
-        return Err(Failure::Failed("this needs a paxosctl with the feature `service`".to_owned()));
-    }
+        RecoveryMethod::Survivors => {
+            let why = "this needs a paxosctl with the feature `service`";
+            return Err(Failure::Failed(why.to_owned()));
+        }
+    };
+    print_recovery(&recovery, target.json);
+    Ok(())
+}
 
-    let survey = backup::survey(&dir).map_err(|error| failed(&error))?;
-    #[cfg(feature = "service")]
-    let mut survey = survey;
-    // The node may have stopped before it marked its directory.
-    #[cfg(feature = "service")]
-    if survey.lists_other_groups() {
-        drop(survey);
-        return crate::survivors::recover(arguments).map(|done| print_recovery(&done, target.json));
-    }
-
+fn recover_log(survey: Survey, arguments: &Arguments) -> Result<Recovery, Failure> {
+    let target = &arguments.target;
     if !target.json {
         print_line(survey.words());
     }
-    if !yes {
+    if !arguments.yes {
         if target.json {
             print_line(survey_json(&survey));
         }
+        let path = &target.dir;
         let why = format!("nothing was changed; to recover, run: paxosctl recover {path} {YES}");
         return Err(Failure::Failed(why));
     }
 
-    let recovery = progress::run(|progress| {
+    progress::run(|progress| {
         progress.set_step("writing the new log");
         survey.recover(options()).map_err(|error| failed(&error))
-    })?;
-    print_recovery(&recovery, target.json);
-    Ok(())
+    })
 }
 
 fn survey_json(survey: &Survey) -> Value {

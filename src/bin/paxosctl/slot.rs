@@ -10,8 +10,8 @@ use paxos::storage::report::directory;
 use paxos::{GroupId, Slot, StorageError};
 use serde_json::{Value as Json, json};
 
+use crate::args;
 use crate::outcome::{Failure, print_line};
-use crate::{args, nodes};
 
 #[derive(Args, Debug, Eq, PartialEq)]
 pub(crate) struct Target {
@@ -34,7 +34,8 @@ pub(crate) struct Target {
 pub(crate) fn run(target: &Target) -> Result<(), Failure> {
     let Target { slot, dir, .. } = target;
     let failed = |error: StorageError| Failure::Failed(error.to_string());
-    if target.group.is_none() && nodes::is_host_directory(dir) {
+    let record = paxos::admin::node_record(&directory::data(dir));
+    if target.group.is_none() && record["is_host"] == true {
         return Err(Failure::Usage(format!(
             "{dir} belongs to a host; select a group with --group"
         )));
@@ -55,7 +56,7 @@ pub(crate) fn run(target: &Target) -> Result<(), Failure> {
     };
 
     let is_committed = *slot <= inspection.recovered().map_err(failed)?.committed;
-    let mut report = describe(&value, target.cbor || nodes::record(dir)["codec"] == "cbor");
+    let mut report = describe(&value, target.cbor || record["codec"] == "cbor");
     report["group"] = group.number().into();
     report["slot"] = slot.number().into();
     report["known_committed"] = is_committed.into();

@@ -20,6 +20,7 @@ mod layout;
 mod lost_groups;
 mod meters;
 pub(super) mod restore;
+mod restore_source;
 mod resume;
 pub(super) mod schedule;
 mod stored_catalog;
@@ -48,6 +49,7 @@ use crate::service::state::State;
 pub use self::dump::{Dump, DumpError};
 
 pub use self::restore::{RestoreOrder, restore, restore_stored};
+pub use self::restore_source::RestoreSource;
 pub(super) use self::resume::{begin_restore, wait_for_restore};
 pub use self::survivors::{SurvivingGroup, Survivors};
 

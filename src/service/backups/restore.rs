@@ -185,7 +185,7 @@ impl RestoreOrder {
     }
 
     /// Restores the backup at a URL, or the newest one under it that was taken before a time, and
-    /// returns the new cluster and that backup. This is `paxosctl restore`.
+    /// returns the new cluster and that backup.
     ///
     /// # Errors
     ///

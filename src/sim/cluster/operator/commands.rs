@@ -1,22 +1,21 @@
 //! The commands of `paxosctl`, through the library calls that it makes.
 
 use core::cell::Cell;
-use core::time::Duration;
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_storage::sim::SimFs;
 use tokio::time::timeout;
 
+use super::connection::{COMMAND_TIMEOUT, exchange};
 use super::settings::wal_options;
 use crate::admin::{
-    Answer, ChangeRequest, LostGroupReport, MembersReport, RecoveryRequest, Request, Routed,
-    Target, has_several_groups,
+    Answer, ChangeRequest, LostGroupReport, MembersReport, OfflineExport, RecoveryMethod,
+    RecoveryRequest, Request,
 };
 use crate::archive::BackupOptions;
-use crate::backup::{self, Backup, Progress, Recovery};
+use crate::backup::{self, BackupInfo, Progress};
 use crate::service::{RestoreOrder, Survivors};
 use crate::sim::cluster::checks::copies::{format_of, holdings_of_log, surviving};
 use crate::sim::cluster::checks::history::Heads;
@@ -27,9 +26,6 @@ use crate::sim::cluster::site::Site;
 
 /// The directory for backups and exports on each machine.
 pub(crate) const BACKUP_DIR: &str = "/backups";
-
-/// The time after which the operator interrupts a command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A backup that the operator knows of.
 #[derive(Clone)]
@@ -43,34 +39,8 @@ pub(crate) struct Saved {
     pub(crate) heads: Heads,
 }
 
-async fn answer(target: Arc<dyn Target>, request: Request) -> Answer {
-    if matches!(
-        request,
-        Request::Backup { .. } | Request::RecoverGroups(_) | Request::Supersede { .. }
-    ) {
-        return target.run_long(request, Progress::default()).await;
-    }
-    match target.handler() {
-        Err(fault) => Answer::Error(fault),
-        Ok(handler) => match handler.route(request).await {
-            Routed::Answered(answer) => answer,
-            Routed::Node(request, other) => {
-                other.as_ref().unwrap_or(&handler).answer(request).await
-            }
-        },
-    }
-}
-
-async fn ask_quietly(node: &Node, request: Request) -> Result<Answer, String> {
-    match timeout(COMMAND_TIMEOUT, node.call(|host| answer(host.probes().0, request))).await {
-        Ok(Some(Answer::Error(fault))) => Err(fault.reason),
-        Ok(Some(answer)) => Ok(answer),
-        Ok(None) | Err(_) => Err("no answer".to_owned()),
-    }
-}
-
 pub(crate) async fn members(node: &Node) -> Option<Box<MembersReport>> {
-    let Ok(Answer::Members(report)) = ask_quietly(node, Request::Members).await else {
+    let Ok((Answer::Members(report), _)) = exchange(node, &Request::Members).await else {
         return None;
     };
     Some(report)
@@ -84,13 +54,38 @@ impl Site {
 
     pub(crate) async fn ask(&self, node: &Node, request: Request) -> Result<Answer, String> {
         let line = request.to_line();
-        let result = ask_quietly(node, request).await;
+        let result = exchange(node, &request).await.map(|(answer, _)| answer);
         self.note_result(node, line.trim(), &result);
         result
     }
 
     pub(crate) async fn change(&self, node: &Node, change: ChangeRequest) -> bool {
         self.ask(node, Request::Change(change)).await.is_ok()
+    }
+
+    /// Exports the main group of a running node to a file on its machine.
+    pub(crate) async fn export(&self, node: &Node, file: &str) -> Result<BackupInfo, String> {
+        let result = exchange(node, &Request::ExportStream).await.and_then(|(_, bytes)| {
+            let source = Path::new(DIR);
+            let received = node.with_host(|_| backup::receive(source, &bytes[..], Path::new(file)));
+            let received = received.filter(|_| node.machine.is_on()).ok_or("interrupted")?;
+            received.map_err(|error| error.to_string())
+        });
+        self.note_result(node, "export", &result);
+        result
+    }
+
+    pub(crate) async fn export_stopped(
+        &self,
+        node: &Node,
+        file: &str,
+    ) -> Result<BackupInfo, String> {
+        let tool = async {
+            let export =
+                OfflineExport::select(Path::new(LOG), None).ok_or("it has several groups")?;
+            Ok(export.write(Path::new(file))?)
+        };
+        self.run_tool(node, "export", tool).await
     }
 
     /// Runs a command in a process of its own, on the machine of a stopped node.
@@ -129,18 +124,8 @@ impl Site {
         let tool = async {
             let order = RestoreOrder::record(Path::new(DIR), &node.address())?;
             is_ordered.set(node.machine.is_on());
-            if saved.location.contains("://") {
-                order
-                    .restore_url(
-                        &saved.location,
-                        &BackupOptions::default(),
-                        None,
-                        &Progress::default(),
-                    )
-                    .await?;
-            } else {
-                order.restore(&Backup::open(&saved.location)?)?;
-            }
+            let options = BackupOptions::default();
+            order.restore_from(&saved.location, &options, None, &Progress::default()).await?;
             Ok(())
         };
         let result = self.run_tool(node, &format!("restore {}", saved.location), tool).await;
@@ -204,22 +189,16 @@ impl Site {
         let has_run = Cell::new(false);
         let tool = async {
             has_run.set(true);
-            if Recovery::resume(LOG)?.is_some() {
-                return Ok(());
-            }
-            if has_several_groups(Path::new(LOG))
-                || !copies.is_empty()
-                || backup::survey(LOG)?.lists_other_groups()
-            {
-                let progress = Progress::default();
-                Survivors::inspect_async(Path::new(DIR), &copies, &progress).await?.recover(
-                    wal_options(),
-                    true,
-                    &progress,
-                )?;
-            } else {
-                backup::survey(LOG)?.recover(wal_options())?;
-            }
+            let progress = Progress::default();
+            let _recovery = match RecoveryMethod::choose(Path::new(LOG), copies.len(), true)? {
+                RecoveryMethod::Resumed(recovery) => recovery,
+                RecoveryMethod::OneLog(survey) => survey.recover(wal_options())?,
+                RecoveryMethod::Survivors => {
+                    let survivors =
+                        Survivors::inspect_async(Path::new(DIR), &copies, &progress).await?;
+                    survivors.recover(wal_options(), true, &progress)?
+                }
+            };
             Ok(())
         };
         let result = self.run_tool(node, &format!("recover with {copies:?}"), tool).await;

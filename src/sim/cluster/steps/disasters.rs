@@ -10,12 +10,11 @@ use super::routine::created_group;
 use super::{Done, PATIENCE, becomes_ready, linger};
 use crate::admin::{Answer, Request};
 use crate::archive::{BackupOptions, Destination, StoredBackup};
-use crate::backup::export_stopped;
 use crate::sim::Rng;
 use crate::sim::cluster::app::MAIN;
 use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::clients::send;
-use crate::sim::cluster::node::{Config, LOG, Node, Role};
+use crate::sim::cluster::node::{Config, Node, Role};
 use crate::sim::cluster::operator::commands::{BACKUP_DIR, Saved};
 use crate::sim::cluster::operator::remedies::supersede_command;
 use crate::sim::cluster::site::Site;
@@ -46,16 +45,14 @@ pub(super) async fn export(site: &Site, rng: &mut Rng) -> Done {
     let mut heads = Heads::new();
     let cluster = if rng.chance(300) {
         site.stop(node).await;
-        let exported =
-            site.run_tool(node, "export", async { Ok(export_stopped(LOG, &location)?) }).await;
+        let exported = site.export_stopped(node, &location).await;
         site.start(node);
         exported.ok().map(|info| info.origin.cluster)
     } else {
         if let Ok(Ok(sample)) = timeout(PATIENCE, send(site, node, MAIN, None)).await {
             heads.insert(MAIN, sample.head);
         }
-        let answer = site.ask(node, Request::Export { file: location.clone() }).await;
-        if let Ok(Answer::Exported(report)) = answer { Some(report.cluster) } else { None }
+        site.export(node, &location).await.ok().map(|info| info.origin.cluster)
     };
 
     let Some(cluster) = cluster else { return Some(false) };

@@ -264,6 +264,58 @@ pub trait StateMachine: Send + Sync + 'static {
         // `machine_checks::implements_restore` recognises this future by its size of zero.
         Box::pin(poll_fn(|_| Poll::Ready(Err(SnapshotError::NotSupported))))
     }
+
+    /// Returns whether copies of the state are streamed, without an image on either disk. Called at
+    /// startup, for a machine that implements [`StateMachine::sync_state`]. The default is false.
+    ///
+    /// A stream of [`StateMachine::snapshot`] then stays open for as long as a peer or a backup
+    /// reads it, and several may be open at once. Dropping one must release the disk space that its
+    /// view holds. A backup takes two of the same slot, which must yield the same bytes.
+    fn streams_copies(&self) -> bool {
+        false
+    }
+
+    /// Describes the data that this replica need not fetch again, in at most 64 KiB. It may come from
+    /// an older state or from an interrupted copy. The default, no bytes, asks for everything.
+    ///
+    /// The peer may run another release of your program, so begin with a version. No batch is
+    /// applied between this call and the [`StateMachine::restore_in_place`] that gets the answer.
+    async fn holdings(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Like [`StateMachine::snapshot`], which the default calls, but may leave out what a peer's
+    /// [`StateMachine::holdings`] list. Those are never empty. Ignore any that you cannot decode.
+    ///
+    /// A stream that works for long without output should yield empty chunks.
+    ///
+    /// # Errors
+    ///
+    /// After an error, here or in the stream, the peer asks another replica.
+    async fn snapshot_for(&self, _holdings: Bytes) -> Result<SnapshotStream, SnapshotError> {
+        self.snapshot().await
+    }
+
+    /// Like [`StateMachine::restore`], which the default calls, but need not be atomic, and should
+    /// first delete the old data that it cannot use. The stream is that of a peer's
+    /// [`StateMachine::snapshot_for`], or a whole [`StateMachine::snapshot`] whatever the holdings.
+    ///
+    /// The node has durably marked the state as *incomplete*. It removes the mark once this call has
+    /// succeeded, the stream has ended without an error, and [`StateMachine::sync_state`] has made
+    /// the new state durable. Until then it neither applies, queries, hashes nor copies the state,
+    /// even after a restart. The machine must still open, and must stop any readers of its own.
+    ///
+    /// # Errors
+    ///
+    /// If the stream fails, return its error: the node asks for the holdings and tries again. Any
+    /// other error stops the node.
+    async fn restore_in_place(
+        &mut self,
+        slot: Slot,
+        from: SnapshotStream,
+    ) -> Result<(), SnapshotError> {
+        self.restore(slot, from).await
+    }
 }
 
 /// Making or restoring a snapshot failed.

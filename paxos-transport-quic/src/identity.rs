@@ -223,6 +223,8 @@ impl Identity {
         let signing = signing.map_err(|error| IdentityError::Unfit {
             source: CryptoError(CryptoCause::Tls(error)),
         })?;
+        #[cfg(feature = "sim")]
+        let signing = crate::simulated::signing_key(signing);
         let public = public_key_of(&certificate).expect("a certificate made here parses");
         let shown = |bytes| Arc::new(CertifiedKey::new(vec![bytes], Arc::clone(&signing)));
         let certified = shown(certificate);

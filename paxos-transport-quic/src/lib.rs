@@ -81,6 +81,8 @@ mod resolve;
 pub mod runtime;
 mod send_errors;
 mod shared;
+#[cfg(feature = "sim")]
+mod simulated;
 mod stream_carrier;
 mod tcp;
 mod tls;

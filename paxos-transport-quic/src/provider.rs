@@ -10,5 +10,8 @@ use rustls::crypto::CryptoProvider;
     reason = "rustls 0.23.48 deprecates ring for lacking post-quantum algorithms (docs/security.md)"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let provider = rustls::crypto::ring::default_provider();
+    #[cfg(feature = "sim")]
+    let provider = crate::simulated::provider(provider);
+    Arc::new(provider)
 }

@@ -55,7 +55,7 @@ fn print_outcome(dir: &str, cluster: ClusterId, source: &RestoreSource) {
     let outcome = format!("{dir} is the only voter of the new cluster {cluster}");
     match source {
         RestoreSource::Cluster(backup) => {
-            print_line(format_args!("{outcome}, from {}", backup.url()))
+            print_line(format_args!("{outcome}, from {}", backup.url()));
         }
         RestoreSource::File(backup) => {
             print_line(format_args!("{outcome}, up to {}", backup.info().last));

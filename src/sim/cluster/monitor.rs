@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::checks::lineage::CONTACT_TIME;
 use super::checks::recorder;
 use super::node::{Node, Role, Seen};
-use super::operator::remedies::clusters_in;
+use super::operator::remedies::{clusters_in, is_explained};
 use super::outcome::Check;
 use super::plan::Action;
 use super::site::{POLL, Site};
@@ -63,6 +63,7 @@ fn check_leaders(site: &Site) {
 
 /// Brings the checks' knowledge of one node up to date, and ends its process if the node has stopped.
 pub(super) fn observe(site: &Site, node: &Node) {
+    observe_start(site, node);
     let ended = node.run.borrow_mut().take_if(|run| run.task.is_finished());
     if let Some(run) = ended {
         match run.task.take() {
@@ -73,12 +74,23 @@ pub(super) fn observe(site: &Site, node: &Node) {
     }
 
     let Some(is_member) = node.with_host(|host| host.hosts().is_some()) else { return };
-    if node.data.borrow().has_unfinished_restore {
-        site.check(Err(
-            Check::Writes.broken("a node started empty during an unfinished restore", node)
-        ));
-    }
     if is_member { observe_member(site, node) } else { observe_waiting(site, node) }
+}
+
+/// Checks what the process has recorded of its start, whether or not it still runs.
+fn observe_start(site: &Site, node: &Node) {
+    let run = node.run.borrow();
+    let Some(run) = run.as_ref().filter(|run| run.seen.is_none()) else { return };
+    if run.host.get().is_some() && node.data.borrow().has_unfinished_restore {
+        let class = "a node started empty during an unfinished restore";
+        site.check(Err(Check::Writes.broken(class, node)));
+    }
+
+    let Some((cluster, membership)) = run.started.get() else { return };
+    site.check(site.lineage.borrow_mut().note_member(*cluster, membership, node, &site.nodes));
+    let member_since = &mut node.data.borrow_mut().member_since;
+    member_since.take_if(|(known, _)| known != cluster);
+    member_since.get_or_insert((*cluster, site.now()));
 }
 
 fn note_exit(site: &Site, node: &Node, error: &ServiceError, has_opened: bool) {
@@ -89,6 +101,10 @@ fn note_exit(site: &Site, node: &Node, error: &ServiceError, has_opened: bool) {
     {
         let is_ordered = text.contains("an operator has replaced");
         site.check(site.lineage.borrow().check_stop(node, loser, winner, is_ordered));
+    }
+    if !is_explained(&text, |action| site.has_begun(action)) {
+        let detail = format!("{node}: {text}");
+        site.check(Err(Check::Remedies.broken("a node exits without a cause", detail)));
     }
     node.exit.replace(Some(text));
 }
@@ -120,10 +136,7 @@ fn observe_member(site: &Site, node: &Node) {
         leads_since: is_leader.then(|| unchanged.and_then(|seen| seen.leads_since).unwrap_or(now)),
     });
 
-    site.check(site.lineage.borrow_mut().note_member(seen, node, &site.nodes));
-    let member_since = &mut node.data.borrow_mut().member_since;
-    member_since.take_if(|(known, _)| *known != cluster);
-    member_since.get_or_insert((cluster, now));
+    site.check(site.lineage.borrow_mut().note_member(cluster, &seen.membership, node, &site.nodes));
 }
 
 fn observe_waiting(site: &Site, node: &Node) {

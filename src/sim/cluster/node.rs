@@ -27,7 +27,7 @@ pub(crate) enum Role {
     /// A member that is among the peers.
     Listed,
     Unlisted,
-    /// Not meant to be a member. The step that starts it also stops it.
+    /// Not meant to be a member. The step that starts it also stops it, or keeps it as a member.
     Stray,
     Retired,
 }
@@ -73,6 +73,8 @@ pub(crate) struct Run {
     pub(crate) task: Task<ServiceError>,
     /// Set once `open` has returned. The process owns the handle.
     pub(crate) host: Arc<OnceLock<Weak<HostService>>>,
+    /// Set by the process when its replica starts, because it may end before the checks look.
+    pub(crate) started: Arc<OnceLock<(ClusterId, Membership)>>,
     /// The cluster that the directory had at the start.
     pub(crate) stored: Option<ClusterId>,
     pub(crate) seen: Option<Seen>,
@@ -82,6 +84,8 @@ pub(crate) struct Node {
     pub(crate) index: usize,
     pub(crate) machine: Machine,
     pub(crate) role: Cell<Role>,
+    /// Whether it is kept down, so that no step picks or starts it.
+    pub(crate) is_absent: Cell<bool>,
     pub(crate) address: RefCell<String>,
     /// The settings and the time of the last start.
     pub(crate) config: RefCell<Config>,
@@ -103,6 +107,7 @@ impl Node {
             index,
             machine,
             role: Cell::new(Role::Unused),
+            is_absent: Cell::default(),
             address: RefCell::default(),
             config: RefCell::default(),
             started_at: Cell::default(),
@@ -173,6 +178,25 @@ impl Node {
 
     pub(crate) fn id(&self) -> Option<ReplicaId> {
         self.with_host(|host| host.id())?
+    }
+
+    /// Describes its replica and membership, for a failure.
+    pub(crate) fn standing(&self) -> String {
+        let address = self.address();
+        let Some(Seen { cluster, replica, membership, .. }) = self.seen() else {
+            return format!("\n  {self} at {address}: no replica runs");
+        };
+
+        let members: Vec<_> = membership
+            .members()
+            .map(|member| format!("{}={}", member.id.number(), member.addresses[0]))
+            .collect();
+        format!(
+            "\n  {self} at {address}: {replica} of {cluster}, {} with {} voters: {}",
+            membership.epoch(),
+            membership.voters().len(),
+            members.join(" ")
+        )
     }
 
     /// Returns whether this node lists `other` as a peer, and has its secret.

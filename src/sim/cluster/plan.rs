@@ -1,5 +1,6 @@
 //! Draws a cluster and a list of steps from a seed.
 //!
+//! A seed enables only a few kinds of steps, so that they repeat and meet each other (swarm testing).
 //! Each step has its own generator and picks its nodes when it runs, so any step can be dropped.
 
 use core::fmt;
@@ -72,7 +73,7 @@ pub enum Action {
     ReturnDirectory,
     /// Starts a node with an outdated list of peers, and perhaps without its data.
     StalePeers,
-    /// Starts another cluster or some joiners with production's secret, and kills them.
+    /// Starts another cluster or some joiners with production's secret. They may stay.
     Stray,
     /// Starts a copy of a running node's directory.
     CloneDirectory,
@@ -128,6 +129,25 @@ impl Action {
         matches!(self, Self::CloneDirectory | Self::OldCopy | Self::Settle)
     }
 
+    /// Returns whether it can destroy a quorum or begin a second cluster.
+    pub(crate) fn may_cost_writes(self) -> bool {
+        matches!(
+            self,
+            Self::Replace
+                | Self::Restore
+                | Self::Recover
+                | Self::RecoverGroups
+                | Self::MissingVolume
+                | Self::ReturnDirectory
+                | Self::StalePeers
+                | Self::Stray
+                | Self::LoseDisk
+                | Self::CorruptDisk
+                | Self::DeleteState
+                | Self::Diverge
+        )
+    }
+
     fn weight(self) -> usize {
         match self {
             Self::Promote
@@ -171,8 +191,8 @@ impl Action {
             | Self::Down
             | Self::Freeze
             | Self::StoreFault => 3,
-            Self::Replace | Self::Partition => 4,
-            Self::PowerLoss => 5,
+            Self::Partition => 4,
+            Self::Replace | Self::PowerLoss => 6,
             Self::Recover => 7,
             Self::Restore => 8,
         }
@@ -215,6 +235,8 @@ pub(crate) enum Naming {
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
+    /// The further nodes, which `peers` does not list.
+    pub(crate) joiners: usize,
     pub(crate) layout: Layout,
     pub(crate) naming: Naming,
     pub(crate) group_replicas: usize,
@@ -235,9 +257,12 @@ impl Setup {
             || if rng.chance(300) && has_state_on_disk { Kind::OnDisk } else { Kind::InMemory };
         let both = Layout { main: Some(kind()), created: Some(kind()) };
         let only_main = Layout { created: None, ..both };
+        let nodes = *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5]);
+        let joiners = (5 - nodes).min(*rng.pick(&[0, 0, 0, 1, 2]));
 
         Self {
-            nodes: *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5]),
+            nodes,
+            joiners,
             layout: *rng.pick(&[
                 only_main,
                 only_main,
@@ -254,7 +279,7 @@ impl Setup {
             ]),
             group_replicas: *rng.pick(&[1, 2, 3, 3, 3, 3]),
             has_zones: rng.chance(200),
-            voters_max: rng.chance(200).then_some(3),
+            voters_max: rng.chance(if joiners > 0 { 700 } else { 200 }).then_some(3),
             dead_after: rng.chance(500).then_some(Duration::from_secs(6)),
             remove_after: rng.chance(100).then_some(Duration::from_secs(10)),
             snapshot_slots: *rng.pick(&[8, 30, 1000]),
@@ -264,6 +289,17 @@ impl Setup {
     }
 }
 
+/// A fault that accompanies a step.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Hazard {
+    /// Machines lose power between two of their next file operations.
+    PowerLoss,
+    /// Nodes stop answering at some point, for a while.
+    Outage,
+    /// A minority misses the whole step, and another may fail as it returns.
+    Absence,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) number: usize,
@@ -271,33 +307,58 @@ pub(crate) struct Step {
     pub(crate) seed: u64,
     /// The time after which the next step begins, if this one has not ended.
     pub(crate) lead: Duration,
-    /// Whether a machine loses power during the step.
-    pub(crate) is_interrupted: bool,
+    pub(crate) hazard: Option<Hazard>,
+    /// Whether the operator first waits for the earlier steps, and repairs the cluster.
+    pub(crate) begins_healthy: bool,
+}
+
+/// Draws the kinds of a seed's steps: usually a few tasks and faults, and sometimes many.
+fn draw_kinds(rng: &mut Rng, setup: &Setup, options: &Options) -> Vec<Action> {
+    let allowed = options.actions.iter().filter(|action| action.applies_to(setup));
+    let weighted = allowed.flat_map(|action| vec![*action; action.weight()]);
+    let (faults, tasks): (Vec<_>, Vec<_>) = weighted.partition(|action| action.is_fault());
+    let (task_count, fault_count) = *rng.pick(&[(2, 0), (2, 1), (2, 2), (3, 1), (4, 2), (20, 12)]);
+
+    let mut kinds = Vec::new();
+    if !tasks.is_empty() {
+        kinds.extend((0..task_count).map(|_| *rng.pick(&tasks)));
+    }
+    if !faults.is_empty() {
+        let count = if tasks.is_empty() { task_count } else { fault_count };
+        kinds.extend((0..count).map(|_| *rng.pick(&faults)));
+    }
+    kinds
+}
+
+/// Draws the hazards from which each step picks one.
+fn draw_hazards(rng: &mut Rng, setup: &Setup) -> [Option<Hazard>; 3] {
+    let mut choices = vec![None, None, None, Some(Hazard::PowerLoss), Some(Hazard::Outage)];
+    // The larger a cluster, the more it can do while a node is away.
+    let spare_nodes = (setup.nodes + setup.joiners).saturating_sub(2);
+    choices.extend(vec![Some(Hazard::Absence); spare_nodes]);
+    core::array::from_fn(|_| *rng.pick(&choices))
 }
 
 pub(crate) fn draw(seed: u64, options: &Options) -> (Setup, Vec<Step>) {
     let mut rng = Rng::new(seed);
     let setup = Setup::draw(&mut rng, options.has_state_on_disk);
+    let kinds = draw_kinds(&mut rng, &setup, options);
+    let hazards = draw_hazards(&mut rng, &setup);
+    let overlaps = *rng.pick(&[0, 300, 900]);
+    let repairs = *rng.pick(&[0, 300, 800]);
 
-    let mut allowed = options.actions.clone();
-    allowed.retain(|action| action.applies_to(&setup));
-    let share = *rng.pick(&[150, 300, 1000]);
-    let mut enabled = allowed.clone();
-    enabled.retain(|_| rng.chance(share));
-    if enabled.len() < 2 {
-        enabled = allowed;
-    }
-    let weighted: Vec<_> =
-        enabled.iter().flat_map(|action| vec![*action; action.weight()]).collect();
-
-    let overlaps = *rng.pick(&[100, 500, 900]);
-    let count = if weighted.is_empty() { 0 } else { rng.between(3, 10) as usize };
-    let draw_step = |number| Step {
-        number,
-        action: *rng.pick(&weighted),
-        seed: rng.bits(),
-        lead: Duration::from_millis(if rng.chance(overlaps) { rng.below(3000) } else { 15_000 }),
-        is_interrupted: rng.chance(150),
+    let count = if kinds.is_empty() { 0 } else { rng.between(4, 9) as usize };
+    let draw_step = |number| {
+        let action = *rng.pick(&kinds);
+        let lead_millis = if rng.chance(overlaps) { rng.below(3000) } else { 60_000 };
+        Step {
+            number,
+            action,
+            seed: rng.bits(),
+            lead: Duration::from_millis(lead_millis),
+            hazard: rng.pick(&hazards).filter(|_| !action.is_exclusive() && !action.is_fault()),
+            begins_healthy: action.is_exclusive() || (number > 1 && rng.chance(repairs)),
+        }
     };
     let mut steps: Vec<_> = (1..=count).map(draw_step).collect();
     steps.retain(|step| options.steps.as_ref().is_none_or(|kept| kept.contains(&step.number)));

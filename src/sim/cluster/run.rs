@@ -84,8 +84,11 @@ async fn operate(site: &Site, steps: &[Step], mut rng: Rng) {
 
     let mut running = FuturesUnordered::new();
     for step in steps {
-        if step.action.is_exclusive() {
+        if step.begins_healthy {
             while running.next().await.is_some() {}
+            settle::settle(site, &mut Rng::new(!step.seed)).await;
+        }
+        if step.action.is_exclusive() {
             steps::take(site, step).await;
             continue;
         }

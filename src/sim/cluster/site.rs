@@ -119,9 +119,13 @@ impl Site {
         self.nodes.iter().filter(|node| node.role.get() == Role::Listed).collect()
     }
 
+    /// Returns the nodes that a step may pick. There is at least one.
     pub(crate) fn shuffled(&self, rng: &mut Rng) -> Vec<&Node> {
         let mut order = rng.fork();
         let mut nodes = self.wanted();
+        if !nodes.iter().all(|node| node.is_absent.get()) {
+            nodes.retain(|node| !node.is_absent.get());
+        }
         nodes.sort_by_cached_key(|_| order.bits());
         nodes
     }

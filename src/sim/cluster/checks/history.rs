@@ -110,6 +110,16 @@ impl History {
         own.map(|((_, group), timeline)| (*group, timeline.newest())).collect()
     }
 
+    /// Returns what a cluster had at an earlier time, in the groups that were never replaced.
+    pub(crate) fn heads_at(&self, cluster: ClusterId, time: Duration) -> Heads {
+        let earlier = |group| {
+            let timeline = &self.timelines[&(cluster, group)];
+            let (_, head) = timeline.seen.iter().rfind(|(seen_at, _)| *seen_at < time)?;
+            timeline.forked_until.is_none().then_some((group, *head))
+        };
+        self.heads(cluster).into_keys().filter_map(earlier).collect()
+    }
+
     /// Returns the newest write that each cluster has acknowledged in each group.
     pub(crate) fn acknowledged(&self) -> impl Iterator<Item = (ClusterId, GroupId, Head)> {
         let live = self.timelines.iter().filter(|((_, group), _)| !self.retired.contains(group));

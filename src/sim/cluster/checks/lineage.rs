@@ -32,6 +32,8 @@ pub(crate) struct Attempt {
 #[derive(Default)]
 struct Cluster {
     origin: Origin,
+    /// The cluster that it was restored or recovered from.
+    parent: Option<ClusterId>,
     /// The clusters that its orders name, also the inherited ones.
     replaces: BTreeSet<ClusterId>,
     /// Whether it stems from a restore, which also names the clusters that it has waited for.
@@ -64,6 +66,8 @@ pub(crate) struct Lineage {
     pub(crate) orders: Vec<Order>,
     /// The clusters that `supersede` has named, whether or not it succeeded.
     superseded: BTreeSet<ClusterId>,
+    /// The clusters on which it was run.
+    superseding: BTreeSet<ClusterId>,
     /// Until this time, a listed address may have led to another node than it does now.
     pub(crate) readdressed_at: Duration,
 }
@@ -87,6 +91,7 @@ impl Lineage {
         let parent = self.clusters.entry(old).or_default();
         let cluster = Cluster {
             origin,
+            parent: Some(old),
             replaces: parent.replaces.iter().copied().chain([old]).collect(),
             may_replace_others: parent.may_replace_others || origin == Origin::Restored,
             is_drill,
@@ -99,6 +104,7 @@ impl Lineage {
     pub(crate) fn supersede(&mut self, new: ClusterId, old: &[ClusterId]) {
         self.clusters.entry(new).or_default().replaces.extend(old);
         self.superseded.extend(old);
+        self.superseding.insert(new);
     }
 
     pub(crate) fn note_attempt(&mut self, cluster: ClusterId, attempt: Attempt) {
@@ -122,21 +128,22 @@ impl Lineage {
     /// Records a running member, and checks that its cluster was allowed to start.
     pub(crate) fn note_member(
         &mut self,
-        seen: &Seen,
+        id: ClusterId,
+        membership: &Membership,
         node: &Node,
         nodes: &[Node],
     ) -> Result<(), Broken> {
-        let cluster = self.clusters.entry(seen.cluster).or_default();
+        let cluster = self.clusters.entry(id).or_default();
         let is_new = cluster.membership.is_none();
-        cluster.voters_max = cluster.voters_max.max(seen.membership.voters().len());
-        cluster.membership.take_if(|known| known.epoch() < seen.membership.epoch());
-        cluster.membership.get_or_insert_with(|| seen.membership.clone());
+        cluster.voters_max = cluster.voters_max.max(membership.voters().len());
+        cluster.membership.take_if(|known| known.epoch() < membership.epoch());
+        cluster.membership.get_or_insert_with(|| membership.clone());
 
         let empty_starts = core::mem::take(&mut node.data.borrow_mut().empty_starts);
         if is_new && cluster.origin == Origin::Founded {
             cluster.attempts = empty_starts;
         }
-        if is_new { self.check_start(seen.cluster, nodes) } else { Ok(()) }
+        if is_new { self.check_start(id, nodes) } else { Ok(()) }
     }
 
     /// Rules J1 and J9: silence is no evidence that a peer's data is gone.
@@ -147,13 +154,15 @@ impl Lineage {
             let (other, held_since) = node.data.borrow().member_since?;
             (other != id && held_since.max(self.readdressed_at) < since).then_some(other)
         };
+        // A restored node also takes the explicit orders of its siblings.
+        let is_ordered =
+            self.superseding.iter().any(|other| self.clusters[other].parent == cluster.parent);
         let is_allowed = |attempt: &Attempt| {
             let taken =
                 attempt.peers.iter().filter_map(|peer| other_data(peer, attempt.at)).count();
             match cluster.origin {
                 Origin::Founded => taken == 0,
-                // A restored node also takes the explicit orders of its siblings.
-                Origin::Restored => taken * 2 < attempt.peers.len() || !self.superseded.is_empty(),
+                Origin::Restored => taken * 2 < attempt.peers.len() || is_ordered,
                 Origin::Recovered => true,
             }
         };

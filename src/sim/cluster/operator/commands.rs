@@ -1,6 +1,7 @@
 //! The commands of `paxosctl`, through the library calls that it makes.
 
 use core::cell::Cell;
+use core::time::Duration;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use paxos_storage::sim::SimFs;
 use tokio::time::timeout;
 
 use super::connection::{COMMAND_TIMEOUT, exchange};
-use super::settings::wal_options;
+use super::settings::{REQUEST_TIMEOUT, wal_options};
 use crate::admin::{
     Answer, ChangeRequest, LostGroupReport, MembersReport, OfflineExport, RecoveryMethod,
     RecoveryRequest, Request,
@@ -22,6 +23,7 @@ use crate::sim::cluster::checks::history::Heads;
 use crate::sim::cluster::checks::lineage::{Order, Origin};
 use crate::sim::cluster::checks::recorder::Head;
 use crate::sim::cluster::node::{DIR, LOG, Node, Role};
+use crate::sim::cluster::plan::Action;
 use crate::sim::cluster::site::Site;
 
 /// The directory for backups and exports on each machine.
@@ -37,6 +39,14 @@ pub(crate) struct Saved {
     pub(crate) cluster: ClusterId,
     /// The writes that were acknowledged before it began.
     pub(crate) heads: Heads,
+}
+
+/// Returns a time before the start of a backup, from its name. Each world begins at midnight.
+fn start_of_backup(prefix: &str) -> Option<Duration> {
+    let digits: u64 = prefix.split_once('T')?.1.get(..6)?.parse().ok()?;
+    let seconds = digits / 10_000 * 3600 + digits / 100 % 100 * 60 + digits % 100;
+    // A backup gets its name after it has read the catalog.
+    Duration::from_secs(seconds).checked_sub(REQUEST_TIMEOUT)
 }
 
 pub(crate) async fn members(node: &Node) -> Option<Box<MembersReport>> {
@@ -157,7 +167,9 @@ impl Site {
         let saved = |prefix: &str| {
             let cluster = *super::remedies::clusters_in(prefix).first()?;
             let location = format!("{}/{}", self.bucket.url(), prefix.trim_end_matches('/'));
-            Some(Saved { location, disk: None, cluster, heads: Heads::new() })
+            let began = start_of_backup(prefix).filter(|_| !self.has_begun(Action::ClockJump));
+            let heads = self.history.borrow().heads_at(cluster, began.unwrap_or_default());
+            Some(Saved { location, disk: None, cluster, heads })
         };
         self.bucket.backups().iter().filter_map(|prefix| saved(prefix)).collect()
     }

@@ -89,7 +89,7 @@ impl Site {
     }
 
     pub(crate) fn start(&self, node: &Node) {
-        if node.is_wanted() {
+        if node.is_wanted() && !node.is_absent.get() {
             self.start_with(node, self.config());
         }
     }
@@ -120,10 +120,15 @@ impl Site {
         let program = Arc::clone(&self.program);
         let host = Arc::new(OnceLock::new());
         let published = Arc::clone(&host);
+        let started = Arc::new(OnceLock::new());
+        let announced = Arc::clone(&started);
         let task = process.spawn(async move {
             match program.open(settings, layout).await.map(Arc::new) {
                 Ok(host) => {
                     published.get_or_init(|| Arc::downgrade(&host));
+                    if let Ok(replica) = host.parts.state.started().await {
+                        announced.get_or_init(|| (replica.identity.cluster, replica.membership()));
+                    }
                     host.stopped().await
                 }
                 Err(error) => error,
@@ -133,7 +138,7 @@ impl Site {
         node.config.replace(config);
         node.started_at.set(self.now());
         node.exit.take();
-        node.run.replace(Some(Run { task, host, stored, seen: None }));
+        node.run.replace(Some(Run { task, host, started, stored, seen: None }));
     }
 
     pub(crate) fn kill(&self, node: &Node) {

@@ -41,6 +41,22 @@ pub(super) enum Remedy {
     AcceptReplay,
 }
 
+impl Remedy {
+    /// Returns whether it may give up acknowledged writes.
+    pub(super) fn costs_writes(self) -> bool {
+        matches!(
+            self,
+            JoinChosen
+                | Supersede
+                | AbandonOthers
+                | Recover
+                | RecoverGroups
+                | StartOver
+                | KeepState
+        )
+    }
+}
+
 /// Remedies, each with the seconds for which the operator first lets the cluster help itself. With
 /// none, the problem must end by itself.
 pub(super) type Remedies = &'static [(Remedy, u64)];
@@ -122,6 +138,7 @@ pub(super) fn for_waiting(name: &str) -> Option<Remedies> {
 type Exit = (&'static str, Remedies, &'static [Action]);
 
 const DAMAGE: &[Action] = &[Action::CorruptDisk];
+const DISK_FAULTS: &[Action] = &[Action::FullDisk, Action::FailingDisk, Action::CorruptDisk];
 const STATE_DAMAGE: &[Action] = &[Action::CorruptDisk, Action::DeleteState, Action::Diverge];
 
 const EXITS: &[Exit] = &[
@@ -146,6 +163,14 @@ pub(super) fn for_exit(
 ) -> Option<(&'static str, Remedies)> {
     let (phrase, remedies, causes) = *EXITS.iter().find(|(phrase, ..)| error.contains(phrase))?;
     (causes.is_empty() || causes.iter().copied().any(has_begun)).then_some((phrase, remedies))
+}
+
+/// Returns whether a node may exit with this error while the faults last.
+pub(crate) fn is_explained(error: &str, has_begun: impl Fn(Action) -> bool) -> bool {
+    error == "the node was shut down"
+        || (error.contains("a copy of") && has_begun(Action::CloneDirectory))
+        || DISK_FAULTS.iter().copied().any(&has_begun)
+        || for_exit(error, has_begun).is_some()
 }
 
 pub(crate) fn clusters_in(text: &str) -> Vec<ClusterId> {

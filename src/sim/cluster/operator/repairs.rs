@@ -6,8 +6,9 @@ use paxos_core::ids::{ClusterId, GroupId};
 
 use super::commands::{Saved, members};
 use super::remedies::{Remedy, supersede_command};
-use crate::admin::{ChangeRequest, Request, has_quorum};
+use crate::admin::{ChangeRequest, Request};
 use crate::sim::Rng;
+use crate::sim::cluster::checks::quorums::{has_running_quorum, running_members};
 use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::{Config, DIR, Node};
 use crate::sim::cluster::site::Site;
@@ -21,34 +22,6 @@ pub(super) struct Repairs<'a> {
     orders: BTreeSet<(usize, Option<ClusterId>, Vec<ClusterId>)>,
 }
 
-/// Returns the running members of the cluster of `node`, with the newest membership first.
-fn running_members<'a>(site: &'a Site, node: &Node) -> Vec<&'a Node> {
-    let mut nodes = site.wanted();
-    nodes.retain(|other| other.seen().is_some() && other.cluster() == node.cluster());
-    nodes.sort_by_key(|other| core::cmp::Reverse(other.seen().map(|seen| seen.membership.epoch())));
-    nodes
-}
-
-/// Returns whether the running members are a quorum of every membership that `paxosctl members`
-/// shows as in effect on the most current one.
-pub(super) fn has_running_quorum(site: &Site, node: &Node) -> bool {
-    let running = running_members(site, node);
-    let is_repairing = |node: &Node| {
-        node.health().is_some_and(|health| {
-            health.problems.iter().any(|problem| problem.name == "log_repair")
-        })
-    };
-    let ids: Vec<_> =
-        running.iter().filter(|node| !is_repairing(node)).filter_map(|node| node.id()).collect();
-
-    let memberships = running.first().and_then(|newest| {
-        newest.with_host(|host| Some(host.parts.state.node()?.memberships()))?
-    });
-    memberships.is_some_and(|all| {
-        all.iter().all(|(_, membership)| has_quorum(membership, |id| ids.contains(&id)))
-    })
-}
-
 impl<'a> Repairs<'a> {
     pub(super) fn new(site: &'a Site, rng: Rng) -> Self {
         Self { site, rng, chosen: None, orders: BTreeSet::new() }
@@ -57,6 +30,11 @@ impl<'a> Repairs<'a> {
     /// Applies a remedy for the problem `text` of `node`. Returns false if that changed nothing.
     pub(super) async fn apply(&mut self, remedy: Remedy, node: &Node, text: &str) -> bool {
         let site = self.site;
+        // Otherwise a recovery would hide that the library has lost a quorum by itself.
+        if remedy.costs_writes() && !site.begun.borrow().iter().any(|step| step.may_cost_writes()) {
+            return false;
+        }
+
         match remedy {
             Remedy::Restart => self.restart(|other| other == node).await,
             Remedy::CorrectSettings => {

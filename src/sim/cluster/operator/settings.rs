@@ -12,6 +12,7 @@ use crate::sim::cluster::world::SimCarrier;
 
 pub(super) const PORT: u16 = 7000;
 pub(super) const SHARED_NAME: &str = "nodes";
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 const OLD_SECRET: &str = "a simulated cluster was founded with this text";
 const NEW_SECRET: &str = "and its operator has changed it to that one";
@@ -74,7 +75,7 @@ fn shared_settings(config: &Config) -> Settings {
 
     let mut settings = Settings::new(DIR, &config.peers, secret).carrier(SimCarrier);
     settings.previous_secret = config.has_new_secret.then(|| parse(OLD_SECRET));
-    settings.node.request_timeout = Duration::from_secs(2);
+    settings.node.request_timeout = REQUEST_TIMEOUT;
     settings.node.shutdown_timeout = Duration::from_secs(1);
     settings
 }

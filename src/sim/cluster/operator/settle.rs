@@ -4,18 +4,16 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use paxos_core::membership::Member;
 use tokio::time::sleep;
 
 use super::remedies::{self, Remedies, Remedy};
-use super::repairs::{Repairs, has_running_quorum};
-use crate::cluster::standby::is_standby;
+use super::repairs::Repairs;
 use crate::sim::Rng;
 use crate::sim::cluster::app::corrupt_next_apply;
+use crate::sim::cluster::checks::quorums::{check_election, owes_vote};
 use crate::sim::cluster::clients::{groups_of, send};
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::outcome::{Broken, Check};
-use crate::sim::cluster::plan::{Action, Naming};
 use crate::sim::cluster::site::{POLL, Site};
 
 const REMEDIES_MAX: usize = 30;
@@ -25,9 +23,6 @@ const STUCK_AFTER: Duration = Duration::from_secs(45);
 
 /// The pause before a remedy that changed nothing is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(4);
-
-/// The time in which a quorum must elect a leader.
-const ELECTION_TIME: Duration = Duration::from_secs(20);
 
 /// The time in which the schedule must recover. It covers the timeout of a request that hangs.
 const BACKUP_TIME: Duration = Duration::from_secs(200);
@@ -53,32 +48,8 @@ pub(crate) async fn settle(site: &Site, rng: &mut Rng) {
     }
 
     let calm_since = site.now();
-    site.check(check_quorums(site).await);
+    site.check(check_election(site).await);
     site.check(follow_remedies(site, calm_since, rng).await);
-}
-
-/// Checks that an intact majority elects a leader while the other nodes are still down.
-async fn check_quorums(site: &Site) -> Result<(), Broken> {
-    let nodes = site.wanted();
-    // After a move, nodes are promised to find each other only with current lists of peers.
-    let is_findable =
-        |node: &&Node| node.seen().is_none() || node.config.borrow().peers == site.config().peers;
-    let has_moved = site.has_begun(Action::Move);
-    if has_moved && !nodes.iter().all(is_findable) {
-        return Ok(());
-    }
-
-    let is_stuck = |node: &&Node| {
-        let leads = |other: &&Node| {
-            other.cluster() == node.cluster()
-                && other.seen().is_some_and(|seen| seen.leads_since.is_some())
-        };
-        !nodes.iter().any(leads) && has_running_quorum(site, node)
-    };
-    if site.wait(ELECTION_TIME, || !nodes.iter().any(is_stuck)).await {
-        return Ok(());
-    }
-    Err(Check::Remedies.broken("an intact majority elects no leader", describe(site, &[])))
 }
 
 async fn follow_remedies(site: &Site, calm_since: Duration, rng: &mut Rng) -> Result<(), Broken> {
@@ -210,9 +181,7 @@ async fn try_requests<'a>(site: &'a Site, rng: &mut Rng) -> Result<(), Complaint
         });
     };
 
-    let has_plain_votes =
-        site.setup.layout.created.is_none() && site.setup.naming != Naming::SharedName;
-    if has_plain_votes && nodes.iter().any(|node| keeps_vote_with_joiner(node)) {
+    if nodes.iter().any(|node| owes_vote(site, node)) {
         return Err(complaint("healthy, but a joiner has a listed member's vote", String::new()));
     }
 
@@ -234,47 +203,14 @@ async fn try_requests<'a>(site: &'a Site, rng: &mut Rng) -> Result<(), Complaint
     Ok(())
 }
 
-/// Returns whether `node` leads, and has yet to return a vote to a member that it lists. Rule J14.
-fn keeps_vote_with_joiner(node: &Node) -> bool {
-    let Some(seen) = node.seen().filter(|seen| seen.leads_since.is_some()) else { return false };
-    let membership = &seen.membership;
-    let is_listed = |member: &Member| node.config.borrow().peers.contains(&member.addresses[0]);
-    let is_joiner = |voter: &Member| {
-        let older = membership.members().filter(|member| member.id < voter.id).count();
-        older >= 3 && voter.id != seen.replica && !is_listed(voter)
-    };
-
-    membership.observers().iter().any(|member| is_standby(member) && is_listed(member))
-        && membership.voters().iter().any(is_joiner)
-}
-
 fn describe(site: &Site, complaints: &[Complaint<'_>]) -> String {
-    let mut lines = vec![String::new()];
+    let mut lines = Vec::new();
     for node in site.wanted() {
-        let standing = node.seen().map(|seen| {
-            let members: Vec<_> = seen
-                .membership
-                .members()
-                .map(|member| format!("{}={}", member.id.number(), member.addresses[0]))
-                .collect();
-            let voters = seen.membership.voters().len();
-            format!(
-                "{} of {}, {} with {voters} voters: {}",
-                seen.replica,
-                seen.cluster,
-                seen.membership.epoch(),
-                members.join(" ")
-            )
-        });
-        lines.push(format!(
-            "  {node} at {}: {}",
-            node.address(),
-            standing.as_deref().unwrap_or("no replica runs")
-        ));
+        lines.push(node.standing());
         let own = complaints.iter().filter(|complaint| complaint.node == node);
-        lines.extend(own.map(|Complaint { name, text, .. }| format!("    {name}: {text}")));
+        lines.extend(own.map(|Complaint { name, text, .. }| format!("\n    {name}: {text}")));
     }
-    lines.join("\n")
+    lines.concat()
 }
 
 /// Checks that the schedule of a healthy cluster takes a new backup, and cleans up.

@@ -80,13 +80,15 @@ async fn pick_backup(site: &Site, rng: &mut Rng) -> Option<Saved> {
         return Some(rng.pick(&known).clone());
     }
 
-    if site.setup.layout.created.is_none() && rng.chance(300) {
-        export(site, rng).await;
-    } else {
+    if known.is_empty() {
+        site.wait(PATIENCE, || site.wanted().into_iter().any(Node::is_ready)).await;
+    }
+    let may_export = site.setup.layout.created.is_none() && rng.chance(300);
+    if !may_export || export(site, rng).await != Some(true) {
         backup(site, rng).await;
     }
     sleep(Duration::from_millis(rng.below(1500))).await;
-    site.backups.borrow().last().cloned()
+    site.backups.borrow().last().or(known.last()).cloned()
 }
 
 /// Runs a command that may lose power, and which the operator may then repeat or forget.
@@ -120,7 +122,8 @@ async fn end_outage(site: &Site, outage: Outage<'_>, nodes: &[&Node], rng: &mut 
 pub(super) async fn restore(site: &Site, rng: &mut Rng) -> Done {
     let saved = &pick_backup(site, rng).await?;
     let mut nodes = site.shuffled(rng);
-    let others = nodes.split_off(*rng.pick(&[1, nodes.len() / 2 + 1, nodes.len(), nodes.len()]));
+    let any_count = rng.between(1, nodes.len() as u64) as usize;
+    let others = nodes.split_off(*rng.pick(&[1, any_count, any_count, nodes.len()]));
     for node in &nodes {
         site.move_directory_away(node);
     }
@@ -148,7 +151,11 @@ pub(super) async fn restore(site: &Site, rng: &mut Rng) -> Done {
             if rng.chance(500) {
                 linger(rng).await;
             }
-            end_outage(site, Outage::any(site, &others, rng), &others, rng).await;
+            let outage = Outage::any(site, &others, rng);
+            if rng.chance(600) {
+                site.wait(PATIENCE, || nodes[0].is_ready()).await;
+            }
+            end_outage(site, outage, &others, rng).await;
         }
     };
     let ((), done) = futures::join!(losing, restoring);

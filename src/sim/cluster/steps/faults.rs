@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::{Done, PATIENCE, linger};
 use crate::sim::Rng;
 use crate::sim::cluster::app::{STATE_FILE, corrupt_next_apply};
+use crate::sim::cluster::checks::quorums::{check_election, check_votes};
 use crate::sim::cluster::node::{DIR, DISK_BYTES, Node};
 use crate::sim::cluster::site::{Disturbance, Site};
 use crate::sim::cluster::world::{FrozenClock, Process};
@@ -46,6 +47,10 @@ impl<'a> Outage<'a> {
             *rng.pick(&[Cause::PowerLoss, Cause::Kill, freeze, partition]),
             rng,
         )
+    }
+
+    pub(super) fn crash(site: &'a Site, nodes: &[&'a Node], rng: &mut Rng) -> Self {
+        Self::begin(site, nodes, *rng.pick(&[Cause::PowerLoss, Cause::Kill]), rng)
     }
 
     fn begin(site: &'a Site, nodes: &[&'a Node], cause: Cause, rng: &mut Rng) -> Self {
@@ -103,6 +108,12 @@ async fn outage(site: &Site, cause: Cause, rng: &mut Rng) -> Done {
     let outage = Outage::begin(site, &site.some(rng), cause, rng);
     linger(rng).await;
     outage.end();
+    check_after_outage(site).await
+}
+
+async fn check_after_outage(site: &Site) -> Done {
+    site.check(check_election(site).await);
+    site.check(check_votes(site).await);
     Some(true)
 }
 
@@ -138,7 +149,7 @@ pub(super) async fn power_loss(site: &Site, rng: &mut Rng) -> Done {
         site.start(node);
     };
     join_all(nodes.iter().map(|node| reboot(node, rng.fork()))).await;
-    Some(true)
+    check_after_outage(site).await
 }
 
 /// Leaves a minority down until another step starts it. Nodes that were down before return.
@@ -153,7 +164,7 @@ pub(super) async fn down(site: &Site, rng: &mut Rng) -> Done {
         site.start(node);
     }
     linger(rng).await;
-    Some(true)
+    check_after_outage(site).await
 }
 
 pub(super) async fn lose_disk(site: &Site, rng: &mut Rng) -> Done {

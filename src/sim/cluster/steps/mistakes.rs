@@ -2,7 +2,7 @@
 
 use tokio::time::sleep;
 
-use super::{Done, PATIENCE, becomes_ready, linger};
+use super::{Done, MEMBERS_MAX, PATIENCE, becomes_ready, linger};
 use crate::sim::Rng;
 use crate::sim::cluster::node::{Config, Node, Role};
 use crate::sim::cluster::outcome::Check;
@@ -66,7 +66,7 @@ pub(super) async fn stale_peers(site: &Site, rng: &mut Rng) -> Done {
 
 pub(super) async fn stray(site: &Site, rng: &mut Rng) -> Done {
     let strays: Vec<_> =
-        (0..rng.between(1, 2)).filter_map(|_| site.provision(Role::Stray)).collect();
+        (0..rng.between(1, 3)).filter_map(|_| site.provision(Role::Stray)).collect();
     let mut config = site.config();
     if rng.chance(500) {
         config.peers =
@@ -78,8 +78,13 @@ pub(super) async fn stray(site: &Site, rng: &mut Rng) -> Done {
 
     let is_ready = becomes_ready(site, strays.first()?).await;
     linger(rng).await;
+    let may_stay = rng.chance(400);
     for node in strays {
-        site.retire(node);
+        if may_stay && site.wanted().len() < MEMBERS_MAX {
+            site.set_role(node, Role::Unlisted);
+        } else {
+            site.retire(node);
+        }
     }
     Some(is_ready)
 }

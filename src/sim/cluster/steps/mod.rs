@@ -2,6 +2,7 @@
 
 mod disasters;
 mod faults;
+mod hazards;
 mod mistakes;
 mod routine;
 
@@ -12,13 +13,15 @@ use futures::future::LocalBoxFuture;
 use tokio::time::sleep;
 
 use super::node::{Node, Role};
-use super::operator::settle::settle;
 use super::plan::{Action, Step};
 use super::site::Site;
 use crate::sim::Rng;
 
 /// How long the operator waits for a node before it goes on regardless.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The most nodes that the operator keeps.
+const MEMBERS_MAX: usize = 6;
 
 /// Whether a step did all that it was meant to do, or `None` if it found nothing to act on.
 type Done = Option<bool>;
@@ -35,8 +38,9 @@ async fn becomes_ready(site: &Site, node: &Node) -> bool {
 
 pub(super) async fn found(site: &Site, rng: &mut Rng) {
     site.note(format_args!("found {:?}", site.setup));
-    let nodes: Vec<_> =
+    let mut nodes: Vec<_> =
         (0..site.setup.nodes).filter_map(|_| site.provision(Role::Listed)).collect();
+    nodes.extend((0..site.setup.joiners).filter_map(|_| site.provision(Role::Unlisted)));
     for node in &nodes {
         site.start(node);
         sleep(Duration::from_millis(rng.below(100))).await;
@@ -54,11 +58,8 @@ pub(super) async fn found(site: &Site, rng: &mut Rng) {
 pub(super) async fn take(site: &Site, step: &Step) {
     let Step { number, action, .. } = *step;
     let mut rng = Rng::new(step.seed);
-    let mut interruption = rng.fork();
+    let mut hazard_rng = rng.fork();
     site.note(format_args!("step {number}: {action}"));
-    if action.is_exclusive() {
-        settle(site, &mut rng).await;
-    }
 
     // Two damaged copies of one write, or two wrong states, may be a quorum.
     let is_first = site.begun.borrow_mut().insert(action);
@@ -66,12 +67,8 @@ pub(super) async fn take(site: &Site, step: &Step) {
         return;
     }
 
-    let interrupt = async {
-        if step.is_interrupted && !action.is_exclusive() && !action.is_fault() {
-            faults::power_loss(site, &mut interruption).await;
-        }
-    };
-    let ((), done) = futures::join!(interrupt, begin(site, action, &mut rng));
+    let task = begin(site, action, &mut rng);
+    let done = hazards::accompany(site, step.hazard, task, &mut hazard_rng).await;
     if let Some(is_complete) = done {
         let mut outcome = site.outcome.borrow_mut();
         let ends = outcome.coverage.steps.entry(action).or_default();

@@ -3,7 +3,7 @@
 use paxos_core::ids::GroupId;
 use tokio::time::timeout;
 
-use super::{Done, PATIENCE, becomes_ready, linger};
+use super::{Done, MEMBERS_MAX, PATIENCE, becomes_ready, linger};
 use crate::admin::{Answer, ChangeRequest, DecommissionStep, Request};
 use crate::sim::Rng;
 use crate::sim::cluster::app::MAIN;
@@ -11,8 +11,6 @@ use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::{Config, Node, Role};
 use crate::sim::cluster::plan::GROUPS_MAX;
 use crate::sim::cluster::site::Site;
-
-const MEMBERS_MAX: usize = 6;
 
 /// Stops, changes and starts each node. The operator usually waits for one before it takes the next.
 async fn roll(site: &Site, nodes: Vec<&Node>, rng: &mut Rng, change: fn(&Site, &Node)) -> bool {
@@ -104,7 +102,7 @@ pub(super) async fn remove(site: &Site, rng: &mut Rng) -> Done {
 pub(super) async fn replace(site: &Site, rng: &mut Rng) -> Done {
     let mut nodes = site.shuffled(rng);
     nodes.sort_by_key(|node| node.process().is_none());
-    nodes.truncate(rng.between(1, 3) as usize);
+    nodes.truncate(rng.between(1, 4) as usize);
     if rng.chance(600) {
         return Some(roll(site, nodes, rng, Site::move_directory_away).await);
     }

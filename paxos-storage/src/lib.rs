@@ -69,6 +69,7 @@ pub mod report;
 mod retired;
 mod returns;
 mod scan;
+pub mod scrub;
 mod shared;
 #[cfg(feature = "sim")]
 pub mod sim;

@@ -12,6 +12,7 @@
 
 mod groups;
 mod rewrite;
+pub(crate) mod scrub;
 mod space;
 
 use std::collections::BTreeMap;
@@ -280,7 +281,10 @@ impl<F: FileSystem> Log<F> {
         if self.has_room(need) {
             return Ok(());
         }
+        self.roll(need)
+    }
 
+    fn roll(&mut self, need: u64) -> Result<(), StorageError> {
         self.writer.put(RecordFields::of_log(Kind::Seal), &[]);
         self.flush()?;
 

@@ -22,6 +22,7 @@ mod manifest;
 mod note;
 mod reader;
 mod removal;
+pub(crate) mod scrub;
 mod shallow;
 mod writer;
 

@@ -7,6 +7,7 @@
 //! - After an error, the log neither writes nor reads.
 
 mod groups;
+mod scrub;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

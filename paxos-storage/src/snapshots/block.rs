@@ -15,7 +15,7 @@ use paxos_core::snapshot::SnapshotMeta;
 
 use super::footer::{self, Footer};
 use super::manifest::{Manifest, VERSION};
-use crate::fs::{LogFile, read_up_to, write_all};
+use crate::fs::{LogFile, read_up_to, sync, write_all};
 use crate::layout::Owner;
 
 pub(super) const BLOCK_HEADER_LEN: usize = 16;
@@ -179,6 +179,24 @@ impl Blocks {
             "read a damaged block of a snapshot from its parity; check the device"
         );
         Ok(restored)
+    }
+
+    /// Durably replaces a damaged block with the one that the image's parity restores.
+    pub(super) fn repair(
+        self,
+        file: &mut impl LogFile,
+        index: u64,
+        image_bytes: u64,
+    ) -> io::Result<()> {
+        let is_whole = |bytes: &Bytes| {
+            let found = self.decode(&stored_part(bytes.clone()), index, image_bytes);
+            matches!(found, Ok(Found::Whole(_)))
+        };
+
+        let (offset, len) = self.extent(index, image_bytes);
+        let restored = footer::restore(file, self.salt, offset, len).filter(is_whole);
+        write_all(file, &restored.ok_or(io::ErrorKind::InvalidData)?, offset)?;
+        sync(file)
     }
 
     fn decode(self, bytes: &Bytes, index: u64, image_bytes: u64) -> io::Result<Found> {

@@ -231,6 +231,7 @@ pub use crate::{
         Halt, MakeSnapshotError, RaiseError, ReconfigureError, RecoverError, Rejection, StartError,
         StopReason, StorageError, StreamEnd, TokenError, TransferError, TrimLogError, Uncertainty,
     },
+    machine::files::{DamagedPart, RepairStep, Scrubbed, StateFiles},
     machine::{Batch, SnapshotError, SnapshotStream, StateDigest},
     memory::{MemoryFaults, MemoryNetwork, MemoryTransport},
     metrics::{Distribution, Metrics},

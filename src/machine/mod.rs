@@ -4,10 +4,12 @@
 //! Approach".
 
 pub(crate) mod catalog;
+pub(crate) mod files;
 
 use core::fmt;
 use core::future::poll_fn;
 use core::task::Poll;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -16,6 +18,8 @@ use futures::stream::BoxStream;
 use paxos_core::ids::{LogClock, Slot};
 use paxos_core::value::Level;
 use serde::{Serialize, de::DeserializeOwned};
+
+use self::files::StateFiles;
 
 /// A serialized state, in chunks of any size.
 pub type SnapshotStream = BoxStream<'static, std::io::Result<Bytes>>;
@@ -190,6 +194,13 @@ pub trait StateMachine: Send + Sync + 'static {
     /// log for a replica that would otherwise need one.
     fn state_bytes(&self) -> u64 {
         0
+    }
+
+    /// Lets the library verify this machine's files in the background, and repair parts of them from
+    /// its peers. Called once, after an `on_disk` function has opened the machine, so the handle must
+    /// follow later changes and restores.
+    fn files(&self) -> Option<Arc<dyn StateFiles>> {
+        None
     }
 
     /// Returns whether a crash erases every effect of [`StateMachine::apply`]. Called once at

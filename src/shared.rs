@@ -28,6 +28,7 @@ use crate::metrics::{Meters, Metrics};
 use crate::options::NodeOptions;
 use crate::pipeline::admission::{Admission, ClientBucket};
 use crate::pipeline::hold::Hold;
+use crate::pipeline::read_pass::ReadPass;
 use crate::pipeline::run::Callers;
 use crate::pipeline::session::Numbering;
 use crate::pipeline::unapplied::Unapplied;
@@ -61,6 +62,7 @@ pub(crate) enum Transition {
 pub(crate) struct Shared {
     /// Each client's pending requests.
     pub(crate) admission: Arc<Admission>,
+    pub(crate) read_pass: ReadPass,
     /// The largest command, including its header.
     pub(crate) command_bytes_max: usize,
     closing: AtomicU8,
@@ -142,6 +144,7 @@ impl Shared {
         let driver = Arc::default();
         Arc::new(Self {
             admission: Arc::new(Admission::new(options.requests_max)),
+            read_pass: ReadPass::default(),
             command_bytes_max: config.batch_bytes_max.saturating_sub(BATCH_HEADER_LEN),
             known,
             digest_slots: options.digest_slots,

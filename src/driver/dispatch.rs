@@ -41,7 +41,7 @@ pub(crate) struct ForwardedBatch {
 impl<W: Waiter> Driver<W> {
     /// Proposes or forwards all commands that are ready.
     pub(super) fn dispatch(&mut self, now: Time) {
-        if self.queue.is_empty() {
+        if self.queue.is_empty() || self.awaits_reads(now) {
             return;
         }
 
@@ -53,6 +53,13 @@ impl<W: Waiter> Driver<W> {
             self.refuse_forwarded(Refusal::NotLeader);
             self.forward_all(now);
         }
+    }
+
+    /// Returns whether to hold a small batch of local commands, whose replies would wait behind this
+    /// node's reads anyway. The replies to forwarded commands would not.
+    fn awaits_reads(&self, now: Time) -> bool {
+        let may_wait = || self.queue.is_small() && self.queue.forwarded_bytes() == 0;
+        self.shared.read_pass.holds(now, may_wait)
     }
 
     fn propose_all(&mut self, now: Time) {

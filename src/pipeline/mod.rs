@@ -7,6 +7,7 @@ pub(crate) mod forward;
 pub(crate) mod hold;
 pub(crate) mod queue;
 pub(crate) mod quorum_reads;
+pub(crate) mod read_pass;
 pub(crate) mod reads;
 pub(crate) mod run;
 pub(crate) mod session;

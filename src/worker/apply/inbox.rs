@@ -18,6 +18,7 @@ use paxos_core::value::Value;
 use crate::clock::{Alarm, Clock};
 use crate::error::{ClientError, Rejection, Uncertainty, panic_message};
 use crate::mailbox::{ApplyMsg, ApplyReceiver, Image, Source};
+use crate::pipeline::read_pass::PASS_READS_MIN;
 use crate::pipeline::waiters::{Waiter, Waiters, Waiting};
 use crate::shared::Shared;
 
@@ -69,6 +70,8 @@ pub(super) struct ApplyInbox<W> {
     pub(super) waiters: Waiters<W>,
     /// Reads waiting for their read index to be applied.
     pub(super) reads: BTreeMap<Slot, VecDeque<Waiting<W>>>,
+    /// The number of reads that the current pass has yet to answer.
+    pass_reads: usize,
     pub(super) clock: Arc<dyn Clock>,
     /// Fires when the next sweep is due.
     alarm: Box<dyn Alarm>,
@@ -102,6 +105,7 @@ impl<W: Waiter> ApplyInbox<W> {
             wake: false,
             waiters: Waiters::new(shared.applied(), Arc::clone(&shared.numbering)),
             reads: BTreeMap::new(),
+            pass_reads: 0,
             clock,
             alarm,
             alarm_source: Source::new(&task),
@@ -276,6 +280,30 @@ impl<W: Waiter> ApplyInbox<W> {
     /// Counts the reads whose read index is applied.
     pub(super) fn reads_due(&self, applied: Slot) -> usize {
         self.reads.range(..=applied).map(|(_, reads)| reads.len()).sum()
+    }
+
+    /// Begins a pass if none runs, and many reads are due once the queued slots are applied.
+    pub(super) fn begin_read_pass(&mut self, applied: Slot) {
+        if self.pass_reads > 0 {
+            return;
+        }
+
+        let queued =
+            if let Some(Work::Value(slot, _)) = self.work.back() { *slot } else { applied };
+        let count = self.reads_due(queued.max(applied));
+        if count >= PASS_READS_MIN {
+            self.pass_reads = count;
+            self.shared.read_pass.begin(self.clock.now());
+        }
+    }
+
+    /// Counts handled reads, and ends the pass with its last one.
+    pub(super) fn advance_read_pass(&mut self, count: usize) {
+        if (1..=count).contains(&self.pass_reads) {
+            self.shared.read_pass.end();
+            self.shared.wake();
+        }
+        self.pass_reads = self.pass_reads.saturating_sub(count);
     }
 
     /// Returns the next read that is due and has not timed out.

@@ -190,7 +190,9 @@ impl<M: StateMachine> Applier<M> {
             return Ok(());
         }
 
-        for _ in 0..self.inbox.reads_due(slot) {
+        self.inbox.begin_read_pass(slot);
+        let due = self.inbox.reads_due(slot);
+        for _ in 0..due {
             // Take one at a time, so that timeouts and shutdown still reach the others.
             let Some(read) = self.inbox.next_read(slot) else { break };
             self.inbox.shared.admission.release(read.load.bucket, 1);
@@ -233,6 +235,8 @@ impl<M: StateMachine> Applier<M> {
             // A query may never yield by itself.
             self.inbox.yield_now().await;
         }
+
+        self.inbox.advance_read_pass(due);
         Ok(())
     }
 }

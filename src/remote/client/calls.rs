@@ -59,6 +59,8 @@ struct Link {
     sent: BTreeMap<u64, InFlight>,
     /// The number of long polls in `sent`.
     waits: usize,
+    /// The number of answers in the bytes that were received last.
+    answered_together: usize,
     out: BytesMut,
     /// Set when the client decides to try another node. It sends no more requests here, and waits
     /// for answers until this time.
@@ -132,6 +134,14 @@ impl Calls {
         !self.waiting.is_empty() || !self.session_queue.is_empty()
     }
 
+    /// Returns whether more calls are likely to follow a new one at once: others are in flight, or
+    /// several have just been answered.
+    pub(crate) fn has_other_callers(&self) -> bool {
+        self.link
+            .as_ref()
+            .is_some_and(|link| link.sent.len() > link.waits || link.answered_together > 1)
+    }
+
     /// Drops queued calls that have expired or whose caller is gone.
     pub(crate) fn sweep(&mut self, now: Instant) {
         self.waiting.retain(|call| !call.is_over(now));
@@ -168,6 +178,7 @@ impl Calls {
             assembler: Assembler::new(GREETING_BYTES_MAX),
             sent: BTreeMap::new(),
             waits: 0,
+            answered_together: 0,
             out,
             leaves_at: None,
             last_io_at: None,
@@ -339,6 +350,7 @@ impl Calls {
     /// Processes bytes received from the link.
     pub(crate) fn feed(&mut self, mut bytes: &[u8], now: Instant) -> Result<(), ProtocolError> {
         self.record_io(now);
+        let mut answered = 0;
         while let Some(link) = &mut self.link
             && let Some(body) = link.assembler.next(&mut bytes)?
         {
@@ -352,6 +364,9 @@ impl Calls {
                     link.served_at = Some(now);
                 }
                 Frame::Answer(Answer { number, outcome }) => {
+                    answered += 1;
+                    link.answered_together = answered;
+
                     match link.sent.remove(&number).ok_or(ProtocolError::Number(number))?.sent {
                         Sent::Opening => self.opened(outcome, now),
                         Sent::Call(call) if call.group().is_some() => {

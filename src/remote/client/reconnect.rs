@@ -195,7 +195,7 @@ impl Reconnector {
                 result = poll_fn(|cx| poll_link(link, cx, out, Some(&mut *into))) => result,
                 call = self.inbox.recv() => match call {
                     Some(call) => {
-                        self.calls.push(call);
+                        self.collect_calls(call).await;
                         continue;
                     }
                     None => return End::NoClients,
@@ -225,6 +225,20 @@ impl Reconnector {
                     let _ = first.send(Ok(()));
                 }
             }
+        }
+    }
+
+    /// Queues `first` and all other calls that are ready, so that they share one write.
+    async fn collect_calls(&mut self, first: Call) {
+        self.calls.push(first);
+        // The first caller to wake this task lets it run ahead of the other callers.
+        if self.calls.has_other_callers() {
+            tokio::task::yield_now().await;
+        }
+
+        // Each call holds a permit, which bounds this loop.
+        while let Ok(call) = self.inbox.try_recv() {
+            self.calls.push(call);
         }
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use paxos_core::ballot::Ballot;
 use paxos_core::membership::KeyPin;
 use paxos_core::port::ClientLink;
@@ -115,12 +115,34 @@ async fn run_link(link: &mut dyn ClientLink, server: &Server) -> End {
             Event::LinkIo(Ok(LinkIo::Wrote)) => stall_deadline = None,
             Event::LinkIo(Ok(LinkIo::Read(0)) | Err(_)) => return End::Gone,
             Event::LinkIo(Ok(LinkIo::Read(count))) => conn.feed(&buffer[..count]),
-            Event::Answered(number, outcome) => conn.answer(number, outcome),
+            Event::Answered(number, outcome) => {
+                conn.answer(number, outcome);
+                collect_answers(&mut running, &mut conn).await;
+            }
             Event::NodeStopped => has_stopped = true,
             Event::TimedOut if has_output => {
                 return End::Cut("the client is not reading its answers".to_owned());
             }
             Event::TimedOut => return End::Cut("timed out waiting for the greeting".to_owned()),
+        }
+    }
+}
+
+/// Queues all further answers that are ready, so that they share one write.
+async fn collect_answers(
+    running: &mut FuturesUnordered<impl Future<Output = (u64, Outcome)>>,
+    conn: &mut ServerConn,
+) {
+    let mut has_yielded = false;
+    loop {
+        match running.next().now_or_never() {
+            Some(Some((number, outcome))) => conn.answer(number, outcome),
+            // The apply task may be halfway through the replies of a slot.
+            None if !has_yielded => {
+                has_yielded = true;
+                tokio::task::yield_now().await;
+            }
+            Some(None) | None => return,
         }
     }
 }

@@ -28,6 +28,7 @@ pub struct GroupBuilder<M: StateMachine> {
     priority: Priority,
     options: NodeOptions,
     commit_delay: Duration,
+    queue_delay_max: Option<Duration>,
     audit: Option<AuditOptions>,
     is_main: bool,
     is_catalog: bool,
@@ -52,6 +53,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             priority,
             options,
             commit_delay: Duration::ZERO,
+            queue_delay_max: None,
             audit: None,
             is_main: false,
             is_catalog: false,
@@ -82,6 +84,12 @@ impl<M: StateMachine> GroupBuilder<M> {
     /// See [`crate::Builder::commit_delay`]. The default is zero.
     pub fn commit_delay(mut self, limit: Duration) -> Self {
         self.commit_delay = limit;
+        self
+    }
+
+    /// See [`crate::Builder::queue_delay_max`]. The default is none.
+    pub fn queue_delay_max(mut self, limit: Option<Duration>) -> Self {
+        self.queue_delay_max = limit;
         self
     }
 
@@ -173,6 +181,7 @@ impl<M: StateMachine> GroupBuilder<M> {
         let Parts { node, mut driver, mut applier, shared } =
             assemble(environment, machine, Arc::clone(&codec), config, options)?;
         driver.set_commit_delay(self.commit_delay);
+        shared.admission.limit_delay(self.queue_delay_max, &shared.clock);
         if is_main {
             driver.attach_as_main(link);
         } else {

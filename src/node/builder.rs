@@ -55,6 +55,7 @@ pub struct Builder<M: StateMachine> {
     config: Config,
     options: NodeOptions,
     commit_delay: Duration,
+    queue_delay_max: Option<Duration>,
     memory_quota_bytes: u64,
     codec: Arc<dyn CommandCodec<M::Command>>,
 }
@@ -76,6 +77,7 @@ impl<M: StateMachine> Builder<M> {
             config: Config::default(),
             options: NodeOptions::default(),
             commit_delay: Duration::ZERO,
+            queue_delay_max: None,
             memory_quota_bytes: 0,
             codec: Arc::new(Postcard),
         }
@@ -113,6 +115,16 @@ impl<M: StateMachine> Builder<M> {
     /// their `AtLeast` and `Stale` reads. Forwarded commands and linearizable reads do not wait.
     pub fn commit_delay(mut self, limit: Duration) -> Self {
         self.commit_delay = limit;
+        self
+    }
+
+    /// Rejects a request at once with [`crate::Rejection::Busy`] if, at the recent rate of answers, it
+    /// would take longer than `limit`. By default only [`NodeOptions::requests_max`] bounds the queue.
+    ///
+    /// The time includes replication, so choose a few times the usual latency. A client that has no
+    /// pending request is not rejected for this reason.
+    pub fn queue_delay_max(mut self, limit: Option<Duration>) -> Self {
+        self.queue_delay_max = limit;
         self
     }
 
@@ -188,6 +200,7 @@ impl<M: StateMachine> Builder<M> {
         let Parts { node, mut driver, applier, shared } =
             assemble(environment, machine, self.codec, self.config, self.options)?;
         driver.set_commit_delay(self.commit_delay);
+        shared.admission.limit_delay(self.queue_delay_max, &shared.clock);
         let applier = tokio::spawn(applier.run());
         tokio::spawn(prioritized(Supervisor::new(replica, shared, workers).run(driver, applier)));
         Ok(node)

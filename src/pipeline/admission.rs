@@ -7,10 +7,16 @@
 //!
 //! - A client holds at most [`SHARE`] times as many permits as remain free, which leaves some for
 //!   newcomers.
+//! - A limit on delay never refuses a client that has no pending request.
 //! - The count of completed bytes only grows.
 //! - After [`Admission::wait`], the next completion is reported.
 
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use core::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use crate::clock::Clock;
+use crate::pipeline::delay_limit::DelayLimit;
 
 /// The number of buckets. Clients whose numbers differ by a multiple of it share one.
 pub(crate) const BUCKETS: usize = 256;
@@ -47,10 +53,23 @@ struct Account {
     completed_bytes: AtomicU64,
 }
 
+#[derive(Debug)]
+struct Delay {
+    limit: Mutex<DelayLimit>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Delay {
+    fn limit(&self) -> MutexGuard<'_, DelayLimit> {
+        self.limit.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// The permits and completed bytes of all buckets.
 #[derive(Debug)]
 pub(crate) struct Admission {
     permits: usize,
+    delay: OnceLock<Delay>,
     held: AtomicUsize,
     accounts: Vec<Account>,
     is_awaited: AtomicBool,
@@ -60,17 +79,40 @@ impl Admission {
     /// Allows `permits` pending requests.
     pub(crate) fn new(permits: usize) -> Self {
         let accounts = (0..BUCKETS).map(|_| Account::default()).collect();
-        Self { permits, held: AtomicUsize::new(0), accounts, is_awaited: AtomicBool::new(false) }
+        Self {
+            permits,
+            delay: OnceLock::new(),
+            held: AtomicUsize::new(0),
+            accounts,
+            is_awaited: AtomicBool::new(false),
+        }
+    }
+
+    /// Also refuses the requests that would wait for longer than `delay_max`.
+    pub(crate) fn limit_delay(&self, delay_max: Option<Duration>, clock: &Arc<dyn Clock>) {
+        let Some(delay_max) = delay_max else { return };
+        let clock = Arc::clone(clock);
+        self.delay.get_or_init(|| Delay { limit: Mutex::new(DelayLimit::new(delay_max)), clock });
+    }
+
+    /// Returns whether a client that has `own` of the `held` permits may take another.
+    #[inline]
+    fn has_room(&self, own: usize, held: usize) -> bool {
+        let fits = |permits: usize| own < permits.saturating_sub(held).saturating_mul(SHARE);
+        fits(self.permits)
+            && self.delay.get().is_none_or(|delay| own == 0 || fits(delay.limit().permits()))
     }
 
     /// Takes a permit, if the client's share allows it.
     pub(crate) fn admit(&self, bucket: ClientBucket) -> bool {
         let held = self.held.fetch_add(1, Ordering::Relaxed);
         let own = self.accounts[bucket.index()].held.fetch_add(1, Ordering::Relaxed);
-        let free = self.permits.saturating_sub(held);
-        let admitted = own < free.saturating_mul(SHARE);
+
+        let admitted = self.has_room(own, held);
         if !admitted {
-            self.release(bucket, 1);
+            self.put_back(bucket, 1);
+        } else if let Some(delay) = self.delay.get() {
+            delay.limit().on_admitted(held + 1, || delay.clock.now());
         }
         admitted
     }
@@ -78,7 +120,7 @@ impl Admission {
     /// Returns whether [`Admission::admit`] would refuse the client now.
     pub(crate) fn is_full(&self, bucket: ClientBucket) -> bool {
         let own = self.accounts[bucket.index()].held.load(Ordering::Relaxed);
-        own >= self.permits.saturating_sub(self.held()).saturating_mul(SHARE)
+        !self.has_room(own, self.held())
     }
 
     /// Takes a permit for a retry, even above the limit, so that an admitted request is not refused
@@ -88,8 +130,15 @@ impl Admission {
         self.accounts[bucket.index()].held.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns permits.
+    /// Returns the permits of answered requests.
     pub(crate) fn release(&self, bucket: ClientBucket, count: usize) {
+        self.put_back(bucket, count);
+        if let Some(delay) = self.delay.get() {
+            delay.limit().on_answered(count, self.held(), || delay.clock.now());
+        }
+    }
+
+    fn put_back(&self, bucket: ClientBucket, count: usize) {
         self.held.fetch_sub(count, Ordering::Relaxed);
         self.accounts[bucket.index()].held.fetch_sub(count, Ordering::Relaxed);
     }

@@ -1,6 +1,7 @@
 //! Queues, limits and bookkeeping for client requests between admission and reply. Does no I/O.
 
 pub(crate) mod admission;
+mod delay_limit;
 pub(crate) mod failover;
 pub(crate) mod fair_queue;
 pub(crate) mod forward;

@@ -84,6 +84,9 @@ impl Settings {
         if !(1..=VOTERS_MAX).contains(&self.voters_max) {
             return Err(self.violation("", &format!("voters_max must be 1 to {VOTERS_MAX}")));
         }
+        if self.queue_delay_max.is_some_and(|time| time.is_zero()) {
+            return Err(self.violation("", "queue_delay_max must be off, or above zero"));
+        }
         if self.livez_stall.is_some_and(|time| time < self.node.request_timeout) {
             return Err(self.violation("", "livez_stall must be off, or at least request_timeout"));
         }

@@ -176,6 +176,10 @@ const BASICS: &[Key] = &[
     },
     Key { name: "admin", kind: Kind::Admin },
     Key { name: "commit_delay", kind: Kind::Tunable(|all| Field::Time(&mut all.commit_delay)) },
+    Key {
+        name: "queue_delay_max",
+        kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.queue_delay_max)),
+    },
     Key { name: "host.zone", kind: Kind::Zone },
     Key {
         name: "host.dead_after",

@@ -134,6 +134,8 @@ pub struct Settings {
     pub log_level: Option<tracing::Level>,
     /// See [`crate::Builder::commit_delay`]. Default zero.
     pub commit_delay: Duration,
+    /// See [`crate::Builder::queue_delay_max`]. It applies to each group. Default none.
+    pub queue_delay_max: Option<Duration>,
     /// The protocol's timeouts and limits.
     pub config: Config,
     /// The node's timeouts and limits.
@@ -254,6 +256,7 @@ impl Default for Settings {
             log_format: LogFormat::default(),
             log_level: None,
             commit_delay: Duration::ZERO,
+            queue_delay_max: None,
             config: Config::default(),
             node: NodeOptions::default(),
             wal: WalOptions { segment_bytes: 8 << 20, ..WalOptions::default() },

@@ -259,6 +259,7 @@ impl Kinds {
         let codec_flag = Arc::clone(&has_own_codec);
         let erased = move |host: &Host, group, settings: &Settings, dir: &StateDir| {
             let builder = host.group(group).commit_delay(settings.commit_delay);
+            let builder = builder.queue_delay_max(settings.queue_delay_max);
             let builder = builder.audit(settings.audit_options());
             let builder = match settings.codec {
                 Codec::Cbor => builder.codec(Cbor),

@@ -178,6 +178,7 @@ impl<M: StateMachine> MainMachine for Main<M> {
             .group(GroupId::default())
             .main(has_catalog.then(|| Arc::clone(&catalog) as Arc<dyn CatalogMachine>))
             .audit(settings.audit_options())
+            .queue_delay_max(settings.queue_delay_max)
             .commit_delay(settings.commit_delay);
         let builder = match settings.codec {
             Codec::Cbor => builder.codec(Cbor),

@@ -1,0 +1,109 @@
+//! Turns a limit on queueing delay into a number of permits, by Little's law.
+//!
+//! One request at a time is a *probe*. It ends when the node has answered as many requests as were
+//! pending at its admission, which gives the rate at which the queue drains.
+//!
+//! # Invariants
+//!
+//! - There are at least [`PERMITS_MIN`] permits.
+//! - One pause of a lightly loaded node takes no permits away.
+
+use core::time::Duration;
+
+use paxos_core::ids::Time;
+
+/// The permits until the first probes have ended.
+const PERMITS_FIRST: usize = 1024;
+/// Keeps batches useful under a limit that is shorter than a round trip.
+const PERMITS_MIN: usize = 16;
+/// A probe justifies at most this many permits for each request that it saw answered.
+const GROWTH_MAX: usize = 16;
+
+#[derive(Debug)]
+struct Probe {
+    began: Time,
+    pending: usize,
+    answered: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct DelayLimit {
+    delay_max: Duration,
+    permits: usize,
+    probe: Option<Probe>,
+    /// Whether the last probe took longer than `delay_max`.
+    was_late: bool,
+}
+
+impl DelayLimit {
+    pub(super) fn new(delay_max: Duration) -> Self {
+        Self { delay_max, permits: PERMITS_FIRST, probe: None, was_late: false }
+    }
+
+    /// Returns the number of requests that the node is expected to answer within the limit.
+    pub(super) fn permits(&self) -> usize {
+        self.permits
+    }
+
+    /// Records an admission, after which `pending` requests are unanswered.
+    pub(super) fn on_admitted(&mut self, pending: usize, now: impl FnOnce() -> Time) {
+        self.probe.get_or_insert_with(|| Probe { began: now(), pending, answered: 0 });
+    }
+
+    /// Records `count` answers, after which `pending` requests are unanswered.
+    pub(super) fn on_answered(&mut self, count: usize, pending: usize, now: impl FnOnce() -> Time) {
+        let ended = self.probe.take_if(|probe| {
+            probe.answered += count;
+            probe.answered >= probe.pending || pending == 0
+        });
+        let Some(Probe { began, answered, .. }) = ended else { return };
+
+        let delay = now().since(began);
+        let in_time = answered as u128 * self.delay_max.as_nanos() / delay.as_nanos().max(1);
+        let in_time = in_time.min((answered * GROWTH_MAX) as u128) as usize;
+
+        let is_late = delay > self.delay_max;
+        let kept = if !is_late || answered <= PERMITS_MIN {
+            self.permits
+        } else if self.was_late {
+            0
+        } else if answered >= self.permits / 2 {
+            self.permits / 2
+        } else {
+            self.permits
+        };
+        self.permits = in_time.max(kept).max(PERMITS_MIN);
+        self.was_late = is_late;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the permits under a limit of 10 ms, after probes of these sizes and milliseconds.
+    fn permits_after(probes: &[(usize, u64)]) -> usize {
+        let mut limit = DelayLimit::new(Duration::from_millis(10));
+        for &(pending, millis) in probes {
+            limit.on_admitted(pending, || Time::ZERO);
+            limit.on_answered(pending, 1, || Time::from_nanos(millis * 1_000_000));
+        }
+        limit.permits()
+    }
+
+    #[test]
+    fn permits_follow_the_rate_of_answers() {
+        assert_eq!(permits_after(&[(1000, 2)]), 5000);
+        assert_eq!(permits_after(&[(1000, 0)]), 1000 * GROWTH_MAX);
+        assert_eq!(permits_after(&[(1000, 100)]), PERMITS_FIRST / 2);
+        assert_eq!(permits_after(&[(1000, 100), (500, 50)]), 100);
+        assert_eq!(permits_after(&[(100, 900), (100, 900)]), PERMITS_MIN);
+        assert_eq!(permits_after(&[(100, 900), (100, 900), (16, 1)]), 160);
+    }
+
+    #[test]
+    fn pauses_under_a_light_load_cost_no_permits() {
+        assert_eq!(permits_after(&[(100, 900), (100, 5), (100, 900)]), PERMITS_FIRST);
+        assert_eq!(permits_after(&[(3, 900), (3, 900)]), PERMITS_FIRST);
+    }
+}

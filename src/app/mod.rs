@@ -145,11 +145,11 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Returns a cheap copy of the state, which later commands do not affect.
     ///
     /// Snapshots and state comparison then read the copy in the background, while commands go on.
-    /// Return `Some(self.clone())` if the state is copy-on-write, such as an `imbl::OrdMap` or parts
-    /// that are changed through `Arc::make_mut`. A deep clone gains nothing.
+    /// Return `Some(self.clone())` if the state is copy-on-write, as the persistent collections of
+    /// the crate `rpds` are. A deep clone gains nothing.
     ///
     /// With `None`, the default, the replicas pause for their snapshots one at a time, and together
-    /// for a comparison.
+    /// for a comparison. Health warns of a pause above 100 ms, as `state_pauses`.
     fn fork(&self) -> Option<Self> {
         None
     }

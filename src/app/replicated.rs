@@ -16,9 +16,10 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use paxos_core::ids::{LogClock, Slot};
 
+use super::inspect::cpu_time;
 use super::record::LiveState;
 use super::{Answer, App, Context, QueryHandler, Read, Reply, image};
-use crate::audit::StateAccess;
+use crate::audit::{Pauses, StateAccess};
 use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 use crate::worker::thread::on_thread;
 
@@ -39,6 +40,7 @@ pub struct Replicated<A> {
     host_level: Option<u32>,
     queries: QueryHandler<A>,
     drop_fields: Vec<String>,
+    pauses: Arc<Pauses>,
 }
 
 impl<A: App> Replicated<A> {
@@ -52,6 +54,7 @@ impl<A: App> Replicated<A> {
             host_level: None,
             queries: QueryHandler::new(),
             drop_fields: Vec::new(),
+            pauses: Arc::default(),
         }
     }
 
@@ -166,7 +169,8 @@ impl<A: App> StateMachine for Replicated<A> {
             slot: Arc::clone(&self.slot),
             drop_fields: self.drop_fields.clone(),
         });
-        Some(StateAccess { inspector: Box::new(self.shared_state()), replayable })
+        let pauses = Arc::clone(&self.pauses);
+        Some(StateAccess { inspector: Box::new(self.shared_state()), replayable, pauses })
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
@@ -182,9 +186,15 @@ impl<A: App> StateMachine for Replicated<A> {
         }
 
         let state = Arc::clone(&self.state);
-        let encode =
-            move || image::encode(&*state.read().unwrap_or_else(PoisonError::into_inner), clock);
-        let image = on_thread(encode).await.map_err(SnapshotError::Io)?;
+        let encode = move || {
+            let began = cpu_time();
+            let image =
+                image::encode(&*state.read().unwrap_or_else(PoisonError::into_inner), clock)?;
+            Ok((image, cpu_time().saturating_sub(began)))
+        };
+        let (image, cost) = on_thread(encode).await.map_err(SnapshotError::Io)?;
+        self.pauses.on_serialized(image.len(), cost);
+
         let verified = on_thread(move || image::finish::<A>(image));
         Ok(stream::once(verified).map_ok(chunks).try_flatten().boxed())
     }

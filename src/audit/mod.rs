@@ -7,6 +7,7 @@
 mod budget;
 mod files;
 mod marker;
+mod pauses;
 mod report;
 mod standing;
 mod verdict;
@@ -24,6 +25,7 @@ use paxos_core::ids::Slot;
 pub(crate) use self::budget::Budget;
 pub(crate) use self::files::{AuditDir, Durability};
 pub(crate) use self::marker::{Action, Marker};
+pub(crate) use self::pauses::Pauses;
 pub(crate) use self::report::{
     AuditFrame, Evidence, FIELDS_MAX, FieldDigest, Fingerprint, Provenance, Report, TurnFrame,
 };
@@ -112,6 +114,7 @@ pub(crate) trait Replayable: Send + Sync {
 pub struct StateAccess {
     pub(crate) inspector: Box<dyn Inspect>,
     pub(crate) replayable: Arc<dyn Replayable>,
+    pub(crate) pauses: Arc<Pauses>,
 }
 
 impl fmt::Debug for StateAccess {

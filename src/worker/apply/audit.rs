@@ -18,8 +18,8 @@ use super::records::Records;
 use super::rerun::Rerun;
 use super::{Applier, restore_image};
 use crate::audit::{
-    Action, AuditDir, AuditOptions, Depth, Impasse, Inspect, Marker, Provenance, Record, Replay,
-    Report, Standing, StateAccess,
+    Action, AuditDir, AuditOptions, Depth, Impasse, Inspect, Marker, Pauses, Provenance, Record,
+    Replay, Report, Standing, StateAccess,
 };
 use crate::codec::CommandCodec;
 use crate::error::StopReason;
@@ -36,6 +36,7 @@ pub(super) struct Auditee<M: StateMachine> {
     inspector: Box<dyn Inspect>,
     pub(super) standing: Arc<Standing>,
     pub(super) records: Records,
+    pub(super) pauses: Arc<Pauses>,
     /// Decodes commands without counting the fields that it ignores.
     codec: Arc<dyn CommandCodec<M::Command>>,
     /// The slot of the snapshot that the state was last restored from.
@@ -82,17 +83,23 @@ impl<M: StateMachine> Applier<M> {
         format: &Format,
         codec: Arc<dyn CommandCodec<M::Command>>,
     ) -> Option<Arc<Recorder>> {
-        let StateAccess { inspector, replayable } = self.machine.state_access()?;
+        let StateAccess { inspector, replayable, pauses } = self.machine.state_access()?;
         let Format { cluster, group, replica, .. } = *format;
         let shared = &self.inbox.shared;
         let dir = AuditDir::of(&options.data_dir, group);
         let recorder = Recorder::new(replayable, Arc::clone(shared), dir, cluster, replica);
+
+        // The catalog is not the application's to change.
+        if !shared.is_catalog.load(Ordering::Relaxed) {
+            pauses.report_to(&shared.problems);
+        }
 
         let load = || Standing::load(&options.data_dir, group, shared.problems.clone());
         self.auditee = Some(Box::new(Auditee {
             inspector,
             standing: Arc::clone(shared.standing.get_or_init(load)),
             records: Records::new(Arc::clone(&recorder), options.accept_changed_replay),
+            pauses,
             codec,
             restored: self.applied,
             check: None,
@@ -197,6 +204,7 @@ impl<M: StateMachine> Applier<M> {
 
         let shared = Arc::clone(&self.inbox.shared);
         let events_tx = self.events_tx.clone();
+        let pauses = Arc::clone(&auditee.pauses);
         let reporting = async move {
             let began = shared.clock.now();
             let cost = match inspecting.await {
@@ -204,6 +212,9 @@ impl<M: StateMachine> Applier<M> {
                     shared.problems.clear(NOT_COMPARED);
                     paths.get_or_init(|| inspection.paths);
                     report.fingerprint = Some(inspection.fingerprint);
+                    if !is_forked {
+                        pauses.on_compared(inspection.cost);
+                    }
                     inspection.cost
                 }
                 Err(error) => {

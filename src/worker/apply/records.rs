@@ -144,12 +144,16 @@ impl<M: StateMachine> Applier<M> {
         }
 
         let capturing = if let Some(fork) = recorder.state.fork() {
+            auditee.pauses.clear();
             on_thread(move || fork.capture()).boxed()
         } else {
             let state = Arc::clone(&recorder.state);
             let capture = self.inbox.drive(on_thread(move || state.capture())).await;
             let capture = capture.expect("the thread catches the state's panics");
             records.pauses_long = capture.as_ref().is_ok_and(|capture| capture.cost > LONG_PAUSE);
+            if let Ok(capture) = &capture {
+                auditee.pauses.on_serialized(capture.record.len(), capture.cost);
+            }
             ready(capture).boxed()
         };
         let pauses_long = records.pauses_long;

@@ -96,6 +96,7 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "memory_low"
         | "state_not_recorded"
         | "state_not_compared"
+        | "state_pauses"
         | "snapshot_failed" => &[],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],
         "stopped" | "settings_not_stored" | "replay_not_checked" => &[(Restart, 3)],

@@ -30,6 +30,7 @@ mod tests;
 mod trial;
 
 use std::fs;
+use std::io::IsTerminal as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -276,7 +277,15 @@ fn publish(options: &Options, report: &Report) -> Result<(), String> {
         return Ok(());
     }
 
-    println!("{}", table::table(report));
+    if std::io::stdout().is_terminal() {
+        println!(
+            "{}\nFor all columns, add `| cat`, --html or --json.",
+            table::for_terminal(report)
+        );
+    } else {
+        println!("{}", table::table(report));
+    }
+
     let write = |path: &Path, text: Result<String, String>| {
         fs::write(path, text?).map_err(|error| format!("cannot write {}: {error}", path.display()))
     };

@@ -56,6 +56,16 @@ pub(crate) fn table(report: &Report) -> paxos::bench::Report {
     table
 }
 
+/// Returns the main columns, with those that tell the rows apart.
+pub(crate) fn for_terminal(report: &Report) -> paxos::bench::Report {
+    let mut preferred = vec!["transport", "groups"];
+    if report.has_several_payloads() {
+        preferred.extend(["payload", "MB/s"]);
+    }
+    preferred.extend(["elections", "batch", "cpu us", "of limit", "syncs/cmd", "x floor"]);
+    table(report).for_terminal(&preferred)
+}
+
 fn dip(dip: &Dip) -> String {
     let Dip { fault, struck, usual, least, silence_ms, .. } = dip;
     let effect = match (dip.had_effect, dip.recovered_ms) {

@@ -31,6 +31,15 @@ const COLUMNS: [(&str, &str); 17] = [
 /// The columns from this one on cover writes and reads together.
 const FIRST_SHARED_COLUMN: usize = 9;
 
+/// The width of [`Report::for_terminal`].
+const TERMINAL_WIDTH: usize = 100;
+/// The columns that a terminal always shows, those that it shows next, and those that it never does.
+const MAIN_COLUMNS: [&str; 7] =
+    ["clients", "asked/s", "answers/s", "kind", "p50 us", "p99 us", "failed"];
+const COST_COLUMNS: [&str; 4] = ["elections", "batch", "cpu us", "syncs/cmd"];
+const DETAIL_COLUMNS: [&str; 5] = ["p90 us", "p99.9 us", "bytes/cmd", "frames/cmd", "udp/cmd"];
+const GAP: &str = "  ";
+
 /// A table of measurements, which displays as text. Writes and reads have separate lines.
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -53,6 +62,16 @@ pub struct Column {
     pub meaning: &'static str,
     /// One cell for each line.
     pub cells: Vec<String>,
+}
+
+impl Column {
+    fn width(&self) -> usize {
+        self.cells.iter().map(String::len).fold(self.name.len(), usize::max)
+    }
+
+    fn is_informative(&self) -> bool {
+        self.cells.iter().any(|cell| cell != NOTHING && (self.name != "elections" || cell != "0"))
+    }
 }
 
 impl Report {
@@ -103,14 +122,42 @@ impl Report {
         let column = Column { name, meaning, cells: cells.collect() };
         self.columns.insert(position.min(self.columns.len()), column);
     }
+
+    /// Fits the report in 100 characters: keeps the main columns and as many others as have room,
+    /// first those named in `preferred`, and wraps the title and the notes.
+    #[must_use]
+    pub fn for_terminal(mut self, preferred: &[&str]) -> Self {
+        let others = self.columns.iter().map(|column| column.name);
+        let others = others.filter(|name| !DETAIL_COLUMNS.contains(name));
+
+        let mut kept = Vec::new();
+        let mut width = 0;
+        let wanted =
+            [&MAIN_COLUMNS[..], preferred, &COST_COLUMNS, &others.collect::<Vec<_>>()].concat();
+        for name in wanted {
+            if let Some(column) = self.columns.iter().find(|column| column.name == name)
+                && !kept.contains(&column.name)
+                && column.is_informative()
+                && width + column.width() <= TERMINAL_WIDTH
+            {
+                width += column.width() + GAP.len();
+                kept.push(column.name);
+            }
+        }
+
+        self.columns.retain(|column| kept.contains(&column.name));
+        self.title = wrap(&self.title);
+        self.notes = self.notes.iter().map(|note| wrap(note)).collect();
+        self
+    }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lines = vec![Vec::new(); self.sources.len() + 1];
-        for Column { name, cells, .. } in &self.columns {
-            let width = cells.iter().map(String::len).fold(name.len(), usize::max);
-            let cells = [*name].into_iter().chain(cells.iter().map(String::as_str));
+        for column in &self.columns {
+            let width = column.width();
+            let cells = [column.name].into_iter().chain(column.cells.iter().map(String::as_str));
             lines
                 .iter_mut()
                 .zip(cells)
@@ -118,9 +165,22 @@ impl fmt::Display for Report {
         }
 
         f.write_str(&self.title)?;
-        lines.iter().try_for_each(|line| write!(f, "\n{}", line.join("  ")))?;
+        lines.iter().try_for_each(|line| write!(f, "\n{}", line.join(GAP)))?;
         self.notes.iter().try_for_each(|note| write!(f, "\n{note}"))
     }
+}
+
+/// Breaks text between words, and indents the further lines.
+fn wrap(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < TERMINAL_WIDTH => line.extend([" ", word]),
+            Some(_) => lines.push(format!("{GAP}{word}")),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n")
 }
 
 fn lines(measurement: &Measurement) -> Vec<[String; COLUMNS.len()]> {

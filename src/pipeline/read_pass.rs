@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - A batch waits for one pass at most, and only for one that is younger than [`HOLD_MAX`].
+//! - The driver may send a batch after every pass, and during one that is older than [`HOLD_MAX`].
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;

@@ -19,8 +19,9 @@ const TIMES: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The log's overhead per command in bytes: the envelope and the session position.
 const COMMAND_AROUND: usize = 58;
-/// The number of writes timed by `commit_limit`.
-const WRITES: u64 = 24;
+/// `commit_limit` times at least this many writes, for at least this long.
+const WRITES_MIN: usize = 24;
+const WRITING_MIN: Duration = Duration::from_millis(300);
 
 /// The maximum write size. Larger writes do not increase throughput.
 const TOGETHER_MAX: usize = 16 << 20;
@@ -55,6 +56,9 @@ pub(crate) fn sync_us(dir: &Path) -> io::Result<f64> {
 
 /// Returns the commands per second that one log can persist with `outstanding` always ready, using
 /// one write and one fsync per group.
+///
+/// The fastest tenth of the writes decide. One fsync behind another writer can outlast a hundred
+/// others, and so would decide a mean.
 pub(crate) fn commit_limit(dir: &Path, outstanding: usize, payload: usize) -> io::Result<f64> {
     let path = dir.join("commit-probe");
     let file = File::create(&path)?;
@@ -65,14 +69,19 @@ pub(crate) fn commit_limit(dir: &Path, outstanding: usize, payload: usize) -> io
         file.write_all_at(&bytes, at(number))?;
     }
     file.sync_all()?;
-    let begin = Instant::now();
-    for number in 0..WRITES {
-        file.write_all_at(&bytes, at(number))?;
+
+    let mut times = Vec::new();
+    let end = Instant::now() + WRITING_MIN;
+    while times.len() < WRITES_MIN || Instant::now() < end {
+        let begin = Instant::now();
+        file.write_all_at(&bytes, at(times.len() as u64))?;
         file.sync_data()?;
+        times.push(begin.elapsed());
     }
-    let took = begin.elapsed().as_secs_f64();
     std::fs::remove_file(&path)?;
-    Ok(WRITES as f64 * together as f64 / took)
+
+    times.sort_unstable();
+    Ok(together as f64 / times[times.len() / 10].as_secs_f64())
 }
 
 /// Returns the median round-trip time of a frame in microseconds.

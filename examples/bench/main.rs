@@ -127,6 +127,8 @@ async fn run_cluster(
             Vec::new()
         }
     };
+
+    let first_row = report.rows.len();
     let transport = kv.is_empty().then(|| transport_name(plan.carrier));
     report.rows.extend(rows.into_iter().map(|row| Row {
         groups,
@@ -140,8 +142,24 @@ async fn run_cluster(
         println!("{metrics}");
     }
     target.stop().await?;
+
+    // Even idle nodes would compete for the disk: they prepare segments and write snapshots.
+    if let (Some(disk), Scenario::Nothing) = (disk, options.scenario) {
+        add_commit_limits(&mut report.rows[first_row..], disk)?;
+    }
     if let (Some(Floor { sync_us: Some((_, after)), .. }), Some(disk)) = (&mut report.floor, disk) {
         *after = sync_us(disk)?;
+    }
+    Ok(())
+}
+
+/// Measures the disk's limit for each closed loop that wrote.
+fn add_commit_limits(rows: &mut [Row], disk: &Path) -> Result<(), String> {
+    for row in rows {
+        if let Measurement { clients, rate: None, writes: Some(_), .. } = row.measurement {
+            let limit = floor::commit_limit(disk, clients, row.payload);
+            row.commit_limit = Some(limit.map_err(|error| error.to_string())?);
+        }
     }
     Ok(())
 }
@@ -166,14 +184,7 @@ async fn rows(options: &Options, target: &Target) -> Result<Vec<Row>, String> {
     for &payload in &options.payloads {
         trial.mix.payload = client::payload(payload);
         for mut load in options.loads.iter().copied() {
-            let mut row = Row::new(trial.measure(target, load).await?, payload);
-            if let (Some(disk), None, Some(_)) =
-                (&options.plan.disk, load.rate, row.measurement.writes)
-            {
-                let limit = floor::commit_limit(disk, load.clients, payload);
-                row.commit_limit = Some(limit.map_err(|error| error.to_string())?);
-            }
-
+            let row = Row::new(trial.measure(target, load).await?, payload);
             let writes = row.measurement.writes_per_second();
             let reads = row.measurement.answers_per_second - writes;
             let calls_per_second = reads + writes / trial.mix.together as f64;

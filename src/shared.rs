@@ -33,8 +33,10 @@ use crate::pipeline::run::Callers;
 use crate::pipeline::session::Numbering;
 use crate::pipeline::unapplied::Unapplied;
 use crate::pipeline::waiters::{Waiter, Waiting};
-use crate::problem::Problems;
+use crate::problem::{Problem, Problems};
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
+
+const STATE_INCOMPLETE: &str = "state_incomplete";
 
 /// The node's shutdown mode.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -107,6 +109,9 @@ pub(crate) struct Shared {
     pub(crate) application: OnceLock<String>,
     /// Whether the apply task is waiting for the snapshot that repairs its state.
     pub(crate) is_repairing: AtomicBool,
+    is_incomplete: AtomicBool,
+    /// Whether the state machine keeps its files in a directory that the library manages.
+    pub(crate) has_state_dir: AtomicBool,
     /// Whether all requests are refused, because a second cluster claims to be this one.
     pub(crate) is_suspended: AtomicBool,
     /// The number of clients created.
@@ -170,6 +175,8 @@ impl Shared {
             standing: OnceLock::new(),
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
+            is_incomplete: AtomicBool::new(false),
+            has_state_dir: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
             owners: AtomicU64::new(0),
             published: Mutex::new(published),
@@ -238,13 +245,37 @@ impl Shared {
         self.standing.get().is_some_and(|standing| standing.is_diverged())
     }
 
+    /// Returns whether the state was given up for a peer's copy, which is not complete yet.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_incomplete.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_incomplete(&self, is_incomplete: bool) {
+        self.is_incomplete.store(is_incomplete, Ordering::Release);
+        self.wake();
+        if !is_incomplete {
+            return self.problems.clear(STATE_INCOMPLETE);
+        }
+
+        self.problems.report(Problem::unready(
+            STATE_INCOMPLETE,
+            "this replica serves nothing until it has a whole copy of a peer's state",
+            "wait, and keep the other replicas running; if none is intact, restore a backup",
+        ));
+    }
+
     /// Returns why no snapshot or digest may come from the replayed state.
     pub(crate) fn replay_objection(&self) -> Option<&'static str> {
         self.standing.get()?.replay_objection()
     }
 
-    /// Returns whether the state has diverged, and no repair is under way that is worth waiting for.
+    /// Returns whether the state is incomplete, or has diverged and no repair is under way that is
+    /// worth waiting for.
     pub(crate) fn refuses_requests(&self) -> bool {
+        if self.is_incomplete() {
+            return true;
+        }
+
         // The state may have been repaired between the first two loads.
         self.is_diverged() && !self.is_repairing.load(Ordering::Acquire) && self.is_diverged()
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use paxos_core::ids::GroupId;
 use ring::digest::{Context, Digest, SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,9 @@ pub struct Manifest {
     pub files: Vec<FileEntry>,
     /// The groups that a restore creates from those files.
     pub layout: serde_json::Value,
+    /// The groups whose state machine has a state directory. Release 0.3 listed none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub on_disk: Vec<GroupId>,
     /// The clusters that this one has replaced, which a restored one replaces too.
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub lineage: serde_json::Value,

@@ -15,6 +15,8 @@ use paxos_core::codec::{
     decode_snapshot_meta, decode_value, encode_snapshot_meta, encode_value, value_kind,
 };
 use paxos_core::ids::{ClusterId, GroupId, ReplicaId, Slot};
+#[cfg(feature = "service")]
+use paxos_core::port::{SnapshotReader, StorageError};
 use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
 use paxos_core::value::Value;
 use paxos_env::fs::{self, File, TryLockError};
@@ -385,6 +387,44 @@ impl<R: Read> Reader<'_, R> {
 
         self.check = check;
         Ok(Piece { kind, at, payload })
+    }
+}
+
+/// Reads the image of a backup, in order.
+#[cfg(feature = "service")]
+pub(super) struct ImageReader<R> {
+    reader: Reader<'static, R>,
+    rest: Bytes,
+}
+
+#[cfg(feature = "service")]
+impl<R: Read> ImageReader<R> {
+    pub(super) fn open(input: R) -> Result<(SnapshotMeta, Self), BackupError> {
+        let mut reader = Reader { path: Path::new("the backup"), input, offset: 0, check: 0 };
+        reader.head()?;
+        let mut piece = reader.piece()?;
+        if piece.kind == APPLICATION {
+            piece = reader.piece()?;
+        }
+
+        let meta =
+            decode_snapshot_meta(&piece.payload).ok().filter(|_| piece.kind == SNAPSHOT_META);
+        let meta = meta.ok_or_else(|| reader.damaged("it has no snapshot"))?;
+        Ok((meta, Self { reader, rest: Bytes::new() }))
+    }
+}
+
+#[cfg(feature = "service")]
+impl<R: Read + Send> SnapshotReader for ImageReader<R> {
+    fn read_at(&mut self, _offset: u64, bytes_max: usize) -> Result<Bytes, StorageError> {
+        if self.rest.is_empty() {
+            let piece = self
+                .reader
+                .piece()
+                .map_err(|error| StorageError::Corrupt { what: error.to_string() })?;
+            self.rest = piece.payload;
+        }
+        Ok(self.rest.split_to(bytes_max.min(self.rest.len())))
     }
 }
 

@@ -20,6 +20,8 @@ mod info;
 pub(crate) mod live;
 #[cfg(feature = "service")]
 pub(crate) mod online;
+#[cfg(feature = "service")]
+pub(crate) mod parts;
 mod progress;
 #[cfg(feature = "wal")]
 pub(crate) mod recover;

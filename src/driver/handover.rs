@@ -122,6 +122,17 @@ impl Handover {
         self.reports.iter().filter(move |(_, (report, _))| report.applied > slot).map(|(id, _)| *id)
     }
 
+    /// Returns the applied slot that a peer has reported within `lifetime`.
+    pub(super) fn recently_applied(
+        &self,
+        peer: ReplicaId,
+        lifetime: Duration,
+        now: Time,
+    ) -> Option<Slot> {
+        let (report, at) = self.reports.get(&peer)?;
+        (now.since(*at) < lifetime).then_some(report.applied)
+    }
+
     /// Returns a peer's fitness, if it has just reported that and keeps up with the log.
     fn confirmed_fitness(&self, peer: ReplicaId) -> Option<Fitness> {
         let (report, at) = self.reports.get(&peer)?;
@@ -237,7 +248,11 @@ impl<W: Waiter> Driver<W> {
         } else if impairment != Impairment::FullDisk {
             // An earlier release makes no report. The others get one question to answer first.
             let is_asked = self.handover.questions.count > 1;
-            let may_serve = |id| impairment != Impairment::NotServing || self.repair.has_kept(id);
+            let may_serve = |id| {
+                impairment != Impairment::NotServing
+                    || self.shared.is_incomplete()
+                    || self.repair.has_kept(id)
+            };
             candidates.retain(|id| is_asked && self.releases.lacks(*id, FITNESS) && may_serve(*id));
         }
 
@@ -271,7 +286,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn send_fitness(&mut self, to: ReplicaId, asks: bool, now: Time) {
+    pub(super) fn send_fitness(&mut self, to: ReplicaId, asks: bool, now: Time) {
         if !self.releases.knows(to, FITNESS) {
             return;
         }
@@ -282,7 +297,9 @@ impl<W: Waiter> Driver<W> {
             impairment => fitness_with(impairment),
         };
         let fitness = current.min(self.handover.fitness);
-        let report = FitnessReport { fitness, applied: self.shared.applied(), asks };
+        // Rule N15.
+        let applied = if self.is_replacing_state() { Slot::ZERO } else { self.shared.applied() };
+        let report = FitnessReport { fitness, applied, asks };
 
         // A lost question is repeated.
         let _ = self.send_frame(

@@ -195,6 +195,7 @@ impl<W: Waiter> Driver<W> {
                 WorkerEvent::Synced => self.on_synced(now),
                 WorkerEvent::Snapshot(event) => self.on_snapshot_event(event, now),
                 WorkerEvent::Restored(meta) => self.on_restored(&meta, now),
+                WorkerEvent::Copy(event) => self.on_copy_event(*event, now),
                 WorkerEvent::Digest(slot_digest) => self.on_own_digest(slot_digest),
                 WorkerEvent::Audit(event) => self.on_audit_event(*event, now),
                 WorkerEvent::TrimWanted(excess_bytes) => self.on_trim_wanted(excess_bytes, now),

@@ -1,12 +1,16 @@
 //! The driver's part for a state machine that syncs its own state. See "State on disk" in
 //! protocol.md.
 //!
-//! Shallow snapshots let the log be trimmed. Full images are made on demand, independently of them.
+//! Shallow snapshots let the log be trimmed. Full images and views are made on demand, independently
+//! of them.
 
 mod download;
 mod images;
+mod incoming;
+mod offers;
 mod retention;
 mod shallow;
+mod views;
 
 use core::time::Duration;
 
@@ -15,6 +19,8 @@ use paxos_core::snapshot::SnapshotMeta;
 
 pub(super) use self::download::Download;
 use self::images::Building;
+pub(super) use self::incoming::Incoming;
+pub(super) use self::views::Views;
 use crate::driver::snapshot_state::Maker;
 use crate::mailbox::OpenRequest;
 use crate::mailbox::permits::Permit;

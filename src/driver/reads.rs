@@ -58,6 +58,9 @@ impl<W: Waiter> Driver<W> {
                 RequestKind::Command(tag, payload) => {
                     self.queue.push(tag, payload, waiting, now);
                 }
+                RequestKind::Read(_) if is_refusing && self.shared.is_incomplete() => {
+                    self.shared.reject(waiting, ClientError::Rejected(Rejection::Diverged));
+                }
                 RequestKind::Read(consistency) => self.take_read(consistency, waiting, now),
             }
         }

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::output::InstallError;
-use paxos_core::port::{Channel, Frame, Lane, Sent};
+use paxos_core::port::{Channel, Frame, Lane, Sent, StorageError};
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::trace::Event;
 
@@ -57,18 +57,38 @@ impl<W: Waiter> Driver<W> {
             self.shared.meters.dropped_undecodable.add(1);
             return;
         };
-        if matches!(frame, SnapshotFrame::Offer(_) | SnapshotFrame::Preparing { .. })
-            && !self.may_learn_from(from)
+        if matches!(
+            frame,
+            SnapshotFrame::Offer(_) | SnapshotFrame::OfferCopy(_) | SnapshotFrame::Preparing { .. }
+        ) && !self.may_learn_from(from)
         {
             // The receiver asks for the snapshot again.
             self.prepare_to_learn_from(from);
             return;
         }
 
+        if let Some(answer) = self.answer_snapshot_frame(from, frame, now) {
+            if let SnapshotFrame::Offer(meta) | SnapshotFrame::OfferCopy(meta) = &answer {
+                self.offer_checkpoint(from, meta);
+            }
+            self.send_snapshot(from, &answer);
+        }
+    }
+
+    fn answer_snapshot_frame(
+        &mut self,
+        from: ReplicaId,
+        frame: SnapshotFrame,
+        now: Time,
+    ) -> Option<SnapshotFrame> {
         let snapshots = &mut self.snapshots;
         let known = if self.shared.is_diverged() { &[] } else { &snapshots.known[..] };
-        let answer = match frame {
+        match frame {
             SnapshotFrame::Ask { above, wanted } => Some(self.answer_ask(from, above, wanted, now)),
+            SnapshotFrame::AskCopy(request) => Some(self.answer_copy_request(from, request, now)),
+            SnapshotFrame::Read { name, offset, len } if snapshots.views.serves(from, name) => {
+                self.on_view_read(from, name, offset, len, now)
+            }
             SnapshotFrame::Read { name, offset, len } => {
                 if let Some(on_disk) = &mut snapshots.on_disk
                     && let Some(meta) = known.iter().find(|meta| Name::of(meta) == name)
@@ -80,6 +100,14 @@ impl<W: Waiter> Driver<W> {
             }
             SnapshotFrame::Offer(meta) => {
                 self.on_offer(from, meta, now);
+                None
+            }
+            SnapshotFrame::OfferCopy(meta) => {
+                self.on_copy_offer(from, meta, now);
+                None
+            }
+            SnapshotFrame::End { name, total } => {
+                self.on_copy_total(from, name, total);
                 None
             }
             SnapshotFrame::Nothing { .. } => {
@@ -97,19 +125,16 @@ impl<W: Waiter> Driver<W> {
             }
             SnapshotFrame::Gone { name } => {
                 snapshots.receiver.gone(from, name);
+                if snapshots.views.serves(from, name) {
+                    self.close_view_of(from);
+                }
                 None
             }
-        };
-
-        if let Some(answer) = answer {
-            if let SnapshotFrame::Offer(meta) = &answer {
-                self.offer_checkpoint(from, meta);
-            }
-            self.send_snapshot(from, &answer);
         }
     }
 
     fn on_offer(&mut self, from: ReplicaId, meta: SnapshotMeta, now: Time) {
+        let repair_above = self.state_wanted_above();
         let snapshots = &mut self.snapshots;
         if !snapshots.may_download(meta.bytes) {
             return snapshots.receiver.refused(from);
@@ -117,7 +142,6 @@ impl<W: Waiter> Driver<W> {
 
         let replica = &self.replica;
         let is_restorable = snapshots.is_restorable(&meta);
-        let repair_above = self.repair.wanted_above();
         let is_acceptable = |meta: &SnapshotMeta| match replica.accepts_snapshot(meta) {
             Ok(()) => is_restorable,
             Err(InstallError::Old { .. })
@@ -143,7 +167,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn send_snapshot(&mut self, to: ReplicaId, frame: &SnapshotFrame) -> Sent {
+    pub(super) fn send_snapshot(&mut self, to: ReplicaId, frame: &SnapshotFrame) -> Sent {
         let frame = Frame {
             lane: Lane::Bulk,
             key: None,
@@ -161,6 +185,7 @@ impl<W: Waiter> Driver<W> {
         }
 
         if self.snapshots.jobs_tx.is_some() {
+            let above = self.state_wanted_above().unwrap_or(above);
             self.snapshots.fetch(from, above, now);
         } else {
             tracing::warn!(
@@ -240,6 +265,12 @@ impl<W: Waiter> Driver<W> {
                 self.finish_snapshot(&Err(MakeSnapshotError::Failed(error)), now);
             }
             SnapshotEvent::SavedShallow(saved) => self.on_shallow_saved(saved, now),
+            SnapshotEvent::SavedCopied(saved) => self.on_copy_saved(saved, now),
+            SnapshotEvent::ViewPolled(id, polled) => self.on_view_polled(id, polled, now),
+            SnapshotEvent::Space(free_bytes) => {
+                self.abandon_views_if_short(free_bytes, now);
+                self.begin_copy_if_it_fits(free_bytes, now);
+            }
             SnapshotEvent::Began(name, held) => self.snapshots.receiver.began(name, held, now),
             SnapshotEvent::Written(name, held) => self.snapshots.receiver.written(name, held, now),
             SnapshotEvent::Failed(name, error) => {
@@ -256,22 +287,7 @@ impl<W: Waiter> Driver<W> {
                 self.snapshots.receiver.failed(name, now);
             }
             SnapshotEvent::HasSpace => self.snapshots.download.short_since = None,
-            SnapshotEvent::Finished(meta, result) => {
-                if let Err(error) = &result {
-                    let slot = meta.slot.number();
-                    tracing::warn!(replica, slot, %error, "cannot receive a snapshot");
-                }
-
-                let name = Name::of(&meta);
-                self.snapshots.receiver.finished(name, result.is_ok(), now);
-                if result.is_ok() {
-                    self.replica.handle_snapshot(&meta);
-                    self.shared.meters.snapshots_received.add(1);
-                    self.report_image(None, now);
-                    self.trace(now, || Event::SnapshotKept { slot: meta.slot });
-                    self.snapshots.insert_known(meta);
-                }
-            }
+            SnapshotEvent::Finished(meta, result) => self.on_downloaded(meta, &result, now),
             SnapshotEvent::Read(request, read) => {
                 if let Err(error) = &read {
                     let slot = request.meta.slot.number();
@@ -295,10 +311,27 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
+    fn on_downloaded(&mut self, meta: SnapshotMeta, result: &Result<(), StorageError>, now: Time) {
+        if let Err(error) = result {
+            let slot = meta.slot.number();
+            tracing::warn!(replica = self.id.number(), slot, %error, "cannot receive a snapshot");
+        }
+
+        let name = Name::of(&meta);
+        self.snapshots.receiver.finished(name, result.is_ok(), now);
+        if result.is_ok() {
+            self.replica.handle_snapshot(&meta);
+            self.shared.meters.snapshots_received.add(1);
+            self.report_image(None, now);
+            self.trace(now, || Event::SnapshotKept { slot: meta.slot });
+            self.snapshots.insert_known(meta);
+        }
+    }
+
     fn on_opened(
         &mut self,
         meta: SnapshotMeta,
-        opened: Result<Option<Image>, paxos_core::port::StorageError>,
+        opened: Result<Option<Image>, StorageError>,
         now: Time,
     ) {
         if self.repair.is_fetching() {
@@ -306,7 +339,7 @@ impl<W: Waiter> Driver<W> {
         }
 
         // The missing slots may have arrived from a peer's log in the meantime.
-        let is_needed = self.replica.accepts_snapshot(&meta).is_ok();
+        let is_needed = self.replica.accepts_snapshot(&meta).is_ok() || self.shared.is_incomplete();
         match opened.map(|image| install_plan(image, is_needed)) {
             Ok(Install::Both(image)) => self.apply_tx.send(ApplyMsg::Restore(meta, image)),
             Ok(Install::Neither) => self.snapshots.receiver.restored(),
@@ -349,6 +382,7 @@ impl<W: Waiter> Driver<W> {
             ),
         }
 
+        self.end_copy(false, now);
         self.snapshots.receiver.restored();
         self.trim_and_prune(now);
     }
@@ -356,6 +390,7 @@ impl<W: Waiter> Driver<W> {
     /// Advances all snapshot work: making, receiving, sending and trimming.
     pub(super) fn tend_snapshots(&mut self, now: Time) {
         if self.snapshots.on_disk.is_some() {
+            self.tend_incoming(now);
             self.tend_images(now);
             self.sync_if_due(now);
         } else {
@@ -365,7 +400,7 @@ impl<W: Waiter> Driver<W> {
             return;
         }
 
-        let committed = self.repair.wanted_above().unwrap_or(self.replica.committed());
+        let committed = self.state_wanted_above().unwrap_or(self.replica.committed());
         let applied = self.shared.applied();
         if let Some((from, above)) = self.snapshots.deferred.take()
             && committed <= above
@@ -376,8 +411,12 @@ impl<W: Waiter> Driver<W> {
         self.snapshots.receiver.tend(committed, applied, now);
         for action in self.snapshots.receiver.take_acts() {
             match action {
+                Act::Send(to, SnapshotFrame::Ask { above, wanted }) => {
+                    self.send_ask(to, above, wanted, now)
+                }
                 // A lost request is retried.
                 Act::Send(to, frame) => drop(self.send_snapshot(to, &frame)),
+                action if self.snapshots.incoming.is_active() => self.feed_copy(action),
                 Act::Hold(meta) => {
                     let others = self.snapshots.download.share.others_bytes();
                     let others_bytes = self.snapshots.on_disk.as_ref().map(|_| others);
@@ -393,11 +432,13 @@ impl<W: Waiter> Driver<W> {
             }
         }
 
+        // A peer's next chunk is read only once its last has been sent.
+        self.flush_snapshot_chunks();
         while let Some(wanted) = self.snapshots.senders.next(now) {
-            self.submit_snapshot_job(SnapshotJob::Read(wanted));
+            self.read_chunk(wanted, now);
         }
 
-        self.flush_snapshot_chunks();
+        self.tend_views(now);
         self.advance_pending_trim(now);
         self.tend_snapshot_turn(now);
         self.snapshots.settle_permits(now);
@@ -436,6 +477,9 @@ impl<W: Waiter> Driver<W> {
         if self.snapshots.jobs_tx.is_none() {
             // The caller may have stopped waiting.
             let _ = request.send(Err(MakeSnapshotError::NotSupported));
+        } else if self.shared.is_incomplete() {
+            let cause = "this replica is receiving a copy of the state".to_owned();
+            let _ = request.send(Err(MakeSnapshotError::Failed(cause)));
         } else if self.shared.applied() == Slot::ZERO {
             let _ = request.send(Err(MakeSnapshotError::Nothing));
         } else {
@@ -603,6 +647,8 @@ impl<W: Waiter> Driver<W> {
                 .on_disk
                 .as_ref()
                 .is_some_and(|on_disk| on_disk.is_busy() || self.snapshots.newest().is_some())
+            || self.is_replacing_state()
+            || self.snapshots.views.is_busy()
             || self.turns.is_busy()
             || !maker.next.is_empty()
             || receive_permit.as_ref().is_some_and(Permit::is_held)
@@ -639,7 +685,14 @@ impl<W: Waiter> Driver<W> {
         let trim = trim.map(|_| now.after(self.config.heartbeat_interval));
         let permits =
             snapshots.make_permit.iter().chain(&snapshots.receive_permit).chain(sync_permit);
-        let times = [due, check, trim, snapshots.senders.wake_at(), snapshots.receiver.wake_at()];
+        let times = [
+            due,
+            check,
+            trim,
+            snapshots.senders.wake_at(),
+            snapshots.receiver.wake_at(),
+            snapshots.views.wake_at(),
+        ];
         // A past deadline is handled in the next step anyway.
         times.into_iter().chain(permits.map(Permit::wake_at)).flatten().filter(|at| *at > now).min()
     }

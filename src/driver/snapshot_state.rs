@@ -9,20 +9,23 @@
 //! - Older snapshots, and the log after them, stay until the state machine includes a newer one.
 
 use core::time::Duration;
+use std::sync::atomic::Ordering;
 
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
 use crate::driver::log_budget::PendingTrim;
-use crate::driver::on_disk::{Download, OnDisk};
+use crate::driver::on_disk::{Download, Incoming, OnDisk, Views};
 use crate::error::MakeSnapshotError;
 use crate::mailbox::permits::Permit;
 use crate::mailbox::{JobQueue, SnapshotJob, SnapshotRequest};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
+use crate::shared::Shared;
 use crate::snapshot::downloads::DownloadShare;
 use crate::snapshot::frame::{CHUNK_HEAD_LEN, Name};
 use crate::snapshot::log_bytes::LogBytes;
+use crate::snapshot::mark::Mark;
 use crate::snapshot::rate_limit::SharedRate;
 use crate::snapshot::receive::Receiver;
 use crate::snapshot::retry::Retry;
@@ -153,6 +156,9 @@ pub(super) struct Snapshots {
     pub(super) senders: Senders,
     pub(super) receiver: Receiver,
     pub(super) download: Download,
+    /// The streamed copies to and from this node.
+    pub(super) incoming: Incoming,
+    pub(super) views: Views,
     pub(super) log: LogBytes,
     pub(super) trimmed: Slot,
     /// The last applied slot that the log lost to damage.
@@ -220,6 +226,8 @@ impl Snapshots {
             senders,
             receiver,
             download: Download { share: init.download_share, ..Download::default() },
+            incoming: Incoming::new(init.streams && init.mark.is_some()),
+            views: Views::new(init.streams, patience),
             log: LogBytes::recalled(&init.weights),
             trimmed: init.trimmed,
             lost_slot: init.lost_slot,
@@ -412,6 +420,13 @@ impl Snapshots {
     }
 
     pub(super) fn status(&self) -> SnapshotStatus {
+        let mut sending = self.senders.status();
+        for copy in &mut sending {
+            if let Some(view) = self.views.meta_for(copy.to) {
+                copy.bytes = view.bytes.max(copy.sent_bytes);
+            }
+        }
+
         let routine = self.routine_maker();
         SnapshotStatus {
             supported: self.jobs_tx.is_some(),
@@ -421,7 +436,7 @@ impl Snapshots {
             failed: routine.failed.as_ref().or(self.maker.failed.as_ref()).cloned(),
             full_made: self.maker.made,
             shallow_made: self.on_disk.as_ref().map_or(0, |on_disk| on_disk.maker.made),
-            sending: self.senders.status(),
+            sending,
             receiving: self.receiver.status(),
         }
     }
@@ -437,6 +452,9 @@ pub(crate) struct SnapshotInit {
     pub(crate) shallow: Option<SnapshotMeta>,
     /// The state machine's estimate of its size, if both it and the store support shallow snapshots.
     pub(crate) state_bytes: Option<u64>,
+    /// Whether it also streams its copies.
+    pub(crate) streams: bool,
+    pub(crate) mark: Option<Mark>,
     /// The state machine's own applied slot.
     pub(crate) included: Slot,
     /// The same, or zero if the state may have come from another replica instead of this log.
@@ -461,6 +479,23 @@ pub(crate) struct SnapshotInit {
     pub(crate) download_share: DownloadShare,
     pub(crate) sync_permit: Option<Permit>,
     pub(crate) receive_permit: Option<Permit>,
+}
+
+impl SnapshotInit {
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.mark.as_ref().is_some_and(|mark| mark.found.is_some())
+    }
+
+    /// Call it before the apply task is built, which would trust the machine's own applied slot.
+    pub(crate) fn publish_mark(&self, shared: &Shared) {
+        shared
+            .has_state_dir
+            .store(self.mark.is_some() && self.state_bytes.is_some(), Ordering::Relaxed);
+        if self.is_incomplete() {
+            shared.included.get_or_init(|| Slot::ZERO);
+            shared.set_incomplete(true);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -161,6 +161,8 @@ impl<W: Waiter> Driver<W> {
         }
 
         self.refuse_read_index_requests(peer_reads);
+        self.close_views("the replica has stopped");
+        self.snapshots.incoming.interrupt();
         self.apply_tx.send(ApplyMsg::Stop);
     }
 }

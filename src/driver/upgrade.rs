@@ -31,8 +31,10 @@ pub(crate) const CLOCKS: u64 = 8;
 pub(crate) const PREPARING: u64 = 1 << 13;
 /// The node reports how well it could lead.
 pub(crate) const FITNESS: u64 = 1 << 20;
+/// The node understands requests for streamed copies, and may run on an incomplete state.
+pub(crate) const STREAMS: u64 = 1 << 23;
 /// All optional features of this release.
-const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING | FITNESS;
+const FEATURES: u64 = DIGESTS | PEER_CONFIG | HISTORY | CLOCKS | PREPARING | FITNESS | STREAMS;
 /// Commands are checked before they are proposed. It depends on the codec.
 pub(crate) const COMMAND_CHECKS: u64 = 16;
 /// The node answers the checks of audits. Only one that runs an app announces it.

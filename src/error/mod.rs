@@ -138,7 +138,8 @@ pub enum Rejection {
     /// succeed once they are upgraded.
     #[error("{0}")]
     Unsupported(Box<Incompatibility>),
-    /// This node's state differs from the cluster's, and has not been rebuilt yet.
+    /// This node's state differs from the cluster's, and has not been rebuilt yet, or it is being
+    /// replaced by a peer's copy.
     #[error("this node's state differs from the cluster's; use another node, or retry later")]
     Diverged,
     /// The group was never created.

@@ -19,6 +19,7 @@ use crate::machine::catalog::CatalogMachine;
 use crate::node::Node;
 use crate::node::builder::{Environment, Parts, Prepared, assemble, prepare};
 use crate::options::NodeOptions;
+use crate::snapshot::mark::Mark;
 
 /// Collects the settings of one group's node. Created by [`Host::group`].
 #[must_use = "nothing runs before `start`"]
@@ -33,6 +34,7 @@ pub struct GroupBuilder<M: StateMachine> {
     is_main: bool,
     is_catalog: bool,
     catalog: Option<Arc<dyn CatalogMachine>>,
+    pub(crate) mark: Option<Mark>,
     pub(crate) codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -58,6 +60,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             is_main: false,
             is_catalog: false,
             catalog: None,
+            mark: None,
             codec: Arc::new(Postcard),
         }
     }
@@ -154,7 +157,7 @@ impl<M: StateMachine> GroupBuilder<M> {
         switch.admit(group).await.map_err(|_| HostError::Stopped)?;
         let (events_tx, events_rx) = mpsc::unbounded_channel();
         let recovery = store.attach(group, events_tx.clone()).await?;
-        let prepared = prepare(recovery, &mut machine, |snapshots, _, init| {
+        let prepared = prepare(recovery, &mut machine, self.mark, |snapshots, _, init| {
             Ok(store.start_snapshots(snapshots, group, events_tx.clone(), init))
         });
         let Prepared { journal, recovered, snapshot_init, session_state, workers } =

@@ -1,6 +1,7 @@
 //! Messages between the driver, its workers and the node's handles.
 
 mod apply_queue;
+pub(crate) mod copies;
 pub(crate) mod permits;
 mod source;
 #[cfg(test)]
@@ -10,8 +11,9 @@ pub(crate) use self::apply_queue::{ApplyReceiver, ApplySender, apply_queue};
 pub(crate) use self::source::Source;
 
 use core::fmt;
+use core::task::{Poll, Waker};
 use core::time::Duration;
-use std::sync::mpsc as std_mpsc;
+use std::sync::{Arc, mpsc as std_mpsc};
 
 use bytes::Bytes;
 use paxos_core::ballot::Ballot;
@@ -24,6 +26,7 @@ use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::Value;
 use tokio::sync::oneshot;
 
+use self::copies::{CopyEvent, CopyJob};
 use crate::audit::{Depth, Report};
 use crate::error::{
     ClientError, MakeSnapshotError, ReconfigureError, StopReason, StreamEnd, TransferError,
@@ -36,6 +39,7 @@ use crate::snapshot::frame::Name;
 use crate::snapshot::image::Head;
 use crate::snapshot::send::Wanted;
 use crate::snapshot::status::SnapshotInfo;
+use crate::snapshot::view::{View, ViewReply, ViewRequest};
 use crate::status::Changed;
 
 /// A message from the driver to the apply task.
@@ -63,13 +67,18 @@ pub(crate) enum ApplyMsg<W> {
         wake: bool,
     },
     /// Requests an image of the state, if the applied slot is above this one.
-    Image { above: Slot },
+    Image {
+        above: Slot,
+    },
     /// Has the state machine sync its state.
     Sync,
     /// Records the state of an app. It is idle if nothing was applied since that was scheduled.
-    Record { is_idle: bool },
+    Record {
+        is_idle: bool,
+    },
     /// Restores the state machine from this snapshot.
     Restore(SnapshotMeta, Image),
+    Copy(Box<CopyJob>),
     /// The node has stopped.
     Stop,
 }
@@ -126,6 +135,7 @@ pub(crate) enum WorkerEvent {
     Snapshot(SnapshotEvent),
     /// The state machine now includes this snapshot.
     Restored(SnapshotMeta),
+    Copy(Box<CopyEvent>),
     /// The state machine's digest after a slot.
     Digest(SlotDigest),
     Audit(Box<AuditEvent>),
@@ -198,12 +208,31 @@ impl fmt::Debug for Image {
 pub(crate) enum SnapshotJob {
     /// Writes a local snapshot and makes it durable. The length and digest in `meta` are not known
     /// yet. With `expected_bytes`, it fails instead of filling the disk.
-    Make { meta: SnapshotMeta, head: Bytes, image: Image, expected_bytes: Option<u64> },
+    Make {
+        meta: SnapshotMeta,
+        head: Bytes,
+        image: Image,
+        expected_bytes: Option<u64>,
+    },
     /// Stores this head as a shallow snapshot.
     SaveShallow(SnapshotMeta, Bytes),
+    /// Likewise, for the head of a peer's streamed copy.
+    SaveCopied(SnapshotMeta, Bytes),
+    PollView {
+        id: u64,
+        view: Arc<View>,
+        request: ViewRequest,
+        waker: Waker,
+    },
+    /// Drops the streams of these views, for this reason.
+    CloseViews(Vec<Arc<View>>, String),
+    MeasureSpace,
     /// Starts or resumes receiving a peer's snapshot. A state on disk needs room to restore it too,
     /// beside the images of `others_bytes` that other groups download.
-    Hold { meta: SnapshotMeta, others_bytes: Option<u64> },
+    Hold {
+        meta: SnapshotMeta,
+        others_bytes: Option<u64>,
+    },
     /// Repeats the last `Hold`'s check of the free space.
     CheckSpace,
     /// Appends to the snapshot being received.
@@ -230,6 +259,10 @@ pub(crate) enum SnapshotEvent {
     /// A local snapshot is durable, or failed with this message.
     Made(Result<SnapshotMeta, String>),
     SavedShallow(Result<SnapshotMeta, String>),
+    SavedCopied(Result<SnapshotMeta, String>),
+    ViewPolled(u64, Poll<Result<ViewReply, String>>),
+    /// The disk's free bytes, or `u64::MAX` if they are unknown.
+    Space(u64),
     HasSpace,
     Began(Name, u64),
     Written(Name, u64),

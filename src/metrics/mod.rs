@@ -205,6 +205,10 @@ meters! {
         full_images_made,
         /// Snapshots made by this node for which the state machine synced its own files.
         shallow_snapshots_made,
+        /// Views of an on-disk state that were read to their end, for a peer or a backup.
+        copies_streamed,
+        /// Views of an on-disk state that were given up, for lack of space or after an error.
+        views_abandoned,
         /// Snapshots received from peers.
         snapshots_received,
         /// Snapshots from peers that were installed while the node was running.

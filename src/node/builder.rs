@@ -31,6 +31,7 @@ use crate::machine::catalog::{self, CatalogMachine};
 use crate::machine::{SnapshotError, StateMachine};
 use crate::mailbox::{Image, WorkerEvent, apply_queue};
 use crate::metrics::Meters;
+use crate::node::incomplete::settle_mark;
 use crate::node::machine_checks::{
     check_applied, implements_restore, last_stored, may_inherit_state,
 };
@@ -40,6 +41,7 @@ use crate::priority::prioritized;
 use crate::shared::Shared;
 use crate::snapshot::frame::Name;
 use crate::snapshot::image::{self, ReadMode};
+use crate::snapshot::mark::Mark;
 use crate::snapshot::rate_limit::RateLimiter;
 use crate::status::Published;
 use crate::worker::apply::{Applier, ReplyTo, restore_image};
@@ -173,7 +175,7 @@ impl<M: StateMachine> Builder<M> {
         }
 
         let rate_limiter = RateLimiter::new(self.options.snapshot_write_bytes_per_second);
-        let prepared = prepare(recovery, &mut machine, |store, group, snapshot_init| {
+        let prepared = prepare(recovery, &mut machine, None, |store, group, snapshot_init| {
             let (jobs_tx, end) =
                 snapshot::start(store, group, rate_limiter, clock.clone(), events_tx.clone())?;
             snapshot_init.jobs_tx = Some(jobs_tx);
@@ -236,6 +238,7 @@ pub(crate) struct Prepared {
 pub(crate) async fn prepare<M: StateMachine>(
     recovery: Recovery,
     machine: &mut M,
+    mark: Option<Mark>,
     start_snapshots: impl FnOnce(
         Box<dyn SnapshotStore>,
         GroupId,
@@ -247,10 +250,16 @@ pub(crate) async fn prepare<M: StateMachine>(
     let mut workers: Vec<_> = end.into_iter().map(|end| ("journal", end)).collect();
     let bounds = Bounds::default();
     let last_slot = last_stored(&recovered);
-    let Restored { session_state, mut snapshot_init, store } =
-        restore_at_startup(snapshots, &mut recovered, machine, bounds, ReadMode::BlockingPool)
-            .await?;
-    if !may_inherit_state(&recovered) {
+    let Restored { session_state, mut snapshot_init, store } = restore_at_startup(
+        snapshots,
+        &mut recovered,
+        machine,
+        mark,
+        bounds,
+        ReadMode::BlockingPool,
+    )
+    .await?;
+    if !may_inherit_state(&recovered) && !snapshot_init.is_incomplete() {
         check_applied(machine, last_slot)?;
         if snapshot_init.unrestorable.is_empty() {
             snapshot_init.self_applied = snapshot_init.included;
@@ -309,21 +318,23 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
     store: Option<Box<dyn SnapshotStore>>,
     recovered: &mut Recovered,
     machine: &mut M,
+    mark: Option<Mark>,
     bounds: Bounds,
     read_mode: ReadMode,
 ) -> Result<Restored, StartError> {
-    let mut restored = Restored {
-        session_state: SessionState::new(SessionTable::new(bounds)),
-        snapshot_init: SnapshotInit { trimmed: recovered.trimmed, ..SnapshotInit::default() },
-        store: None,
-    };
+    let mut restored = Restored::new(recovered.trimmed, mark, bounds);
     let Some(mut store) = store else { return Ok(restored) };
+    if let Some(mark) = &mut restored.snapshot_init.mark {
+        settle_mark(mark, store.as_mut(), recovered.snapshot.as_ref(), machine, read_mode).await?;
+    }
 
     let group = recovered.format.group;
     let replica = recovered.format.replica.number();
     let stored = store.list(group).map_err(StartError::Storage)?;
     let trimmed = recovered.trimmed;
-    let mut included = machine.applied();
+    // An incomplete state takes only the head of a snapshot.
+    let is_incomplete = restored.snapshot_init.is_incomplete();
+    let mut included = if is_incomplete { Slot::MAX } else { machine.applied() };
     let mut first_failure = None;
     let can_restore = implements_restore(machine);
 
@@ -383,12 +394,20 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
         }
     }
 
-    restored.snapshot_init.included = included;
+    restored.snapshot_init.included = if is_incomplete { Slot::ZERO } else { included };
     restored.adopt_store(store, recovered, machine).await?;
     Ok(restored)
 }
 
 impl Restored {
+    fn new(trimmed: Slot, mark: Option<Mark>, bounds: Bounds) -> Self {
+        Self {
+            session_state: SessionState::new(SessionTable::new(bounds)),
+            snapshot_init: SnapshotInit { trimmed, mark, ..SnapshotInit::default() },
+            store: None,
+        }
+    }
+
     /// Logs and records a snapshot that cannot be restored.
     fn note_unrestorable(&mut self, replica: u16, name: Name, error: &SnapshotError) {
         let slot = name.slot.number();
@@ -416,11 +435,14 @@ impl Restored {
         init.lost_slot = lost.copied().unwrap_or_default();
 
         let can_restore = implements_restore(machine);
-        if !supports_snapshots(machine, can_restore, recovered.format.replica).await {
+        let replica = recovered.format.replica;
+        if !init.is_incomplete() && !supports_snapshots(machine, can_restore, replica).await {
             return Ok(());
         }
 
-        if store.supports_shallow()
+        if init.is_incomplete() {
+            init.state_bytes = Some(machine.state_bytes());
+        } else if store.supports_shallow()
             && let Some(sync) = machine.sync_state(init.included.max(restored))
         {
             sync.await.map_err(StartError::SyncState)?;
@@ -429,6 +451,8 @@ impl Restored {
             // The state machine no longer syncs, and peers need a full image of the trimmed slots.
             init.lost_slot = init.lost_slot.max(restored);
         }
+
+        init.streams = init.state_bytes.is_some() && machine.streams_copies();
         self.store = Some(store);
         Ok(())
     }
@@ -513,11 +537,8 @@ pub(crate) fn assemble<M: StateMachine>(
     let published = Published::first(&replica, transport.counters());
     let shared = Shared::new(&options, &config, Arc::clone(&clock), meters, published, known);
     shared.is_catalog.store(is_catalog, Ordering::Relaxed);
-    if let Some(inspector) = codec.inspector() {
-        let checker = Checker::new(inspector.schema, known.machine, history.attachment());
-        history.attach(&checker.lineage());
-        shared.checker.get_or_init(|| Arc::new(checker));
-    }
+    start_checker(&*codec, &mut history, &shared);
+    snapshot_init.publish_mark(&shared);
 
     let client = client_id(format.replica, incarnation);
     let (requests_tx, requests) = mpsc::unbounded_channel();
@@ -534,6 +555,7 @@ pub(crate) fn assemble<M: StateMachine>(
         Arc::clone(&shared),
     );
     applier.dedup.catalog = catalog;
+    applier.mark.clone_from(&snapshot_init.mark);
 
     let timeout = options.request_timeout;
     let node =
@@ -559,6 +581,18 @@ pub(crate) fn assemble<M: StateMachine>(
         driver.enable_early_apply();
     }
     Ok(Parts { node, driver, applier, shared })
+}
+
+fn start_checker<C: 'static>(
+    codec: &dyn CommandCodec<C>,
+    history: &mut HistoryCheck,
+    shared: &Shared,
+) {
+    if let Some(inspector) = codec.inspector() {
+        let checker = Checker::new(inspector.schema, shared.known.machine, history.attachment());
+        history.attach(&checker.lineage());
+        shared.checker.get_or_init(|| Arc::new(checker));
+    }
 }
 
 impl<M: StateMachine> Builder<M> {

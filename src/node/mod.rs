@@ -10,6 +10,7 @@ pub(crate) mod client;
 pub(crate) mod command_stream;
 pub(crate) mod control;
 mod deprecated;
+mod incomplete;
 pub(crate) mod machine_checks;
 mod raise;
 

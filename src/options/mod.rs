@@ -64,9 +64,9 @@ pub struct NodeOptions {
     /// Rate limit for writing this node's snapshots. Writing a large image at full speed would
     /// delay the log's fsyncs. Default 64 MiB.
     pub snapshot_write_bytes_per_second: u64,
-    /// Rate limit for sending snapshots, shared by all peers. Default 64 MiB.
+    /// Rate limit for sending snapshots, shared by all peers. Default 128 MiB.
     pub snapshot_send_bytes_per_second: u64,
-    /// Rate limit for receiving a snapshot. Default 64 MiB.
+    /// Rate limit for receiving a snapshot. Default 128 MiB.
     pub snapshot_receive_bytes_per_second: u64,
     /// Maximum number of peers that are sent a snapshot at once. Others ask another replica or
     /// retry later. Default 2.
@@ -104,8 +104,8 @@ impl Default for NodeOptions {
             trim_tail_slots: 10_000,
             trim_reserve_bytes: 64 << 20,
             snapshot_write_bytes_per_second: 64 << 20,
-            snapshot_send_bytes_per_second: 64 << 20,
-            snapshot_receive_bytes_per_second: 64 << 20,
+            snapshot_send_bytes_per_second: 128 << 20,
+            snapshot_receive_bytes_per_second: 128 << 20,
             snapshot_senders_max: 2,
             snapshot_chunk_bytes: 256 << 10,
             digest_slots: 1024,

@@ -303,7 +303,7 @@ where
                 sessions,
                 ledger: Arc::new(ledger.with_unordered(setting.unordered)),
                 full,
-                disks: setting.is_on_disk.then(StateDisks::default),
+                disks: setting.is_on_disk.then(|| StateDisks::new(options.seed)),
             },
             raiser: Raiser::new(setting.level, options.seed, commands),
             setting,

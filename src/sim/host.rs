@@ -275,10 +275,16 @@ impl<M: StateMachine> SimHost<M> {
         let id = machine.id;
         let ledger = Arc::clone(&machine.ledger);
         ledger.begins(id);
-        machine.recover(last_stored(recovered));
+        let mark = machine.recover(last_stored(recovered));
 
-        let restored =
-            restore_at_startup(snapshots, recovered, machine, sessions, image::ReadMode::Inline);
+        let restored = restore_at_startup(
+            snapshots,
+            recovered,
+            machine,
+            mark,
+            sessions,
+            image::ReadMode::Inline,
+        );
         let restored = poll_to_end(restored).expect("`restore` must not wait for external events");
         let restored = restored.expect("the stored snapshot can be restored");
         if let Some(meta) = &recovered.snapshot {
@@ -360,11 +366,15 @@ impl<M: StateMachine> SimHost<M> {
         if let Some(
             SnapshotEvent::Made(Ok(meta))
             | SnapshotEvent::SavedShallow(Ok(meta))
+            | SnapshotEvent::SavedCopied(Ok(meta))
             | SnapshotEvent::Finished(meta, Ok(())),
         ) = &event
         {
             if let Some(disks) = &self.snapshots.disks {
-                let is_shallow = matches!(event, Some(SnapshotEvent::SavedShallow(_)));
+                let is_shallow = matches!(
+                    event,
+                    Some(SnapshotEvent::SavedShallow(_) | SnapshotEvent::SavedCopied(_))
+                );
                 disks.check(self.status().replica, meta, is_shallow);
             }
             effects.push(Effect::SnapshotKept(meta.clone()));

@@ -12,15 +12,20 @@ use futures::future::BoxFuture;
 use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::snapshot::SnapshotMeta;
 
+use crate::snapshot::mark::Mark;
+
 /// A sync takes fewer polls than this. Each may wait for a turn of the apply task.
 const POLLS_MAX: u64 = 8;
 
 /// The synced states of one group's replicas. Clones share them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct StateDisks(Arc<Mutex<Files>>);
 
 #[derive(Debug, Default)]
 struct Files {
+    seed: u64,
+    /// The replicas whose state is marked as incomplete.
+    marks: BTreeMap<ReplicaId, Slot>,
     /// Earlier states are kept for a directory that is rolled back.
     synced: BTreeMap<ReplicaId, BTreeMap<Slot, Vec<Bytes>>>,
     /// The first snapshot of each slot, by whether it is shallow.
@@ -28,6 +33,39 @@ struct Files {
 }
 
 impl StateDisks {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(Files { seed, ..Files::default() })))
+    }
+
+    /// By the seed, no replica streams its copies, all but the first do, or all do.
+    pub(super) fn streams(&self, id: ReplicaId) -> bool {
+        match self.files().seed % 3 {
+            0 => false,
+            1 => id.number() > 1,
+            _ => true,
+        }
+    }
+
+    /// Returns a replica's mark. Like the state, it is rolled back with the log.
+    pub(super) fn mark(&self, id: ReplicaId, stored: Slot) -> Mark {
+        let mut files = self.files();
+        files.marks.retain(|marked, slot| *marked != id || *slot <= stored);
+
+        let disks = self.clone();
+        let write = move |slot: Option<Slot>| -> BoxFuture<'static, io::Result<()>> {
+            match slot {
+                Some(slot) => disks.files().marks.insert(id, slot),
+                None => disks.files().marks.remove(&id),
+            };
+            Box::pin(core::future::ready(Ok(())))
+        };
+        Mark { found: files.marks.get(&id).copied(), floor: Slot::ZERO, write: Arc::new(write) }
+    }
+
+    pub(super) fn is_marked(&self, id: ReplicaId) -> bool {
+        self.files().marks.contains_key(&id)
+    }
+
     fn files(&self) -> MutexGuard<'_, Files> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -12,6 +12,7 @@ use crate::node::machine_checks::implements_restore;
 use crate::sim::ledger::Ledger;
 use crate::sim::state_disks::StateDisks;
 use crate::sim::turn::poll_to_end;
+use crate::snapshot::mark::Mark;
 
 /// The state machine of one incarnation of a node. Forwards every call, but simulates its syncs.
 pub(super) struct Watched<M: StateMachine> {
@@ -35,14 +36,26 @@ impl<M: StateMachine> Watched<M> {
     }
 
     /// Loads the state that an earlier incarnation synced, beside a log that ends at `stored`.
-    pub(super) fn recover(&mut self, stored: Slot) {
-        let found = self.disks.as_ref().and_then(|disks| disks.recover(self.id, stored));
-        let Some((slot, state)) = found.filter(|(slot, _)| *slot > Slot::ZERO) else { return };
+    pub(super) fn recover(&mut self, stored: Slot) -> Option<Mark> {
+        let found = self.disks.as_ref()?.recover(self.id, stored);
+        let mark = self.disks.as_ref()?.mark(self.id, stored);
+        let Some((slot, state)) = found.filter(|(slot, _)| *slot > Slot::ZERO) else {
+            return Some(mark);
+        };
 
         let restored = poll_to_end(self.machine.restore(slot, stream::iter(state).map(Ok).boxed()));
         restored.and_then(Result::ok).expect("the synced state can be restored at once");
         self.synced = slot;
         self.ledger.resumes(self.id, slot);
+        Some(mark)
+    }
+
+    fn is_marked(&self) -> bool {
+        self.disks.as_ref().is_some_and(|disks| disks.is_marked(self.id))
+    }
+
+    fn require_complete(&self) {
+        assert!(!self.is_marked(), "{} uses an incomplete state (N13)", self.id);
     }
 }
 
@@ -54,6 +67,7 @@ impl<M: StateMachine> StateMachine for Watched<M> {
     type Answer = M::Answer;
 
     async fn apply(&mut self, batch: Batch<M::Command>) -> Vec<M::Reply> {
+        self.require_complete();
         let slot = batch.slot;
         let replies = self.machine.apply(batch).await;
         self.ledger.applied(self.id, slot, &replies, &self.machine);
@@ -61,10 +75,12 @@ impl<M: StateMachine> StateMachine for Watched<M> {
     }
 
     async fn query(&self, query: M::Query) -> M::Answer {
+        self.require_complete();
         self.machine.query(query).await
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        self.require_complete();
         let image = self.machine.snapshot().await;
         if !self.ledger.is_unordered() {
             return image;
@@ -93,6 +109,20 @@ impl<M: StateMachine> StateMachine for Watched<M> {
             self.ledger.restored(self.id, slot, &self.machine);
             Ok(())
         })
+    }
+
+    fn streams_copies(&self) -> bool {
+        self.disks.as_ref().is_some_and(|disks| disks.streams(self.id))
+    }
+
+    async fn restore_in_place(
+        &mut self,
+        slot: Slot,
+        from: SnapshotStream,
+    ) -> Result<(), SnapshotError> {
+        assert!(self.is_marked(), "{} overwrites an unmarked state (N13)", self.id);
+        let chunks: Vec<_> = from.try_collect().await.map_err(SnapshotError::Io)?;
+        self.restore(slot, stream::iter(chunks).map(Ok).boxed()).await
     }
 
     fn digest(&self) -> Option<StateDigest> {

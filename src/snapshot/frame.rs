@@ -13,9 +13,13 @@ use paxos_core::codec::{decode_snapshot_meta, encode_snapshot_meta};
 use paxos_core::ids::{GroupId, Slot};
 use paxos_core::snapshot::{ImageDigest, SnapshotMeta};
 
+use crate::snapshot::view::Total;
+
 const VERSION: u8 = 4;
 /// Length of a chunk frame's header.
 pub(crate) const CHUNK_HEAD_LEN: usize = 56;
+/// The most bytes of a state machine's holdings in a request.
+pub(crate) const HOLDINGS_BYTES_MAX: usize = 64 << 10;
 
 /// Identifies a snapshot. Equal images have the same name on all replicas.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -30,6 +34,19 @@ impl Name {
     }
 }
 
+/// A request for a streamed copy of a slot above `above`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct CopyRequest {
+    pub(crate) above: Slot,
+    /// Takes the place of the digest in the copy's name.
+    pub(crate) token: ImageDigest,
+    /// The slot of the state that the requester would discard, or zero if it has none to lose.
+    pub(crate) discards: Slot,
+    /// Whether it would also take a staged image.
+    pub(crate) may_stage: bool,
+    pub(crate) holdings: Bytes,
+}
+
 /// A message on the snapshot channel.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum SnapshotFrame {
@@ -42,16 +59,39 @@ pub(crate) enum SnapshotFrame {
     /// Offers a snapshot for download.
     Offer(SnapshotMeta),
     /// Declines an `Ask`: there is no such snapshot, or too many peers are downloading.
-    Nothing { above: Slot },
+    Nothing {
+        above: Slot,
+    },
     /// Requests a byte range of an image.
-    Read { name: Name, offset: u64, len: u32 },
+    Read {
+        name: Name,
+        offset: u64,
+        len: u32,
+    },
     /// Answers a `Read`.
-    Chunk { name: Name, offset: u64, bytes: Bytes },
-    /// Reports that the snapshot is not, or no longer, available from this node.
-    Gone { name: Name },
+    Chunk {
+        name: Name,
+        offset: u64,
+        bytes: Bytes,
+    },
+    /// Reports that the snapshot is not, or no longer, available from this node. From a receiver, it
+    /// closes a view.
+    Gone {
+        name: Name,
+    },
     /// Answers an `Ask`: this node makes an image for as long as the request is repeated.
     /// `bytes` estimates its size, or is 0.
-    Preparing { bytes: u64 },
+    Preparing {
+        bytes: u64,
+    },
+    AskCopy(CopyRequest),
+    /// Offers a view. The length estimates the whole state, and the digest is the request's token.
+    OfferCopy(SnapshotMeta),
+    /// Answers a `Read` beyond the end of a view.
+    End {
+        name: Name,
+        total: Total,
+    },
 }
 
 /// Encodes a frame as a list of buffers.
@@ -64,6 +104,9 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
         SnapshotFrame::Chunk { .. } => 5,
         SnapshotFrame::Gone { .. } => 6,
         SnapshotFrame::Preparing { .. } => 7,
+        SnapshotFrame::AskCopy(_) => 8,
+        SnapshotFrame::OfferCopy(_) => 9,
+        SnapshotFrame::End { .. } => 10,
     };
 
     let mut head = BytesMut::with_capacity(CHUNK_HEAD_LEN);
@@ -83,7 +126,9 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
             let none = Name { slot: Slot::ZERO, digest: ImageDigest(0) };
             put_name(&mut head, wanted.as_ref().unwrap_or(&none));
         }
-        SnapshotFrame::Offer(meta) => return vec![head.freeze(), encode_snapshot_meta(meta)],
+        SnapshotFrame::Offer(meta) | SnapshotFrame::OfferCopy(meta) => {
+            return vec![head.freeze(), encode_snapshot_meta(meta)];
+        }
         SnapshotFrame::Nothing { above } => head.put_u64_le(above.number()),
         SnapshotFrame::Read { name, offset, len } => {
             put_name(&mut head, name);
@@ -104,6 +149,19 @@ pub(crate) fn encode(group: GroupId, frame: &SnapshotFrame) -> Vec<Bytes> {
         }
         SnapshotFrame::Gone { name } => put_name(&mut head, name),
         SnapshotFrame::Preparing { bytes } => head.put_u64_le(*bytes),
+        SnapshotFrame::AskCopy(request) => {
+            head.put_u64_le(request.above.number());
+            head.put_u128_le(request.token.0);
+            head.put_u64_le(request.discards.number());
+            head.put_u8(request.may_stage.into());
+            head.put_u32_le(request.holdings.len() as u32);
+            head.put_slice(&request.holdings);
+        }
+        SnapshotFrame::End { name, total } => {
+            put_name(&mut head, name);
+            head.put_u64_le(total.bytes);
+            head.put_u128_le(total.digest.0);
+        }
     }
     vec![head.freeze()]
 }
@@ -123,12 +181,12 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
             let none = name == Name { slot: Slot::ZERO, digest: ImageDigest(0) };
             SnapshotFrame::Ask { above, wanted: (!none).then_some(name) }
         }
-        2 => {
+        2 | 9 => {
             let meta = decode_snapshot_meta(&core::mem::take(rest)).ok()?;
             if meta.group != group {
                 return None;
             }
-            SnapshotFrame::Offer(meta)
+            if kind == 2 { SnapshotFrame::Offer(meta) } else { SnapshotFrame::OfferCopy(meta) }
         }
         3 => SnapshotFrame::Nothing { above: Slot::new(number(rest)?) },
         4 => {
@@ -150,9 +208,29 @@ pub(crate) fn decode(group: GroupId, mut bytes: Bytes) -> Option<SnapshotFrame> 
         }
         6 => SnapshotFrame::Gone { name: name(rest)? },
         7 => SnapshotFrame::Preparing { bytes: number(rest)? },
+        8 => SnapshotFrame::AskCopy(copy_request(rest)?),
+        10 => {
+            let name = name(rest)?;
+            SnapshotFrame::End {
+                name,
+                total: Total { bytes: number(rest)?, digest: digest(rest)? },
+            }
+        }
         _ => return None,
     };
     rest.is_empty().then_some(frame)
+}
+
+fn copy_request(rest: &mut Bytes) -> Option<CopyRequest> {
+    let above = Slot::new(number(rest)?);
+    let token = digest(rest)?;
+    let discards = Slot::new(number(rest)?);
+    let [may_stage] = take(rest)?;
+    let len = u32::from_le_bytes(take(rest)?) as usize;
+
+    let holdings = core::mem::take(rest);
+    let is_valid = may_stage <= 1 && holdings.len() == len && len <= HOLDINGS_BYTES_MAX;
+    is_valid.then_some(CopyRequest { above, token, discards, may_stage: may_stage == 1, holdings })
 }
 
 fn take<const N: usize>(rest: &mut Bytes) -> Option<[u8; N]> {
@@ -167,7 +245,11 @@ fn number(rest: &mut Bytes) -> Option<u64> {
 
 fn name(rest: &mut Bytes) -> Option<Name> {
     let slot = Slot::new(number(rest)?);
-    Some(Name { slot, digest: ImageDigest(u128::from_le_bytes(take(rest)?)) })
+    Some(Name { slot, digest: digest(rest)? })
+}
+
+fn digest(rest: &mut Bytes) -> Option<ImageDigest> {
+    take(rest).map(u128::from_le_bytes).map(ImageDigest)
 }
 
 #[cfg(test)]

@@ -14,13 +14,13 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::stream::{self, StreamExt};
 use paxos_core::ids::{LogClock, Slot};
-use paxos_core::port::SnapshotReader;
+use paxos_core::port::{SnapshotReader, StorageError};
 use paxos_core::session::{Bounds, SessionTable};
 use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
 use paxos_core::value::Level;
 
 use crate::blocking::spawn_blocking;
-use crate::machine::{SnapshotError, SnapshotStream};
+use crate::machine::{SnapshotError, SnapshotStream, catalog};
 
 const MAGIC: [u8; 8] = *b"PAXIMAGE";
 const VERSION: u16 = 1;
@@ -76,6 +76,24 @@ impl Head {
         out.put_u64_le(self.table.len() as u64);
         out.put_slice(&self.table);
         out.freeze()
+    }
+
+    /// Returns the metadata and the bytes of the snapshot that consists of this head.
+    pub(crate) fn to_shallow(&self, meta: SnapshotMeta) -> (SnapshotMeta, Bytes) {
+        let bytes = self.encode();
+        let mut hasher = ImageHasher::new();
+        hasher.update(&bytes);
+        (SnapshotMeta { bytes: hasher.len(), digest: hasher.finish(), ..meta }, bytes)
+    }
+
+    /// Fails unless a state machine of the level `machine` can read the image.
+    pub(crate) fn check_level(&self, machine: u32) -> Result<(), SnapshotError> {
+        // The caller checks whether it runs the catalog.
+        let known = Level { library: self.level.library.min(catalog::LEVEL), machine };
+        if !known.covers(self.level) {
+            return Err(SnapshotError::Level { needed: self.level, known });
+        }
+        Ok(())
     }
 
     /// Decodes the session table and checks it against `bounds`.
@@ -234,6 +252,12 @@ impl Reading {
             Ok(_) => {
                 self.over = true;
                 return Some(Err(io::Error::other("the image ends too early")));
+            }
+            // A view in a simulated process has nothing yet.
+            Err(StorageError::Io { source, .. })
+                if source.kind() == io::ErrorKind::WouldBlock && paxos_env::is_simulated() =>
+            {
+                Bytes::new()
             }
             Err(error) => {
                 self.over = true;

@@ -4,12 +4,14 @@ pub(crate) mod downloads;
 pub(crate) mod frame;
 pub(crate) mod image;
 pub(crate) mod log_bytes;
+pub(crate) mod mark;
 pub(crate) mod pins;
 pub(crate) mod rate_limit;
 pub(crate) mod receive;
 pub(crate) mod retry;
 pub(crate) mod send;
 pub(crate) mod status;
+pub(crate) mod view;
 
 #[cfg(test)]
 pub(crate) mod tests {

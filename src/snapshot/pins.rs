@@ -26,6 +26,8 @@ enum Stage {
     Waiting { above: Slot },
     /// It downloads or restores the image of this slot.
     Loading { slot: Slot },
+    /// It reads a view of this slot.
+    Streaming { slot: Slot },
     /// It fetches the log, which ended at `target` at the last check.
     Fetching { prefix: Slot, target: Slot },
 }
@@ -67,9 +69,35 @@ impl Pins {
 
     /// Records that a peer was offered an image, or reads it.
     pub(crate) fn on_transfer(&mut self, peer: ReplicaId, meta: &SnapshotMeta, now: Time) {
-        let restoring = Duration::from_secs(meta.bytes / RESTORE_BYTES_PER_SECOND);
+        self.pin(peer, Stage::Loading { slot: meta.slot }, meta.bytes, now);
+    }
+
+    /// Keeps the log after a view that was opened for a peer.
+    pub(crate) fn on_view(&mut self, peer: ReplicaId, meta: &SnapshotMeta, now: Time) {
+        self.pin(peer, Stage::Streaming { slot: meta.slot }, meta.bytes, now);
+    }
+
+    /// Extends the pin of a view, unless it was released.
+    pub(crate) fn on_view_read(&mut self, peer: ReplicaId, meta: &SnapshotMeta, now: Time) {
+        if self.is_streaming(peer) {
+            self.on_view(peer, meta, now);
+        }
+    }
+
+    pub(crate) fn on_view_closed(&mut self, peer: ReplicaId) {
+        if self.is_streaming(peer) {
+            self.by_peer.remove(&peer);
+        }
+    }
+
+    fn is_streaming(&self, peer: ReplicaId) -> bool {
+        self.by_peer.get(&peer).is_some_and(|pin| matches!(pin.stage, Stage::Streaming { .. }))
+    }
+
+    fn pin(&mut self, peer: ReplicaId, stage: Stage, bytes: u64, now: Time) {
+        let restoring = Duration::from_secs(bytes / RESTORE_BYTES_PER_SECOND);
         let expires_at = now.after(IDLE_MIN + restoring);
-        self.by_peer.insert(peer, Pin { stage: Stage::Loading { slot: meta.slot }, expires_at });
+        self.by_peer.insert(peer, Pin { stage, expires_at });
     }
 
     /// Keeps a finished image for the waiting peers that can use it, until they ask again.
@@ -88,7 +116,7 @@ impl Pins {
 
         let has_advanced = match pin.stage {
             Stage::Asked { above } | Stage::Waiting { above } if prefix <= above => false,
-            Stage::Loading { slot } => prefix >= slot,
+            Stage::Loading { slot } | Stage::Streaming { slot } => prefix >= slot,
             Stage::Fetching { prefix: before, target } if prefix < target => prefix > before,
             Stage::Asked { .. } | Stage::Waiting { .. } | Stage::Fetching { .. } => {
                 self.by_peer.remove(&peer);
@@ -136,7 +164,9 @@ impl Pins {
         let slots = self.by_peer.values().filter_map(|pin| match pin.stage {
             Stage::Asked { .. } => None,
             Stage::Waiting { .. } => building,
-            Stage::Loading { slot } | Stage::Fetching { prefix: slot, .. } => Some(slot),
+            Stage::Loading { slot }
+            | Stage::Streaming { slot }
+            | Stage::Fetching { prefix: slot, .. } => Some(slot),
         });
         slots.filter(|slot| *slot >= trimmed).min()
     }

@@ -10,6 +10,8 @@
 //! 3. Only requested bytes are written, in order and once each.
 //! 4. A snapshot is installed only after all of it is durable.
 
+mod streamed;
+
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +19,8 @@ use bytes::Bytes;
 use paxos_core::ids::{ReplicaId, Slot, Time};
 use paxos_core::snapshot::SnapshotMeta;
 
+pub(crate) use self::streamed::COPY_SILENCES;
+use self::streamed::{CHUNK_BYTES_MAX, Streamed};
 use crate::snapshot::frame::{Name, SnapshotFrame};
 use crate::snapshot::rate_limit::{RateLimiter, SharedRate};
 use crate::snapshot::retry::Retry;
@@ -96,6 +100,8 @@ struct Pulling {
 #[derive(Debug)]
 pub(crate) struct Receiver {
     state: State,
+    /// Present while the download is a peer's view.
+    streamed: Option<Streamed>,
     /// The snapshot that was partly downloaded in an earlier incarnation or from an unresponsive
     /// peer.
     part: Option<Name>,
@@ -117,6 +123,7 @@ impl Receiver {
     pub(crate) fn new(chunk_bytes: usize, bytes_per_second: u64, patience: Duration) -> Self {
         Self {
             state: State::Idle,
+            streamed: None,
             part: None,
             lacking: BTreeSet::new(),
             preparer: None,
@@ -147,6 +154,10 @@ impl Receiver {
     /// Handles the replica's request for a snapshot above `above` from `from`. The replica repeats
     /// the request, rotating through its peers.
     pub(crate) fn wanted(&mut self, from: ReplicaId, above: Slot, now: Time) {
+        if self.streamed.is_some() {
+            return;
+        }
+
         let from = self.preparer(now).unwrap_or(from);
         let silence = self.patience * SILENCES;
         match &mut self.state {
@@ -264,7 +275,10 @@ impl Receiver {
             // Expire the timeouts, so that another peer, or this one after reconnecting, can resume
             // at once.
             State::Pulling(pulling) if pulling.from == peer => {
-                pulling.heard = Time::from_nanos(0);
+                // No other peer can continue a view, so its sender gets time to reconnect.
+                if self.streamed.is_none() {
+                    pulling.heard = Time::from_nanos(0);
+                }
                 for (_, asked) in pulling.on_way.values_mut() {
                     *asked = Time::from_nanos(0);
                 }
@@ -356,7 +370,8 @@ impl Receiver {
     /// Retries timed-out requests and requests further chunks.
     fn pull(&mut self, now: Time) {
         let patience = self.patience;
-        let chunk_bytes = self.chunk_bytes;
+        let chunk_bytes_max = if self.streamed.is_some() { CHUNK_BYTES_MAX } else { usize::MAX };
+        let chunk_bytes = self.chunk_bytes.min(chunk_bytes_max);
         let weight = if self.is_applying { WEIGHT_BESIDE_LOG } else { 1 };
         let State::Pulling(pulling) = &mut self.state else { return };
 
@@ -452,6 +467,10 @@ impl Receiver {
     /// meanwhile. Otherwise the download could hang: the sender may never answer, and a replica
     /// that has caught up no longer asks for a snapshot from another peer.
     pub(crate) fn tend(&mut self, committed: Slot, applied: Slot, now: Time) {
+        if self.streamed.is_some() {
+            return self.tend_copy(now);
+        }
+
         self.is_applying = applied < committed;
         if let State::Holding { meta, .. } | State::Pulling(Pulling { meta, .. }) = &self.state
             && meta.slot <= committed
@@ -511,7 +530,8 @@ impl Receiver {
 
         let from = *from;
         let slot = meta.slot;
-        let bytes = meta.bytes;
+        let estimate = self.streamed.as_ref().filter(|_| meta.bytes == u64::MAX);
+        let bytes = estimate.map_or(meta.bytes, |streamed| streamed.state_bytes.max(held));
         Some(Receiving { from, slot, held_bytes: held, bytes })
     }
 }

@@ -188,6 +188,13 @@ impl Senders {
 
     /// Queues the reply for a completed read. `bytes` is `None` if the read failed.
     pub(crate) fn was_read(&mut self, wanted: &Wanted, bytes: Option<Bytes>) {
+        let name = Name::of(&wanted.meta);
+        let chunk = |bytes| SnapshotFrame::Chunk { name, offset: wanted.offset, bytes };
+        self.reply(wanted, Some(bytes.map_or(SnapshotFrame::Gone { name }, chunk)));
+    }
+
+    /// Ends a read, and queues its reply if it has one.
+    pub(crate) fn reply(&mut self, wanted: &Wanted, frame: Option<SnapshotFrame>) {
         let Some(session) = self.sessions.get_mut(&wanted.to) else { return };
         // The peer may have switched to another snapshot meanwhile.
         if session.meta != wanted.meta {
@@ -195,15 +202,14 @@ impl Senders {
         }
 
         session.under_way = false;
-        let name = Name::of(&wanted.meta);
-        let frame = if let Some(bytes) = bytes {
-            session.reached = session.reached.max(wanted.offset + bytes.len() as u64);
-            SnapshotFrame::Chunk { name, offset: wanted.offset, bytes }
-        } else {
-            session.reads.clear();
-            SnapshotFrame::Gone { name }
-        };
-        session.ready.push_back(frame);
+        match &frame {
+            Some(SnapshotFrame::Chunk { offset, bytes, .. }) => {
+                session.reached = session.reached.max(offset + bytes.len() as u64);
+            }
+            Some(SnapshotFrame::Gone { .. }) => session.reads.clear(),
+            _ => {}
+        }
+        session.ready.extend(frame);
     }
 
     /// Passes queued frames to `send`, which returns whether it accepted the frame.

@@ -12,6 +12,7 @@
 //! - Requests time out even while the state machine is working, as long as it yields.
 
 mod audit;
+mod copies;
 mod images;
 mod inbox;
 mod memory;
@@ -30,6 +31,7 @@ use paxos_core::value::{Level, Value};
 use tokio::sync::mpsc;
 
 use self::audit::Auditee;
+pub(crate) use self::copies::{overwrite, sync_restored};
 pub(crate) use self::images::restore_image;
 pub(crate) use self::inbox::SWEEP_INTERVAL;
 use self::inbox::{ApplyInbox, Sweeping, Work};
@@ -42,6 +44,7 @@ use crate::machine::{Batch, StateMachine};
 use crate::mailbox::{ApplyReceiver, SlotDigest, WorkerEvent};
 use crate::pipeline::session::RequestPosition;
 use crate::shared::Shared;
+use crate::snapshot::mark::Mark;
 use crate::wire::replay::{self, Stack};
 use crate::worker::dedup::{Dedup, Disposition, SessionState, Unsupported};
 
@@ -51,8 +54,12 @@ pub(crate) type SessionObserver = Box<dyn FnMut(Slot, &SessionTable) + Send>;
 /// The state of the apply task.
 pub(crate) struct Applier<M: StateMachine> {
     machine: M,
-    /// The state machine's own applied slot at startup.
+    /// The state machine's own applied slot at startup, or after a copy. Zero while it is incomplete.
     included: Slot,
+    /// Present if the state can be replaced in place.
+    pub(crate) mark: Option<Mark>,
+    /// The work that waits for an incomplete state. The replica's apply window limits it.
+    parked: Vec<Work>,
     pub(crate) dedup: Dedup,
     /// Used only by the simulator.
     pub(crate) observer: Option<SessionObserver>,
@@ -95,6 +102,8 @@ impl<M: StateMachine> Applier<M> {
             memory: StateMemory::new(&machine, &inbox.shared.meters.memory),
             machine,
             included,
+            mark: None,
+            parked: Vec::new(),
             dedup,
             observer: None,
             codec,
@@ -160,6 +169,9 @@ impl<M: StateMachine> Applier<M> {
             match work {
                 // A snapshot restored in the meantime includes this slot.
                 Work::Value(slot, _) if slot <= self.applied => continue,
+                work @ (Work::Value(..) | Work::Sync) if self.inbox.shared.is_incomplete() => {
+                    self.parked.push(work);
+                }
                 Work::Value(slot, value) => self.apply_value(slot, &value).await?,
                 Work::Image { above } => self.send_image(above).await?,
                 Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
@@ -167,6 +179,7 @@ impl<M: StateMachine> Applier<M> {
                 Work::Sync => self.begin_sync()?,
                 Work::Synced(slot, result) => self.end_sync(slot, result)?,
                 Work::Restore(meta, image) => self.restore(meta, image).await?,
+                Work::Copy(job) => Box::pin(self.work_on_copy(*job)).await?,
             }
 
             self.inbox.release();

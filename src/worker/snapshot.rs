@@ -94,9 +94,22 @@ impl SnapshotWorker {
                 Some(SnapshotEvent::Made(Err(error.to_string())))
             }
             SnapshotJob::SaveShallow(meta, head) => {
-                self.readers.retain(|_, (name, _)| name.slot != meta.slot);
-                let saved = self.store.save_shallow(&meta, head).map(|()| meta);
-                Some(SnapshotEvent::SavedShallow(saved.map_err(|error| error.to_string())))
+                Some(SnapshotEvent::SavedShallow(self.save_shallow(meta, head)))
+            }
+            SnapshotJob::SaveCopied(meta, head) => {
+                Some(SnapshotEvent::SavedCopied(self.save_shallow(meta, head)))
+            }
+            SnapshotJob::PollView { id, view, request, waker } => {
+                Some(SnapshotEvent::ViewPolled(id, view.poll(request, &waker)))
+            }
+            SnapshotJob::CloseViews(views, cause) => {
+                for view in views {
+                    view.close(cause.clone());
+                }
+                None
+            }
+            SnapshotJob::MeasureSpace => {
+                Some(SnapshotEvent::Space(self.store.free_bytes().unwrap_or(u64::MAX)))
             }
             SnapshotJob::Hold { meta, others_bytes } => {
                 Some(match self.hold(&meta, others_bytes) {
@@ -109,18 +122,7 @@ impl SnapshotWorker {
                 check_space(self.store.as_ref(), more_bytes, image_bytes).ok()?;
                 Some(SnapshotEvent::HasSpace)
             }
-            SnapshotJob::Write(bytes) => {
-                // After a failure the writer is gone, and chunks still queued are dropped.
-                let (name, writer) = self.receiving.as_mut()?;
-                let name = *name;
-                Some(match write_by_steps(writer.as_mut(), &bytes) {
-                    Ok(()) => SnapshotEvent::Written(name, writer.held()),
-                    Err(error) => {
-                        self.receiving = None;
-                        SnapshotEvent::Failed(name, error)
-                    }
-                })
-            }
+            SnapshotJob::Write(bytes) => self.write(&bytes),
             SnapshotJob::Finish(meta) => {
                 let (_, writer) = self.receiving.take()?;
                 let result = writer.finish(&meta);
@@ -134,13 +136,7 @@ impl SnapshotWorker {
                 let bytes = self.read(&request);
                 Some(SnapshotEvent::Read(request, bytes))
             }
-            SnapshotJob::Open(meta) => {
-                let opened = self.store.open(&meta);
-                let opened = opened.map(|reader| {
-                    reader.map(|reader| Image(image::stream(reader, &meta, self.read_mode)))
-                });
-                Some(SnapshotEvent::Opened(meta, opened))
-            }
+            SnapshotJob::Open(meta) => Some(self.stream(meta)),
             SnapshotJob::Remove(below) => Some(SnapshotEvent::Removed(self.remove(below))),
             SnapshotJob::Lend(meta, reply_tx) => {
                 // The caller may have given up.
@@ -154,6 +150,31 @@ impl SnapshotWorker {
                 None
             }
         }
+    }
+
+    fn save_shallow(&mut self, meta: SnapshotMeta, head: Bytes) -> Result<SnapshotMeta, String> {
+        self.readers.retain(|_, (name, _)| name.slot != meta.slot);
+        self.store.save_shallow(&meta, head).map(|()| meta).map_err(|error| error.to_string())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Option<SnapshotEvent> {
+        // After a failure the writer is gone, and chunks still queued are dropped.
+        let (name, writer) = self.receiving.as_mut()?;
+        let name = *name;
+        Some(match write_by_steps(writer.as_mut(), bytes) {
+            Ok(()) => SnapshotEvent::Written(name, writer.held()),
+            Err(error) => {
+                self.receiving = None;
+                SnapshotEvent::Failed(name, error)
+            }
+        })
+    }
+
+    fn stream(&mut self, meta: SnapshotMeta) -> SnapshotEvent {
+        let opened = self.store.open(&meta);
+        let opened = opened
+            .map(|reader| reader.map(|reader| Image(image::stream(reader, &meta, self.read_mode))));
+        SnapshotEvent::Opened(meta, opened)
     }
 
     fn open(&mut self, meta: SnapshotMeta) -> Result<OpenSnapshot, String> {

@@ -20,12 +20,21 @@ pub(in crate::driver) struct Download {
     pub(in crate::driver) short_since: Option<Time>,
 }
 
+impl Download {
+    /// Returns whether a staged image is known not to fit.
+    pub(super) fn is_short(&self, now: Time) -> bool {
+        self.short_since.is_some_and(|since| now.since(since) < SHORTAGE_MEMORY)
+    }
+}
+
 impl Snapshots {
     /// Returns whether the disk and the host's other downloads allow a request for an image.
     pub(in crate::driver) fn may_ask(&mut self, now: Time) -> bool {
-        if self.download.short_since.is_some_and(|since| now.since(since) < SHORTAGE_MEMORY) {
+        if self.download.is_short(now) {
             self.jobs_tx.iter().for_each(|jobs_tx| jobs_tx.push(SnapshotJob::CheckSpace));
-            return false;
+            if !self.incoming.is_enabled {
+                return false;
+            }
         }
         self.may_download(self.download.expected_bytes)
     }
@@ -41,7 +50,9 @@ impl Snapshots {
 
     /// Handles a peer's reply that it will make an image of about this size if it is asked again.
     pub(in crate::driver) fn on_preparing(&mut self, from: ReplicaId, bytes: u64, now: Time) {
-        if self.may_download(bytes) {
+        if self.incoming.is_from(from) {
+            self.receiver.copy_is_delayed(now);
+        } else if self.may_download(bytes) {
             self.receiver.preparing(from, now);
         } else {
             self.receiver.refused(from);

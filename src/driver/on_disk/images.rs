@@ -102,25 +102,48 @@ impl<W: Waiter> Driver<W> {
             return answer;
         }
 
-        // The peer may be too far behind to vote for the slots that an image must include. It asks
-        // again, and meanwhile tries the others.
-        if self.intake.reported < snapshots.included {
-            self.replica.commit_reproposed(snapshots.included, now);
+        if !self.has_state_above(above, now) || !self.snapshots.maker.retry.is_due(now) {
             return nothing;
         }
 
-        if self.intake.reported <= above || !snapshots.maker.retry.is_due(now) {
-            return nothing;
-        }
+        let Some(on_disk) = &mut self.snapshots.on_disk else { return nothing };
         on_disk.pins.on_request(from, above, now);
         let preparing = SnapshotFrame::Preparing { bytes: on_disk.state_bytes };
         // Rule U5.
         if self.releases.knows(from, PREPARING) { preparing } else { nothing }
     }
 
+    /// Returns whether this node can copy a state of a slot above `above`.
+    pub(super) fn has_state_above(&mut self, above: Slot, now: Time) -> bool {
+        // The peer may be too far behind to vote for the slots that an image must include. It asks
+        // again, and meanwhile tries the others.
+        if self.intake.reported < self.snapshots.included {
+            self.replica.commit_reproposed(self.snapshots.included, now);
+            return false;
+        }
+        self.intake.reported > above && !self.is_replacing_state()
+    }
+
+    /// Gives each backup its views, if the state machine streams.
+    fn stream_backups(&mut self) {
+        let is_replacing_state = self.is_replacing_state();
+        let snapshots = &mut self.snapshots;
+        let Some(on_disk) = &mut snapshots.on_disk else { return };
+
+        if is_replacing_state {
+            on_disk.fail_backups("this replica is receiving a copy of the state");
+        } else if snapshots.views.is_enabled && self.intake.reported >= snapshots.included {
+            for (_, request) in core::mem::take(&mut on_disk.backups) {
+                self.open_views_for_backup(request);
+            }
+        }
+    }
+
     /// Hands the newest image to those who wait for it, and begins or cancels the next one.
     pub(in crate::driver) fn tend_images(&mut self, now: Time) {
         self.hand_out_image();
+        self.stream_backups();
+
         let snapshots = &mut self.snapshots;
         let Some(on_disk) = &mut snapshots.on_disk else { return };
         if on_disk.failed_at.take_if(|at| now.since(*at) >= FAILURE_MEMORY).is_some() {
@@ -209,7 +232,7 @@ impl<W: Waiter> Driver<W> {
         let Some(cause) = failure else { return self.shared.problems.clear(IMAGE_FAILED) };
         self.shared.problems.report(Problem::warning(
             IMAGE_FAILED,
-            format!("cannot store a full image, which backups and new replicas need: {cause}"),
+            format!("cannot copy the state, which backups and new replicas need: {cause}"),
             "correct the cause; a replica tries again by itself",
         ));
     }

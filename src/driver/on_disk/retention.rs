@@ -56,7 +56,10 @@ impl<W: Waiter> Driver<W> {
             on_disk.pins.release();
             on_disk.releases = on_disk.releases.saturating_add(1);
         }
-        snapshots.senders.retain(|peer| on_disk.pins.images().any(|(reader, _)| reader == peer));
+        snapshots.senders.retain(|peer| {
+            snapshots.views.meta_for(peer).is_some()
+                || on_disk.pins.images().any(|(reader, _)| reader == peer)
+        });
     }
 
     /// Returns the lowest prefix of a member that should catch up from the log.

@@ -1,7 +1,7 @@
 //! Makes shallow snapshots: takes the head, waits for the state machine's sync, and stores the head.
 
 use paxos_core::ids::{Slot, Time};
-use paxos_core::snapshot::{ImageHasher, SnapshotMeta};
+use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::trace::Event;
 
 use crate::driver::Driver;
@@ -15,6 +15,10 @@ use crate::snapshot::status::SnapshotInfo;
 impl<W: Waiter> Driver<W> {
     /// Begins a shallow snapshot if one was requested or is due.
     pub(in crate::driver) fn sync_if_due(&mut self, now: Time) {
+        if self.is_replacing_state() {
+            return;
+        }
+
         let is_due = self.is_sync_due(now);
         let Some(on_disk) = &mut self.snapshots.on_disk else { return };
         let maker = &mut on_disk.maker;
@@ -56,14 +60,10 @@ impl<W: Waiter> Driver<W> {
     /// Describes the snapshot now, while the memberships and the history digest of its slot are
     /// still known.
     pub(in crate::driver) fn on_sync_began(&mut self, head: &Head, state_bytes: u64) {
-        let Some(mut meta) = self.describe_snapshot(head) else { return };
+        let Some(meta) = self.describe_snapshot(head) else { return };
         let Some(on_disk) = &mut self.snapshots.on_disk else { return };
 
-        let head = head.encode();
-        let mut hasher = ImageHasher::new();
-        hasher.update(&head);
-        meta.bytes = hasher.len();
-        meta.digest = hasher.finish();
+        let (meta, head) = head.to_shallow(meta);
         on_disk.state_bytes = state_bytes;
         on_disk.syncing = Some((meta.clone(), head));
 

@@ -283,7 +283,11 @@ impl Pool {
                 let is_shallow = task.is_on_disk
                     && matches!(
                         turn,
-                        Turn::Job(SnapshotJob::SaveShallow(..) | SnapshotJob::SaveNote(_))
+                        Turn::Job(
+                            SnapshotJob::SaveShallow(..)
+                                | SnapshotJob::SaveCopied(..)
+                                | SnapshotJob::SaveNote(_)
+                        )
                     );
                 if is_shallow && let Some(helper) = self.start_helper(scope) {
                     // Cannot fail: the helper waits for its turn.

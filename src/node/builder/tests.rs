@@ -101,9 +101,15 @@ async fn goes_on_from(applied: u64, trimmed: u64, refuses: &[u64]) -> Result<u64
     let mut machine = Picky { state: Vec::new(), refuses: refuses.to_vec(), applied };
     let (store, mut recovered) = session_state(trimmed);
     let bounds = Bounds::default();
-    let restored =
-        restore_at_startup(Some(store), &mut recovered, &mut machine, bounds, ReadMode::Inline)
-            .await?;
+    let restored = restore_at_startup(
+        Some(store),
+        &mut recovered,
+        &mut machine,
+        None,
+        bounds,
+        ReadMode::Inline,
+    )
+    .await?;
     let slot = recovered.snapshot.unwrap().slot;
     assert_eq!(machine.state, [slot.number() as u8; 4]);
 

@@ -72,7 +72,7 @@ pub(crate) async fn answer_call(backups: Arc<Backups>, call: Incoming) {
         }
         Ok(Call::Read { image }) => backups.open_images.read(image).await,
         Ok(Call::Probe(group)) => Ok(encode(&lost_groups::probe(groups, group))),
-        Ok(Call::Damaged) => Ok(encode(&groups.damaged_groups())),
+        Ok(Call::Damaged) => Ok(encode(&lost_groups::unusable_here(groups))),
         Ok(Call::Writing) => Ok(encode(&backups.writing().prefixes)),
         Ok(Call::Recover(group)) => {
             lost_groups::replace_with_survivor(&backups, group).await.map(|new| encode(&new))

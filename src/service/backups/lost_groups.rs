@@ -37,6 +37,10 @@ enum Seed {
 /// Returns the state of this host's replica, unless it has none that has received any data.
 pub(super) fn probe(groups: &Groups, group: GroupId) -> Option<ReplicaState> {
     let node = groups.running(group)?.shared();
+    if node.is_incomplete() {
+        return None;
+    }
+
     let status = node.status().replica;
     let state = ReplicaState {
         has_leader: Diagnosis::of(&node).leader == LeaderContact::Connected,
@@ -50,6 +54,13 @@ pub(super) fn probe(groups: &Groups, group: GroupId) -> Option<ReplicaState> {
 
 /// The replicas whose on-disk state is unusable, by group and host. They count as lost.
 type Damaged = BTreeSet<(GroupId, ReplicaId)>;
+
+/// Returns the groups whose state on this host is damaged or incomplete.
+pub(super) fn unusable_here(groups: &Groups) -> BTreeSet<GroupId> {
+    let mut all: BTreeSet<_> = groups.catalog().entries().map(|(group, _)| group).collect();
+    all.retain(|group| groups.running(*group).is_some_and(|node| node.shared().is_incomplete()));
+    &all | &groups.damaged_groups()
+}
 
 async fn find_damaged(state: &State, groups: &Groups) -> Damaged {
     let mut damaged = Damaged::new();

@@ -23,6 +23,7 @@ pub(super) mod restore;
 mod restore_source;
 mod resume;
 pub(super) mod schedule;
+mod small_disk;
 mod stored_catalog;
 mod survivors;
 mod take;

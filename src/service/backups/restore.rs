@@ -9,11 +9,12 @@ use paxos_core::membership::{Member, Membership};
 use paxos_core::port::Format;
 use paxos_env::fs;
 
-use super::GROUP_ZERO;
 use super::layout::{COPY_DIR, FirstLog, Layout, RESTORE_DIR, group_file};
+use super::{GROUP_ZERO, small_disk};
 use crate::archive::{ArchiveError, BackupOptions, Destination, StoredBackup};
 use crate::backup::bootstrap::Bootstrapper;
-use crate::backup::{Backup, BackupError, Progress};
+use crate::backup::{Backup, BackupError, Progress, state_files};
+use crate::node::NodeIdentity;
 use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, PENDING, Record, create_durably};
 use crate::service::error::ServiceError;
@@ -38,7 +39,7 @@ pub fn restore(backup: &Backup, dir: &Path, address: &str) -> Result<ClusterId, 
 }
 
 /// Like [`restore`], for the backup of a whole cluster. The directory needs space for all of it,
-/// and for a second copy of its largest group.
+/// and for a second copy of its largest group, unless that has its state on disk.
 ///
 /// It waits out an outage of the destination, and a repeated call continues its downloads.
 ///
@@ -66,7 +67,6 @@ async fn download(
     progress: &Progress,
 ) -> Result<StoredBackup, ArchiveError> {
     let destination = Destination::open(&dir.to_string_lossy(), &BackupOptions::default())?;
-    progress.set_step(format!("fetching and verifying {} MiB", backup.manifest().bytes() >> 20));
     backup.for_restore(progress).copy_to(&destination).await
 }
 
@@ -85,6 +85,19 @@ fn clear_except(dir: &Path, kept: &Path) -> io::Result<()> {
         }
     }
     fs::sync_dir(dir)
+}
+
+/// Deletes the downloads of an earlier attempt that are of no use, and returns whether the backup
+/// must be restored in parts.
+fn make_room(dir: &Path, backup: &StoredBackup, has_dump: bool) -> io::Result<bool> {
+    let kept = dir.join(backup.id().to_string());
+    clear_except(dir, &kept)?;
+
+    let needs_parts = small_disk::is_small(dir, &kept, backup.manifest())? && !has_dump;
+    if needs_parts {
+        state_files::delete(&kept);
+    }
+    Ok(needs_parts)
 }
 
 /// What a backup says about itself.
@@ -139,6 +152,7 @@ impl RestoreOrder {
         let format = Format { cluster, group: GROUP_ZERO, replica, membership };
 
         let home = dir.join(PENDING);
+        state_files::delete(&home.join(state_files::ROOT));
         let files = home.join(RESTORE_DIR);
         clear_except(&files, &files.join(COPY_DIR)).map_err(|error| directory.failed(&error))?;
 
@@ -249,11 +263,19 @@ impl RestoreOrder {
         };
         self.replaces_source_of(backup);
 
-        // An earlier attempt may have begun to download another backup.
         let dir = self.home.join(RESTORE_DIR).join(COPY_DIR);
-        let kept = dir.join(backup.id().to_string());
-        let cleared = blocking(move || Ok(clear_except(&dir, &kept).map(|()| dir))).await?;
-        let dir = cleared.map_err(|error| self.directory.failed(&error))?;
+        let making_room = {
+            let dir = dir.clone();
+            let backup = backup.clone();
+            let has_dump = contents.layout.has_dump;
+            blocking(move || Ok(make_room(&dir, &backup, has_dump)))
+        };
+        let needs_parts = making_room.await?.map_err(|error| self.directory.failed(&error))?;
+
+        progress.set_step(format!("fetching and verifying {} MiB", manifest.bytes() >> 20));
+        if needs_parts {
+            return Box::pin(self.restore_in_parts(backup, contents, progress)).await;
+        }
 
         let copy = download(backup, &dir, progress).await;
         let copy = copy.map_err(|error| ServiceError::Backup(error.to_string()))?;
@@ -267,6 +289,24 @@ impl RestoreOrder {
             // If this fails, the file goes when the restore is finished.
             let _removed = fs::remove_file(path);
             Ok(())
+        };
+        blocking(move || self.create(contents, &progress, move_group)).await
+    }
+
+    async fn restore_in_parts(
+        self,
+        backup: &StoredBackup,
+        contents: Contents,
+        progress: &Progress,
+    ) -> Result<ClusterId, ServiceError> {
+        let backup = backup.for_restore(progress);
+        let home = self.home.clone();
+        small_disk::download(&backup, &home).await.map_err(ServiceError::Backup)?;
+
+        let main = NodeIdentity::of(&self.format);
+        let progress = progress.clone();
+        let move_group = move |group, sink: &mut Bootstrapper<'_>| {
+            small_disk::move_group(&home, backup.manifest(), NodeIdentity { group, ..main }, sink)
         };
         blocking(move || self.create(contents, &progress, move_group)).await
     }

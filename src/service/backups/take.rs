@@ -4,6 +4,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, stream};
 use paxos_core::codec::decode_snapshot_meta;
@@ -155,11 +156,21 @@ impl Job<'_> {
             cluster_name: self.groups.settings.cluster_name.clone(),
             codec: self.backups.state.codec.to_owned(),
             files,
+            on_disk: self.on_disk(&layout),
             layout: serde_json::to_value(layout).map_err(text)?,
             lineage: serde_json::to_value(lineage).map_err(text)?,
             position: None,
             taken_millis: Some(now_millis),
         })
+    }
+
+    /// Returns the groups whose state machine has a state directory.
+    fn on_disk(&self, layout: &Layout) -> Vec<GroupId> {
+        let main = self.groups.hosts.has_state_dir.load(Ordering::Relaxed).then_some(GROUP_ZERO);
+        let is_on_disk =
+            |name: &str| self.groups.kinds.kind(name).is_ok_and(|kind| kind.is_on_disk);
+        let created = layout.groups.iter().filter(|spec| is_on_disk(&spec.kind));
+        main.into_iter().chain(created.map(|spec| spec.group)).collect()
     }
 
     async fn create(&self, name: &str, bytes_hint: u64) -> Result<Upload, String> {

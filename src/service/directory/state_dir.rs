@@ -13,11 +13,13 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use paxos_core::ids::{GroupId, ReplicaId};
+use futures::FutureExt as _;
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_env::fs;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::backup::parts::{self, PARTS};
 use crate::backup::state_files::{
     DAMAGED, OWNER, UNUSABLE, cluster_dir, delete, mark_as_managed, owner_line, replica_dir,
 };
@@ -29,11 +31,14 @@ use crate::node::{Node, NodeIdentity};
 use crate::service::directory::{REPLICA, create_durably, write_atomically};
 use crate::settings::Settings;
 use crate::shared::Shared;
+use crate::snapshot::mark::Mark;
 
 /// The error number of a failed device. It has no [`ErrorKind`].
 const EIO: i32 = 5;
 /// The subdirectory in which a failed opening function is tried again.
 const TRIAL: &str = "paxos-trial";
+/// Begins the second line of [`OWNER`], for which earlier releases and recoveries refuse the files.
+const INCOMPLETE: &str = "incomplete ";
 /// The time between two looks for deleted files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -193,17 +198,48 @@ impl StateDir {
     /// Opens the state machine off the runtime's threads, and starts its node.
     pub(crate) async fn start<M: StateMachine>(
         &self,
-        builder: GroupBuilder<M>,
+        mut builder: GroupBuilder<M>,
         open: impl Fn(&Self) -> io::Result<M> + Send + 'static,
     ) -> Result<Node<M>, HostError> {
-        let opened = self.off_runtime(|dir| dir.claim().and_then(|()| dir.open(open))).await;
-        let started = match opened.ok_or(HostError::Stopped)? {
-            Ok(machine) => builder.start(machine).await,
+        let opening = self.off_runtime(|dir| -> io::Result<_> {
+            Ok((dir.claim()?, dir.open(open)?, fs::is_present(dir.join(PARTS))))
+        });
+        let mut opened = opening.await.ok_or(HostError::Stopped)?;
+        if let Ok((None, machine, true)) = &mut opened
+            && let Err(error) = Box::pin(parts::load(self.join(PARTS), machine)).await
+        {
+            opened = Err(io::Error::other(format!(
+                "cannot load the restored backup: {error}; if a restart does not help, empty the \
+                 directories of all nodes and run `paxosctl restore` again"
+            )));
+        }
+
+        let started = match opened {
+            Ok((found, machine, _)) => {
+                builder.mark = Some(self.incomplete_mark(found));
+                builder.start(machine).await
+            }
             Err(source) => Err(StartError::OpenState { dir: self.to_path_buf(), source }.into()),
         };
 
         self.record_start(started.as_ref().map(Node::shared)).await;
         started
+    }
+
+    fn incomplete_mark(&self, found: Option<Slot>) -> Mark {
+        let dir = self.clone();
+        let write = move |slot| {
+            let dir = dir.clone();
+            async move { spawn_blocking(move || dir.write_mark(slot)).await? }.boxed()
+        };
+        Mark { found, floor: Slot::ZERO, write: Arc::new(write) }
+    }
+
+    /// Writes [`OWNER`], with or without a [`Mark`]. Blocks on the disk.
+    fn write_mark(&self, slot: Option<Slot>) -> io::Result<()> {
+        let own = owner_line(self.0.owner.expect("only a managed directory is started"));
+        let mark = slot.map(|slot| format!("{INCOMPLETE}{}\n", slot.number()));
+        write_atomically(self, OWNER, (own + &mark.unwrap_or_default()).as_bytes())
     }
 
     /// Calls `open`. Its error means damage only if it succeeds on an empty directory, because a
@@ -290,8 +326,9 @@ impl StateDir {
         }
     }
 
-    /// Creates the directory, or checks that its files may be opened. Blocks on the disk.
-    fn claim(&self) -> io::Result<()> {
+    /// Creates the directory, or checks that its files may be opened, and returns its [`Mark`].
+    /// Blocks on the disk.
+    fn claim(&self) -> io::Result<Option<Slot>> {
         let invalid = |cause| Err(io::Error::new(ErrorKind::InvalidData, cause));
         let read = |name| match fs::read_to_string(self.join(name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -309,11 +346,13 @@ impl StateDir {
         }
 
         let own = owner_line(self.0.owner.expect("only a managed directory is started"));
-        match read(OWNER)? {
-            None => write_atomically(self, OWNER, own.as_bytes()),
-            Some(found) if found == own => Ok(()),
-            Some(found) => invalid(format!("they belong to another replica ({:?})", found.trim())),
+        let Some(found) = read(OWNER)? else { return self.write_mark(None).map(|()| None) };
+        let mark = found.strip_prefix(&own).and_then(|rest| rest.strip_prefix(INCOMPLETE));
+        let mark = mark.and_then(|slot| slot.trim_end().parse().ok()).map(Slot::new);
+        if found != own && mark.is_none() {
+            return invalid(format!("they belong to another replica ({:?})", found.trim()));
         }
+        Ok(mark)
     }
 
     /// Deletes the directory of a retired replica, if it has one.

@@ -68,6 +68,7 @@ pub(crate) struct Kind {
     pub(crate) node_type: TypeId,
     pub(crate) machine_name: &'static str,
     pub(crate) is_internal: bool,
+    pub(crate) is_on_disk: bool,
     /// Returns the executor of routed requests for a node of this kind.
     pub(crate) executor: fn(&Kinds, &dyn AnyNode) -> Box<dyn Executor>,
     has_own_codec: Arc<AtomicBool>,
@@ -185,12 +186,15 @@ impl Kinds {
         configure: impl Fn(GroupBuilder<M>) -> GroupBuilder<M> + Send + Sync + 'static,
     ) -> Self {
         let open = Arc::new(open);
-        self.register(kind, move |group, builder, _, dir| {
+        let mut kinds = self.register(kind, move |group, builder, _, dir| {
             let builder = configure(builder);
             let open = Arc::clone(&open);
             let dir = dir.clone();
             async move { Ok(dir.start(builder, move |dir| open(group, dir)).await?) }
-        })
+        });
+
+        kinds.by_name.entry(kind.to_owned()).and_modify(|kind| kind.is_on_disk = true);
+        kinds
     }
 
     /// Like [`Kinds::machine`], for a state machine whose creation is asynchronous or can fail, or
@@ -282,6 +286,7 @@ impl Kinds {
             node_type: TypeId::of::<Node<M>>(),
             machine_name: type_name::<M>(),
             is_internal: self.by_name.get(kind).is_some_and(|earlier| earlier.is_internal),
+            is_on_disk: false,
             executor: executor::<M>,
             has_own_codec,
             start: Box::new(erased),
@@ -299,7 +304,7 @@ impl Kinds {
         self.kind(kind).map(|kind| &kind.start)
     }
 
-    pub(super) fn kind(&self, kind: &str) -> Result<&Kind, String> {
+    pub(crate) fn kind(&self, kind: &str) -> Result<&Kind, String> {
         let missing =
             || format!("the kind {kind:?} is not registered on this host, which has {self:?}");
         self.by_name.get(kind).ok_or_else(missing)

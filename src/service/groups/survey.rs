@@ -107,7 +107,9 @@ pub(super) fn diagnose(
 
 /// Returns whether a replica does not serve yet, but will without an operator's help.
 fn is_catching_up(replica: &Diagnosis) -> bool {
-    let is_lasting = |problem: &Problem| problem.is_unready() && problem.name != "behind";
+    let is_lasting = |problem: &Problem| {
+        problem.is_unready() && !matches!(problem.name.as_str(), "behind" | "state_incomplete")
+    };
     match replica.leader {
         LeaderContact::Connected => {
             !replica.is_caught_up && !replica.problems.iter().any(is_lasting)

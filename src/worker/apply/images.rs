@@ -7,7 +7,6 @@ use paxos_core::value::Level;
 
 use super::Applier;
 use crate::error::StopReason;
-use crate::machine::catalog;
 use crate::machine::{SnapshotError, StateMachine};
 use crate::mailbox::{Image, ImageResult, WorkerEvent};
 use crate::snapshot::image;
@@ -23,11 +22,7 @@ pub(crate) async fn restore_image<M: StateMachine>(
     bounds: Bounds,
 ) -> Result<SessionState, SnapshotError> {
     let (head, rest) = image::open(image.0, meta).await?;
-    // The caller checks whether it runs the catalog.
-    let known = Level { library: head.level.library.min(catalog::LEVEL), machine: machine.level() };
-    if !known.covers(head.level) {
-        return Err(SnapshotError::Level { needed: head.level, known });
-    }
+    head.check_level(machine.level())?;
 
     let (catalog_image, _) = head.split()?;
     let table = head.table(bounds)?;
@@ -56,6 +51,8 @@ impl<M: StateMachine> Applier<M> {
         let slot = self.applied;
         let result = if slot <= above {
             ImageResult::Unchanged
+        } else if self.inbox.shared.is_incomplete() {
+            ImageResult::Nothing("the state is incomplete".to_owned())
         } else if slot < self.included {
             ImageResult::Nothing(format!("the state machine is ahead, at {}", self.included))
         } else if let Some(objection) = self.inbox.shared.replay_objection() {
@@ -80,11 +77,15 @@ impl<M: StateMachine> Applier<M> {
     pub(super) async fn restore(
         &mut self,
         meta: SnapshotMeta,
-        image: Image,
+        mut image: Image,
     ) -> Result<(), StopReason> {
         let slot = meta.slot;
         if slot > self.applied {
             self.await_sync().await?;
+            let is_incomplete = self.inbox.shared.is_incomplete();
+            if is_incomplete && slot > self.included {
+                image = Box::pin(self.overwrite_from(&meta, image)).await?;
+            }
 
             let failed = |what: String| StopReason::Restore { slot, what };
             let bounds = self.dedup.table().bounds();
@@ -100,6 +101,9 @@ impl<M: StateMachine> Applier<M> {
             self.inbox.shared.unapplied.forget_through(slot);
             self.note_state_change();
             self.note_restored().await;
+            if is_incomplete {
+                Box::pin(self.mark_complete()).await?;
+            }
 
             if let Some(observer) = &mut self.observer {
                 observer(slot, self.dedup.table());

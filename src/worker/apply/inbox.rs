@@ -17,6 +17,7 @@ use paxos_core::value::Value;
 
 use crate::clock::{Alarm, Clock};
 use crate::error::{ClientError, Rejection, Uncertainty, panic_message};
+use crate::mailbox::copies::CopyJob;
 use crate::mailbox::{ApplyMsg, ApplyReceiver, Image, Source};
 use crate::pipeline::read_pass::PASS_READS_MIN;
 use crate::pipeline::waiters::{Waiter, Waiters, Waiting};
@@ -47,6 +48,7 @@ pub(super) enum Work {
     /// The sync through this slot has ended. It goes before all other work.
     Synced(Slot, std::io::Result<()>),
     Restore(SnapshotMeta, Image),
+    Copy(Box<CopyJob>),
 }
 
 /// Whether the sweep timer runs.
@@ -191,6 +193,7 @@ impl<W: Waiter> ApplyInbox<W> {
                 ApplyMsg::Sync => self.work.push_back(Work::Sync),
                 ApplyMsg::Restore(meta, image) => self.work.push_back(Work::Restore(meta, image)),
                 ApplyMsg::Record { is_idle } => self.work.push_back(Work::Record { is_idle }),
+                ApplyMsg::Copy(job) => self.work.push_back(Work::Copy(job)),
                 ApplyMsg::Stop => stopped = true,
             }
         }

@@ -81,6 +81,8 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         "restoring" if text.contains("paxosctl restore") => &[(StartOver, 10)],
         "restoring"
         | "catching_up"
+        | "state_incomplete"
+        | "copy_needs_quorum"
         | "behind"
         | "driver_stuck"
         | "apply_stuck"

@@ -71,8 +71,8 @@ pub enum BackupError {
     StateOnDisk(GroupId),
     /// A survivor's on-disk state is missing, marked as damaged, or another replica's.
     #[error(
-        "the state machine's files in {dir} are missing or damaged: use another survivor or a \
-         backup, or delete the file paxos-damaged there if its report was wrong"
+        "the state machine's files in {dir} are missing or damaged, or half copied: use another \
+         survivor or a backup, or delete the file paxos-damaged there if its report was wrong"
     )]
     StateUnusable {
         /// The state directory.

@@ -276,6 +276,15 @@ mod tests {
         vec![
             SnapshotFrame::Ask { above: Slot::new(3), wanted: None },
             SnapshotFrame::Ask { above: Slot::new(3), wanted: Some(name) },
+            SnapshotFrame::AskCopy(CopyRequest {
+                above: Slot::new(3),
+                token: name.digest,
+                discards: Slot::new(2),
+                may_stage: true,
+                holdings: Bytes::from_static(b"held"),
+            }),
+            SnapshotFrame::OfferCopy(meta.clone()),
+            SnapshotFrame::End { name, total: Total { bytes: 11, digest: ImageDigest(5) } },
             SnapshotFrame::Offer(meta),
             SnapshotFrame::Nothing { above: Slot::new(3) },
             SnapshotFrame::Read { name, offset: 5, len: 9 },

@@ -236,3 +236,35 @@ impl SnapshotReader for ViewReader {
         Err(unreadable(io::Error::other(cause)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot::tests::meta;
+
+    fn view(state: &'static str) -> Arc<View> {
+        View::new("head ".into(), stream::iter([Ok(state.into())]).boxed())
+    }
+
+    #[test]
+    fn reads_may_repeat_and_overtake_only_within_the_window() {
+        let view = view("state");
+        let read = |offset| view.poll(ViewRequest::Read { offset, len: 4 }, Waker::noop());
+        for (offset, text) in [(4, " sta"), (8, "te"), (0, "head"), (4, " sta")] {
+            assert_eq!(read(offset), Poll::Ready(Ok(ViewReply::Bytes(text.into()))));
+        }
+
+        assert!(matches!(read(12), Poll::Ready(Ok(ViewReply::End(Total { bytes: 10, .. })))));
+        assert!(matches!(read(u64::MAX), Poll::Ready(Err(_))));
+    }
+
+    #[test]
+    fn backup_fails_if_its_two_views_differ() {
+        let mut hasher = ImageHasher::new();
+        hasher.update(b"head state");
+        let meta = SnapshotMeta { digest: hasher.finish(), ..meta(1, 10) };
+
+        let is_read = |state| ViewReader::new(view(state), &meta).read_at(0, 10).is_ok();
+        assert_eq!(["state", "stale", "states"].map(is_read), [true, false, false]);
+    }
+}

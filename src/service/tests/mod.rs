@@ -8,6 +8,7 @@ mod access;
 mod audits;
 mod bootstrap;
 mod clients;
+mod copies;
 mod crashes;
 mod credentials;
 mod disputes;

@@ -242,3 +242,37 @@ impl<M: StateMachine> Applier<M> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use core::task::Waker;
+
+    use super::*;
+
+    #[test]
+    fn copy_ends_with_an_error_unless_it_matches_its_digest() {
+        let ends_well = |sent: Option<&str>| {
+            let (pieces_tx, pieces_rx) = mpsc::unbounded_channel();
+            let mut hasher = ImageHasher::new();
+            hasher.update(sent.unwrap_or_default().as_bytes());
+            let end = sent.map(|_| Piece::End(Total::of(&hasher)));
+            for piece in [Piece::Bytes("state".into())].into_iter().chain(end) {
+                assert!(pieces_tx.send(piece).is_ok());
+            }
+            drop(pieces_tx);
+
+            let (events_tx, _) = mpsc::unbounded_channel();
+            let mut verified = Verified {
+                pieces_rx,
+                hasher: ImageHasher::new(),
+                outcome: Arc::default(),
+                events_tx,
+            };
+            let mut cx = Context::from_waker(Waker::noop());
+            assert!(matches!(verified.poll_next(&mut cx), Poll::Ready(Some(Ok(_)))));
+            matches!(verified.poll_next(&mut cx), Poll::Ready(None))
+        };
+
+        assert_eq!([Some("state"), Some("stale"), None].map(ends_well), [true, false, false]);
+    }
+}

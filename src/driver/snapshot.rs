@@ -412,7 +412,7 @@ impl<W: Waiter> Driver<W> {
         for action in self.snapshots.receiver.take_acts() {
             match action {
                 Act::Send(to, SnapshotFrame::Ask { above, wanted }) => {
-                    self.send_ask(to, above, wanted, now)
+                    self.send_ask(to, above, wanted, now);
                 }
                 // A lost request is retried.
                 Act::Send(to, frame) => drop(self.send_snapshot(to, &frame)),

@@ -403,7 +403,7 @@ impl Restored {
     fn new(trimmed: Slot, mark: Option<Mark>, bounds: Bounds) -> Self {
         Self {
             session_state: SessionState::new(SessionTable::new(bounds)),
-            snapshot_init: SnapshotInit { trimmed, mark, ..SnapshotInit::default() },
+            snapshot_init: SnapshotInit { mark, trimmed, ..SnapshotInit::default() },
             store: None,
         }
     }

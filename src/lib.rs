@@ -162,6 +162,8 @@ pub mod settings;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub mod status;
+#[cfg(feature = "tables")]
+pub mod tables;
 pub mod time;
 
 #[cfg_attr(not(feature = "service"), allow(dead_code, unused_imports, reason = "only for apps"))]
@@ -218,6 +220,9 @@ pub use crate::service::{
 #[cfg(feature = "service")]
 #[doc(inline)]
 pub use crate::settings::Settings;
+#[cfg(feature = "tables")]
+#[doc(inline)]
+pub use crate::tables::{TableApp, open_tables};
 
 // These paths are part of the API too. Rustdoc shows the items in their modules instead.
 #[doc(hidden)]

@@ -7,6 +7,7 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes};
 use ciborium_ll::Header;
 use paxos_core::ids::LogClock;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::App;
 use crate::codec::cbor::{self, item::Item, loss};
@@ -64,6 +65,21 @@ pub(crate) fn finish<A: App>(mut image: Vec<u8>) -> io::Result<Bytes> {
 
 /// Restores a state. It may lack only the data of `drop_fields` and [`App::REMOVED_FIELDS`].
 pub(crate) fn decode<A: App>(image: &[u8], drop_fields: &[String]) -> io::Result<(A, LogClock)> {
+    decode_as(image, &droppable::<A>(drop_fields))
+}
+
+/// Returns the clock of the image that begins with `start`, if it is an app's.
+#[cfg(feature = "tables")]
+pub(crate) fn clock(start: &[u8]) -> Option<LogClock> {
+    let millis = start.get(..HEADER_LEN)?.strip_prefix(&MAGIC)?.last_chunk()?;
+    Some(LogClock::from_millis(u64::from_le_bytes(*millis)))
+}
+
+/// Restores a state of any type. It may lack only the data of the `allowed` fields.
+pub(crate) fn decode_as<T: Serialize + DeserializeOwned>(
+    image: &[u8],
+    allowed: &[String],
+) -> io::Result<(T, LogClock)> {
     let Some(mut rest) = image.strip_prefix(&MAGIC).filter(|_| image.len() >= HEADER_LEN) else {
         return Err(invalid(
             "the snapshot was not made by an `App`; run the program that created this cluster",
@@ -83,7 +99,7 @@ pub(crate) fn decode<A: App>(image: &[u8], drop_fields: &[String]) -> io::Result
              ones `#[serde(alias)]`"
         ))
     })?;
-    check_dropped(rest, &state, drop_fields)?;
+    check_dropped(rest, &state, allowed)?;
     Ok((state, clock))
 }
 
@@ -94,9 +110,12 @@ pub(super) fn droppable<A: App>(drop_fields: &[String]) -> Vec<String> {
     allowed
 }
 
-fn check_dropped<A: App>(encoded: &[u8], state: &A, drop_fields: &[String]) -> io::Result<()> {
-    let allowed = droppable::<A>(drop_fields);
-    let losses = loss::dropped(encoded, state, &allowed, cbor::STORED_NESTING_MAX);
+fn check_dropped<T: Serialize + DeserializeOwned>(
+    encoded: &[u8],
+    state: &T,
+    allowed: &[String],
+) -> io::Result<()> {
+    let losses = loss::dropped(encoded, state, allowed, cbor::STORED_NESTING_MAX);
     let losses = losses.map_err(invalid)?;
     if losses.is_empty() {
         return Ok(());

@@ -8,9 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use tokio::sync::oneshot;
 
 use super::reply::ByteString;
-use super::{App, Replicated};
 use crate::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
 use crate::error::{ClientError, Rejection};
+use crate::machine::StateMachine;
 use crate::node::client::Client;
 use crate::request::Consistency;
 
@@ -20,11 +20,12 @@ pub trait Query<A>: Serialize + DeserializeOwned + Send + 'static {
     /// The result of the query.
     type Answer: Serialize + DeserializeOwned;
 
-    /// Answers from the current state. Commands wait meanwhile, so it should return quickly.
+    /// Answers from the current state. The commands of an `App` wait meanwhile, so it should
+    /// return quickly.
     fn answer(self, state: &A) -> Self::Answer;
 }
 
-/// The query type of [`Replicated`]: a function of the state, or a remote client's [`Query`].
+/// The query type of [`super::Replicated`]: a function of the state, or a remote client's [`Query`].
 pub struct Read<A>(Source<A>);
 
 enum Source<A> {
@@ -106,7 +107,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    fn new(encoded: Result<Vec<u8>, CodecError>) -> Self {
+    pub(crate) fn new(encoded: Result<Vec<u8>, CodecError>) -> Self {
         Self { encoded: encoded.map(ByteString).map_err(|error| error.0), digest: None }
     }
 
@@ -175,8 +176,8 @@ impl<A> fmt::Debug for QueryHandler<A> {
 }
 
 /// Runs `read` on the node's state once that is as fresh as `consistency` requires.
-pub(crate) async fn read_with<A: App, T: Send + 'static>(
-    client: &Client<Replicated<A>>,
+pub(crate) async fn read_with<A, T: Send + 'static>(
+    client: &Client<impl StateMachine<Query = Read<A>>>,
     consistency: Consistency,
     read: impl FnOnce(&A) -> T + Send + 'static,
 ) -> Result<T, ClientError> {

@@ -23,6 +23,9 @@ pub(crate) const OWNER: &str = "paxos-owner";
 pub(crate) const DAMAGED: &str = "paxos-damaged";
 /// Holds the reason why the last start could not use the files.
 pub(crate) const UNUSABLE: &str = "paxos-unusable";
+/// The database of a `TableApp`.
+#[cfg(feature = "service")]
+pub(crate) const TABLES: &str = "tables.db";
 
 /// Returns the parent of a cluster's state directories. `home` is the parent of the log's directory.
 pub(crate) fn cluster_dir(home: &Path, cluster: ClusterId) -> PathBuf {

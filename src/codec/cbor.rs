@@ -15,6 +15,8 @@ pub(crate) mod item;
 pub(crate) mod loss;
 mod outline;
 mod reader;
+#[cfg(feature = "tables")]
+pub(crate) mod stored;
 mod writer;
 
 use core::any::type_name;

@@ -233,6 +233,21 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
+    /// Begins a query that then runs beside later batches, in place of [`StateMachine::query`].
+    #[doc(hidden)]
+    fn query_beside(
+        &self,
+        _query: &Self::Query,
+    ) -> Option<BoxFuture<'static, Result<Self::Answer, crate::error::Rejection>>> {
+        None
+    }
+
+    /// Returns why this machine must stop if its log shows that other replicas run an `App`.
+    #[doc(hidden)]
+    fn objection_to_apps(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Returns a serialized copy of the state, which lets the node trim its log and bring lagging
     /// replicas up to date. Called between two batches, and once at startup to detect support.
     ///

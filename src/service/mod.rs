@@ -64,9 +64,11 @@ pub use self::handles::service::Service;
 pub use self::leading::{LeaderTask, Leading};
 pub use self::lineage::supersede::supersede;
 pub use self::protocol::gossip_table::LOAD_BYTES_MAX;
+#[cfg(feature = "tables")]
+pub(crate) use self::routing::Sealed;
 use self::routing::connector;
 pub use self::routing::{
-    Changes, Group, GroupType, HostClient, Machine, SessionToken, connect_host,
+    AppType, Changes, Group, GroupType, HostClient, Machine, SessionToken, connect_host,
 };
 pub use self::state::health::Health;
 #[cfg(feature = "sim")]
@@ -132,7 +134,7 @@ pub async fn open<A: App>(settings: Settings, state: A) -> Result<AppNode<A>, Se
 ///
 /// Fails if a setting is missing, the cluster uses another codec, or no member answers within the
 /// request timeout.
-pub async fn connect<A: App>(settings: Settings) -> Result<AppClient<A>, ServiceError> {
+pub async fn connect<A: AppType>(settings: Settings) -> Result<AppClient<A>, ServiceError> {
     HostClient::connect_main(settings).await.map(AppClient::new)
 }
 

@@ -21,7 +21,7 @@ use crate::mailbox::Control;
 use crate::remote::client::session::random_id;
 use crate::service::blocking::blocking;
 use crate::service::directory::{Directory, Record, storage};
-use crate::service::{AppNode, Service, ServiceError, open};
+use crate::service::{AppNode, AppType, Service, ServiceError, open};
 use crate::settings::{AdminSocket, Secret, Settings};
 
 /// Generous, because other tests may be loading the machine.
@@ -146,9 +146,18 @@ impl TestCluster {
         &self,
         make: impl Fn() -> A,
     ) -> Result<Vec<AppNode<A>>, ServiceError> {
+        self.start_apps(|index| self.open(index, make())).await
+    }
+
+    pub(crate) async fn start_apps<A: AppType, F>(
+        &self,
+        open: impl Fn(usize) -> F,
+    ) -> Result<Vec<AppNode<A>>, ServiceError>
+    where
+        F: Future<Output = Result<AppNode<A>, ServiceError>>,
+    {
         self.prepare().await?;
-        let indexes = 0..self.settings.peers.len();
-        let nodes = try_join_all(indexes.map(|index| self.open(index, make()))).await?;
+        let nodes = try_join_all((0..self.settings.peers.len()).map(open)).await?;
 
         let services: Vec<_> = nodes.iter().map(|node| Service::clone(node)).collect();
         self.elect(&services).await?;
@@ -213,7 +222,12 @@ impl TestCluster {
         index: usize,
         state: A,
     ) -> Result<AppNode<A>, ServiceError> {
-        let node = self.open(index, state).await?;
+        Self::when_ready(self.open(index, state).await?).await
+    }
+
+    pub(crate) async fn when_ready<A: AppType>(
+        node: AppNode<A>,
+    ) -> Result<AppNode<A>, ServiceError> {
         ready(&node).await?;
         Ok(node)
     }
@@ -250,13 +264,13 @@ impl TestCluster {
     }
 
     /// Stops a node, frees its port and returns its settings.
-    async fn release(&self, index: usize) -> Settings {
+    pub(crate) async fn release(&self, index: usize) -> Settings {
         self.stop(index).await;
         self.nodes()[index].reservation = None;
         self.settings(index)
     }
 
-    fn track<M: StateMachine>(&self, index: usize, node: &Service<M>) {
+    pub(crate) fn track<M: StateMachine>(&self, index: usize, node: &Service<M>) {
         let node = node.clone();
         // The test's own handle reports a failure.
         let shutdown = async move { drop(node.shutdown().await) };

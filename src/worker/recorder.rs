@@ -71,6 +71,12 @@ impl Recorder {
         Arc::new(Self { state, shared, dir, owner, recorded, is_finished: Mutex::new(false) })
     }
 
+    /// Returns whether an app has run as this group. Blocks on the disk.
+    #[cfg(feature = "tables")]
+    pub(crate) fn has_record(dir: &AuditDir) -> bool {
+        fs::is_present(dir.path().join(FILE))
+    }
+
     /// Deletes the record of a retired replica.
     #[cfg(feature = "service")]
     pub(crate) async fn remove(dir: AuditDir) {

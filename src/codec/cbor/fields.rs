@@ -57,7 +57,7 @@ impl Hashes {
 }
 
 /// Combines two words with the finalizer of `SplitMix64`.
-fn mix(first: u64, second: u64) -> u64 {
+pub(super) fn mix(first: u64, second: u64) -> u64 {
     let word = first.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ second;
     let word = (word ^ word >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let word = (word ^ word >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -3,6 +3,7 @@
 //! The adapter bounds the recursion, keeps `Some(None)` and `Some(())` distinct from `None`, and
 //! asks types for their human-readable form.
 
+use core::any::type_name;
 use core::cell::{Cell, RefCell};
 use std::io;
 
@@ -19,11 +20,47 @@ pub(super) enum Form {
     ByteString,
 }
 
+/// What the next value is, where its bytes do not say.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Mark {
+    /// A map, and not a struct.
+    Map,
+    /// A sequence whose order means nothing.
+    Set,
+    /// A variant with data.
+    Variant,
+    /// The name of a variant, in a field.
+    Tag,
+}
+
+type Observer = Box<dyn Fn(Mark)>;
+
 /// The state that all levels of one value share.
 struct Traversal {
     nesting: RefCell<Guard>,
     allowed: Form,
     used: Cell<Form>,
+    observer: Option<Observer>,
+}
+
+impl Traversal {
+    #[inline]
+    fn mark(&self, mark: Mark) {
+        if let Some(observer) = &self.observer {
+            observer(mark);
+        }
+    }
+}
+
+/// Serde presents a set, or an iterator of a hash map, as a sequence. Only its type tells.
+fn is_set(type_name: &str) -> bool {
+    let path = type_name.split('<').next().unwrap_or_default();
+    ["HashSet", "BTreeSet", "HashMap"].iter().any(|name| path.ends_with(name))
+        || path.starts_with("std::collections::hash")
+}
+
+fn is_tag(type_name: &str) -> bool {
+    type_name == "str" || type_name.ends_with("AdjacentlyTaggedEnumVariant")
 }
 
 /// Writes `value` to `out`.
@@ -42,8 +79,20 @@ pub(super) fn write_in_form<T: Serialize>(
     nesting_max: usize,
     out: impl io::Write,
 ) -> Result<Form, Fault> {
+    write_observed(value, allowed, nesting_max, out, None)
+}
+
+/// Like [`write_in_form`], and calls `observer` just before each value that has a [`Mark`].
+#[inline]
+pub(super) fn write_observed<T: Serialize>(
+    value: &T,
+    allowed: Form,
+    nesting_max: usize,
+    out: impl io::Write,
+    observer: Option<Observer>,
+) -> Result<Form, Fault> {
     let nesting = RefCell::new(Guard::new(Limits::request(nesting_max)));
-    let traversal = Traversal { nesting, allowed, used: Cell::new(Form::Array) };
+    let traversal = Traversal { nesting, allowed, used: Cell::new(Form::Array), observer };
     let written = ciborium::into_writer(&Guarded { inner: value, traversal: &traversal }, out);
 
     check_nesting(traversal.nesting.into_inner(), nesting_max)?;
@@ -61,6 +110,9 @@ struct Guarded<'g, T> {
 
 impl<T: Serialize + ?Sized> Serialize for Guarded<'_, &T> {
     fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
+        if self.traversal.observer.is_some() && is_tag(type_name::<T>()) {
+            self.traversal.mark(Mark::Tag);
+        }
         self.inner.serialize(Writer { inner, traversal: self.traversal, somes: 0 })
     }
 }
@@ -116,10 +168,11 @@ macro_rules! primitives {
 }
 
 macro_rules! compounds {
-    ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident;)*) => {$(
+    ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident $(, $mark:ident)?;)*) => {$(
         type $state = Guarded<'g, S::$state>;
 
         fn $method(self, $($argument: $type),*) -> Result<Self::$state, S::Error> {
+            $(self.traversal.mark(Mark::$mark);)?
             self.compound(|inner| inner.$method($($argument),*))
         }
     )*};
@@ -140,14 +193,23 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
 
     compounds! {
         serialize_seq(len: Option<usize>) -> SerializeSeq;
-        serialize_map(len: Option<usize>) -> SerializeMap;
         serialize_tuple(len: usize) -> SerializeTuple;
         serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
         serialize_struct(name: Name, len: usize) -> SerializeStruct;
         serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize)
-            -> SerializeTupleVariant;
+            -> SerializeTupleVariant, Variant;
         serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize)
-            -> SerializeStructVariant;
+            -> SerializeStructVariant, Variant;
+    }
+
+    type SerializeMap = Guarded<'g, S::SerializeMap>;
+
+    fn serialize_map(self, len: Option<usize>) -> Result<Self::SerializeMap, S::Error> {
+        // A struct with `flatten` comes as a map without a length.
+        if len.is_some() {
+            self.traversal.mark(Mark::Map);
+        }
+        self.compound(|inner| inner.serialize_map(len))
     }
 
     /// Inside `tag`, `untagged` and `flatten`, serde always reads the human-readable form, so the
@@ -158,6 +220,10 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
 
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<S::Ok, S::Error> {
         let items = items.into_iter();
+        if self.traversal.observer.is_some() && is_set(type_name::<I>()) {
+            self.traversal.mark(Mark::Set);
+            return byte_sequence::serialize_each(self, items);
+        }
         if !byte_sequence::is_long(&items) || self.traversal.allowed == Form::Array {
             return byte_sequence::serialize_each(self, items);
         }
@@ -201,6 +267,7 @@ impl<'g, S: Serializer> Serializer for Writer<'g, S> {
         variant: Name,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
+        self.traversal.mark(Mark::Variant);
         self.nested(|Self { inner, traversal, .. }| {
             inner.serialize_newtype_variant(
                 name,

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use crate::backup::parts::{self, PARTS};
 use crate::backup::state_files::{
-    DAMAGED, OWNER, UNUSABLE, cluster_dir, delete, mark_as_managed, owner_line, replica_dir,
+    DAMAGED, OWNER, TABLES, UNUSABLE, cluster_dir, delete, mark_as_managed, owner_line, replica_dir,
 };
 use crate::blocking::spawn_blocking;
 use crate::error::{StartError, StopReason};
@@ -353,6 +353,19 @@ impl StateDir {
             return invalid(format!("they belong to another replica ({:?})", found.trim()));
         }
         Ok(mark)
+    }
+
+    /// Refuses to run a state machine in memory for a replica whose state is in tables.
+    pub(crate) fn check_no_tables(&self) -> Result<(), StartError> {
+        if !fs::is_present(self.join(TABLES)) {
+            return Ok(());
+        }
+
+        let source = io::Error::other(format!(
+            "they hold the tables of a `TableApp`, so run that program; if it was started here only \
+             by mistake, delete {TABLES}"
+        ));
+        Err(StartError::OpenState { dir: self.to_path_buf(), source })
     }
 
     /// Deletes the directory of a retired replica, if it has one.

@@ -24,6 +24,7 @@ use crate::node::Node;
 use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::{auto_raise, first_level};
+use crate::service::routing::AppType;
 use crate::settings::{Codec, Settings};
 use crate::shared::Shared;
 
@@ -138,13 +139,17 @@ impl Kinds {
         kind: &str,
         new: impl Fn(GroupId) -> A + Send + Sync + 'static,
     ) -> Self {
-        let queries = self.query_handler();
+        let queries = self.query_handler::<A>();
         self.machine_queries::<Replicated<A>>().register(
             kind,
-            move |group, builder, settings, _| {
+            move |group, builder, settings, dir| {
                 let machine = Replicated::new(new(group)).drop_fields(&settings.drop_fields);
                 let machine = machine.with_queries(queries.clone());
-                async { Ok(builder.start(machine).await?) }
+                let checked = dir.check_no_tables();
+                async {
+                    checked?;
+                    Ok(builder.start(machine).await?)
+                }
             },
         )
     }
@@ -214,7 +219,7 @@ impl Kinds {
 
     /// Lets [`crate::Group`] handles send queries of type `Q` to the groups of all kinds that run
     /// `A`. An app has one query type, usually an enum; a later call replaces it.
-    pub fn queries<A: App, Q: Query<A>>(mut self) -> Self {
+    pub fn queries<A: AppType, Q: Query<A::State>>(mut self) -> Self {
         self.query_handler::<A>().set::<Q>();
         self
     }
@@ -241,9 +246,9 @@ impl Kinds {
         self
     }
 
-    fn query_handler<A: App>(&mut self) -> QueryHandler<A> {
+    pub(crate) fn query_handler<A: AppType>(&mut self) -> QueryHandler<A::State> {
         let handler = self.query_handlers.entry(TypeId::of::<A>());
-        let handler = handler.or_insert_with(|| Box::new(QueryHandler::<A>::new()));
+        let handler = handler.or_insert_with(|| Box::new(QueryHandler::<A::State>::new()));
         handler.downcast_ref().cloned().expect("handlers are stored by their type")
     }
 
@@ -251,7 +256,7 @@ impl Kinds {
         self.query_codecs.get(&TypeId::of::<M>())?.downcast_ref()
     }
 
-    fn register<M: StateMachine, F>(
+    pub(crate) fn register<M: StateMachine, F>(
         mut self,
         kind: &str,
         start: impl Fn(GroupId, GroupBuilder<M>, &Settings, &StateDir) -> F + Send + Sync + 'static,

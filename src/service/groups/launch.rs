@@ -186,7 +186,10 @@ impl<M: StateMachine> MainMachine for Main<M> {
         };
 
         let node = Arc::new(match *self {
-            Self::Given(machine) => builder.start(machine).await?,
+            Self::Given(machine) => {
+                StateDir::of(settings, host, GroupId::default(), host.id()).check_no_tables()?;
+                builder.start(machine).await?
+            }
             Self::OnDisk(open) => {
                 let dir = StateDir::of(settings, host, GroupId::default(), host.id());
                 dir.start(builder, move |dir| open(dir)).await?

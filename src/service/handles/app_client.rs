@@ -5,30 +5,30 @@ use core::time::Duration;
 
 use paxos_core::ids::SessionId;
 
-use crate::app::{App, Query};
+use crate::app::Query;
 use crate::error::ClientError;
 use crate::request::{Applied, Consistency, SessionRequest};
-use crate::service::routing::{Changes, Group, SessionToken};
+use crate::service::routing::{AppType, Changes, Group, SessionToken};
 
-/// A client of an [`App`] in a program that runs no replica, created by [`crate::connect`].
+/// A client of an [`App`](crate::App) in a program that runs no replica, created by [`crate::connect`].
 ///
 /// Cheap to clone; clones share one connection. It fails over to other members, including those that
 /// joined after it connected. Its methods behave like those of [`crate::AppNode`].
-pub struct AppClient<A: App>(Group<A>);
+pub struct AppClient<A: AppType>(Group<A>);
 
-impl<A: App> Clone for AppClient<A> {
+impl<A: AppType> Clone for AppClient<A> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<A: App> fmt::Debug for AppClient<A> {
+impl<A: AppType> fmt::Debug for AppClient<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("AppClient").field(&self.0).finish()
     }
 }
 
-impl<A: App> AppClient<A> {
+impl<A: AppType> AppClient<A> {
     pub(crate) fn new(group: Group<A>) -> Self {
         Self(group)
     }
@@ -49,7 +49,7 @@ impl<A: App> AppClient<A> {
     /// # Errors
     ///
     /// As [`crate::AppNode::execute`].
-    pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
+    pub async fn execute(&self, command: A::Request) -> Result<A::Response, ClientError> {
         self.0.execute(command).await
     }
 
@@ -58,7 +58,10 @@ impl<A: App> AppClient<A> {
     /// # Errors
     ///
     /// As [`crate::AppNode::execute`].
-    pub async fn execute_at(&self, command: A::Command) -> Result<Applied<A::Reply>, ClientError> {
+    pub async fn execute_at(
+        &self,
+        command: A::Request,
+    ) -> Result<Applied<A::Response>, ClientError> {
         self.0.execute_at(command).await
     }
 
@@ -69,8 +72,8 @@ impl<A: App> AppClient<A> {
     /// As [`crate::AppNode::execute`], for all commands together.
     pub async fn execute_all(
         &self,
-        commands: Vec<A::Command>,
-    ) -> Result<Vec<A::Reply>, ClientError> {
+        commands: Vec<A::Request>,
+    ) -> Result<Vec<A::Response>, ClientError> {
         self.0.execute_all(commands).await
     }
 
@@ -80,7 +83,7 @@ impl<A: App> AppClient<A> {
     /// # Errors
     ///
     /// Always [`ClientError::Rejected`].
-    pub async fn query<Q: Query<A>>(&self, query: Q) -> Result<Q::Answer, ClientError> {
+    pub async fn query<Q: Query<A::State>>(&self, query: Q) -> Result<Q::Answer, ClientError> {
         self.0.query(query).await
     }
 
@@ -89,7 +92,7 @@ impl<A: App> AppClient<A> {
     /// # Errors
     ///
     /// Always [`ClientError::Rejected`].
-    pub async fn query_with<Q: Query<A>>(
+    pub async fn query_with<Q: Query<A::State>>(
         &self,
         consistency: Consistency,
         query: Q,
@@ -101,13 +104,13 @@ impl<A: App> AppClient<A> {
     pub async fn execute_with_token(
         &self,
         token: &mut SessionToken,
-        command: A::Command,
-    ) -> Result<A::Reply, ClientError> {
+        command: A::Request,
+    ) -> Result<A::Response, ClientError> {
         self.0.execute_with_token(token, command).await
     }
 
     /// Queries a state that includes what `token` has seen. See [`Group::read_with_token`].
-    pub async fn query_with_token<Q: Query<A>>(
+    pub async fn query_with_token<Q: Query<A::State>>(
         &self,
         token: &mut SessionToken,
         query: Q,
@@ -117,7 +120,7 @@ impl<A: App> AppClient<A> {
 
     /// Repeats a query after commands until `check` accepts its answer. Cancel safe. See
     /// [`Group::wait_until`].
-    pub async fn query_until<Q: Query<A, Answer: Send>, T>(
+    pub async fn query_until<Q: Query<A::State, Answer: Send>, T>(
         &self,
         query: Q,
         check: impl FnMut(Q::Answer) -> Option<T>,
@@ -126,7 +129,7 @@ impl<A: App> AppClient<A> {
     }
 
     /// Streams the current answer to a query, and then its changes.
-    pub fn query_changes<Q: Query<A, Answer: Clone + PartialEq + Send>>(
+    pub fn query_changes<Q: Query<A::State, Answer: Clone + PartialEq + Send>>(
         &self,
         query: Q,
     ) -> Changes<Q::Answer> {
@@ -152,8 +155,8 @@ impl<A: App> AppClient<A> {
     pub async fn execute_in_session(
         &self,
         request: SessionRequest,
-        command: A::Command,
-    ) -> Result<Applied<A::Reply>, ClientError> {
+        command: A::Request,
+    ) -> Result<Applied<A::Response>, ClientError> {
         self.0.execute_in_session(request, command).await
     }
 

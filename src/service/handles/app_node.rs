@@ -6,27 +6,28 @@ use core::time::Duration;
 
 use paxos_core::ids::{SessionId, Slot};
 
-use crate::app::{App, Query, QueryHandler, Replicated};
+use crate::app::{Query, QueryHandler};
 use crate::error::ClientError;
 use crate::node::command_stream::CommandStream;
 use crate::request::{Applied, Consistency, SessionRequest};
 use crate::service::error::ServiceError;
 use crate::service::handles::service::Service;
-use crate::service::routing::{Changes, Group, SessionToken};
+use crate::service::routing::{AppType, Changes, Group, SessionToken};
 
-/// A node that replicates an [`App`], started by [`crate::open`]. Cheap to clone.
+/// A node that replicates an [`App`](crate::App), started by [`crate::open`]. Cheap to clone.
+/// `open_tables` returns one too, whose reads get a `View` of the tables.
 ///
 /// Any node accepts commands and reads. It dereferences to [`Service`], which has
 /// [`ready`](Service::ready), [`health`](Service::health),
 /// [`while_leading`](Service::while_leading), [`prometheus`](Service::prometheus),
 /// [`shutdown`](Service::shutdown) and the membership.
-pub struct AppNode<A: App> {
-    service: Service<Replicated<A>>,
+pub struct AppNode<A: AppType> {
+    service: Service<A::Machine>,
     group: Group<A>,
-    queries: QueryHandler<A>,
+    queries: QueryHandler<A::State>,
 }
 
-impl<A: App> Clone for AppNode<A> {
+impl<A: AppType> Clone for AppNode<A> {
     fn clone(&self) -> Self {
         Self {
             service: self.service.clone(),
@@ -36,22 +37,22 @@ impl<A: App> Clone for AppNode<A> {
     }
 }
 
-impl<A: App> fmt::Debug for AppNode<A> {
+impl<A: AppType> fmt::Debug for AppNode<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.service.fmt(f)
     }
 }
 
-impl<A: App> Deref for AppNode<A> {
-    type Target = Service<Replicated<A>>;
+impl<A: AppType> Deref for AppNode<A> {
+    type Target = Service<A::Machine>;
 
     fn deref(&self) -> &Self::Target {
         &self.service
     }
 }
 
-impl<A: App> AppNode<A> {
-    pub(crate) fn new(service: Service<Replicated<A>>, queries: QueryHandler<A>) -> Self {
+impl<A: AppType> AppNode<A> {
+    pub(crate) fn new(service: Service<A::Machine>, queries: QueryHandler<A::State>) -> Self {
         Self { group: Group::main(&service.parts.routing), service, queries }
     }
 
@@ -72,7 +73,7 @@ impl<A: App> AppNode<A> {
     /// # Cancel safety
     ///
     /// Dropping the future does not withdraw the command.
-    pub async fn execute(&self, command: A::Command) -> Result<A::Reply, ClientError> {
+    pub async fn execute(&self, command: A::Request) -> Result<A::Response, ClientError> {
         self.group.execute(command).await
     }
 
@@ -81,7 +82,10 @@ impl<A: App> AppNode<A> {
     /// # Errors
     ///
     /// As [`AppNode::execute`].
-    pub async fn execute_at(&self, command: A::Command) -> Result<Applied<A::Reply>, ClientError> {
+    pub async fn execute_at(
+        &self,
+        command: A::Request,
+    ) -> Result<Applied<A::Response>, ClientError> {
         self.group.execute_at(command).await
     }
 
@@ -93,20 +97,21 @@ impl<A: App> AppNode<A> {
     /// As [`AppNode::execute`], for all commands together.
     pub async fn execute_all(
         &self,
-        commands: Vec<A::Command>,
-    ) -> Result<Vec<A::Reply>, ClientError> {
+        commands: Vec<A::Request>,
+    ) -> Result<Vec<A::Response>, ClientError> {
         self.group.execute_all(commands).await
     }
 
     /// Runs `read` on this node's state once that includes every command acknowledged before this
-    /// call, on any node: the read is linearizable. Commands wait while it runs, so keep it short.
+    /// call, on any node: the read is linearizable. The commands of an `App` wait while it
+    /// runs, so keep it short. Those of a `TableApp` do not.
     ///
     /// # Errors
     ///
     /// Always [`ClientError::Rejected`], for example without a leader.
     pub async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&A) -> T + Send + 'static,
+        read: impl FnOnce(&A::State) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
         self.group.read(read).await
     }
@@ -119,7 +124,7 @@ impl<A: App> AppNode<A> {
     pub async fn read_with<T: Send + 'static>(
         &self,
         consistency: Consistency,
-        read: impl FnOnce(&A) -> T + Send + 'static,
+        read: impl FnOnce(&A::State) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
         self.group.read_with(consistency, read).await
     }
@@ -128,8 +133,8 @@ impl<A: App> AppNode<A> {
     pub async fn execute_with_token(
         &self,
         token: &mut SessionToken,
-        command: A::Command,
-    ) -> Result<A::Reply, ClientError> {
+        command: A::Request,
+    ) -> Result<A::Response, ClientError> {
         self.group.execute_with_token(token, command).await
     }
 
@@ -137,7 +142,7 @@ impl<A: App> AppNode<A> {
     pub async fn read_with_token<T: Send + 'static>(
         &self,
         token: &mut SessionToken,
-        read: impl FnOnce(&A) -> T + Send + 'static,
+        read: impl FnOnce(&A::State) -> T + Send + 'static,
     ) -> Result<T, ClientError> {
         self.group.read_with_token(token, read).await
     }
@@ -145,7 +150,7 @@ impl<A: App> AppNode<A> {
     /// Waits until `check` returns a value for the state. Cancel safe. See [`Group::wait_until`].
     pub async fn wait_until<T: Send + 'static>(
         &self,
-        check: impl FnMut(&A) -> Option<T> + Send + 'static,
+        check: impl FnMut(&A::State) -> Option<T> + Send + 'static,
     ) -> Result<T, ClientError> {
         self.group.wait_until(check).await
     }
@@ -153,7 +158,7 @@ impl<A: App> AppNode<A> {
     /// Streams the current value of `project`, and then its changes.
     pub fn changes<T: Clone + PartialEq + Send + 'static>(
         &self,
-        project: impl FnMut(&A) -> T + Send + 'static,
+        project: impl FnMut(&A::State) -> T + Send + 'static,
     ) -> Changes<T> {
         self.group.changes(project)
     }
@@ -164,7 +169,7 @@ impl<A: App> AppNode<A> {
     /// # Errors
     ///
     /// Fails if the node stops first.
-    pub async fn commands(&self) -> Result<CommandStream<A::Command>, ServiceError> {
+    pub async fn commands(&self) -> Result<CommandStream<A::Request>, ServiceError> {
         self.ready().await?;
         Ok(self.node().expect("a ready node is a member").commands())
     }
@@ -178,14 +183,14 @@ impl<A: App> AppNode<A> {
     pub async fn commands_from(
         &self,
         slot: Slot,
-    ) -> Result<CommandStream<A::Command>, ServiceError> {
+    ) -> Result<CommandStream<A::Request>, ServiceError> {
         self.ready().await?;
         Ok(self.node().expect("a ready node is a member").commands_from(slot))
     }
 
     /// Answers [`crate::AppClient::query`] with queries of type `Q`, instead of any earlier type.
     /// Call it on every node, right after [`crate::open`].
-    pub fn serve_queries<Q: Query<A>>(&self) {
+    pub fn serve_queries<Q: Query<A::State>>(&self) {
         self.queries.set::<Q>();
     }
 
@@ -210,8 +215,8 @@ impl<A: App> AppNode<A> {
     pub async fn execute_in_session(
         &self,
         request: SessionRequest,
-        command: A::Command,
-    ) -> Result<Applied<A::Reply>, ClientError> {
+        command: A::Request,
+    ) -> Result<Applied<A::Response>, ClientError> {
         self.group.execute_in_session(request, command).await
     }
 

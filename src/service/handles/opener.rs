@@ -23,6 +23,7 @@ use crate::settings::Settings;
 /// | Main group | Call |
 /// |---|---|
 /// | An [`App`] | [`app`](Opener::app) |
+/// | A `TableApp` (feature `tables`) | `tables` |
 /// | A [`StateMachine`] | [`machine`](Opener::machine) |
 /// | A [`StateMachine`] with its state in files | [`on_disk`](Opener::on_disk) |
 /// | None: only the groups that the program creates | [`host`](Opener::host) |
@@ -46,7 +47,7 @@ use crate::settings::Settings;
 #[derive(Debug)]
 #[must_use = "nothing starts until `app`, `machine`, `on_disk` or `host` is called"]
 pub struct Opener {
-    settings: Settings,
+    pub(crate) settings: Settings,
     kinds: Kinds,
 }
 

@@ -35,7 +35,9 @@ pub use self::group::Group;
 pub use self::host_client::{HostClient, connect_host};
 pub(super) use self::serve::answer_call;
 pub use self::token::SessionToken;
-pub use self::types::{GroupType, Machine};
+#[cfg(feature = "tables")]
+pub(crate) use self::types::sealed::Sealed;
+pub use self::types::{AppType, GroupType, Machine};
 pub use self::waiting::Changes;
 use crate::codec::{Cbor, CommandCodec, Postcard};
 use crate::machine::StateMachine;

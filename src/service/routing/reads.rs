@@ -4,13 +4,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::target::{Target, needs_other_replica};
-use super::{Group, Machine};
-use crate::app::{self, App, Query};
+use super::{AppType, Group, Machine};
+use crate::app::{self, Query};
 use crate::error::ClientError;
 use crate::machine::StateMachine;
 use crate::request::Consistency;
 
-impl<A: App> Group<A> {
+impl<A: AppType> Group<A> {
     /// Runs a query on some replica, once its state includes every command acknowledged before this
     /// call: the query is linearizable.
     ///
@@ -20,12 +20,12 @@ impl<A: App> Group<A> {
     /// # Errors
     ///
     /// Always [`ClientError::Rejected`], for example without a leader.
-    pub async fn query<Q: Query<A>>(&self, query: Q) -> Result<Q::Answer, ClientError> {
+    pub async fn query<Q: Query<A::State>>(&self, query: Q) -> Result<Q::Answer, ClientError> {
         self.query_with(Consistency::Linearizable, query).await
     }
 
     /// Like [`query`](Self::query), with a choice of consistency.
-    pub async fn query_with<Q: Query<A>>(
+    pub async fn query_with<Q: Query<A::State>>(
         &self,
         consistency: Consistency,
         query: Q,
@@ -33,7 +33,7 @@ impl<A: App> Group<A> {
         app::query_through(|read| self.target.query(consistency, read), query).await
     }
 
-    /// Runs `read` on the local replica's state. The read is linearizable. Commands wait while it
+    /// Runs `read` on the local replica's state. The read is linearizable. An `App` waits while it
     /// runs, so keep it short.
     ///
     /// # Errors
@@ -41,7 +41,7 @@ impl<A: App> Group<A> {
     /// Always [`ClientError::Rejected`]: with [`crate::Rejection::NotLocal`] if there is no local replica.
     pub async fn read<R: Send + 'static>(
         &self,
-        read: impl FnOnce(&A) -> R + Send + 'static,
+        read: impl FnOnce(&A::State) -> R + Send + 'static,
     ) -> Result<R, ClientError> {
         self.read_with(Consistency::Linearizable, read).await
     }
@@ -50,7 +50,7 @@ impl<A: App> Group<A> {
     pub async fn read_with<R: Send + 'static>(
         &self,
         consistency: Consistency,
-        read: impl FnOnce(&A) -> R + Send + 'static,
+        read: impl FnOnce(&A::State) -> R + Send + 'static,
     ) -> Result<R, ClientError> {
         app::read_with(&self.target.started().await?.client, consistency, read).await
     }

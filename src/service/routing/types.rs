@@ -2,7 +2,7 @@
 
 use core::marker::PhantomData;
 
-use crate::app::{self, App, Replicated};
+use crate::app::{self, Answer, App, Read, Replicated};
 use crate::machine::StateMachine;
 
 /// Names a [`StateMachine`] as the type of a group: `Group<Machine<Kv>>`. An [`App`] needs no such
@@ -10,7 +10,7 @@ use crate::machine::StateMachine;
 #[derive(Debug)]
 pub struct Machine<M>(PhantomData<fn() -> M>);
 
-/// The type of a [`super::Group`]: any [`App`], or a [`Machine`]. It is sealed.
+/// The type of a [`super::Group`]: an [`AppType`], or a [`Machine`]. It is sealed.
 pub trait GroupType: sealed::Sealed + 'static {
     /// The state machine that the group's replicas run.
     type Machine: StateMachine<Command = Self::Request>;
@@ -23,7 +23,20 @@ pub trait GroupType: sealed::Sealed + 'static {
     fn response(reply: <Self::Machine as StateMachine>::Reply) -> Self::Response;
 }
 
-mod sealed {
+/// A [`GroupType`] that is read with closures and [queries](app::Query): any [`App`], or the `Tables`
+/// of a `TableApp`.
+pub trait AppType:
+    GroupType<Machine: StateMachine<Query = Read<<Self as AppType>::State>, Answer = Answer>>
+{
+    /// What a read gets: the [`App`] itself, or a `View` of the tables.
+    type State: 'static;
+}
+
+impl<A: App> AppType for A {
+    type State = A;
+}
+
+pub(crate) mod sealed {
     pub trait Sealed {}
 }
 

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::MAIN_GROUP;
 use super::target::{Hosted, Pinned, Replica, Target, needs_other_replica};
-use crate::app::{self, App, Replicated};
+use crate::app::{self, Read};
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
 use crate::remote::client::routed::Versioned;
@@ -196,7 +196,7 @@ impl<M: StateMachine> Target<M> {
     }
 }
 
-impl<A: App> Target<Replicated<A>> {
+impl<A, M: StateMachine<Query = Read<A>>> Target<M> {
     /// Runs `read` on the local replica once it has reached `floor`, or else linearizably.
     pub(super) async fn read_versioned<T: Send + 'static>(
         &self,

@@ -17,8 +17,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 use super::target::Target;
-use super::{Group, Machine};
-use crate::app::{App, Query, Read};
+use super::{AppType, Group, Machine};
+use crate::app::{Query, Read};
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
 use crate::remote::client::routed::Versioned;
@@ -178,11 +178,11 @@ impl<M: StateMachine<Query: Clone + Serialize, Answer: DeserializeOwned>> Target
     }
 }
 
-impl<A: App> Group<A> {
+impl<A: AppType> Group<A> {
     /// Waits until `check` returns a value for the local replica's state.
     ///
     /// The first check is linearizable. Further ones follow commands, and one may cover many, so a
-    /// condition that holds only briefly can be missed. Commands wait while `check` runs.
+    /// condition that holds only briefly can be missed. An `App` waits while `check` runs.
     ///
     /// It has no timeout, and continues through elections, snapshots and repairs. It uses no CPU
     /// while no command arrives. Cancel safe.
@@ -193,7 +193,7 @@ impl<A: App> Group<A> {
     /// group is retired, `check` panicked, or there is no local replica ([`Rejection::NotLocal`]).
     pub async fn wait_until<T: Send + 'static>(
         &self,
-        check: impl FnMut(&A) -> Option<T> + Send + 'static,
+        check: impl FnMut(&A::State) -> Option<T> + Send + 'static,
     ) -> Result<T, ClientError> {
         self.reads(check).find(|found| found).await
     }
@@ -202,14 +202,14 @@ impl<A: App> Group<A> {
     /// [`Group::wait_until`] does.
     pub fn changes<T: Clone + PartialEq + Send + 'static>(
         &self,
-        project: impl FnMut(&A) -> T + Send + 'static,
+        project: impl FnMut(&A::State) -> T + Send + 'static,
     ) -> Changes<T> {
         self.reads(project).without_repeats()
     }
 
     /// Like [`Group::wait_until`], on any host or remote client: repeats a [query](Self::query) after
     /// commands until `check` accepts its answer.
-    pub async fn query_until<Q: Query<A, Answer: Send>, T>(
+    pub async fn query_until<Q: Query<A::State, Answer: Send>, T>(
         &self,
         query: Q,
         check: impl FnMut(Q::Answer) -> Option<T>,
@@ -219,7 +219,7 @@ impl<A: App> Group<A> {
 
     /// Like [`Group::changes`], on any host or remote client: streams the answers to a
     /// [query](Self::query).
-    pub fn query_changes<Q: Query<A, Answer: Clone + PartialEq + Send>>(
+    pub fn query_changes<Q: Query<A::State, Answer: Clone + PartialEq + Send>>(
         &self,
         query: Q,
     ) -> Changes<Q::Answer> {
@@ -227,10 +227,14 @@ impl<A: App> Group<A> {
     }
 
     /// Returns the results of `read`, now and after each change.
-    fn reads<T: Send + 'static>(&self, read: impl FnMut(&A) -> T + Send + 'static) -> Changes<T> {
+    fn reads<T: Send + 'static>(
+        &self,
+        read: impl FnMut(&A::State) -> T + Send + 'static,
+    ) -> Changes<T> {
         let target = Arc::clone(&self.target);
         let read = Arc::new(Mutex::new(read));
-        let read = move |state: &A| read.lock().unwrap_or_else(PoisonError::into_inner)(state);
+        let read =
+            move |state: &A::State| read.lock().unwrap_or_else(PoisonError::into_inner)(state);
 
         Changes::new(stream::try_unfold(Cursor::Start, move |cursor| {
             let target = Arc::clone(&target);
@@ -243,7 +247,7 @@ impl<A: App> Group<A> {
         }))
     }
 
-    fn answers<Q: Query<A, Answer: Send>>(&self, query: Q) -> Changes<Q::Answer> {
+    fn answers<Q: Query<A::State, Answer: Send>>(&self, query: Q) -> Changes<Q::Answer> {
         match Read::of_query(query) {
             Ok(read) => {
                 let answers = Arc::clone(&self.target).answers(read).values;

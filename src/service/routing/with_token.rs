@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 
 use super::target::Target;
 use super::versions::LogId;
-use super::{Group, GroupType, MAIN_GROUP, Machine, SessionToken};
-use crate::app::{Answer, App, Query, Read};
+use super::{AppType, Group, GroupType, MAIN_GROUP, Machine, SessionToken};
+use crate::app::{Answer, Query, Read};
 use crate::error::{ClientError, Rejection, TokenError};
 use crate::machine::StateMachine;
 use crate::remote::client::routed::Versioned;
@@ -114,7 +114,7 @@ impl<T: GroupType> Group<T> {
     }
 }
 
-impl<A: App> Group<A> {
+impl<A: AppType> Group<A> {
     /// Runs `read` on the local replica's state once that includes what `token` has seen of this
     /// group, and adds the state to `token`. A replica that has caught up sends no message, so it may
     /// miss others' writes.
@@ -125,13 +125,13 @@ impl<A: App> Group<A> {
     pub async fn read_with_token<R: Send + 'static>(
         &self,
         token: &mut SessionToken,
-        read: impl FnOnce(&A) -> R + Send + 'static,
+        read: impl FnOnce(&A::State) -> R + Send + 'static,
     ) -> Result<R, ClientError> {
         self.record_read(token, |floor| self.target.read_versioned(floor, read)).await
     }
 
     /// Like [`Group::read_with_token`], for a [query](Self::query) from any host or remote client.
-    pub async fn query_with_token<Q: Query<A>>(
+    pub async fn query_with_token<Q: Query<A::State>>(
         &self,
         token: &mut SessionToken,
         query: Q,

@@ -113,6 +113,10 @@ impl<M: StateMachine> Applier<M> {
     /// Carries out the markers for this incarnation in the batch that was just applied.
     pub(super) async fn apply_markers(&mut self, batch: &Batch) -> Result<(), StopReason> {
         for marker in batch.commands().iter().filter_map(Marker::decode) {
+            if let Some(objection) = self.machine.objection_to_apps() {
+                return Err(StopReason::Apply { slot: self.applied, what: objection.to_owned() });
+            }
+
             let Some(auditee) = self.auditee.as_mut().filter(|_| marker.to == self.client) else {
                 continue;
             };

@@ -1,5 +1,9 @@
 //! Answers clients: the replies to applied commands, and the reads that have become due.
 
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use paxos_core::ids::Slot;
 use paxos_core::value::Command;
 use serde::Serialize;
@@ -9,10 +13,12 @@ use tokio::sync::oneshot;
 use super::Applier;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::machine::StateMachine;
+use crate::pipeline::admission::ClientBucket;
 use crate::pipeline::run::{Callers, Retry};
 use crate::pipeline::session::{RequestPosition, opens};
 use crate::pipeline::waiters::{Waiter, Waiting};
 use crate::request::Applied;
+use crate::shared::Shared;
 use crate::worker::dedup::Disposition;
 
 type AnswerSender<T> = oneshot::Sender<Result<T, ClientError>>;
@@ -216,6 +222,12 @@ impl<M: StateMachine> Applier<M> {
                 continue;
             }
 
+            if let Some(answering) = self.machine.query_beside(&query) {
+                let permit = Permit::take(&self.inbox.shared, read.load.bucket);
+                spawn(answer_beside(answering, reply_tx, permit).boxed());
+                continue;
+            }
+
             let answered = self.inbox.drive(self.machine.query(query)).await;
             let answered = answered.map_err(|what| {
                 // A query changes no state, so the node keeps running. Otherwise a client that
@@ -239,4 +251,41 @@ impl<M: StateMachine> Applier<M> {
         self.inbox.advance_read_pass(due);
         Ok(())
     }
+}
+
+/// Counts a query that runs beside the apply task as a request, so that their number is limited.
+struct Permit(Arc<Shared>, ClientBucket);
+
+impl Permit {
+    fn take(shared: &Arc<Shared>, bucket: ClientBucket) -> Self {
+        shared.admission.admit_retry(bucket);
+        Self(Arc::clone(shared), bucket)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.0.admission.release(self.1, 1);
+    }
+}
+
+/// Not generic, so that tokio's task code is compiled once.
+fn spawn(task: BoxFuture<'static, ()>) {
+    tokio::spawn(task);
+}
+
+async fn answer_beside<T>(
+    answering: BoxFuture<'static, Result<T, Rejection>>,
+    mut reply_tx: AnswerSender<T>,
+    permit: Permit,
+) {
+    let answered = tokio::select! {
+        biased;
+        () = reply_tx.closed() => return,
+        answered = answering => answered,
+    };
+    drop(permit);
+
+    // The caller may have stopped waiting.
+    let _ = reply_tx.send(answered.map_err(ClientError::Rejected));
 }

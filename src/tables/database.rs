@@ -1,0 +1,318 @@
+//! Rows in redb. Every function blocks on the disk. See docs/formats/tables.md.
+//!
+//! All rows are in one of redb's tables, because it commits several in a random order, and a
+//! simulated run must repeat exactly.
+//!
+//! # Invariants
+//!
+//! - The slot and the summary are written in the same transaction as the rows that they cover.
+//! - A file gets its final name only when it is complete and durable.
+
+use core::ops::Deref;
+use std::io::{self, ErrorKind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use paxos_core::ids::Slot;
+use paxos_env::fs::{self, File};
+use paxos_storage::private;
+use redb::{Durability, ReadableDatabase as _, TableDefinition};
+
+use super::file::{Backend, PAGE_BYTES, PageFile, damaged, read_header};
+use super::rows::{Bounds, Change, Head, ROW, Row, Summary};
+use crate::backup::state_files::TABLES;
+use crate::error::panic_message;
+
+type Slice = &'static [u8];
+type Table<'a> = redb::Table<'a, Slice, Slice>;
+
+const ENTRIES: TableDefinition<Slice, Slice> = TableDefinition::new("entries");
+const UNFINISHED: &str = "tables.new";
+/// The key of the slot and the summary.
+const PROGRESS: Slice = &[ROW - 1];
+/// The first byte of the keys of the parts of long values.
+const PART: u8 = ROW + 1;
+/// What a part's page holds beside the part and its row's key: redb's lengths, and the index.
+const PART_OVERHEAD: usize = 12 + 4;
+const PART_PAGE_BYTES_MAX: usize = 64 << 10;
+/// redb reuses a replaced page only after a durable commit. One is made when such pages may take
+/// this share of the state, within these limits.
+const REPLACED_SHARE: u64 = 32;
+const REPLACED_BYTES_MIN: u64 = 4 << 20;
+const REPLACED_BYTES_MAX: u64 = 256 << 20;
+
+/// Calls redb, and tells damage from other failures. It panics on some damage, such as truncation.
+fn call<T>(file: &PageFile, work: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {
+    let error = match catch_unwind(AssertUnwindSafe(work)) {
+        Ok(Ok(value)) => return Ok(value),
+        Ok(Err(redb::Error::Io(error))) => error,
+        Ok(Err(error @ redb::Error::Corrupted(_))) => damaged(error.to_string()),
+        Ok(Err(error)) => io::Error::other(error),
+        Err(panic) => damaged(format!("redb panicked: {}", panic_message(panic.as_ref()))),
+    };
+    Err(file.fail(error))
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Dropping it loses the writes since the last durable commit, and makes its readers fail.
+pub(super) struct Database {
+    /// `None` only while it is dropped.
+    redb: Option<redb::Database>,
+    file: Arc<PageFile>,
+    /// The file's name until [`Database::install`].
+    unfinished: Option<PathBuf>,
+    /// An upper bound on the pages that were replaced since the last durable commit.
+    replaced_bytes: u64,
+}
+
+impl Database {
+    /// Opens the database in `dir`, or creates an empty one.
+    pub(super) fn open(dir: &Path, cache_bytes: usize) -> io::Result<Self> {
+        if !fs::exists(dir.join(TABLES))? {
+            let mut database = Self::create(dir, cache_bytes)?;
+            database.install(Slot::ZERO, &Summary::default())?;
+            return Ok(database);
+        }
+
+        remove_if_present(&dir.join(UNFINISHED))?;
+        let file = File::options().read(true).write(true).open(dir.join(TABLES))?;
+        read_header(&file, &mut [])?;
+        // The last run may have ended between a rename and its fsync.
+        fs::sync_dir(dir)?;
+        Self::on(file, None, cache_bytes)
+    }
+
+    /// Begins a database that is deleted again unless it is installed.
+    pub(super) fn create(dir: &Path, cache_bytes: usize) -> io::Result<Self> {
+        let path = dir.join(UNFINISHED);
+        remove_if_present(&path)?;
+        Self::on(private::create_env_file(&path)?, Some(path), cache_bytes)
+    }
+
+    /// Deletes the installed database of `dir`.
+    pub(super) fn delete(dir: &Path) -> io::Result<()> {
+        remove_if_present(&dir.join(TABLES))?;
+        fs::sync_dir(dir)
+    }
+
+    fn on(file: File, unfinished: Option<PathBuf>, cache_bytes: usize) -> io::Result<Self> {
+        let file = PageFile::new(file)?;
+        let backend = Backend(Arc::clone(&file));
+        let redb = call(&file, || {
+            Ok(redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend)?)
+        })?;
+        Ok(Self { redb: Some(redb), file, unfinished, replaced_bytes: 0 })
+    }
+
+    /// Makes a new database durable, and lets it replace the directory's atomically.
+    pub(super) fn install(&mut self, slot: Slot, summary: &Summary) -> io::Result<()> {
+        self.write(&[], slot, summary, Durability::Immediate)?;
+
+        let path = self.unfinished.take().expect("a database is installed once");
+        fs::rename(&path, path.with_file_name(TABLES))?;
+        fs::sync_dir(path.parent().expect("the file is in a directory"))
+    }
+
+    fn redb(&self) -> &redb::Database {
+        self.redb.as_ref().expect("it has not been dropped")
+    }
+
+    /// Returns a reader of the last commit.
+    pub(super) fn reader(&self) -> io::Result<Reader> {
+        let entries = call(&self.file, || Ok(self.redb().begin_read()?.open_table(ENTRIES)?))?;
+        Ok(Reader { entries, file: Arc::clone(&self.file) })
+    }
+
+    /// Commits `changes`, which are sorted by key, with at least the given durability.
+    pub(super) fn write(
+        &mut self,
+        changes: &[(Bytes, Change)],
+        slot: Slot,
+        summary: &Summary,
+        durability: Durability,
+    ) -> io::Result<()> {
+        let progress = postcard::to_stdvec(&(slot.number(), summary)).map_err(io::Error::other)?;
+        let limit =
+            (summary.totals().bytes / REPLACED_SHARE).clamp(REPLACED_BYTES_MIN, REPLACED_BYTES_MAX);
+
+        self.replaced_bytes = call(&self.file, || {
+            let mut transaction = self.redb().begin_write()?;
+            let mut entries = transaction.open_table(ENTRIES)?;
+            entries.insert(PROGRESS, &progress[..])?;
+
+            // redb splits a full page in the middle, so ascending keys would leave all pages half
+            // empty. Every third row is held back, and then goes into those pages.
+            let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));
+            let mut replaced_bytes = self.replaced_bytes;
+            for (key, change) in first.chain(changes.iter().skip(1).step_by(3)) {
+                replaced_bytes +=
+                    (PAGE_BYTES + write_row(&mut entries, key, change.as_ref())?) as u64;
+            }
+            drop(entries);
+
+            if matches!(durability, Durability::Immediate) || replaced_bytes > limit {
+                // This commits in two phases. Without it, redb reads the whole file after a crash.
+                transaction.set_quick_repair(true);
+                replaced_bytes = 0;
+            } else {
+                transaction.set_durability(Durability::None)?;
+            }
+            transaction.commit()?;
+            Ok(replaced_bytes)
+        })?;
+        Ok(())
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // redb commits when it is dropped, even after a failure. The closed file refuses that.
+        self.file.close();
+        let redb = self.redb.take();
+        let _dropped = catch_unwind(AssertUnwindSafe(|| drop(redb)));
+
+        if let Some(path) = &self.unfinished {
+            // The next start tries again.
+            let _removed = fs::remove_file(path);
+        }
+    }
+}
+
+/// Returns the lengths of the parts that are cut from the start of a value. The rest stays in its
+/// row. redb rounds each entry up to a power of two, so a whole value could take twice its length.
+fn part_lengths(key: &[u8], len: usize) -> impl Iterator<Item = usize> + use<> {
+    let overhead = key.len() + PART_OVERHEAD;
+    let mut rest = if overhead < PAGE_BYTES / 4 { len } else { 0 };
+    core::iter::from_fn(move || {
+        let needed = rest + overhead;
+        let rounded = needed.next_power_of_two();
+        let is_tight =
+            (PAGE_BYTES..=PART_PAGE_BYTES_MAX).contains(&rounded) && rounded - needed <= len / 8;
+        let part = if is_tight {
+            rest
+        } else if needed > PAGE_BYTES {
+            (rounded / 2).min(PART_PAGE_BYTES_MAX) - overhead
+        } else {
+            return None;
+        };
+
+        rest -= part;
+        Some(part)
+    })
+}
+
+fn part_key(key: &[u8], index: usize) -> Vec<u8> {
+    [&[PART], &key[1..], &(index as u32).to_le_bytes()].concat()
+}
+
+/// Splits a row's entry into its head and the end of its value.
+fn split_entry(mut entry: &[u8]) -> (Head, &[u8]) {
+    (Head { hash: entry.get_u64_le(), len: entry.get_u32_le() as usize }, entry)
+}
+
+/// Writes or removes a row, and returns the length of its previous value.
+fn write_row(entries: &mut Table<'_>, key: &[u8], row: Option<&Row>) -> Result<usize, redb::Error> {
+    let mut parts = 0;
+    let previous = if let Some(Row { value, hash }) = row {
+        let len =
+            u32::try_from(value.len()).map_err(|_| redb::Error::ValueTooLarge(value.len()))?;
+        let mut rest = &value[..];
+        for part_len in part_lengths(key, value.len()) {
+            entries.insert(&part_key(key, parts)[..], &rest[..part_len])?;
+            rest.advance(part_len);
+            parts += 1;
+        }
+        entries.insert(key, &[&hash.to_le_bytes()[..], &len.to_le_bytes(), rest].concat()[..])?
+    } else {
+        entries.remove(key)?
+    };
+
+    let previous_len = previous.map_or(0, |entry| split_entry(entry.value()).0.len);
+    for index in parts..part_lengths(key, previous_len).count() {
+        entries.remove(&part_key(key, index)[..])?;
+    }
+    Ok(previous_len)
+}
+
+/// One end of a range.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum End {
+    Front,
+    Back,
+}
+
+impl End {
+    pub(super) fn next<I: DoubleEndedIterator>(self, mut items: I) -> Option<I::Item> {
+        match self {
+            Self::Front => items.next(),
+            Self::Back => items.next_back(),
+        }
+    }
+}
+
+/// A position in a range of a [`Reader`].
+pub(super) struct Cursor(redb::Range<'static, Slice, Slice>);
+
+/// A row whose parts have not been read.
+pub(super) struct Entry(redb::AccessGuard<'static, Slice>);
+
+impl Entry {
+    pub(super) fn head(&self) -> Head {
+        split_entry(self.0.value()).0
+    }
+}
+
+/// The rows of one commit. While it exists, redb reuses no page that later commits replace.
+pub(super) struct Reader {
+    entries: redb::ReadOnlyTable<Slice, Slice>,
+    pub(super) file: Arc<PageFile>,
+}
+
+impl Reader {
+    pub(super) fn progress(&self) -> io::Result<(Slot, Summary)> {
+        let progress =
+            self.entry(PROGRESS)?.and_then(|entry| postcard::from_bytes(entry.0.value()).ok());
+        let (slot, summary) = progress.ok_or_else(|| damaged("the tables have no summary"))?;
+        Ok((Slot::new(slot), summary))
+    }
+
+    pub(super) fn entry(&self, key: &[u8]) -> io::Result<Option<Entry>> {
+        call(&self.file, || Ok(self.entries.get(key)?.map(Entry)))
+    }
+
+    pub(super) fn row(&self, key: &[u8], entry: &Entry) -> io::Result<Row> {
+        let (Head { hash, len }, rest) = split_entry(entry.0.value());
+        let mut value = Vec::with_capacity(len);
+        for index in 0..part_lengths(key, len).count() {
+            let part = self.entry(&part_key(key, index))?;
+            value.extend_from_slice(part.ok_or_else(|| damaged("a value lacks a part"))?.0.value());
+        }
+
+        value.extend_from_slice(rest);
+        Ok(Row { value: value.into(), hash })
+    }
+
+    pub(super) fn cursor(&self, (start, end): &Bounds) -> io::Result<Cursor> {
+        let bounds = (start.as_ref().map(Bytes::deref), end.as_ref().map(Bytes::deref));
+        call(&self.file, || Ok(Cursor(self.entries.range::<&[u8]>(bounds)?)))
+    }
+
+    pub(super) fn advance(
+        &self,
+        cursor: &mut Cursor,
+        end: End,
+    ) -> io::Result<Option<(Bytes, Entry)>> {
+        call(&self.file, || {
+            let next = end.next(&mut cursor.0).transpose()?;
+            Ok(next.map(|(key, entry)| (Bytes::copy_from_slice(key.value()), Entry(entry))))
+        })
+    }
+}

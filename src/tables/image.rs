@@ -1,0 +1,144 @@
+//! The image of the tables: their summary, and all rows in order. See docs/formats/tables.md.
+//!
+//! Rows are copied as bytes, so a release passes on the fields and tables that it does not know.
+
+use std::io;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use paxos_core::ids::Slot;
+use redb::Durability;
+
+use super::database::{Database, End};
+use super::file::damaged;
+use super::rows::{self, PREFIX_BYTES, ROW, Row, Summary, Totals};
+use super::schema::unsupported;
+use super::state::State;
+
+/// The magic and version 1.
+const FORMAT: &[u8] = b"PAXOSTAB\x01\x00";
+/// The two lengths and the hash before each key and value.
+const RECORD_HEAD_BYTES: usize = 16;
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Returns the length of an image's rows.
+pub(super) fn len(summary: &Summary) -> u64 {
+    let totals = summary.totals();
+    totals.bytes + totals.rows * RECORD_HEAD_BYTES as u64
+}
+
+fn put_record(out: &mut Vec<u8>, key: &[u8], row: &Row) {
+    out.put_u32_le(key.len() as u32);
+    out.put_u32_le(row.value.len() as u32);
+    out.put_u64_le(row.hash);
+    out.extend_from_slice(key);
+    out.extend_from_slice(&row.value);
+}
+
+/// Removes the first record, if all of it is there.
+fn take_record(bytes: &mut BytesMut) -> Option<(Bytes, Row)> {
+    let mut head = bytes.get(..RECORD_HEAD_BYTES)?;
+    let key_len = head.get_u32_le() as usize;
+    let value_len = head.get_u32_le() as usize;
+    let hash = head.get_u64_le();
+
+    (bytes.len() >= RECORD_HEAD_BYTES + key_len + value_len).then(|| {
+        bytes.advance(RECORD_HEAD_BYTES);
+        let key = bytes.split_to(key_len).freeze();
+        (key, Row { value: bytes.split_to(value_len).freeze(), hash })
+    })
+}
+
+/// Reads an image from a state, chunk by chunk.
+pub(super) struct Exporter {
+    pub(super) state: State,
+    has_begun: bool,
+    last_key: Option<Bytes>,
+    totals: Totals,
+}
+
+impl Exporter {
+    pub(super) fn new(state: State) -> Self {
+        Self { state, has_begun: false, last_key: None, totals: Totals::default() }
+    }
+
+    /// Blocks on the disk.
+    pub(super) fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        let mut chunk = Vec::new();
+        if !core::mem::replace(&mut self.has_begun, true) {
+            let summary = postcard::to_stdvec(&*self.state.summary).map_err(io::Error::other)?;
+            chunk.extend_from_slice(FORMAT);
+            put_record(&mut chunk, &[], &Row { value: summary.into(), hash: 0 });
+        }
+
+        let mut scan = self.state.scan(rows::after(self.last_key.clone()));
+        while chunk.len() < CHUNK_BYTES
+            && let Some((key, row)) = scan.next(End::Front)?
+        {
+            put_record(&mut chunk, &key, &row);
+            self.totals = self.totals.plus(Totals::of(&key, row.head()));
+            self.last_key = Some(key);
+        }
+
+        if chunk.is_empty() && self.totals != self.state.summary.totals() {
+            return Err(damaged("the tables' rows do not add up to their digest"));
+        }
+        Ok((!chunk.is_empty()).then(|| chunk.into()))
+    }
+}
+
+/// Fills a new database from an image. Its methods block on the disk.
+pub(super) struct Importer {
+    database: Database,
+    /// The start of a record whose end has not arrived.
+    rest: BytesMut,
+    summary: Option<Summary>,
+    totals: Totals,
+}
+
+impl Importer {
+    /// Checks the format of an image that begins with `start`, and removes it from there.
+    pub(super) fn strip_format(start: &mut Bytes) -> io::Result<()> {
+        if !start.starts_with(FORMAT) {
+            return Err(unsupported(
+                "the snapshot was made by a newer release, or not by a `TableApp`; run the program \
+                 that made it",
+            ));
+        }
+        start.advance(FORMAT.len());
+        Ok(())
+    }
+
+    pub(super) fn new(database: Database) -> Self {
+        Self { database, rest: BytesMut::new(), summary: None, totals: Totals::default() }
+    }
+
+    pub(super) fn write(&mut self, chunks: Vec<Bytes>) -> io::Result<()> {
+        self.rest.reserve(chunks.iter().map(Bytes::len).sum());
+        self.rest.extend(chunks);
+
+        let mut changes = Vec::new();
+        while let Some((key, row)) = take_record(&mut self.rest) {
+            if self.summary.is_none() {
+                self.summary = Some(postcard::from_bytes(&row.value).map_err(|_| invalid())?);
+            } else if key.len() >= PREFIX_BYTES && key[0] == ROW {
+                self.totals = self.totals.plus(Totals::of(&key, row.head()));
+                changes.push((key, Some(row)));
+            } else {
+                return Err(invalid());
+            }
+        }
+
+        let Some(summary) = &self.summary else { return Ok(()) };
+        self.database.write(&changes, Slot::ZERO, summary, Durability::None)
+    }
+
+    /// Returns the database, if it has all rows.
+    pub(super) fn finish(self) -> io::Result<Database> {
+        let has_all_rows = self.summary.is_some_and(|summary| summary.totals() == self.totals);
+        if has_all_rows && self.rest.is_empty() { Ok(self.database) } else { Err(invalid()) }
+    }
+}
+
+fn invalid() -> io::Error {
+    damaged("the image of the tables is incomplete or invalid")
+}

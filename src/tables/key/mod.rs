@@ -1,0 +1,71 @@
+//! The encoding of keys, whose bytes sort as `#[derive(Ord)]` sorts the keys. See
+//! docs/formats/tables.md.
+//!
+//! # Invariants
+//!
+//! - No key is a prefix of another of its type, and no value starts with [`END`] or [`PAST`].
+
+#![expect(clippy::big_endian_bytes, reason = "only big-endian numbers sort as their bytes do")]
+
+mod reader;
+mod writer;
+
+use serde::de::value::Error;
+use serde::{Serialize, de::DeserializeOwned};
+
+pub(super) use self::reader::decode;
+pub(super) use self::writer::append;
+
+const END: u8 = 0;
+const NULL: u8 = 1;
+const SOME: u8 = 2;
+const FALSE: u8 = 3;
+const TRUE: u8 = 4;
+const TEXT: u8 = 5;
+const BYTES: u8 = 6;
+const SEQUENCE: u8 = 7;
+const FLOAT: u8 = 8;
+const VARIANT: u8 = 9;
+/// Other integers have tags below and above these two, by their number of bytes.
+const MINUS_ONE: u8 = 0x1f;
+const ZERO: u8 = 0x20;
+/// Sorts after every continuation of a key. In a string it follows each zero byte.
+pub(super) const PAST: u8 = 0xff;
+const SIGN: u64 = 1 << 63;
+
+/// The key of a [`Table`](super::Table): a number, string, byte string, option, sequence, tuple,
+/// struct or enum. It must not hold a map, or use `flatten`, `tag` or `skip_serializing_if`.
+///
+/// Rows are in the order that `#[derive(Ord)]` gives to what the key serializes. Any other `Ord`,
+/// such as that of `Reverse` or of a decimal that serializes as text, is not used.
+pub trait Key: Ord + Serialize + DeserializeOwned + 'static {}
+
+impl<K: Ord + Serialize + DeserializeOwned + 'static> Key for K {}
+
+/// A type that stands for the key `K`: `K` itself, or `str` for `String`.
+pub trait AsKey<K>: Serialize {}
+
+impl<K: Key> AsKey<K> for K {}
+impl AsKey<String> for str {}
+
+/// The first elements of the key `K`. Implement it for the first field of a struct that is a key.
+pub trait Prefix<K>: Serialize {}
+
+impl<A: Key, B> Prefix<(A, B)> for A {}
+impl<A: Key, B, C> Prefix<(A, B, C)> for A {}
+impl<A: Key, B, C, D> Prefix<(A, B, C, D)> for A {}
+impl<A: Key, B: Key, C> Prefix<(A, B, C)> for (A, B) {}
+impl<A: Key, B: Key, C, D> Prefix<(A, B, C, D)> for (A, B) {}
+impl<A: Key, B: Key, C: Key, D> Prefix<(A, B, C, D)> for (A, B, C) {}
+impl<B> Prefix<(String, B)> for str {}
+impl<B, C> Prefix<(String, B, C)> for str {}
+impl<B, C, D> Prefix<(String, B, C, D)> for str {}
+
+/// Checks that `K` reads `bytes` as a key with the same encoding and the same names.
+pub(super) fn verify<K: Key>(bytes: &[u8], names: u32) -> Result<(), Error> {
+    let mut rewritten = Vec::new();
+    if append(&decode::<K>(bytes)?, &mut rewritten)? == names && rewritten == bytes {
+        return Ok(());
+    }
+    Err(serde::de::Error::custom("its types, fields or variants are not those that were written"))
+}

@@ -1,0 +1,242 @@
+//! [`Tables`]: the state machine that runs a [`TableApp`].
+//!
+//! # Invariants
+//!
+//! - A read takes its view between two batches, where any query would run, so it is as consistent.
+//! - No reply or answer leaves after a failure in the code that computed it.
+
+use core::fmt;
+use core::marker::PhantomData;
+use std::io::{self, ErrorKind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt as _, StreamExt as _, stream};
+use paxos_core::ids::Slot;
+use tokio::sync::Semaphore;
+
+use super::TableApp;
+use super::image::{self, Exporter};
+use super::restore::restore;
+use super::schema::Schema;
+use super::scrub::Scrubber;
+use super::store::Store;
+use super::view::View;
+use crate::app::{Answer, Context, QueryHandler, Read, Reply};
+use crate::blocking::spawn_blocking;
+use crate::codec::CodecError;
+use crate::error::{Rejection, panic_message};
+use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateFiles, StateMachine};
+use crate::service::StateDir;
+
+/// The most reads that run at once. Each takes a thread.
+const READERS_MAX: usize = 16;
+
+pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot change to tables in \
+    place or one node at a time; start the `App` again, take a backup while it runs, and restore that \
+    into empty directories for this program (docs/tables.md, \"Moving from an App\")";
+
+/// The [`StateMachine`] that runs a [`TableApp`]. It also names such an app in the handles:
+/// `AppNode<Tables<Ledger>>`, `connect::<Tables<Ledger>>` and `host.group::<Tables<Ledger>>`.
+pub struct Tables<A> {
+    store: Arc<Store>,
+    level: u32,
+    queries: QueryHandler<View>,
+    readers: Arc<Semaphore>,
+    app: PhantomData<fn() -> A>,
+}
+
+impl<A> fmt::Debug for Tables<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Tables").field(&self.store.view()).finish()
+    }
+}
+
+impl<A: TableApp> Tables<A> {
+    /// Opens or creates the tables in `dir`, for the low-level API or to inspect a stopped replica.
+    /// Blocks on the disk, as does dropping them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is in use or damaged, or holds tables or rows that `A` cannot read.
+    pub fn open(dir: &StateDir) -> io::Result<Self> {
+        Self::open_with(dir, &[], QueryHandler::new())
+    }
+
+    pub(super) fn open_with(
+        dir: &StateDir,
+        drop_fields: &[String],
+        queries: QueryHandler<View>,
+    ) -> io::Result<Self> {
+        let schema = Schema::new(&A::tables(), A::REMOVED_FIELDS, drop_fields)?;
+        let store = Arc::new(Store::open(dir, schema, A::CACHE_BYTES)?);
+        let readers = Arc::new(Semaphore::new(READERS_MAX));
+        Ok(Self { store, level: 0, queries, readers, app: PhantomData })
+    }
+
+    /// Returns the current state. It can be read until these tables are dropped or restored.
+    pub fn view(&self) -> View {
+        self.store.view()
+    }
+
+    fn read(&self, read: Read<View>) -> BoxFuture<'static, Result<Answer, Rejection>> {
+        answer(self.view(), read, self.queries.clone(), Arc::clone(&self.readers)).boxed()
+    }
+}
+
+async fn answer(
+    view: View,
+    read: Read<View>,
+    queries: QueryHandler<View>,
+    readers: Arc<Semaphore>,
+) -> Result<Answer, Rejection> {
+    let permit = readers.acquire_owned().await;
+    let reading = spawn_blocking(move || {
+        let answer = catch_unwind(AssertUnwindSafe(|| read.answer(&view, &queries)));
+        drop(permit);
+
+        match view.failure.get() {
+            Some(error) if error.kind() == ErrorKind::Unsupported => {
+                Err(Rejection::Answer(error.to_string()))
+            }
+            // Another replica can answer, or this one once it has a new copy.
+            Some(_) => Err(Rejection::Diverged),
+            None => answer.map_err(|panic| {
+                Rejection::Answer(format!("the read panicked: {}", panic_message(panic.as_ref())))
+            }),
+        }
+    });
+    reading.await.unwrap_or(Err(Rejection::Stopped))
+}
+
+fn export(store: &Store) -> SnapshotStream {
+    let dir = store.dir.clone();
+    // The node polls the stream on a thread that may block.
+    let next = move |mut exporter: Exporter| {
+        let chunk = exporter.next_chunk();
+        if let Err(error) = &chunk
+            && !exporter.state.is_closed()
+        {
+            dir.report(error);
+        }
+        ready(chunk.map(|chunk| chunk.map(|chunk| (chunk, exporter))))
+    };
+    stream::try_unfold(Exporter::new(store.state()), next).boxed()
+}
+
+impl<A> Drop for Tables<A> {
+    fn drop(&mut self) {
+        if let Err(error) = self.store.close() {
+            tracing::warn!(%error, "cannot sync the tables; the next start replays the log");
+        }
+    }
+}
+
+#[async_trait]
+impl<A: TableApp> StateMachine for Tables<A> {
+    type Command = A::Command;
+    type Reply = Reply<Result<A::Reply, A::Error>>;
+    type Query = Read<View>;
+    type Answer = Answer;
+
+    async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
+        let Batch { slot, clock, mut commands } = batch;
+        let store = Arc::clone(&self.store);
+        let level = self.level;
+        let applying = spawn_blocking(move || {
+            let mut replies = Vec::with_capacity(commands.len());
+            let applied = store.apply(slot, clock.millis(), &mut |tx, millis| {
+                let cx = Context::at_millis(slot, millis).with_level(level);
+                for command in commands.drain(..) {
+                    replies.push(Reply::new(tx.attempt(|tx| A::apply(tx, &cx, command))));
+                }
+            });
+            store.dir.or_stop(applied);
+            replies
+        });
+
+        applying.await.unwrap_or_else(|error| {
+            resume_unwind(
+                error.try_into_panic().unwrap_or_else(|error| Box::new(error.to_string())),
+            )
+        })
+    }
+
+    async fn query(&self, read: Read<View>) -> Answer {
+        let failed = |rejection: Rejection| Answer::new(Err(CodecError(rejection.to_string())));
+        self.read(read).await.unwrap_or_else(failed)
+    }
+
+    fn query_beside(
+        &self,
+        read: &Read<View>,
+    ) -> Option<BoxFuture<'static, Result<Answer, Rejection>>> {
+        Some(self.read(read.clone()))
+    }
+
+    fn objection_to_apps(&self) -> Option<&'static str> {
+        Some(BELONGS_TO_APP)
+    }
+
+    fn level(&self) -> u32 {
+        A::LEVEL
+    }
+
+    fn level_of(command: &A::Command) -> u32 {
+        A::level_of(command)
+    }
+
+    fn adds_data(command: &A::Command) -> bool {
+        A::adds_data(command)
+    }
+
+    fn raised(&mut self, level: u32) {
+        self.level = level;
+    }
+
+    fn applied(&self) -> Slot {
+        self.store.state().slot
+    }
+
+    fn sync_state(&mut self, slot: Slot) -> Option<BoxFuture<'static, io::Result<()>>> {
+        let store = Arc::clone(&self.store);
+        Some(async move { spawn_blocking(move || store.sync(slot)).await? }.boxed())
+    }
+
+    fn state_bytes(&self) -> u64 {
+        image::len(&self.store.state().summary)
+    }
+
+    fn digest(&self) -> Option<StateDigest> {
+        Some(StateDigest(self.store.state().summary.totals().digest))
+    }
+
+    fn files(&self) -> Option<Arc<dyn StateFiles>> {
+        Some(Arc::new(Scrubber::new(&self.store)))
+    }
+
+    fn streams_copies(&self) -> bool {
+        true
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        Ok(export(&self.store))
+    }
+
+    async fn restore(&mut self, slot: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
+        restore(Arc::clone(&self.store), slot, from, A::import).await.map_err(SnapshotError::Io)
+    }
+
+    async fn restore_in_place(
+        &mut self,
+        slot: Slot,
+        from: SnapshotStream,
+    ) -> Result<(), SnapshotError> {
+        let store = Arc::clone(&self.store);
+        let discarded = spawn_blocking(move || store.discard()).await.map_err(io::Error::from);
+        discarded.flatten().map_err(SnapshotError::Io)?;
+        self.restore(slot, from).await
+    }
+}

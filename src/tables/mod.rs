@@ -1,0 +1,132 @@
+//! The [`TableApp`] trait: a replicated state in typed tables on disk, which may be larger than
+//! memory (feature `tables`). docs/tables.md is the guide.
+//!
+//! [`open_tables`] runs one. The library stores the applied slot, syncs, makes images, keeps a
+//! digest, and verifies every page that it reads.
+
+mod database;
+mod file;
+mod image;
+mod key;
+mod machine;
+mod open;
+mod restore;
+mod rows;
+mod schema;
+mod scrub;
+mod state;
+mod store;
+mod transaction;
+mod view;
+
+use std::io;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+pub use self::key::{AsKey, Key, Prefix};
+pub use self::machine::Tables;
+pub use self::open::open_tables;
+pub use self::restore::AppState;
+pub use self::schema::{AnyTable, Table, Value};
+pub use self::transaction::Transaction;
+pub use self::view::{Rows, View};
+use crate::app::Context;
+
+/// Like an [`crate::App`], but its whole state is in tables on disk, so its methods take no `self`.
+///
+/// ```
+/// use paxos::tables::{AnyTable, Table, TableApp, Transaction};
+/// use paxos::{Context, Slot};
+///
+/// const SEATS: Table<u32, String> = Table::new("seats");
+///
+/// struct Theatre;
+///
+/// impl TableApp for Theatre {
+///     type Command = (String, Vec<u32>);
+///     type Reply = ();
+///     /// A seat that is taken.
+///     type Error = u32;
+///     const TABLES: &[&dyn AnyTable] = &[&SEATS];
+///
+///     fn apply(tx: &mut Transaction, _: &Context, (guest, seats): Self::Command) -> Result<(), u32> {
+///         for seat in seats {
+///             if tx.contains(SEATS, &seat) {
+///                 return Err(seat);
+///             }
+///             tx.insert(SEATS, &seat, &guest);
+///         }
+///         Ok(())
+///     }
+/// }
+///
+/// // A unit test needs no cluster and no disk.
+/// let cx = Context::new(Slot::FIRST, std::time::UNIX_EPOCH);
+/// let mut tx = Transaction::new::<Theatre>();
+/// assert_eq!(tx.attempt(|tx| Theatre::apply(tx, &cx, ("Ada".into(), vec![2, 3]))), Ok(()));
+/// assert_eq!(tx.attempt(|tx| Theatre::apply(tx, &cx, ("Bob".into(), vec![1, 2]))), Err(2));
+/// assert_eq!(tx.get(SEATS, &1), None);
+/// ```
+pub trait TableApp: 'static {
+    /// A request that changes the tables.
+    type Command: Serialize + DeserializeOwned + Send + 'static;
+    /// The result of a command that succeeds.
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+    /// The result of a command that is refused. The caller gets it in the place of the reply.
+    type Error: Serialize + DeserializeOwned + Send + 'static;
+
+    /// All tables. A release may add some. A node does not start if another table has rows, because
+    /// that is what a changed name or a rollback looks like.
+    const TABLES: &'static [&'static dyn AnyTable];
+
+    /// The serialized names of the fields that were removed from values on purpose, at any depth. A
+    /// command that reads a row with data in any other unknown field stops the node.
+    ///
+    /// A table's name exempts that table from the checks at startup. Its rows are kept.
+    const REMOVED_FIELDS: &'static [&'static str] = &[];
+
+    /// The highest command level that this release supports. See [`crate::App::level`].
+    const LEVEL: u32 = 0;
+
+    /// The memory that each replica uses for pages and for changes that are not yet written. The
+    /// operating system caches the file as well.
+    const CACHE_BYTES: usize = 16 << 20;
+
+    /// Applies one command. If it returns an error, its writes are undone.
+    ///
+    /// It must be deterministic, as [`crate::App::apply`] must. A panic stops the node, and every
+    /// other replica when it reaches the same command.
+    fn apply(
+        tx: &mut Transaction,
+        cx: &Context,
+        command: Self::Command,
+    ) -> Result<Self::Reply, Self::Error>;
+
+    /// Returns whether a command can make the state larger. See [`crate::App::adds_data`].
+    fn adds_data(_command: &Self::Command) -> bool {
+        false
+    }
+
+    /// Returns the level that a command needs. It is rejected while the cluster's level is lower.
+    fn level_of(_command: &Self::Command) -> u32 {
+        0
+    }
+
+    /// Fills the empty tables when the backup of an [`crate::App`] is restored. Several replicas may
+    /// run it, so it must always write the same rows, in any order.
+    ///
+    /// # Errors
+    ///
+    /// After an error, which is the default, the node does not start, and keeps the backup.
+    fn import(_tx: &mut Transaction, _state: AppState) -> io::Result<()> {
+        Err(schema::unsupported(
+            "it holds the state of an `App`; implement `TableApp::import` to move that into tables",
+        ))
+    }
+
+    /// Lets a generic wrapper add tables to those of another app.
+    #[doc(hidden)]
+    fn tables() -> Vec<&'static dyn AnyTable> {
+        Self::TABLES.to_vec()
+    }
+}

@@ -1,0 +1,113 @@
+//! The ways to run a [`TableApp`] in the high-level API.
+
+use std::io;
+
+use paxos_core::ids::GroupId;
+
+use super::machine::BELONGS_TO_APP;
+use super::schema::unsupported;
+use super::{TableApp, Tables, View};
+use crate::app::{QueryHandler, Reply};
+use crate::audit::AuditDir;
+use crate::service::{AppNode, AppType, GroupType, Kinds, Opener, Sealed, ServiceError, StateDir};
+use crate::settings::Settings;
+use crate::worker::recorder::Recorder;
+
+impl<A: TableApp> Sealed for Tables<A> {}
+
+impl<A: TableApp> GroupType for Tables<A> {
+    type Machine = Self;
+    type Request = A::Command;
+    type Response = Result<A::Reply, A::Error>;
+
+    fn response(reply: Reply<Self::Response>) -> Self::Response {
+        reply.into_inner()
+    }
+}
+
+impl<A: TableApp> AppType for Tables<A> {
+    type State = View;
+}
+
+/// Like [`crate::open`], for a [`TableApp`] (feature `tables`).
+///
+/// # Errors
+///
+/// As [`Opener::on_disk`]. Also fails if the directory belongs to an [`crate::App`], or holds tables
+/// or rows that this release cannot read.
+pub async fn open_tables<A: TableApp>(
+    settings: Settings,
+) -> Result<AppNode<Tables<A>>, ServiceError> {
+    Opener::new(settings).tables().await
+}
+
+/// Returns the function that opens a group's tables.
+fn opening<A: TableApp>(
+    settings: &Settings,
+    group: GroupId,
+    queries: QueryHandler<View>,
+) -> impl Fn(&StateDir) -> io::Result<Tables<A>> + Send + Sync + use<A> {
+    let audit_dir = settings.dir.as_deref().map(|dir| AuditDir::of(dir, group));
+    let drop_fields = settings.drop_fields.clone();
+    move |dir| {
+        if audit_dir.as_ref().is_some_and(Recorder::has_record) {
+            return Err(unsupported(BELONGS_TO_APP));
+        }
+        Tables::open_with(dir, &drop_fields, queries.clone())
+    }
+}
+
+impl Opener {
+    /// Starts a replica of a [`TableApp`], as [`open_tables`] does (feature `tables`).
+    ///
+    /// # Errors
+    ///
+    /// As [`open_tables`].
+    pub async fn tables<A: TableApp>(self) -> Result<AppNode<Tables<A>>, ServiceError> {
+        let queries = QueryHandler::new();
+        let open = opening::<A>(&self.settings, GroupId::default(), queries.clone());
+
+        let service = self.on_disk(open).await?;
+        service.serve_clients();
+        Ok(AppNode::new(service, queries))
+    }
+}
+
+impl Kinds {
+    /// Registers a kind that runs a [`TableApp`] (feature `tables`). Each group has its own tables,
+    /// and `host.group::<Tables<A>>` returns it.
+    pub fn tables<A: TableApp>(mut self, kind: &str) -> Self {
+        let queries = self.query_handler::<Tables<A>>();
+        self.machine_queries::<Tables<A>>().register(kind, move |group, builder, settings, dir| {
+            let open = opening::<A>(settings, group, queries.clone());
+            let dir = dir.clone();
+            async move { Ok(dir.start(builder, open).await?) }
+        })
+    }
+}
+
+#[cfg(feature = "sim")]
+impl crate::service::TestCluster {
+    /// Like [`start`](Self::start), for a [`TableApp`] (feature `tables`).
+    pub async fn start_tables<A: TableApp>(&self) -> Result<Vec<AppNode<Tables<A>>>, ServiceError> {
+        self.start_apps(|index| self.open_tables(index)).await
+    }
+
+    /// Like [`restart`](Self::restart), for a [`TableApp`].
+    pub async fn restart_tables<A: TableApp>(
+        &self,
+        index: usize,
+    ) -> Result<AppNode<Tables<A>>, ServiceError> {
+        Self::when_ready(self.open_tables(index).await?).await
+    }
+
+    /// Like [`open`](Self::open), for a [`TableApp`].
+    pub async fn open_tables<A: TableApp>(
+        &self,
+        index: usize,
+    ) -> Result<AppNode<Tables<A>>, ServiceError> {
+        let node = open_tables::<A>(self.release(index).await).await?;
+        self.track(index, &node);
+        Ok(node)
+    }
+}

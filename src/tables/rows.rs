@@ -1,0 +1,145 @@
+//! Rows without their types, and what is known about them without reading them.
+
+use core::ops::Bound;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use paxos_core::snapshot::ImageHasher;
+use serde::{Deserialize, Serialize};
+
+/// The length of the prefix that names a key's table.
+pub(super) const PREFIX_BYTES: usize = 5;
+/// The first byte of every row's key.
+pub(super) const ROW: u8 = 1;
+/// What a row counts for in a [`Layer`] beyond its bytes, since writing it may rewrite a page.
+const ROW_WEIGHT: usize = 2048;
+
+pub(super) type Bounds = (Bound<Bytes>, Bound<Bytes>);
+
+/// Returns the bounds of all rows after `key`, or of all rows.
+pub(super) fn after(key: Option<Bytes>) -> Bounds {
+    let start = key.unwrap_or(Bytes::from_static(&[ROW]));
+    (Bound::Excluded(start), Bound::Excluded(Bytes::from_static(&[ROW + 1])))
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Row {
+    pub(super) value: Bytes,
+    /// The value's hash, from the release that wrote it.
+    pub(super) hash: u64,
+}
+
+impl Row {
+    pub(super) fn head(&self) -> Head {
+        Head { hash: self.hash, len: self.value.len() }
+    }
+}
+
+/// The hash and the length of a value.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Head {
+    pub(super) hash: u64,
+    pub(super) len: usize,
+}
+
+/// A row's new content, or `None` if it was removed.
+pub(super) type Change = Option<Row>;
+
+/// Changes that the database does not have yet.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Layer {
+    changes: BTreeMap<Bytes, Change>,
+    weight: usize,
+}
+
+impl Layer {
+    pub(super) fn changes(&self) -> &BTreeMap<Bytes, Change> {
+        &self.changes
+    }
+
+    /// Measures both the memory that the changes take, and the work of writing them.
+    pub(super) fn weight(&self) -> usize {
+        self.weight
+    }
+
+    /// Sets or, with `None`, forgets the change of a key. Returns the previous one.
+    pub(super) fn replace(&mut self, key: Bytes, change: Option<Change>) -> Option<Change> {
+        let fixed = ROW_WEIGHT + key.len();
+        let weigh = |change: &Change| fixed + change.as_ref().map_or(0, |row| row.value.len());
+
+        self.weight += change.as_ref().map_or(0, weigh);
+        let previous = match change {
+            Some(change) => self.changes.insert(key, change),
+            None => self.changes.remove(&key),
+        };
+        self.weight -= previous.as_ref().map_or(0, weigh);
+        previous
+    }
+
+    pub(super) fn absorb(&mut self, newer: Self) {
+        for (key, change) in newer.changes {
+            self.replace(key, Some(change));
+        }
+    }
+}
+
+/// Sums over some rows.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Totals {
+    pub(super) rows: u64,
+    /// The lengths of the keys and values.
+    pub(super) bytes: u64,
+    pub(super) digest: u128,
+}
+
+impl Totals {
+    pub(super) fn of(key: &[u8], head: Head) -> Self {
+        let mut hasher = ImageHasher::new();
+        hasher.update(&head.hash.to_le_bytes());
+        hasher.update(key);
+        Self { rows: 1, bytes: (key.len() + head.len) as u64, digest: hasher.finish().0 }
+    }
+
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            rows: self.rows.wrapping_add(other.rows),
+            bytes: self.bytes.wrapping_add(other.bytes),
+            digest: self.digest.wrapping_add(other.digest),
+        }
+    }
+
+    pub(super) fn minus(self, other: Self) -> Self {
+        Self {
+            rows: self.rows.wrapping_sub(other.rows),
+            bytes: self.bytes.wrapping_sub(other.bytes),
+            digest: self.digest.wrapping_sub(other.digest),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct TableSummary {
+    pub(super) totals: Totals,
+    /// Some keys that the table has held, by the hash of their fields' and variants' names. A release
+    /// that reads these differently would misread others.
+    pub(super) sample_keys: BTreeMap<u32, Vec<u8>>,
+}
+
+/// The part of the state that is not in rows.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Summary {
+    /// The highest clock of any applied batch, in milliseconds.
+    pub(super) clock: u64,
+    /// The tables that have rows.
+    pub(super) tables: BTreeMap<String, TableSummary>,
+}
+
+impl Summary {
+    pub(super) fn totals(&self) -> Totals {
+        self.tables.values().fold(Totals::default(), |sum, table| sum.plus(table.totals))
+    }
+
+    pub(super) fn totals_of(&self, name: &str) -> Totals {
+        self.tables.get(name).map(|table| table.totals).unwrap_or_default()
+    }
+}

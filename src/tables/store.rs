@@ -1,0 +1,167 @@
+//! One replica's tables: the current state, and when it is written to the database.
+//!
+//! # Invariants
+//!
+//! - The current state includes exactly the slots up to its own, and so does every commit.
+//! - It changes only under the database's lock. Reading it never waits for the disk.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use paxos_core::ids::Slot;
+use redb::Durability;
+
+use super::database::Database;
+use super::schema::Schema;
+use super::state::State;
+use super::transaction::Transaction;
+use super::view::View;
+use crate::backup::state_files::TABLES;
+use crate::service::StateDir;
+
+/// One part in this many of the cache holds unwritten changes. redb gets the rest.
+const BUFFER_SHARE: usize = 4;
+
+pub(super) struct Store {
+    pub(super) dir: StateDir,
+    pub(super) schema: Arc<Schema>,
+    pub(super) buffer_bytes: usize,
+    cache_bytes: usize,
+    current: Mutex<State>,
+    /// `None` after [`Store::close`], and from [`Store::discard`] until a copy is installed.
+    writer: Mutex<Option<Writer>>,
+}
+
+struct Writer {
+    database: Database,
+    /// A slot that is known to be durable.
+    synced: Slot,
+}
+
+fn absent() -> io::Error {
+    io::Error::other("the tables are closed, or wait for a copy")
+}
+
+/// All methods but `state` and `view` block on the disk.
+impl Store {
+    pub(super) fn open(dir: &StateDir, schema: Schema, memory_bytes: usize) -> io::Result<Self> {
+        let buffer_bytes = memory_bytes / BUFFER_SHARE;
+        let cache_bytes = memory_bytes - buffer_bytes;
+        let database = Database::open(dir, cache_bytes)?;
+        let state = State::of(&database)?;
+        schema.check(&state)?;
+        dir.require(&dir.join(TABLES));
+
+        Ok(Self {
+            dir: dir.clone(),
+            schema: schema.into(),
+            buffer_bytes,
+            cache_bytes,
+            // redb syncs the file when it opens it.
+            writer: Mutex::new(Some(Writer { database, synced: state.slot })),
+            current: Mutex::new(state),
+        })
+    }
+
+    fn current(&self) -> MutexGuard<'_, State> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A panic in a command leaves the writer and the current state as they were.
+    fn writer(&self) -> MutexGuard<'_, Option<Writer>> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn state(&self) -> State {
+        self.current().clone()
+    }
+
+    pub(super) fn view(&self) -> View {
+        let dir = self.dir.clone();
+        let report = move |error: &io::Error| dir.report(error);
+        View::new(self.state(), Arc::clone(&self.schema), Some(Arc::new(report)))
+    }
+
+    /// Lets `apply` change the state as of `slot`, with the highest clock so far.
+    pub(super) fn apply(
+        &self,
+        slot: Slot,
+        clock: u64,
+        apply: &mut dyn FnMut(&mut Transaction, u64),
+    ) -> io::Result<()> {
+        let mut writer = self.writer();
+        let writer = writer.as_mut().ok_or_else(absent)?;
+
+        let mut view = self.view();
+        let clock = clock.max(view.state.summary.clock);
+        view.state.slot = slot;
+        Arc::make_mut(&mut view.state.summary).clock = clock;
+
+        let mut transaction = Transaction::on(view);
+        apply(&mut transaction, clock);
+        let mut state = transaction.finish()?;
+        if state.weight() > self.buffer_bytes {
+            state = state.write(&mut writer.database, Durability::None)?;
+        }
+
+        // The old state goes first, so that it shares no layer.
+        let mut current = self.current();
+        *current = state;
+        current.merge_layers();
+        Ok(())
+    }
+
+    /// Makes the state durable, with a slot of at least `slot`.
+    pub(super) fn sync(&self, slot: Slot) -> io::Result<()> {
+        // Most of the waiting happens here, where it holds up no batch.
+        let file = self.state().reader.map(|reader| Arc::clone(&reader.file));
+        file.ok_or_else(absent)?.sync()?;
+
+        self.commit(self.writer().as_mut().ok_or_else(absent)?, slot)
+    }
+
+    fn commit(&self, writer: &mut Writer, slot: Slot) -> io::Result<()> {
+        let mut state = self.state();
+        state.slot = state.slot.max(slot);
+        if state.slot > writer.synced {
+            let written = state.write(&mut writer.database, Durability::Immediate)?;
+            writer.synced = written.slot;
+            *self.current() = written;
+        }
+        Ok(())
+    }
+
+    /// Makes the state durable, so that the next release replays nothing, and frees the file.
+    pub(super) fn close(&self) -> io::Result<()> {
+        self.writer().take().map_or(Ok(()), |mut writer| self.commit(&mut writer, Slot::ZERO))
+    }
+
+    /// Deletes the database, to make room for a copy. Reads in progress fail.
+    pub(super) fn discard(&self) -> io::Result<()> {
+        let mut writer = self.writer();
+        *writer = None;
+        *self.current() = State::default();
+
+        self.dir.release(&self.dir.join(TABLES));
+        Database::delete(&self.dir)
+    }
+
+    /// Begins the database for a copy.
+    pub(super) fn create(&self) -> io::Result<Database> {
+        Database::create(&self.dir, self.cache_bytes)
+    }
+
+    /// Replaces the state atomically with a complete copy, if this release can read that.
+    pub(super) fn install(&self, mut database: Database, slot: Slot) -> io::Result<()> {
+        let copy = State::of(&database)?;
+        self.schema.check(&copy)?;
+
+        let mut writer = self.writer();
+        database.install(slot, &copy.summary)?;
+        self.dir.require(&self.dir.join(TABLES));
+
+        *self.current() = State::of(&database)?;
+        *writer = Some(Writer { database, synced: slot });
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! [`Transaction`]: the writes of commands, which go into the newest layer of a state.
+
+use core::fmt;
+use core::ops::Deref;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::TableApp;
+use super::key::{AsKey, Key};
+use super::rows::{Change, Layer, PREFIX_BYTES, Row, TableSummary, Totals};
+use super::schema::{Schema, Table, Value};
+use super::state::State;
+use super::view::View;
+
+/// The limits of a table's sample keys, which are written with every commit.
+const SAMPLE_KEYS_MAX: usize = 64;
+const SAMPLE_KEY_BYTES_MAX: usize = 512;
+
+/// Gets the state after each change that can no longer be undone, and may write its layers.
+pub(super) type Spill = Box<dyn FnMut(&mut State) -> io::Result<()> + Send + Sync>;
+
+/// The tables as a command sees them. It dereferences to a [`View`] that includes its own writes.
+///
+/// A command's writes stay in memory until it ends, so spread a large change over many commands.
+pub struct Transaction {
+    view: View,
+    /// The changes of the attempts in progress, oldest first.
+    undo: Vec<Undo>,
+    is_in_attempt: bool,
+    pub(super) spill: Option<Spill>,
+}
+
+/// What one write replaced.
+struct Undo {
+    table: &'static str,
+    key: Bytes,
+    change: Option<Change>,
+    totals: Totals,
+}
+
+impl Deref for Transaction {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}
+
+impl fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.view.fmt(f)
+    }
+}
+
+impl Transaction {
+    /// Creates empty tables in memory, for calling [`TableApp::apply`] in a unit test.
+    ///
+    /// # Panics
+    ///
+    /// Panics if two tables have the same name.
+    pub fn new<A: TableApp>() -> Self {
+        let schema = Schema::new(&A::tables(), A::REMOVED_FIELDS, &[]);
+        let schema = schema.unwrap_or_else(|error| panic!("{error}"));
+        Self::on(View::new(State::default(), schema.into(), None))
+    }
+
+    pub(super) fn on(mut view: View) -> Self {
+        view.is_for_command = true;
+        view.state.layers.push(Arc::default());
+        Self { view, undo: Vec::new(), is_in_attempt: false, spill: None }
+    }
+
+    /// Sets the value of a key.
+    pub fn insert<K: Key, V: Value>(
+        &mut self,
+        table: Table<K, V>,
+        key: &(impl AsKey<K> + ?Sized),
+        value: &V,
+    ) {
+        let table = self.declared(table);
+        let name = table.name;
+        let (key, names) = self.or_unwind(table.encode_key(key));
+        let row = self.or_unwind(table.encode(value));
+
+        let samples = self.state.summary.tables.get(name).map(|table| &table.sample_keys);
+        if samples.is_none_or(|keys| keys.len() < SAMPLE_KEYS_MAX && !keys.contains_key(&names)) {
+            let sample = &key[PREFIX_BYTES..];
+            self.or_unwind(table.verify_key::<K>(sample, names));
+            if sample.len() <= SAMPLE_KEY_BYTES_MAX {
+                self.summary(name).sample_keys.insert(names, sample.to_vec());
+            }
+        }
+        self.write(name, key.into(), Some(row));
+    }
+
+    /// Removes a key, and returns its value.
+    pub fn remove<K: Key, V: Value>(
+        &mut self,
+        table: Table<K, V>,
+        key: &(impl AsKey<K> + ?Sized),
+    ) -> Option<V> {
+        let value = self.get(table, key)?;
+        let table = self.declared(table);
+        let (key, _) = self.or_unwind(table.encode_key(key));
+        self.write(table.name, key.into(), None);
+        Some(value)
+    }
+
+    /// Runs `work`, and undoes its writes if it returns an error. The library runs each command in
+    /// this way. Calls may be nested.
+    pub fn attempt<T, E>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E> {
+        let start = self.undo.len();
+        let is_nested = core::mem::replace(&mut self.is_in_attempt, true);
+        let outcome = work(self);
+        self.is_in_attempt = is_nested;
+
+        if outcome.is_err() {
+            self.roll_back(start);
+        } else if !is_nested {
+            self.undo.clear();
+        }
+        outcome
+    }
+
+    /// Returns the new state, unless a read or a write has failed.
+    pub(super) fn finish(self) -> io::Result<State> {
+        let mut state = self.view.state;
+        Arc::make_mut(&mut state.summary).tables.retain(|_, table| table.totals.rows > 0);
+        self.view.failure.into_inner().map_or(Ok(state), Err)
+    }
+
+    fn write(&mut self, table: &'static str, key: Bytes, change: Change) {
+        let [removed, added] =
+            [self.or_unwind(self.state.head(&key)), change.as_ref().map(Row::head)]
+                .map(|head| head.map(|head| Totals::of(&key, head)).unwrap_or_default());
+        let summary = self.summary(table);
+        let totals = summary.totals;
+        summary.totals = totals.minus(removed).plus(added);
+        let change = self.layer().replace(key.clone(), Some(change));
+
+        if self.is_in_attempt {
+            self.undo.push(Undo { table, key, change, totals });
+        } else if let Some(spill) = &mut self.spill {
+            let spilled = spill(&mut self.view.state);
+            self.or_unwind(spilled);
+        }
+    }
+
+    fn roll_back(&mut self, start: usize) {
+        for Undo { table, key, change, totals } in self.undo.split_off(start).into_iter().rev() {
+            self.layer().replace(key, change);
+            self.summary(table).totals = totals;
+        }
+    }
+
+    fn layer(&mut self) -> &mut Layer {
+        Arc::make_mut(self.view.state.layers.last_mut().expect("a transaction has its own layer"))
+    }
+
+    fn summary(&mut self, table: &str) -> &mut TableSummary {
+        let tables = &mut Arc::make_mut(&mut self.view.state.summary).tables;
+        if !tables.contains_key(table) {
+            tables.insert(table.to_owned(), TableSummary::default());
+        }
+        tables.get_mut(table).expect("it is present")
+    }
+}

@@ -39,6 +39,7 @@ mod server;
 mod state;
 #[cfg(feature = "sim")]
 mod test_cluster;
+mod types;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "released names")]
@@ -64,8 +65,6 @@ pub use self::handles::service::Service;
 pub use self::leading::{LeaderTask, Leading};
 pub use self::lineage::supersede::supersede;
 pub use self::protocol::gossip_table::LOAD_BYTES_MAX;
-#[cfg(feature = "tables")]
-pub(crate) use self::routing::Sealed;
 use self::routing::connector;
 pub use self::routing::{
     AppType, Changes, Group, GroupType, HostClient, Machine, SessionToken, connect_host,
@@ -73,6 +72,8 @@ pub use self::routing::{
 pub use self::state::health::Health;
 #[cfg(feature = "sim")]
 pub use self::test_cluster::TestCluster;
+#[cfg(feature = "tables")]
+pub(crate) use self::types::sealed::Sealed;
 use crate::app::App;
 use crate::machine::StateMachine;
 use crate::remote::client::RemoteClient;

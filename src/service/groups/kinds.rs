@@ -24,7 +24,7 @@ use crate::node::Node;
 use crate::remote::server::executor::{Executor, NodeExecutor, QueryCodec};
 use crate::service::directory::state_dir::StateDir;
 use crate::service::groups::{auto_raise, first_level};
-use crate::service::routing::AppType;
+use crate::service::types::AppType;
 use crate::settings::{Codec, Settings};
 use crate::shared::Shared;
 

@@ -4,8 +4,8 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use paxos_core::ids::{ReplicaId, Slot};
 use serde::{Deserialize, Serialize};
 
-use super::types::short_name;
 use crate::remote::wire::{self, Answer, Done, Frame, LENGTH_BYTES, Outcome, Request};
+use crate::service::types::short_name;
 
 const VERSION: u8 = 1;
 /// The size of the fields before the frame of the client protocol.

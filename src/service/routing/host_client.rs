@@ -10,7 +10,6 @@ use paxos_env::time;
 
 use super::frame::Description;
 use super::target::{Remote, Target};
-use super::types::short_name;
 use super::{Group, GroupType, MAIN_GROUP, command_codec};
 use crate::error::{ClientError, Rejection};
 use crate::remote::after;
@@ -22,6 +21,7 @@ use crate::remote::wire::Operation;
 use crate::service::error::ServiceError;
 use crate::service::groups::GroupError;
 use crate::service::routing::connector::{self, Wanted};
+use crate::service::types::short_name;
 use crate::settings::{Codec, Settings};
 
 /// Half of the requests that a link carries by default, so that a group without a leader leaves

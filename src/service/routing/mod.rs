@@ -18,7 +18,6 @@ mod router;
 mod serve;
 mod target;
 mod token;
-mod types;
 mod versions;
 mod waiting;
 mod with_token;
@@ -35,9 +34,6 @@ pub use self::group::Group;
 pub use self::host_client::{HostClient, connect_host};
 pub(super) use self::serve::answer_call;
 pub use self::token::SessionToken;
-#[cfg(feature = "tables")]
-pub(crate) use self::types::sealed::Sealed;
-pub use self::types::{AppType, GroupType, Machine};
 pub use self::waiting::Changes;
 use crate::codec::{Cbor, CommandCodec, Postcard};
 use crate::machine::StateMachine;
@@ -47,6 +43,7 @@ use crate::remote::client::routed::Sessions;
 use crate::remote::server::options::ServeOptions;
 use crate::service::leading::LeaderTasks;
 use crate::service::state::State;
+pub use crate::service::types::{AppType, GroupType, Machine};
 use crate::settings::{Codec, Settings};
 
 const MAIN_GROUP: GroupId = GroupId::new(0);

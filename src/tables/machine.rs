@@ -28,7 +28,8 @@ use crate::app::{Answer, Context, QueryHandler, Read, Reply};
 use crate::blocking::spawn_blocking;
 use crate::codec::CodecError;
 use crate::error::{Rejection, panic_message};
-use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateFiles, StateMachine};
+use crate::machine::files::StateFiles;
+use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 use crate::service::StateDir;
 
 /// The most reads that run at once. Each takes a thread.

@@ -121,9 +121,9 @@ impl Marked {
     fn of<T: Serialize>(value: &T, form: Form, capacity: usize) -> Option<Self> {
         let bytes = Vec::with_capacity(capacity);
         let marked = Rc::new(RefCell::new(Self { bytes, form, marks: Vec::new() }));
-        let observed = Rc::clone(&marked);
+        let shared = Rc::clone(&marked);
         let observer = Box::new(move |mark| {
-            let marked = &mut *observed.borrow_mut();
+            let marked = &mut *shared.borrow_mut();
             marked.marks.push((marked.bytes.len(), mark));
         });
 

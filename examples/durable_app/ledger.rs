@@ -115,6 +115,10 @@ impl StateMachine for Ledger {
         Some(StateDigest(self.digest))
     }
 
+    fn streams_copies(&self) -> bool {
+        true
+    }
+
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
         let dir = self.dir.clone();
         let rows = self.run(Store::export).await.map_err(SnapshotError::Io)?;

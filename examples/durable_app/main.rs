@@ -1,40 +1,66 @@
 //! A replicated ledger in a redb database, which may be larger than memory.
 //!
-//! To build your own, copy `node` below, ledger.rs and store.rs. docs/on-disk-state.md explains them.
+//! It is written twice. `table_ledger.rs` leaves the database to the library (docs/tables.md).
+//! `ledger.rs` and `store.rs` bring their own (docs/on-disk-state.md). Copy either, and `node` below.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 mod checks;
+mod client;
 mod ledger;
 mod store;
+mod table_ledger;
 
 use std::error::Error;
 use std::path::Path;
 use std::{env, io, process};
 
-use paxos::Settings;
-use paxos::service::connect_machine;
-use tokio::signal::unix::{SignalKind, signal};
+use paxos::{Service, Settings, StateMachine};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::ledger::{Deposit, Ledger, Query};
+use crate::client::Client;
+use crate::ledger::{Deposit, Ledger};
 
 const USAGE: &str = "\
 usage: durable_app --node                           run a node (PAXOS_DIR, PAXOS_PEERS, PAXOS_SECRET)
        durable_app --deposit NUMBER ACCOUNT AMOUNT  make a deposit (PAXOS_PEERS, PAXOS_SECRET)
        durable_app --total                          print the sum of all deposits
        durable_app --check MIB                      check three nodes that hold this much data
+       durable_app --check-disk MIB                 check three nodes on disks of this size, 70 % full
+       durable_app --tables ...                     any of the above, for the ledger on TableApp
        durable_app                                  kill one replica repeatedly, and audit it
        durable_app DIR [always|seldom] [FIRST] [END]  run only that replica";
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-#[tokio::main]
-async fn node() -> Outcome<()> {
-    tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let mut terminate = signal(SignalKind::terminate())?;
+/// Which of the two ledgers runs.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Kind {
+    OwnDatabase,
+    Tables,
+}
 
-    let node = paxos::Opener::new(Settings::from_env()?).on_disk(Ledger::open).await?;
-    node.serve_clients();
+#[tokio::main]
+async fn node(kind: Kind) -> Outcome<()> {
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+    let terminate = signal(SignalKind::terminate())?;
+    let settings = Settings::from_env()?;
+
+    match kind {
+        Kind::OwnDatabase => {
+            let node = paxos::Opener::new(settings).on_disk(Ledger::open).await?;
+            node.serve_clients();
+            run_until(terminate, &node).await
+        }
+        Kind::Tables => {
+            let node = paxos::open_tables::<table_ledger::Ledger>(settings).await?;
+            node.serve_queries::<table_ledger::Totals>();
+            run_until(terminate, &node).await
+        }
+    }
+}
+
+async fn run_until(mut terminate: Signal, node: &Service<impl StateMachine>) -> Outcome<()> {
     tokio::select! {
         error = node.stopped() => Err(error.into()),
         _ = terminate.recv() => Ok(node.shutdown().await?),
@@ -42,28 +68,29 @@ async fn node() -> Outcome<()> {
 }
 
 #[tokio::main]
-async fn deposit(deposit: Deposit) -> Outcome<()> {
-    let client = connect_machine::<Ledger>(Settings::from_env()?).await?;
-    println!("the balance is {}", client.execute(deposit).await?);
+async fn deposit(kind: Kind, deposit: Deposit) -> Outcome<()> {
+    let client = Client::connect(kind, Settings::from_env()?).await?;
+    println!("the balance is {}", client.deposit(deposit).await??);
     Ok(())
 }
 
 #[tokio::main]
-async fn total() -> Outcome<()> {
-    let client = connect_machine::<Ledger>(Settings::from_env()?).await?;
-    let count = client.query(Query::Count).await?;
-    println!("{count} deposits make {}", client.query(Query::Total).await?);
+async fn total(kind: Kind) -> Outcome<()> {
+    let (count, sum) = Client::connect(kind, Settings::from_env()?).await?.totals().await?;
+    println!("{count} deposits make {sum}");
     Ok(())
 }
 
-fn run(arguments: &[&str]) -> Outcome<()> {
+fn run(kind: Kind, arguments: &[&str]) -> Outcome<()> {
     match arguments {
-        ["--node"] => node(),
+        ["--tables", flag, ..] if flag.starts_with("--") => run(Kind::Tables, &arguments[1..]),
+        ["--node"] => node(kind),
         ["--deposit", number, account, amount] => {
-            deposit(Deposit::new(number.parse()?, account.parse()?, amount.parse()?))
+            deposit(kind, Deposit::new(number.parse()?, account.parse()?, amount.parse()?))
         }
-        ["--total"] => total(),
-        ["--check", mebibytes] => checks::large_state::run(mebibytes.parse()?),
+        ["--total"] => total(kind),
+        ["--check", mebibytes] => checks::large_state::run(kind, mebibytes.parse()?),
+        ["--check-disk", mebibytes] => checks::full_disk::run(kind, mebibytes.parse()?),
         ["--help"] => {
             println!("{USAGE}");
             Ok(())
@@ -76,7 +103,9 @@ fn run(arguments: &[&str]) -> Outcome<()> {
 
 fn main() {
     let arguments: Vec<_> = env::args().skip(1).collect();
-    if let Err(error) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
+    if let Err(error) =
+        run(Kind::OwnDatabase, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
+    {
         println!("durable_app: {error}");
         process::exit(1);
     }

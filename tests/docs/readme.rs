@@ -37,3 +37,13 @@ fn quickstart_has_at_most_sixty_lines_of_code() {
     let lines = lines_of_code("examples/quickstart.rs");
     assert!(lines <= 60, "{lines} lines of code");
 }
+
+#[test]
+fn ledger_on_tables_has_at_most_fifty_lines_with_its_comments() {
+    let ledger = read("examples/durable_app/table_ledger.rs");
+    assert!(
+        ledger.contains("impl TableApp") && !ledger.contains("crate::"),
+        "it is self-contained"
+    );
+    assert!(ledger.lines().count() <= 50, "{} lines", ledger.lines().count());
+}

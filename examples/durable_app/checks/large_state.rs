@@ -1,69 +1,76 @@
 //! Fills three nodes under a memory cap, restarts one after SIGKILL, and replaces one under load.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use paxos::service::connect_machine;
-use paxos::{ClientError, RemoteClient, Secret, Settings, StateDir, StateMachine as _};
+use paxos::app::Query as _;
+use paxos::tables::Tables;
+use paxos::{ClientError, Secret, Settings, StateDigest, StateDir, StateMachine as _};
 use testkit::{PATIENCE, Rng, free_ports, retry_within};
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
 use super::node_process::{MEMORY_CAP, NodeProcess};
-use crate::Outcome;
+use crate::client::Client;
 use crate::ledger::{Deposit, Ledger, Query};
+use crate::{Kind, Outcome, table_ledger};
 
-const MIB: u64 = 1 << 20;
+pub(super) const MIB: u64 = 1 << 20;
 /// One receipt fills a page of 32 KiB.
 const RECEIPT_BYTES: u64 = 32_000;
 const AMOUNT: u64 = 3;
-const CLIENTS: usize = 24;
+pub(super) const CLIENTS: usize = 24;
 /// From this size on, the nodes have the default settings, and the state far exceeds the log.
 const LARGE: u64 = 1 << 30;
 
-pub(crate) fn run(mebibytes: u32) -> Outcome<()> {
+pub(crate) fn run(kind: Kind, mebibytes: u32) -> Outcome<()> {
     ensure(mebibytes >= 4, "the check needs at least 4 MiB")?;
     let bytes = u64::from(mebibytes) * MIB;
-
-    super::in_temporary_directory(|dir| {
-        let (mut nodes, settings) = start_cluster(dir, bytes)?;
-        let load = Load::connect(&settings)?;
-        fill(&mut nodes, &load, bytes)?;
-        restart(&mut nodes[1], bytes)?;
-        replace(&mut nodes, &load, bytes)?;
-        audit(&mut nodes, &load)
-    })
-}
-
-fn ensure(holds: bool, failure: &str) -> Outcome<()> {
-    if holds { Ok(()) } else { Err(failure.into()) }
-}
-
-/// Returns the nodes and the settings of a client.
-fn start_cluster(dir: &Path, bytes: u64) -> Outcome<(Vec<NodeProcess>, Settings)> {
-    let peers: Vec<_> = (free_ports(3)..).take(3).map(|port| format!("127.0.0.1:{port}")).collect();
-    let secret = Secret::generate_text();
-    let mut variables = vec![
-        ("PAXOS_PEERS", peers.join(",")),
-        ("PAXOS_SECRET", secret.clone()),
-        // Each thread's stack counts toward the cap.
-        ("TOKIO_WORKER_THREADS", "2".to_owned()),
-    ];
+    let mut variables = Vec::new();
     if bytes < LARGE {
         for name in ["PAXOS_SNAPSHOT_LOG_BYTES", "PAXOS_TAIL_BYTES_MAX"] {
             variables.push((name, (bytes / 64).max(MIB).to_string()));
         }
     }
 
+    super::in_temporary_directory(|dir| {
+        let (mut nodes, settings) = start_cluster(kind, dir, bytes, variables)?;
+        let load = Load::connect(kind, &settings)?;
+        fill(&mut nodes, &load, bytes)?;
+        restart(&mut nodes[1], bytes)?;
+        replace(&mut nodes, &load, bytes)?;
+        audit(&mut nodes, &load).map(drop)
+    })
+}
+
+pub(super) fn ensure(holds: bool, failure: &str) -> Outcome<()> {
+    if holds { Ok(()) } else { Err(failure.into()) }
+}
+
+/// Returns the nodes and the settings of a client.
+pub(super) fn start_cluster(
+    kind: Kind,
+    dir: &Path,
+    bytes: u64,
+    mut variables: Vec<(&'static str, String)>,
+) -> Outcome<(Vec<NodeProcess>, Settings)> {
+    let peers: Vec<_> = (free_ports(3)..).take(3).map(|port| format!("127.0.0.1:{port}")).collect();
+    let secret = Secret::generate_text();
+    variables.extend([
+        ("PAXOS_PEERS", peers.join(",")),
+        ("PAXOS_SECRET", secret.clone()),
+        // Each thread's stack counts toward the cap.
+        ("TOKIO_WORKER_THREADS", "2".to_owned()),
+    ]);
+
     let mut nodes = Vec::new();
     for (index, address) in peers.iter().enumerate() {
         let variables = [&variables[..], &[("PAXOS_LISTEN", address.clone())]].concat();
         let patience = PATIENCE + Duration::from_secs(bytes / MIB / 4);
-        nodes.push(NodeProcess::new(dir.join(index.to_string()), variables, patience));
+        nodes.push(NodeProcess::new(kind, dir.join(index.to_string()), variables, patience));
         nodes[index].start(&[])?;
     }
     nodes.iter_mut().try_for_each(|node| node.wait_until("became ready", NodeProcess::is_ready))?;
@@ -74,24 +81,28 @@ fn start_cluster(dir: &Path, bytes: u64) -> Outcome<(Vec<NodeProcess>, Settings)
 }
 
 /// Makes deposits with consecutive numbers.
-struct Load {
-    client: RemoteClient<Ledger>,
-    runtime: Runtime,
+pub(super) struct Load {
+    client: Client,
+    pub(super) runtime: Runtime,
     receipt: Bytes,
-    next: AtomicU64,
+    pub(super) next: AtomicU64,
 }
 
 impl Load {
-    fn connect(settings: &Settings) -> Outcome<Self> {
+    pub(super) fn connect(kind: Kind, settings: &Settings) -> Outcome<Self> {
         let runtime = Runtime::new()?;
-        let client = runtime.block_on(connect_machine(settings.clone()))?;
+        let client = runtime.block_on(Client::connect(kind, settings.clone()))?;
         let mut rng = Rng::new(1, 1);
         let receipt = (0..RECEIPT_BYTES).map(|_| rng.next_u64() as u8).collect();
         Ok(Self { client, runtime, receipt, next: AtomicU64::new(0) })
     }
 
-    fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.next.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.count() * RECEIPT_BYTES
     }
 
     async fn deposit(&self) -> Result<(), ClientError> {
@@ -100,7 +111,7 @@ impl Load {
             Deposit { number, account: number % 10, amount: AMOUNT, receipt: self.receipt.clone() };
         let began = Instant::now();
         loop {
-            match self.client.execute(deposit.clone()).await {
+            match self.client.deposit(deposit.clone()).await {
                 Ok(_) | Err(ClientError::ReplyNotKept { .. }) => return Ok(()),
                 Err(error) if error.is_retryable() && began.elapsed() < PATIENCE => {}
                 Err(error) => return Err(error),
@@ -109,7 +120,7 @@ impl Load {
         }
     }
 
-    fn run_until(
+    pub(super) fn run_until(
         &self,
         clients: usize,
         pause: Duration,
@@ -131,7 +142,7 @@ fn sum(nodes: &[NodeProcess], counter: &str) -> Outcome<u64> {
 }
 
 /// Waits until every node has applied all acknowledged deposits.
-fn settle(nodes: &mut [NodeProcess]) -> Outcome<()> {
+pub(super) fn settle(nodes: &mut [NodeProcess]) -> Outcome<()> {
     let applied: Outcome<Vec<_>> = nodes.iter().map(NodeProcess::applied).collect();
     let last = applied?.into_iter().max().unwrap_or_default();
     nodes
@@ -141,7 +152,7 @@ fn settle(nodes: &mut [NodeProcess]) -> Outcome<()> {
 
 fn fill(nodes: &mut [NodeProcess], load: &Load, bytes: u64) -> Outcome<()> {
     let began = Instant::now();
-    load.run_until(CLIENTS, Duration::ZERO, || load.count() * RECEIPT_BYTES >= bytes)?;
+    load.run_until(CLIENTS, Duration::ZERO, || load.bytes() >= bytes)?;
     settle(nodes)?;
     for node in &mut *nodes {
         node.wait_until("synced", |node| Ok(node.counter("shallow_snapshots_made")? > 0))?;
@@ -173,13 +184,13 @@ fn restart(node: &mut NodeProcess, bytes: u64) -> Outcome<()> {
     ensure(read < bytes / 2, "the restart read most of the state")
 }
 
-fn replace(nodes: &mut [NodeProcess], load: &Load, bytes: u64) -> Outcome<()> {
+pub(super) fn replace(nodes: &mut [NodeProcess], load: &Load, bytes: u64) -> Outcome<()> {
     let (new, others) = nodes.split_last_mut().expect("there are three nodes");
     for node in &mut *others {
         node.wait_until("trimmed its log", NodeProcess::sync_and_trim)?;
     }
     new.kill()?;
-    fs::remove_dir_all(&new.dir)?;
+    new.wipe()?;
 
     let began = Instant::now();
     let count_before = load.count();
@@ -221,13 +232,9 @@ fn join_with_a_kill(node: &mut NodeProcess, bytes: u64) -> Outcome<u64> {
     Ok(received)
 }
 
-fn only_child(dir: &Path) -> Outcome<PathBuf> {
-    Ok(fs::read_dir(dir)?.next().ok_or("a state directory is missing")??.path())
-}
-
-/// Kills the nodes, and reads each database directly.
-fn audit(nodes: &mut [NodeProcess], load: &Load) -> Outcome<()> {
-    let count = retry_within(PATIENCE, || load.runtime.block_on(load.client.query(Query::Count)))?;
+/// Kills the nodes, and reads each database directly. Returns their digest.
+pub(super) fn audit(nodes: &mut [NodeProcess], load: &Load) -> Outcome<Option<StateDigest>> {
+    let (count, _) = retry_within(PATIENCE, || load.runtime.block_on(load.client.totals()))?;
     ensure(count == load.count(), "the cluster lacks deposits")?;
     settle(nodes)?;
 
@@ -236,17 +243,31 @@ fn audit(nodes: &mut [NodeProcess], load: &Load) -> Outcome<()> {
         node.wait_until("synced", NodeProcess::sync_and_trim)?;
         node.kill()?;
 
-        let dir = only_child(&only_child(&node.dir.join("replica/state"))?)?;
-        let ledger = Ledger::open(&StateDir::unmanaged(dir))?;
-        let found =
-            [Query::Count, Query::Total].map(|query| load.runtime.block_on(ledger.query(query)));
-        ensure(found == [count, count * AMOUNT], "a replica lost or repeated deposits")?;
-        digests.push(ledger.digest());
+        let (totals, digest) = load.runtime.block_on(inspect(node))?;
+        ensure(totals == (count, count * AMOUNT), "a replica lost or repeated deposits")?;
+        digests.push(digest);
     }
     ensure(digests.iter().all(|digest| *digest == digests[0]), "the replicas differ")?;
 
     let peaks: Vec<_> = nodes.iter().map(|node| node.peak_bytes / MIB).collect();
     println!("each replica applied {count} deposits exactly once");
     println!("peak resident memory: {peaks:?} MiB, under a cap of {} MiB", MEMORY_CAP / MIB);
-    ensure(nodes.iter().all(|node| node.peak_bytes < MEMORY_CAP), "a node exceeded the cap")
+    ensure(nodes.iter().all(|node| node.peak_bytes < MEMORY_CAP), "a node exceeded the cap")?;
+    Ok(digests[0])
+}
+
+/// Returns the number and the sum of the deposits in a stopped node's database, and its digest.
+async fn inspect(node: &NodeProcess) -> Outcome<((u64, u64), Option<StateDigest>)> {
+    let dir = StateDir::unmanaged(node.state_dir()?);
+    match node.kind {
+        Kind::OwnDatabase => {
+            let ledger = Ledger::open(&dir)?;
+            let count = ledger.query(Query::Count).await;
+            Ok(((count, ledger.query(Query::Total).await), ledger.digest()))
+        }
+        Kind::Tables => {
+            let tables = Tables::<table_ledger::Ledger>::open(&dir)?;
+            Ok((table_ledger::Totals.answer(&tables.view()), tables.digest()))
+        }
+    }
 }

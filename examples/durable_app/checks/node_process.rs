@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs};
 
@@ -10,12 +10,13 @@ use paxos::Slot;
 use paxos::admin::{Answer, Request};
 use testkit::{PATIENCE, Process, retry_within};
 
-use crate::Outcome;
+use crate::{Kind, Outcome};
 
 /// The limit on each node's heap, stacks and other private writable memory (`RLIMIT_DATA`).
 pub(super) const MEMORY_CAP: u64 = 512 << 20;
 
 pub(super) struct NodeProcess {
+    pub(super) kind: Kind,
     pub(super) dir: PathBuf,
     variables: Vec<(&'static str, String)>,
     process: Option<Process>,
@@ -26,17 +27,20 @@ pub(super) struct NodeProcess {
 
 impl NodeProcess {
     pub(super) fn new(
+        kind: Kind,
         dir: PathBuf,
         variables: Vec<(&'static str, String)>,
         patience: Duration,
     ) -> Self {
-        Self { dir, variables, process: None, patience, peak_bytes: 0 }
+        Self { kind, dir, variables, process: None, patience, peak_bytes: 0 }
     }
 
     pub(super) fn start(&mut self, extra_variables: &[(&str, String)]) -> Outcome<()> {
         let mut command = testkit::command("sh");
-        command.args(["-c", &format!(r#"ulimit -d {} && exec "$0" --node"#, MEMORY_CAP >> 10)]);
+        command
+            .args(["-c", &format!(r#"ulimit -d {} && exec "$0" "$@" --node"#, MEMORY_CAP >> 10)]);
         command.arg(env::current_exe()?).env("PAXOS_DIR", &self.dir);
+        command.args((self.kind == Kind::Tables).then_some("--tables"));
         command.envs(self.variables.iter().chain(extra_variables).cloned());
 
         self.process = Some(Process::spawn_logged(&mut command, &self.dir.with_extension("log"))?);
@@ -65,9 +69,36 @@ impl NodeProcess {
         socket.set_read_timeout(Some(PATIENCE))?;
         socket.write_all(request.to_line().as_bytes())?;
 
-        let mut line = Vec::new();
-        BufReader::new(socket).read_until(b'\n', &mut line)?;
-        Ok(Answer::from_line(&line)?)
+        for line in BufReader::new(socket).split(b'\n') {
+            let answer = Answer::from_line(&line?)?;
+            if !matches!(answer, Answer::Progress(_)) {
+                return Ok(answer);
+            }
+        }
+        Err("the node sent no answer".into())
+    }
+
+    /// Returns the URL of a new backup under `dir`.
+    pub(super) fn back_up(&self, dir: &Path) -> Outcome<String> {
+        let answer =
+            self.ask(&Request::Backup { url: Some(format!("file://{}", dir.display())) })?;
+        let Answer::BackedUp(report) = answer else {
+            return Err(format!("the backup failed: {answer:?}").into());
+        };
+        Ok(report.url)
+    }
+
+    pub(super) fn state_dir(&self) -> Outcome<PathBuf> {
+        only_child(&only_child(&self.dir.join("replica/state"))?)
+    }
+
+    /// Empties the directory, which may be a mount point.
+    pub(super) fn wipe(&self) -> Outcome<()> {
+        for entry in fs::read_dir(&self.dir)? {
+            let path = entry?.path();
+            if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+        }
+        Ok(())
     }
 
     pub(super) fn counter(&self, name: &str) -> Outcome<u64> {
@@ -109,6 +140,10 @@ impl NodeProcess {
         });
         outcome.flatten().map_err(|error| format!("{failure}: {error}").into())
     }
+}
+
+fn only_child(dir: &Path) -> Outcome<PathBuf> {
+    Ok(fs::read_dir(dir)?.next().ok_or("a state directory is missing")??.path())
 }
 
 /// Returns the second word of the first line that starts with `name`.

@@ -57,8 +57,8 @@ pub(crate) fn sync_us(dir: &Path) -> io::Result<f64> {
 /// Returns the commands per second that one log can persist with `outstanding` always ready, using
 /// one write and one fsync per group.
 ///
-/// The fastest tenth of the writes decide. One fsync behind another writer can outlast a hundred
-/// others, and so would decide a mean.
+/// The fastest write decides. The others may have waited for another writer or for a core, which
+/// can take many times as long as the write itself.
 pub(crate) fn commit_limit(dir: &Path, outstanding: usize, payload: usize) -> io::Result<f64> {
     let path = dir.join("commit-probe");
     let file = File::create(&path)?;
@@ -80,8 +80,8 @@ pub(crate) fn commit_limit(dir: &Path, outstanding: usize, payload: usize) -> io
     }
     std::fs::remove_file(&path)?;
 
-    times.sort_unstable();
-    Ok(together as f64 / times[times.len() / 10].as_secs_f64())
+    let fastest = times.iter().min().expect("some writes were timed");
+    Ok(together as f64 / fastest.as_secs_f64())
 }
 
 /// Returns the median round-trip time of a frame in microseconds.

@@ -107,6 +107,26 @@ async fn transports_share_one_table() {
     assert!(report.rows.iter().all(|row| row.measurement.writes.is_some()));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_names_fork_once_snapshots_stall_commands() {
+    let cluster = TestCluster::new(1).unwrap();
+    let node = cluster.start(|| Records::new(false)).await.unwrap().remove(0);
+
+    for doublings in 0..12 {
+        let fill = Command::Fill { keys: 0..2000 << doublings, record: Record::new(0, 100) };
+        // A slow machine may time out, or be making a snapshot already.
+        let _ = node.execute(fill).await;
+        let _ = node.node().unwrap().snapshot().await;
+
+        let problems = node.health().problems;
+        if let Some(problem) = problems.iter().find(|problem| problem.name == "state_pauses") {
+            assert!(!problem.is_unready() && problem.remedy.contains("App::fork"), "{problem:?}");
+            return;
+        }
+    }
+    panic!("no warning: {}", node.health());
+}
+
 /// A window that is too small fails every attempt. A starved process may fail one.
 #[tokio::test]
 async fn light_writer_leaves_a_busy_node_150_commands_per_slot() {

@@ -3,12 +3,14 @@
 use std::error::Error;
 use std::time::Duration;
 
-use paxos::bench::{Answer, Caller};
-use paxos::{AppNode, Node, Settings, TestCluster};
+use paxos::app::Query;
+use paxos::bench::{Answer, Bench, Caller};
+use paxos::service::AppType;
+use paxos::{AppNode, Group, Metrics, Node, Settings, TestCluster, async_trait};
 use paxos_benches::cluster::Plan;
 
 use crate::client::Mix;
-use crate::records::{Command, Record, Records};
+use crate::records::{Command, Get, Record, Records, StoredRecords};
 use crate::runtime::OwnRuntime;
 
 /// The records that one command adds to the initial state.
@@ -27,14 +29,27 @@ pub(crate) enum CommandType {
     Vec,
 }
 
+/// Where the app keeps its records.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
+pub(crate) enum StateType {
+    /// Standard hash maps
+    Hash,
+    /// A persistent map of the crate rpds, which always forks
+    Rpds,
+    /// A table on disk, through `paxos::tables`
+    Tables,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppPlan {
     pub(crate) commands: CommandType,
+    pub(crate) state: StateType,
     /// The number of records in the state.
     pub(crate) entries: u64,
     pub(crate) forks: bool,
     pub(crate) has_load_runtime: bool,
     pub(crate) snapshot_interval: Option<Duration>,
+    pub(crate) queue_delay_max: Option<Duration>,
 }
 
 impl AppPlan {
@@ -50,42 +65,119 @@ impl AppPlan {
     }
 }
 
-pub(crate) struct Apps {
-    plan: AppPlan,
-    nodes: Vec<AppNode<Records>>,
-    load_runtime: Option<OwnRuntime>,
-    _cluster: TestCluster,
+/// Running nodes, whatever the type of their app.
+#[async_trait(?Send)]
+pub(crate) trait Apps {
+    fn count(&self) -> usize;
+    /// Returns the index of the leader, and waits up to 30 s if there is an election.
+    async fn leader(&self) -> Result<usize, &'static str>;
+    /// Returns a caller at the node with this index.
+    fn caller(&self, index: usize, mix: &Mix) -> Caller;
+    /// Returns a caller with a new connection of [`paxos::connect`].
+    async fn connect(&self, mix: &Mix) -> Result<Caller, String>;
+    fn watch(&self, bench: Bench) -> Bench;
+    fn metrics(&self, index: usize) -> Option<Metrics>;
+    /// Shuts the nodes down. Fails if one had already stopped.
+    async fn stop(&self) -> Result<(), String>;
 }
 
-impl Apps {
-    /// Starts the nodes with the environment's settings, and fills their state.
-    pub(crate) async fn start(plan: &Plan, app: AppPlan) -> Result<Self, Box<dyn Error>> {
-        let mut settings = Settings::default().with_env()?;
-        settings.dir.clone_from(&plan.disk);
-        settings.transport = plan.carrier.into_iter().collect();
-        settings.node.snapshot_interval = app.snapshot_interval.or(settings.node.snapshot_interval);
+/// Starts the nodes with the environment's settings, and fills their state.
+pub(crate) async fn start(plan: &Plan, app: AppPlan) -> Result<Box<dyn Apps>, Box<dyn Error>> {
+    let mut settings = Settings::default().with_env()?;
+    settings.dir.clone_from(&plan.disk);
+    settings.transport = plan.carrier.into_iter().collect();
+    settings.node.snapshot_interval = app.snapshot_interval.or(settings.node.snapshot_interval);
+    settings.queue_delay_max = app.queue_delay_max.or(settings.queue_delay_max);
 
-        let cluster = TestCluster::with_settings(plan.replicas.into(), settings)?;
-        let nodes = cluster.start(|| Records::new(app.forks)).await?;
-
-        for first in (0..app.entries).step_by(FILL_STEP as usize) {
-            let keys = first..app.entries.min(first + FILL_STEP);
-            nodes[0].execute(Command::Fill { keys, record: Record::new(0, FILL_TEXT_LEN) }).await?;
+    let cluster = TestCluster::with_settings(plan.replicas.into(), settings)?;
+    let records = match app.state {
+        StateType::Hash => Records::new(app.forks),
+        StateType::Rpds => Records::persistent(),
+        StateType::Tables => {
+            let nodes = cluster.start_tables::<StoredRecords>().await?;
+            return Ok(Box::new(Nodes::fill(app, cluster, nodes).await?));
         }
-        for node in &nodes {
+    };
+    let nodes = cluster.start(|| records.clone()).await?;
+    Ok(Box::new(Nodes::fill(app, cluster, nodes).await?))
+}
+
+struct Nodes<A: AppType> {
+    plan: AppPlan,
+    handles: Vec<AppNode<A>>,
+    load_runtime: Option<OwnRuntime>,
+    cluster: TestCluster,
+}
+
+impl<A: AppType<Request = Command>> Nodes<A>
+where
+    Get: Query<A::State, Answer = Option<Record>>,
+{
+    async fn fill(
+        plan: AppPlan,
+        cluster: TestCluster,
+        handles: Vec<AppNode<A>>,
+    ) -> Result<Self, Box<dyn Error>> {
+        for first in (0..plan.entries).step_by(FILL_STEP as usize) {
+            let keys = first..plan.entries.min(first + FILL_STEP);
+            handles[0]
+                .execute(Command::Fill { keys, record: Record::new(0, FILL_TEXT_LEN) })
+                .await?;
+        }
+        for node in &handles {
+            node.serve_queries::<Get>();
             node.read(|_| ()).await?;
         }
 
-        let load_runtime = app.has_load_runtime.then(|| OwnRuntime::new(1)).transpose()?;
-        Ok(Self { plan: app, nodes, load_runtime, _cluster: cluster })
+        let load_runtime = plan.has_load_runtime.then(|| OwnRuntime::new(1)).transpose()?;
+        Ok(Self { plan, handles, load_runtime, cluster })
     }
 
-    pub(crate) fn replicas(&self) -> impl Iterator<Item = &Node<impl paxos::StateMachine>> {
-        self.nodes.iter().filter_map(|node| node.node())
+    fn replicas(&self) -> impl Iterator<Item = &Node<A::Machine>> {
+        self.handles.iter().filter_map(|node| node.node())
     }
 
-    /// Returns the index of the leader, and waits up to 30 s if there is an election.
-    pub(crate) async fn leader(&self) -> Result<usize, &'static str> {
+    fn caller_of(&self, group: Group<A>, mix: &Mix, is_remote: bool) -> Caller {
+        let caller =
+            Caller::new((group, self.plan, mix.clone()), move |handle, number| async move {
+                let (group, plan, mix) = &*handle;
+                if mix.is_read(number) {
+                    let get = Get(number % plan.entries);
+                    let record = if is_remote {
+                        // Boxed, so that the future of a local call stays small.
+                        Box::pin(group.query_with(mix.consistency, get)).await
+                    } else {
+                        group.read_with(mix.consistency, move |state| get.answer(state)).await
+                    };
+                    return record.map(|_| Answer::Reads(1));
+                }
+
+                if mix.together == 1 {
+                    group.execute(plan.command(mix, number)).await?;
+                } else {
+                    let commands = (0..mix.together).map(|_| plan.command(mix, number)).collect();
+                    group.execute_all(commands).await?;
+                }
+                Ok(Answer::Writes(mix.together as u32))
+            });
+
+        match &self.load_runtime {
+            Some(runtime) => caller.on(runtime.handle().clone()),
+            None => caller,
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl<A: AppType<Request = Command>> Apps for Nodes<A>
+where
+    Get: Query<A::State, Answer = Option<Record>>,
+{
+    fn count(&self) -> usize {
+        self.handles.len()
+    }
+
+    async fn leader(&self) -> Result<usize, &'static str> {
         for _ in 0..3000 {
             if let Some(index) = self.replicas().position(|node| node.watch().borrow().is_leader) {
                 return Ok(index);
@@ -95,40 +187,25 @@ impl Apps {
         Err("no node leads")
     }
 
-    /// Returns a caller at the node with this index.
-    pub(crate) fn caller(&self, index: usize, mix: &Mix) -> Caller {
-        let caller = Caller::new(
-            (self.nodes[index].clone(), self.plan, mix.clone()),
-            |handle, number| async move {
-                let (node, plan, mix) = &*handle;
-                if mix.is_read(number) {
-                    let key = number % plan.entries;
-                    let read =
-                        node.read_with(mix.consistency, move |records| records.get(key).cloned());
-                    return read.await.map(|_| Answer::Reads(1));
-                }
-
-                if mix.together == 1 {
-                    node.execute(plan.command(mix, number)).await?;
-                } else {
-                    node.execute_all(
-                        (0..mix.together).map(|_| plan.command(mix, number)).collect(),
-                    )
-                    .await?;
-                }
-                Ok(Answer::Writes(mix.together as u32))
-            },
-        );
-
-        match &self.load_runtime {
-            Some(runtime) => caller.on(runtime.handle().clone()),
-            None => caller,
-        }
+    fn caller(&self, index: usize, mix: &Mix) -> Caller {
+        self.caller_of(self.handles[index].group(), mix, false)
     }
 
-    /// Shuts the nodes down. Fails if one had already stopped.
-    pub(crate) async fn stop(self) -> Result<(), String> {
-        let shutdowns = self.nodes.iter().map(|node| node.shutdown());
+    async fn connect(&self, mix: &Mix) -> Result<Caller, String> {
+        let client = paxos::connect::<A>(self.cluster.settings(0)).await;
+        Ok(self.caller_of(client.map_err(|error| error.to_string())?.group(), mix, true))
+    }
+
+    fn watch(&self, bench: Bench) -> Bench {
+        self.replicas().map(Some).fold(bench, Bench::watch)
+    }
+
+    fn metrics(&self, index: usize) -> Option<Metrics> {
+        self.handles[index].node().map(Node::metrics)
+    }
+
+    async fn stop(&self) -> Result<(), String> {
+        let shutdowns = self.handles.iter().map(|node| node.shutdown());
         let stopped = futures::future::try_join_all(shutdowns).await;
         stopped.map(drop).map_err(|error| format!("a node stopped: {error}"))
     }

@@ -39,7 +39,7 @@ use paxos::bench::Measurement;
 use paxos::quic::Carrier;
 use paxos::{Consistency, Delivery};
 
-use crate::apps::Apps;
+use crate::apps::StateType;
 use crate::fault::{Dip, Fault};
 use crate::floor::Floor;
 use crate::groups::Hosts;
@@ -170,7 +170,9 @@ async fn start(
 ) -> Result<Target, Box<dyn std::error::Error>> {
     let plan = &options.plan;
     Ok(match (options.app, groups) {
-        (Some(app), _) => Target::Apps(Box::new(Apps::start(plan, app).await?)),
+        (Some(app), _) => {
+            Target::Apps { apps: apps::start(plan, app).await?, is_remote: options.is_remote }
+        }
         (_, Some(groups)) => Target::Hosts(Hosts::start(plan, groups, options.threads).await?),
         _ if options.kv.is_empty() => Target::start(plan, options.is_remote).await?,
         _ => Target::Kv(options.kv.clone()),
@@ -257,11 +259,16 @@ fn setting(options: &Options) -> String {
         vec![format!("kv at {}", kv.join(", "))]
     };
     if let Some(app) = options.app {
-        let forking = if app.forks { "a forking" } else { "an" };
-        words
-            .push(format!("{forking} app of {} records, {:?} commands", app.entries, app.commands));
+        let kind = match app.state {
+            StateType::Hash if app.forks => "a forking",
+            StateType::Hash => "an",
+            StateType::Rpds => "a forking rpds",
+            StateType::Tables => "an on-disk",
+        };
+        words.push(format!("{kind} app of {} records, {:?} commands", app.entries, app.commands));
         words
             .extend(app.snapshot_interval.map(|interval| format!("a snapshot every {interval:?}")));
+        words.extend(app.queue_delay_max.map(|limit| format!("queueing limited to {limit:?}")));
     }
     words.extend(plan.round_trip.map(|added| format!("{added:?} added to each round trip")));
     let payloads: Vec<_> = options.payloads.iter().map(usize::to_string).collect();
@@ -274,7 +281,8 @@ fn setting(options: &Options) -> String {
     }
     words.extend(plan.lease.map(|lease| format!("leases of {lease:?}")));
     let choices = [
-        (options.is_remote, "clients over QUIC"),
+        (options.is_remote && options.app.is_none(), "clients over QUIC"),
+        (options.is_remote && options.app.is_some(), "remote clients"),
         (trial.placement == Placement::Spread, "clients on all nodes"),
         (mix.delivery == Delivery::AtMostOnce, "without sessions"),
     ];

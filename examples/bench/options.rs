@@ -13,7 +13,7 @@ use paxos::quic::Carrier;
 use paxos::{Consistency, Delivery};
 use paxos_benches::cluster::Plan;
 
-use crate::apps::{AppPlan, CommandType};
+use crate::apps::{AppPlan, CommandType, StateType};
 use crate::client::{Mix, payload};
 use crate::fault::Fault;
 use crate::target::{LINKS_MAX, Placement};
@@ -24,6 +24,8 @@ Examples:
   bench --app record --payload 256 --clients 1,64,1024 --transport quic,tcp
   bench --app record --entries 1000000 --fork --snapshot-every 2 --rate 1000
   bench --app bytes --payload 256 --overload 0.5,3
+  bench --app record --payload 256 --overload 3 --queue-delay-max 20
+  bench --app record --payload 256 --state tables --remote --reads 90
   bench --clients 1,16,64,256,1024 --storage wal --transport quic --payload 256 --html bench.html
   bench --rate 10000,50000,100000 --storage wal --transport quic
   bench --clients 16,1024 --payload 256,4096,65536 --transport quic --round-trip 20 --svg bench.svg
@@ -60,8 +62,7 @@ const IN_PROCESS: [&str; 19] = [
 ];
 
 /// Options that need plain nodes or hosts, and so conflict with `--app`.
-const LOW_LEVEL: [&str; 7] =
-    ["groups", "round_trip", "lease", "remote", "single", "fault", "slow_follower"];
+const LOW_LEVEL: [&str; 6] = ["groups", "round_trip", "lease", "single", "fault", "slow_follower"];
 
 /// Measures a cluster's throughput and latency, and compares them with the machine's limits.
 #[derive(Parser)]
@@ -94,7 +95,8 @@ struct Cli {
     /// Serve reads from leader leases of this many milliseconds, up to 500
     #[arg(long, value_name = "MS", value_parser = within(1..=500_u64))]
     lease: Option<u64>,
-    /// Connect clients over QUIC, as if they ran in another process
+    /// Connect clients over QUIC, as if they ran in another process; with --app, through
+    /// `paxos::connect` over the nodes' transport
     #[arg(long, conflicts_with_all = ["spread", "at", "flood_at"])]
     remote: bool,
     /// Measure running `kv` servers instead of in-process nodes
@@ -105,6 +107,15 @@ struct Cli {
     /// Run an `App` through `paxos::open`, with commands of this type and the `PAXOS_*` settings
     #[arg(long, value_name = "TYPE", conflicts_with_all = LOW_LEVEL, help_heading = "App")]
     app: Option<CommandType>,
+    /// Where the app keeps its records
+    #[arg(
+        long,
+        value_name = "TYPE",
+        default_value = "hash",
+        requires = "app",
+        help_heading = "App"
+    )]
+    state: StateType,
     /// Records in the app's state
     #[arg(long, value_name = "N", default_value = "1000", requires = "app", help_heading = "App")]
     #[arg(value_parser = within(1..=100_000_000_u64))]
@@ -119,6 +130,10 @@ struct Cli {
     #[arg(long, value_name = "S", requires = "app", help_heading = "App")]
     #[arg(value_parser = within(0.1..=86_400_f64))]
     snapshot_every: Option<f64>,
+    /// Reject a request as busy if it would take longer than this
+    #[arg(long, value_name = "MS", requires = "app", help_heading = "App")]
+    #[arg(value_parser = within(1..=60_000_u64))]
+    queue_delay_max: Option<u64>,
 
     /// Concurrent clients, each with one request in flight; a list is run in turn [default: 1024]
     #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
@@ -339,11 +354,16 @@ impl Cli {
         if self.storage == Some(Storage::Memory) || !self.transport.iter().all(has_tls) {
             return Err("--app needs --storage wal, and --transport quic or tcp");
         }
+        if self.fork && self.state == StateType::Tables {
+            return Err("--fork applies only to a state in memory");
+        }
 
         let snapshot_interval = self.snapshot_every.map(Duration::from_secs_f64);
         Ok(Some(AppPlan {
             commands,
             entries: self.entries,
+            state: self.state,
+            queue_delay_max: self.queue_delay_max.map(Duration::from_millis),
             forks: self.fork,
             has_load_runtime: self.load_runtime,
             snapshot_interval,
@@ -490,6 +510,8 @@ mod tests {
             ("--app vec --transport quic,memory", "--app needs"),
             ("--app vec --groups 2", "cannot be used with '--groups"),
             ("--fork", "--app <TYPE>"),
+            ("--app vec --state tables --fork", "only to a state in memory"),
+            ("--queue-delay-max 5", "--app <TYPE>"),
             ("--overload 3 --rate 5", "cannot be used with '--rate"),
             ("--groups 4 --remote", "cannot be used with '--remote'"),
             ("--round-trip 20", "needs --transport quic"),

@@ -1,14 +1,18 @@
-//! The [`App`] of `--app`: a map of records, with typed commands.
+//! The apps of `--app`: a map of records with typed commands, in memory or on disk.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use paxos::app::Query;
+use paxos::tables::{AnyTable, Table, TableApp, Transaction, View};
 use paxos::{App, Context};
+use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
 /// The number of parts of the map. After a fork, a write copies only its part.
 const PARTS: usize = 4096;
+const RECORDS: Table<u64, Record> = Table::new("records");
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Record {
@@ -40,23 +44,42 @@ pub(crate) enum Command {
     Vec(Vec<u8>),
 }
 
+impl Command {
+    fn store(self, mut put: impl FnMut(u64, Record)) {
+        match self {
+            Self::Put { key, record } => put(key, record),
+            Self::Fill { keys, record } => keys.for_each(|key| put(key, record.clone())),
+            Self::Bytes(_) | Self::Vec(_) => {}
+        }
+    }
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+enum Map {
+    Parts(Vec<Arc<HashMap<u64, Record>>>),
+    Persistent(RedBlackTreeMapSync<u64, Record>),
+}
+
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Records {
-    parts: Vec<Arc<HashMap<u64, Record>>>,
+    map: Map,
     forks: bool,
 }
 
 impl Records {
     pub(crate) fn new(forks: bool) -> Self {
-        Self { parts: vec![Arc::default(); PARTS], forks }
+        Self { map: Map::Parts(vec![Arc::default(); PARTS]), forks }
+    }
+
+    pub(crate) fn persistent() -> Self {
+        Self { map: Map::Persistent(RedBlackTreeMapSync::new_sync()), forks: true }
     }
 
     pub(crate) fn get(&self, key: u64) -> Option<&Record> {
-        self.parts[key as usize % PARTS].get(&key)
-    }
-
-    fn put(&mut self, key: u64, record: Record) {
-        Arc::make_mut(&mut self.parts[key as usize % PARTS]).insert(key, record);
+        match &self.map {
+            Map::Parts(parts) => parts[key as usize % PARTS].get(&key),
+            Map::Persistent(map) => map.get(&key),
+        }
     }
 }
 
@@ -65,14 +88,49 @@ impl App for Records {
     type Reply = ();
 
     fn apply(&mut self, _: &Context, command: Command) {
-        match command {
-            Command::Put { key, record } => self.put(key, record),
-            Command::Fill { keys, record } => keys.for_each(|key| self.put(key, record.clone())),
-            Command::Bytes(_) | Command::Vec(_) => {}
-        }
+        command.store(|key, record| match &mut self.map {
+            Map::Parts(parts) => {
+                Arc::make_mut(&mut parts[key as usize % PARTS]).insert(key, record);
+            }
+            Map::Persistent(map) => map.insert_mut(key, record),
+        });
     }
 
     fn fork(&self) -> Option<Self> {
         self.forks.then(|| self.clone())
+    }
+}
+
+pub(crate) struct StoredRecords;
+
+impl TableApp for StoredRecords {
+    type Command = Command;
+    type Reply = ();
+    type Error = ();
+    const TABLES: &[&dyn AnyTable] = &[&RECORDS];
+
+    fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<(), ()> {
+        command.store(|key, record| tx.insert(RECORDS, &key, &record));
+        Ok(())
+    }
+}
+
+/// Reads the record at a key.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Get(pub(crate) u64);
+
+impl Query<Records> for Get {
+    type Answer = Option<Record>;
+
+    fn answer(self, records: &Records) -> Option<Record> {
+        records.get(self.0).cloned()
+    }
+}
+
+impl Query<View> for Get {
+    type Answer = Option<Record>;
+
+    fn answer(self, view: &View) -> Option<Record> {
+        view.get(RECORDS, &self.0)
     }
 }

@@ -40,7 +40,10 @@ impl Placement {
 }
 
 pub(crate) enum Target {
-    Apps(Box<Apps>),
+    Apps {
+        apps: Box<dyn Apps>,
+        is_remote: bool,
+    },
     Nodes(Cluster),
     /// In-process nodes, reached through their client ports.
     ClientPorts(Cluster, ClientPorts),
@@ -65,14 +68,14 @@ impl Target {
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Apps(_) | Self::Hosts(_) | Self::Kv(_) => None,
+            Self::Apps { .. } | Self::Hosts(_) | Self::Kv(_) => None,
         }
     }
 
     pub(crate) fn cluster_mut(&mut self) -> Option<&mut Cluster> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => Some(cluster),
-            Self::Apps(_) | Self::Hosts(_) | Self::Kv(_) => None,
+            Self::Apps { .. } | Self::Hosts(_) | Self::Kv(_) => None,
         }
     }
 
@@ -82,7 +85,7 @@ impl Target {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => {
                 cluster.nodes.chunks(1).fold(bench, Bench::watch)
             }
-            Self::Apps(apps) => apps.replicas().map(Some).fold(bench, Bench::watch),
+            Self::Apps { apps, .. } => apps.watch(bench),
             Self::Hosts(hosts) => hosts.watch(bench),
             Self::Kv(_) => bench,
         }
@@ -106,8 +109,13 @@ impl Target {
                     callers.push(client::local(cluster.nodes[index].client(), mix));
                 }
             }
-            Self::Apps(apps) => {
-                for index in placement.nodes(apps.leader().await?, apps.replicas().count()) {
+            Self::Apps { apps, is_remote: true } => {
+                for _ in 0..links {
+                    callers.push(apps.connect(mix).await?);
+                }
+            }
+            Self::Apps { apps, is_remote: false } => {
+                for index in placement.nodes(apps.leader().await?, apps.count()) {
                     callers.push(apps.caller(index, mix));
                 }
             }
@@ -135,10 +143,7 @@ impl Target {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => {
                 Some(cluster.nodes[cluster.leader().await?].metrics())
             }
-            Self::Apps(apps) => {
-                let leader = apps.leader().await?;
-                apps.replicas().nth(leader).map(paxos::Node::metrics)
-            }
+            Self::Apps { apps, .. } => apps.metrics(apps.leader().await?),
             Self::Hosts(_) | Self::Kv(_) => None,
         })
     }
@@ -147,7 +152,7 @@ impl Target {
     pub(crate) async fn stop(self) -> Result<(), String> {
         match self {
             Self::Nodes(cluster) | Self::ClientPorts(cluster, _) => cluster.stop().await,
-            Self::Apps(apps) => apps.stop().await,
+            Self::Apps { apps, .. } => apps.stop().await,
             Self::Hosts(hosts) => hosts.stop().await,
             Self::Kv(_) => Ok(()),
         }

@@ -105,6 +105,32 @@ async fn transports_share_one_table() {
 
     assert_eq!(crate::table::table(&report).columns()[0].cells, ["quic", "tcp"]);
     assert!(report.rows.iter().all(|row| row.measurement.writes.is_some()));
+
+    let narrow = crate::table::for_terminal(&report).to_string();
+    assert!(narrow.lines().all(|line| line.len() <= 100), "{narrow}");
+    assert!(
+        ["transport", "answers/s", "p99 us", "failed"].iter().all(|name| narrow.contains(name))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn remote_clients_write_and_read_each_kind_of_state() {
+    for state in ["rpds", "tables"] {
+        let line =
+            format!("--app record --entries 10 --replicas 1 --remote --reads 50 --state {state}");
+        let options = crate::parse(line.split(' ').map(str::to_owned)).unwrap();
+        let target = crate::start(&options, None).await.unwrap();
+
+        let load = Load::closed(4).warm_up(Duration::ZERO);
+        let running = options.trial.start(&target, load, load.clients).await.unwrap();
+        let answered = running.progress();
+        let before = answered();
+        until(|| answered() > before + 20).await;
+
+        let measurement = running.finish().await.unwrap();
+        assert!(measurement.writes.and(measurement.reads).is_some(), "{measurement:?}");
+        target.stop().await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

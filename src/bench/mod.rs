@@ -1,4 +1,4 @@
-//! Measures the throughput and latency of your own [`App`].
+//! Measures the throughput and latency of your own [`App`](crate::App), in memory or on tables.
 //!
 //! ```no_run
 //! # #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -53,10 +53,9 @@ pub use self::measurement::{Costs, Delays, Measurement};
 pub use self::report::{Column, Report};
 pub use self::running::Running;
 pub use self::usage::{Shares, Usage};
-use crate::app::App;
 use crate::machine::StateMachine;
 use crate::node::Node;
-use crate::service::AppNode;
+use crate::service::{AppNode, AppType};
 
 /// The requests to send, and the nodes whose costs are reported.
 #[derive(Debug)]
@@ -78,9 +77,9 @@ impl Bench {
 
     /// Spreads a load's clients evenly over `nodes`, which should be ready, and watches them all.
     /// `command` makes the command with a given number. Numbers count from 0, through all runs.
-    pub fn commands<A: App>(
+    pub fn commands<A: AppType>(
         nodes: &[AppNode<A>],
-        command: impl Fn(u64) -> A::Command + Send + Sync + 'static,
+        command: impl Fn(u64) -> A::Request + Send + Sync + 'static,
     ) -> Self {
         let command = Arc::new(command);
         let callers = nodes.iter().map(|node| {

@@ -16,6 +16,7 @@ use super::witness::explains;
 use super::{Answer, HistoryOf, Question, Simulation, digest_of};
 use crate::app::{self, App, Context, Read, Replicated, Reply};
 use crate::codec::{Cbor, CodecError, DEFAULT_NESTING_MAX, cbor};
+use crate::machine::StateMachine;
 
 impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     /// Creates a simulation of an [`App`] with the [`Cbor`] codec. `make` must return identical
@@ -96,23 +97,11 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     /// the whole state with it. A failure lists the operator's steps. A seed replays exactly only in
     /// a build with `RUSTFLAGS='--cfg tokio_unstable'`.
     #[must_use]
-    pub fn with_operator(mut self) -> Self {
+    pub fn with_operator(self) -> Self {
         let make = Arc::clone(&self.setting.make);
-        let workload = Arc::clone(&self.setting.workload);
-        let simulation = ClusterSimulation::new(
-            move || make().into_state(),
-            move |rng| match workload(rng) {
-                Question::Command(command) => Some(command),
-                Question::Query(_) => None,
-            },
-        );
-
-        self.operator = Some(Box::new(move |seed, has_state_on_disk| {
-            let options = Options { has_state_on_disk, ..Options::default() };
-            let outcome = simulation.shrink(simulation.run_seed(seed, &options), &options);
-            outcome.violation().map_or(Ok(outcome.coverage.operator_actions()), Err)
-        }));
-        self
+        let simulation =
+            ClusterSimulation::new(move || make().into_state(), self.command_workload());
+        self.with_cluster(simulation)
     }
 
     /// Also tests a rolling upgrade to another release. `make` returns its initial state, and
@@ -169,6 +158,28 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
                 logged_commands::<A>(history, log, moments).map(encode).collect();
             let rng = Rng::new(digest_of(&(log, moments.last().map(|last| last.clock))));
             Rollout::new(&make, &draw, rng).run(plan, &commands.map_err(|error| error.0)?)
+        }));
+        self
+    }
+}
+
+impl<M: StateMachine> Simulation<M> {
+    /// Returns the workload as a cluster simulation takes it.
+    pub(super) fn command_workload(
+        &self,
+    ) -> impl Fn(&mut Rng) -> Option<M::Command> + Send + Sync + use<M> {
+        let workload = Arc::clone(&self.setting.workload);
+        move |rng| match workload(rng) {
+            Question::Command(command) => Some(command),
+            Question::Query(_) => None,
+        }
+    }
+
+    pub(super) fn with_cluster(mut self, simulation: ClusterSimulation) -> Self {
+        self.operator = Some(Box::new(move |seed, has_state_on_disk| {
+            let options = Options { has_state_on_disk, ..Options::default() };
+            let outcome = simulation.shrink(simulation.run_seed(seed, &options), &options);
+            outcome.violation().map_or(Ok(outcome.coverage.operator_actions()), Err)
         }));
         self
     }

@@ -71,6 +71,8 @@ mod settings;
 mod simulation;
 mod state_disks;
 pub mod suite;
+#[cfg(feature = "tables")]
+mod tables;
 pub mod transactions;
 mod turn;
 mod watched;
@@ -92,6 +94,8 @@ pub use paxos_storage::sim::SimWal;
 #[doc(hidden)]
 pub use self::script::run_script;
 pub use self::simulation::{Failure, Report, Simulation};
+#[cfg(feature = "tables")]
+pub use self::tables::TablesInMemory;
 use crate::machine::StateMachine;
 
 type Digest<M> = Arc<dyn Fn(&M) -> u64 + Send + Sync>;

@@ -182,7 +182,7 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     fn level(&self) -> u32 {
-        A::LEVEL
+        A::level()
     }
 
     fn level_of(command: &A::Command) -> u32 {

@@ -124,6 +124,12 @@ pub trait TableApp: 'static {
         ))
     }
 
+    /// Lets the simulator run one type as two releases.
+    #[doc(hidden)]
+    fn level() -> u32 {
+        Self::LEVEL
+    }
+
     /// Lets a generic wrapper add tables to those of another app.
     #[doc(hidden)]
     fn tables() -> Vec<&'static dyn AnyTable> {

@@ -110,6 +110,16 @@ impl View {
         digests.fold(0, u128::wrapping_add)
     }
 
+    /// Like [`View::digest`] of all tables, but reads the rows instead of their running totals.
+    #[cfg(feature = "sim")]
+    pub(crate) fn scanned_digest(&self) -> u128 {
+        use super::rows::{Totals, after};
+
+        let mut scan = self.state.scan(after(None));
+        let rows = core::iter::from_fn(|| self.or_unwind(scan.next(End::Front)));
+        rows.map(|(key, row)| Totals::of(&key, row.head()).digest).fold(0, u128::wrapping_add)
+    }
+
     fn rows<'a, K, V>(&'a self, table: &'a Declared, bounds: Bounds) -> Rows<'a, K, V> {
         Rows { view: self, table, scan: self.state.scan(bounds), types: PhantomData }
     }

@@ -10,6 +10,7 @@ use ledger::{Command, Ledger};
 use paxos::sim::cluster::{Action, ClusterSimulation, Coverage, IS_REPEATABLE, Options, Outcome};
 
 use crate::arguments::Arguments;
+use crate::documents::{self, Documents};
 
 /// A run of at least this many seeds must complete and interrupt every kind of step.
 const COVERAGE_SEEDS_MIN: u64 = 5000;
@@ -19,6 +20,9 @@ const COVERAGE_SEEDS_MIN: u64 = 5000;
 #[command(next_help_heading = "Depth cluster")]
 #[expect(clippy::struct_excessive_bools, reason = "one field per flag")]
 pub(crate) struct ClusterArguments {
+    /// Run an application on tables, with short logs, interrupted copies and damaged files
+    #[arg(long)]
+    on_disk: bool,
     /// Draw only these kinds of steps
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     only: Vec<Action>,
@@ -49,6 +53,14 @@ pub(crate) struct ClusterArguments {
 }
 
 impl ClusterArguments {
+    fn simulation(&self) -> ClusterSimulation {
+        if self.on_disk {
+            ClusterSimulation::for_tables::<Documents>(|rng| Some(documents::draw(rng)))
+        } else {
+            ClusterSimulation::new(Ledger::default, |rng| Some(draw(rng)))
+        }
+    }
+
     fn options(&self) -> Options {
         let mut options = Options::default();
         options.actions.retain(|action| {
@@ -65,7 +77,8 @@ impl ClusterArguments {
         let steps = if outcome.steps.is_empty() { &[0] } else { &outcome.steps[..] };
         let lists =
             [list("steps", steps), list("only", &self.only), list("without", &self.without)];
-        format!("--depth cluster --seed {}{}", outcome.seed, lists.concat())
+        let on_disk = if self.on_disk { " --on-disk" } else { "" };
+        format!("--depth cluster{on_disk} --seed {}{}", outcome.seed, lists.concat())
     }
 
     fn replay_command(&self, outcome: &Outcome) -> String {
@@ -111,10 +124,6 @@ fn draw(rng: &mut paxos::sim::Rng) -> Command {
     }
 }
 
-fn simulation() -> ClusterSimulation {
-    ClusterSimulation::new(Ledger::default, |rng| Some(draw(rng)))
-}
-
 #[derive(Default)]
 struct Results {
     seeds: u64,
@@ -132,7 +141,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     if cluster.events {
         println!(
             "{}",
-            simulation().run_seed(arguments.first, &cluster.options()).events.join("\n")
+            cluster.simulation().run_seed(arguments.first, &cluster.options()).events.join("\n")
         );
         return ExitCode::SUCCESS;
     }
@@ -150,7 +159,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             .expect("a class has a seed")
             .clone();
         if !cluster.no_shrink && cluster.steps.is_none() {
-            outcome = simulation().shrink(outcome, &cluster.options());
+            outcome = cluster.simulation().shrink(outcome, &cluster.options());
         }
         println!(
             "\nseed {}: {outcome}to replay it: {}",
@@ -198,7 +207,7 @@ fn run_seeds(arguments: &Arguments) -> Results {
     };
     let work = || {
         while let Some(seed) = next_seed() {
-            let mut outcome = simulation().run_seed(seed, &options);
+            let mut outcome = cluster.simulation().run_seed(seed, &options);
             if cluster.twice {
                 outcome.check_repeated(&cluster.events_in_new_process(&outcome));
                 outcome.events = Vec::new();
@@ -278,7 +287,7 @@ mod tests {
         options.actions = vec![Action::LoseDisk];
         options.steps = Some(vec![1]);
 
-        let outcome = simulation().run_seed(3, &options);
+        let outcome = ClusterArguments::default().simulation().run_seed(3, &options);
         assert!(outcome.broken.is_none(), "{outcome}");
         assert!(outcome.coverage.remedies.contains_key("quorum_lost: Recover"), "{outcome}");
     }

@@ -15,6 +15,7 @@
 mod arguments;
 mod cluster;
 mod depth;
+mod documents;
 mod ledger;
 mod many;
 mod presets;

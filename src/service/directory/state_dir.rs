@@ -86,6 +86,9 @@ fn is_damage(error: &io::Error) -> bool {
 }
 
 impl StateDir {
+    /// Begins the message with which [`StateDir::or_stop`] panics.
+    pub(crate) const STOP_MESSAGE: &str = "cannot use the files in";
+
     /// Wraps a directory of your own, for a unit test or the low-level API. Reports are only logged.
     pub fn unmanaged(path: impl Into<PathBuf>) -> Self {
         Self(Arc::new(Inner { path: path.into(), ..Inner::default() }))
@@ -110,7 +113,7 @@ impl StateDir {
     pub fn or_stop<T>(&self, result: io::Result<T>) -> T {
         match result.inspect_err(|error| self.report(error)) {
             Ok(value) => value,
-            Err(error) => panic!("cannot use the files in {}: {error}", self.display()),
+            Err(error) => panic!("{} {}: {error}", Self::STOP_MESSAGE, self.display()),
         }
     }
 

@@ -42,7 +42,7 @@ pub struct Options {
     pub actions: Vec<Action>,
     /// The numbers of the steps to run. Default `None`: all that the seed draws.
     pub steps: Option<Vec<usize>>,
-    /// Whether some seeds keep the app's state in a [`crate::StateDir`]. Default false.
+    /// Whether some seeds keep an [`App`]'s state in a [`crate::StateDir`]. Default false.
     pub has_state_on_disk: bool,
     /// The level from which the nodes' logs are printed to standard error. Default none.
     pub log: Option<tracing::Level>,
@@ -62,7 +62,7 @@ impl Default for Options {
     }
 }
 
-/// Runs an [`App`] on simulated clusters.
+/// Runs an [`App`] or a `TableApp` on simulated clusters.
 #[derive(Clone)]
 pub struct ClusterSimulation(Arc<dyn Program>);
 
@@ -80,6 +80,15 @@ impl ClusterSimulation {
         workload: impl Fn(&mut Rng) -> Option<A::Command> + Send + Sync + 'static,
     ) -> Self {
         Self(Arc::new(AppProgram { make: Arc::new(make), workload: Box::new(workload) }))
+    }
+
+    /// Like [`ClusterSimulation::new`], for an app whose state is in tables (feature `tables`). Its
+    /// seeds have short logs and a frequent scrub, and draw the steps that need tables.
+    #[cfg(feature = "tables")]
+    pub fn for_tables<A: crate::tables::TableApp>(
+        workload: impl Fn(&mut Rng) -> Option<A::Command> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(app::TableProgram::<A> { workload: Box::new(workload) }))
     }
 
     /// Runs one seed.

@@ -93,10 +93,13 @@ impl Coverage {
         procedures.map(|(_, ends)| ends.completed + ends.interrupted).sum()
     }
 
-    /// Lists the steps that never completed, and the procedures that were never interrupted.
+    /// Lists the steps that never completed, and the procedures that were never interrupted. The
+    /// steps for tables count only if they were tried.
     pub fn missing(&self) -> Vec<String> {
         let mut missing = Vec::new();
-        for action in Action::all() {
+        let is_expected =
+            |action: &Action| !action.needs_tables() || self.steps.contains_key(action);
+        for action in Action::all().filter(is_expected) {
             let ends = self.steps.get(&action).copied().unwrap_or_default();
             if ends.completed == 0 {
                 missing.push(format!("{action} completed"));

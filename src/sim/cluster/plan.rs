@@ -111,6 +111,10 @@ pub enum Action {
     StaleNames,
     /// Makes the object store fail, hang, fill up or lose replies.
     StoreFault,
+    /// Makes a replica need a copy of its tables, and fails it or its peers during that.
+    InterruptCopy,
+    /// Damages pages of a replica's tables, and may cut the power during their repair.
+    DamageState,
 }
 
 impl Action {
@@ -144,12 +148,19 @@ impl Action {
                 | Self::LoseDisk
                 | Self::CorruptDisk
                 | Self::DeleteState
+                | Self::DamageState
                 | Self::Diverge
         )
     }
 
+    pub(crate) fn needs_tables(self) -> bool {
+        matches!(self, Self::InterruptCopy | Self::DamageState)
+    }
+
     fn weight(self) -> usize {
         match self {
+            // Only `draw_table_kinds` draws these.
+            Self::InterruptCopy | Self::DamageState => 0,
             Self::Promote
             | Self::Upgrade
             | Self::RollBack
@@ -287,6 +298,14 @@ impl Setup {
             is_hasty: rng.chance(100),
         }
     }
+
+    /// Puts every group on disk, with a short log.
+    fn with_tables(self) -> Self {
+        let Layout { main, created } = self.layout;
+        let on_disk = Some(Kind::OnDisk);
+        let layout = Layout { main: main.and(on_disk), created: created.and(on_disk) };
+        Self { layout, snapshot_slots: self.snapshot_slots.min(16), ..self }
+    }
 }
 
 /// A fault that accompanies a step.
@@ -330,6 +349,19 @@ fn draw_kinds(rng: &mut Rng, setup: &Setup, options: &Options) -> Vec<Action> {
     kinds
 }
 
+/// Draws further kinds, which make tables be copied or repaired.
+fn draw_table_kinds(rng: &mut Rng, options: &Options) -> Vec<Action> {
+    let weights = [
+        (Action::InterruptCopy, 4),
+        (Action::DamageState, 3),
+        (Action::DeleteState, 1),
+        (Action::Backup, 1),
+    ];
+    let allowed = weights.into_iter().filter(|(action, _)| options.actions.contains(action));
+    let weighted: Vec<_> = allowed.flat_map(|(action, weight)| vec![action; weight]).collect();
+    (0..weighted.len().min(2)).map(|_| *rng.pick(&weighted)).collect()
+}
+
 /// Draws the hazards from which each step picks one.
 fn draw_hazards(rng: &mut Rng, setup: &Setup) -> [Option<Hazard>; 3] {
     let mut choices = vec![None, None, None, Some(Hazard::PowerLoss), Some(Hazard::Outage)];
@@ -339,10 +371,15 @@ fn draw_hazards(rng: &mut Rng, setup: &Setup) -> [Option<Hazard>; 3] {
     core::array::from_fn(|_| *rng.pick(&choices))
 }
 
-pub(crate) fn draw(seed: u64, options: &Options) -> (Setup, Vec<Step>) {
+pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Vec<Step>) {
     let mut rng = Rng::new(seed);
     let setup = Setup::draw(&mut rng, options.has_state_on_disk);
-    let kinds = draw_kinds(&mut rng, &setup, options);
+    let setup = if has_tables { setup.with_tables() } else { setup };
+    let mut kinds = draw_kinds(&mut rng, &setup, options);
+    if has_tables {
+        kinds.extend(draw_table_kinds(&mut rng, options));
+    }
+
     let hazards = draw_hazards(&mut rng, &setup);
     let overlaps = *rng.pick(&[0, 300, 900]);
     let repairs = *rng.pick(&[0, 300, 800]);

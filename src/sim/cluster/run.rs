@@ -30,14 +30,18 @@ pub(super) fn run(program: &Arc<dyn Program>, seed: u64, options: &Options) -> O
                 "the workload or the operator panicked",
                 crate::error::panic_message(&*panic),
             );
-            let steps = plan::draw(seed, options).1.iter().map(|step| step.number).collect();
+            let steps = plan::draw(seed, options, program.has_tables())
+                .1
+                .iter()
+                .map(|step| step.number)
+                .collect();
             Outcome { seed, broken: Some(broken), steps, ..Outcome::default() }
         })
     })
 }
 
 fn run_on_this_thread(program: &Arc<dyn Program>, seed: u64, options: &Options) -> Outcome {
-    let (setup, steps) = plan::draw(seed, options);
+    let (setup, steps) = plan::draw(seed, options, program.has_tables());
     let world = World::with_options(
         seed,
         WorldOptions {

@@ -3,19 +3,25 @@
 //! Only this folder is generic. The rest of the simulator sees a [`Program`].
 
 mod on_disk;
+#[cfg(feature = "tables")]
+mod tables;
 mod tracked;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::sim::Rng;
+use serde::{Serialize, de::DeserializeOwned};
 
-use self::on_disk::OnDisk;
-pub(crate) use self::on_disk::STATE_FILE;
+use self::on_disk::{OnDisk, STATE_FILE};
+#[cfg(feature = "tables")]
+pub(crate) use self::tables::TableProgram;
 use self::tracked::{Look, Tracked, Write};
 pub(crate) use self::tracked::{NEW_RELEASE, Sample, corrupt_next_apply};
 use crate::app::{App, Context};
+use crate::backup::state_files::TABLES;
 use crate::codec::{DEFAULT_NESTING_MAX, cbor};
 use crate::error::ClientError;
 use crate::service::{
@@ -25,6 +31,13 @@ use crate::settings::Settings;
 use crate::sim::app::{digest, state_digest};
 
 pub(crate) const MAIN: GroupId = GroupId::new(0);
+
+/// The names of the files that hold a state on disk. A state has one of them.
+pub(crate) const STATE_FILES: [&str; 2] = [STATE_FILE, TABLES];
+
+pub(crate) fn is_state_file(path: &Path) -> bool {
+    STATE_FILES.iter().any(|name| path.ends_with(name))
+}
 
 /// Where a group keeps its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -96,6 +109,11 @@ pub(crate) trait Program: Send + Sync {
 
     /// Returns the level of the old release. That of the new one is one higher.
     fn level(&self) -> u32;
+
+    /// Returns whether it keeps every group in tables on disk.
+    fn has_tables(&self) -> bool {
+        false
+    }
 }
 
 /// A handle of one group.
@@ -180,14 +198,13 @@ impl<A: App> Program for AppProgram<A> {
     }
 
     fn draw(&self, rng: &mut Rng) -> Option<Vec<u8>> {
-        let command = (self.workload)(rng)?;
-        Some(cbor::encode(&command).expect("the workload's commands can be encoded"))
+        (self.workload)(rng).as_ref().map(encode)
     }
 
     fn replay(&self, commands: &[(Context, &[u8])]) -> Vec<Expected> {
         let mut state = (self.make)();
         let apply = |(cx, bytes): &(Context, &[u8])| {
-            let reply = state.apply(cx, decode::<A>(bytes));
+            let reply = state.apply(cx, decode(bytes));
             Expected { reply: digest(&reply) as u64, state: state_digest(&state) as u64 }
         };
         commands.iter().map(apply).collect()
@@ -202,7 +219,11 @@ fn boxed(client: impl Client + 'static) -> Box<dyn Client> {
     Box::new(client)
 }
 
-fn decode<A: App>(bytes: &[u8]) -> A::Command {
+fn encode<C: Serialize + DeserializeOwned>(command: &C) -> Vec<u8> {
+    cbor::encode(command).expect("the workload's commands can be encoded")
+}
+
+fn decode<C: DeserializeOwned>(bytes: &[u8]) -> C {
     cbor::decode(bytes, DEFAULT_NESTING_MAX).expect("encoding has checked the command")
 }
 
@@ -210,7 +231,7 @@ fn decode<A: App>(bytes: &[u8]) -> A::Command {
 impl<A: App> Client for Group<Tracked<A>> {
     async fn send(&self, command: Option<Command>) -> Result<Sample, ClientError> {
         let Some(Command { id, bytes }) = command else { return self.query(Look).await };
-        let reply = self.execute(Write { id, command: decode::<A>(&bytes) }).await?;
+        let reply = self.execute(Write { id, command: decode(&bytes) }).await?;
         Ok(reply.sample)
     }
 
@@ -223,7 +244,7 @@ impl<A: App> Client for Group<Tracked<A>> {
 impl<A: App> Client for Group<Machine<OnDisk<A>>> {
     async fn send(&self, command: Option<Command>) -> Result<Sample, ClientError> {
         let Some(Command { id, bytes }) = command else { return self.query(()).await };
-        self.execute(Write { id, command: decode::<A>(&bytes) }).await
+        self.execute(Write { id, command: decode(&bytes) }).await
     }
 
     fn remote_cluster(&self) -> Option<ClusterId> {

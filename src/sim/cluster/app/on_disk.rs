@@ -16,7 +16,7 @@ use crate::service::StateDir;
 use crate::sim::digest_of;
 
 /// Holds the applied slot, the state's image and a checksum.
-pub(crate) const STATE_FILE: &str = "app.state";
+pub(super) const STATE_FILE: &str = "app.state";
 
 /// A batch in every slot that is a multiple of this is stored without a request from the node.
 const STORE_SLOTS: u64 = 3;

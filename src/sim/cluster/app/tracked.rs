@@ -24,6 +24,11 @@ pub(crate) fn corrupt_next_apply(corrupts: bool) {
     CORRUPTS_NEXT_APPLY.set(corrupts);
 }
 
+/// Returns 1 if the command that is being applied is to leave a wrong state, and otherwise 0.
+pub(super) fn take_corruption() -> u64 {
+    CORRUPTS_NEXT_APPLY.take().into()
+}
+
 /// Returns 1 in a process of the new release, and otherwise 0.
 pub(super) fn release() -> u32 {
     Process::current().is_some_and(|process| process.to_string().ends_with(NEW_RELEASE)).into()
@@ -56,7 +61,7 @@ pub(super) struct Write<C> {
 pub(super) struct Reply<R> {
     pub(super) sample: Sample,
     /// Travels along, so that the app's own type is encoded and cached.
-    of_app: R,
+    pub(super) of_app: R,
 }
 
 /// What a client learns from a request.
@@ -98,7 +103,7 @@ impl<A: App> App for Tracked<A> {
     fn apply(&mut self, cx: &Context, write: Self::Command) -> Self::Reply {
         let cx = cx.with_level(cx.level().min(self.app.level()));
         self.head = recorder::extend(self.head, write.id, cx);
-        self.corruption += u64::from(CORRUPTS_NEXT_APPLY.take());
+        self.corruption += take_corruption();
 
         let of_app = self.app.apply(&cx, write.command);
         Reply { sample: self.sample(digest(&of_app)), of_app }

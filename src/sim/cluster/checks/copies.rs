@@ -16,7 +16,7 @@ use super::history::{Heads, History};
 use super::recorder::Entry;
 use crate::backup::recover::missing;
 use crate::backup::state_files::StoredState;
-use crate::sim::cluster::app::{MAIN, STATE_FILE};
+use crate::sim::cluster::app::{MAIN, STATE_FILES};
 use crate::sim::cluster::outcome::{Broken, Check};
 use crate::sim::cluster::plan::GROUPS_MAX;
 
@@ -70,7 +70,7 @@ pub(crate) fn holdings_of_log(disk: &SimFs, log: &Path) -> Vec<Holding> {
         let state = StoredState::find(log.parent()?, inspection, &recovered);
         let has_state = match &state {
             StoredState::Managed(dir) | StoredState::Unusable(dir) => {
-                fs::is_present(dir.join(STATE_FILE))
+                STATE_FILES.iter().any(|name| fs::is_present(dir.join(name)))
             }
             StoredState::WithLog => true,
             StoredState::Unmanaged => false,

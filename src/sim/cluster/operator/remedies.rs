@@ -142,7 +142,8 @@ type Exit = (&'static str, Remedies, &'static [Action]);
 
 const DAMAGE: &[Action] = &[Action::CorruptDisk];
 const DISK_FAULTS: &[Action] = &[Action::FullDisk, Action::FailingDisk, Action::CorruptDisk];
-const STATE_DAMAGE: &[Action] = &[Action::CorruptDisk, Action::DeleteState, Action::Diverge];
+const STATE_DAMAGE: &[Action] =
+    &[Action::CorruptDisk, Action::DeleteState, Action::DamageState, Action::Diverge];
 
 const EXITS: &[Exit] = &[
     ("a restore into it has not finished", &[(RepeatRestore, 0)], &[]),

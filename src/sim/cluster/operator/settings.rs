@@ -60,6 +60,11 @@ impl Site {
         settings.node.snapshot_slots = setup.snapshot_slots;
         settings.node.trim_tail_slots = 4;
         settings.node.digest_slots = 8;
+        if self.program.has_tables() {
+            // Replicas then often need a copy, and a small one takes many messages.
+            settings.node.trim_reserve_bytes = 1 << 10;
+            settings.node.snapshot_chunk_bytes = 1 << 10;
+        }
         if let Some(keep) = setup.backups_kept {
             settings.backup.url = Some(self.bucket.url());
             settings.backup.interval = Some(Duration::from_secs(4));

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{Done, PATIENCE, linger};
 use crate::sim::Rng;
-use crate::sim::cluster::app::{STATE_FILE, corrupt_next_apply};
+use crate::sim::cluster::app::{corrupt_next_apply, is_state_file};
 use crate::sim::cluster::checks::quorums::{check_election, check_votes};
 use crate::sim::cluster::node::{DIR, DISK_BYTES, Node};
 use crate::sim::cluster::site::{Disturbance, Site};
@@ -217,7 +217,7 @@ pub(super) async fn failing_disk(site: &Site, rng: &mut Rng) -> Done {
     Some(true)
 }
 
-fn pick_file(node: &Node, rng: &mut Rng, matches: fn(&Path) -> bool) -> Option<PathBuf> {
+pub(super) fn pick_file(node: &Node, rng: &mut Rng, matches: fn(&Path) -> bool) -> Option<PathBuf> {
     let mut files = node.machine.disk().files();
     files.retain(|path| path.starts_with(DIR) && matches(path));
     (!files.is_empty()).then(|| rng.pick(&files).clone())
@@ -250,7 +250,7 @@ pub(super) async fn corrupt_disk(site: &Site, rng: &mut Rng) -> Done {
 
 pub(super) async fn delete_state(site: &Site, rng: &mut Rng) -> Done {
     let node = site.shuffled(rng)[0];
-    let path = pick_file(node, rng, |path| path.ends_with(STATE_FILE))?;
+    let path = pick_file(node, rng, is_state_file)?;
     let path = if rng.chance(500) { path.parent()? } else { &path };
 
     site.note(format_args!("  {} on {node} is deleted", path.display()));

@@ -5,6 +5,7 @@ mod faults;
 mod hazards;
 mod mistakes;
 mod routine;
+mod tables;
 
 use core::time::Duration;
 
@@ -124,6 +125,8 @@ fn begin<'a>(site: &'a Site, action: Action, rng: &'a mut Rng) -> LocalBoxFuture
         Action::ClockJump => faults::clock_jump(site, rng).boxed_local(),
         Action::StaleNames => faults::stale_names(site, rng).boxed_local(),
         Action::StoreFault => faults::store_fault(site, rng).boxed_local(),
+        Action::InterruptCopy => tables::interrupt_copy(site, rng).boxed_local(),
+        Action::DamageState => tables::damage_state(site, rng).boxed_local(),
         Action::Settle => async { Some(true) }.boxed_local(),
     }
 }

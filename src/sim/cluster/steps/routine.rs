@@ -133,7 +133,7 @@ pub(super) async fn drain(site: &Site, rng: &mut Rng) -> Done {
     Some(site.ask(node, Request::Undrain).await.is_ok() && is_drained)
 }
 
-fn in_group(group: GroupId, request: Request) -> Request {
+pub(super) fn in_group(group: GroupId, request: Request) -> Request {
     Request::InGroup { group, request: Box::new(request) }
 }
 

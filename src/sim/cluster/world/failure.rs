@@ -5,6 +5,7 @@ use std::sync::Once;
 
 use super::Process;
 use crate::error::panic_message;
+use crate::service::StateDir;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum WorldFailure {
@@ -29,11 +30,17 @@ pub(super) fn watch_panics() {
                     return;
                 }
 
+                // The node reports this as a failure of its files, whose cause is checked.
+                let message = panic_message(info.payload());
+                if message.starts_with(StateDir::STOP_MESSAGE) {
+                    return;
+                }
+
                 if !process.world().shared.options.tolerates_panics {
                     process.world().fail(WorldFailure::Panic {
                         process: process.to_string(),
                         location: info.location().map(ToString::to_string).unwrap_or_default(),
-                        message: panic_message(info.payload()),
+                        message,
                     });
                 }
             }

@@ -1,0 +1,99 @@
+//! The application of `--on-disk`: a few documents in tables, some of them longer than a page.
+
+use paxos::Context;
+use paxos::sim::Rng;
+use paxos::tables::{AnyTable, Table, TableApp, Transaction};
+use serde::{Deserialize, Serialize};
+
+const TEXTS: Table<u64, String> = Table::new("texts");
+/// The number of times that each document was written.
+const VERSIONS: Table<u64, u64> = Table::new("versions");
+
+/// Few, so that a short absence misses more log than the state is worth.
+const DOCUMENTS: u64 = 10;
+
+pub(crate) struct Documents;
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) enum Command {
+    Put {
+        id: u64,
+        text: String,
+    },
+    /// Fails after its first write if the target exists.
+    Rename {
+        from: u64,
+        to: u64,
+    },
+}
+
+impl TableApp for Documents {
+    type Command = Command;
+    /// The text that was replaced.
+    type Reply = Option<String>;
+    /// The document that is missing, or in the way.
+    type Error = u64;
+
+    const TABLES: &[&dyn AnyTable] = &[&TEXTS, &VERSIONS];
+
+    fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<Option<String>, u64> {
+        let (id, text) = match command {
+            Command::Put { id, text } => (id, text),
+            Command::Rename { from, to } => {
+                let text = tx.remove(TEXTS, &from).ok_or(from)?;
+                if tx.contains(TEXTS, &to) {
+                    return Err(to);
+                }
+                (to, text)
+            }
+        };
+
+        let replaced = tx.get(TEXTS, &id);
+        let version = tx.get(VERSIONS, &id).unwrap_or(0) + 1;
+        tx.insert(TEXTS, &id, &text);
+        tx.insert(VERSIONS, &id, &version);
+        Ok(replaced)
+    }
+}
+
+pub(crate) fn draw(rng: &mut Rng) -> Command {
+    let id = rng.below(DOCUMENTS);
+    if rng.chance(250) {
+        return Command::Rename { from: id, to: rng.below(DOCUMENTS + 2) };
+    }
+
+    let words = *rng.pick(&[1, 10, 60, 300]);
+    Command::Put { id, text: format!("{:016x}", rng.bits()).repeat(words) }
+}
+
+#[cfg(test)]
+mod tests {
+    use paxos::sim::cluster::{Action, ClusterSimulation, Options};
+    use paxos::sim::{Question, Simulation};
+
+    use super::*;
+
+    #[test]
+    fn tables_survive_the_operator() {
+        let simulation = Simulation::for_tables(Documents, |rng| Question::Command(draw(rng)));
+        let report = simulation.with_operator().seeds(0..1).run().expect("the seed passes");
+        assert!(report.operator_actions > 0);
+    }
+
+    #[test]
+    fn copy_is_interrupted_and_damage_is_found() {
+        let simulation = ClusterSimulation::for_tables::<Documents>(|rng| Some(draw(rng)));
+        for action in [Action::InterruptCopy, Action::DamageState] {
+            let mut options = Options::default();
+            options.actions = vec![action];
+            options.steps = Some(vec![1]);
+
+            let completes = |seed| {
+                let outcome = simulation.run_seed(seed, &options);
+                assert!(outcome.broken.is_none(), "{outcome}");
+                outcome.coverage.steps.get(&action).is_some_and(|ends| ends.completed > 0)
+            };
+            assert!((0..20).any(completes), "{action} never takes effect");
+        }
+    }
+}

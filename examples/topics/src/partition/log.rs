@@ -1,6 +1,8 @@
 //! A partition's records, as a sequence of segments.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::command::Rolling;
 use super::expiry::Expiry;
 use super::files::{Directory, SegmentFile};
+use super::holdings::Holdings;
 use super::segment::{Segment, Summary};
 use crate::records::Header;
 
@@ -37,7 +40,7 @@ pub(super) struct Layout {
 
 /// A partition's records at one moment. A clone is cheap, and keeps its files from being deleted.
 ///
-/// Reads block, and report damage to the library. Its error is [`io::ErrorKind::InvalidData`].
+/// Reads block, and have any damage repaired. Its error is [`io::ErrorKind::InvalidData`].
 #[derive(Clone, Debug)]
 pub struct Log {
     /// Its extent.
@@ -72,6 +75,54 @@ impl Log {
 
     pub(super) fn segments(&self) -> impl Iterator<Item = &Segment> {
         self.sealed.iter().chain(&self.active)
+    }
+
+    /// Returns the segments, or none while a copy is incomplete.
+    pub(super) fn readable(&self) -> impl Iterator<Item = &Segment> {
+        self.segments().filter(|Segment { summary, .. }| summary.end_offset > summary.base_offset)
+    }
+
+    pub(super) fn segment_at(&self, base_offset: i64) -> Option<&Segment> {
+        self.readable().find(|segment| segment.summary.base_offset == base_offset)
+    }
+
+    /// Begins a copy of `layout`, and keeps only the bytes in `holdings`. Returns the log that the
+    /// copy will give, and the segments that it does not need.
+    pub(super) fn begin_copy(
+        &mut self,
+        layout: Layout,
+        holdings: Holdings,
+    ) -> (Self, Vec<Segment>) {
+        // Without holdings, a new file could get the name of one that a reader keeps.
+        self.generation += u64::from(holdings == Holdings::default());
+        let mut target = Self::new(Arc::clone(&self.directory), self.generation, layout);
+        let by_offset = |segment: &Segment| (segment.summary.base_offset, segment.clone());
+        let mut unused: BTreeMap<_, _> = self.segments().map(by_offset).collect();
+
+        let mut kept = Vec::new();
+        for segment in Arc::make_mut(&mut target.sealed).iter_mut().chain(&mut target.active) {
+            let bytes = holdings.bytes_of(segment);
+            if bytes == 0 {
+                break;
+            }
+            if let Some(old) = unused.remove(&segment.summary.base_offset) {
+                segment.file = old.file;
+            }
+            kept.push(segment.partial(bytes));
+        }
+
+        self.sealed = Arc::new(kept);
+        self.active = None;
+        self.bounds.start_offset = self.bounds.end_offset;
+        (target, unused.into_values().collect())
+    }
+
+    /// Records that a copy has written these bytes of a segment's file.
+    pub(super) fn extend_copy(&mut self, segment: &Segment, written: Range<u64>) {
+        let sealed = Arc::make_mut(&mut self.sealed);
+        sealed.pop_if(|last| last.file.key == segment.file.key);
+        sealed.push(segment.partial(written.end));
+        self.bounds.appended_bytes += written.end - written.start;
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -162,7 +213,7 @@ impl Log {
 
         let number = self.sealed.partition_point(|segment| segment.summary.end_offset <= offset);
         let segment = self.segments().nth(number).expect("the segments cover the bounds");
-        let report = |error: &io::Error| self.directory.report_read(error);
+        let report = |error: &io::Error| segment.file.report_read(error);
         let (mut cursor, first_bytes) = segment.locate(offset).inspect_err(report)?;
         if first_bytes > first_bytes_max {
             return Ok((Vec::new(), offset));
@@ -174,11 +225,13 @@ impl Log {
 
     /// Returns the offset and timestamp of the first record at or after `timestamp`.
     pub fn find_timestamp(&self, timestamp: i64) -> io::Result<Option<(i64, i64)>> {
-        let start_offset = self.bounds.start_offset;
-        self.segments()
+        let find = |segment: &Segment| {
+            let found = segment.find_timestamp(timestamp, self.bounds.start_offset);
+            found.inspect_err(|error| segment.file.report_read(error)).transpose()
+        };
+        self.readable()
             .filter(|segment| segment.summary.max_timestamp >= timestamp)
-            .find_map(|segment| segment.find_timestamp(timestamp, start_offset).transpose())
+            .find_map(find)
             .transpose()
-            .inspect_err(|error| self.directory.report_read(error))
     }
 }

@@ -9,10 +9,12 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use bytes::Bytes;
 use futures::future::{self, BoxFuture, Shared};
-use futures::{FutureExt, StreamExt, TryFutureExt, stream};
+use futures::{FutureExt, TryFutureExt};
 use paxos::{
-    Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateDir, StateMachine, async_trait,
+    Batch, Slot, SnapshotError, SnapshotStream, StateDigest, StateDir, StateFiles, StateMachine,
+    async_trait,
 };
 use tokio::sync::watch;
 
@@ -20,9 +22,11 @@ use super::command::{Append, Command, Reply};
 use super::disk::Disk;
 use super::expiry::Expiry;
 use super::files::Directory;
+use super::holdings::Holdings;
 use super::log::Log;
 use super::manifest::{self, Manifest, State};
 use super::producers::Producers;
+use super::repair::Files;
 use super::segment::Segment;
 use super::{WRITE_BACK_BYTES, image, lock};
 use crate::records::Header;
@@ -75,7 +79,8 @@ pub struct Partition {
 impl Partition {
     /// Opens the partition in an existing directory, as of its last checkpoint. Blocks.
     ///
-    /// Damage is reported as [`io::ErrorKind::InvalidData`].
+    /// A damaged manifest gives [`io::ErrorKind::InvalidData`]. Missing or short segments are repaired
+    /// later.
     pub fn open(dir: &StateDir, disk: Arc<Disk>) -> io::Result<Self> {
         let directory = Directory::new(dir.clone(), disk);
         let Manifest { slot, generation, state } = Manifest::load(&directory)?;
@@ -129,6 +134,11 @@ impl Partition {
         self.applied = batch.slot;
         self.view_tx.send_replace(self.view.clone());
 
+        self.checkpoint_if_due().await?;
+        Ok(replies)
+    }
+
+    async fn checkpoint_if_due(&mut self) -> io::Result<()> {
         // The library asks for a sync only to trim its log. That is too late to free disk space,
         // and a large fsync would delay those of the log.
         let unsynced_bytes = self.view.log.bounds.appended_bytes - self.checkpoint_bytes;
@@ -136,7 +146,7 @@ impl Partition {
             self.await_checkpoint().await?;
             self.start_checkpoint();
         }
-        Ok(replies)
+        Ok(())
     }
 
     /// Records the leader's timeline. Any but the first follows a restore or a forced recovery.
@@ -223,17 +233,56 @@ impl Partition {
 
     async fn try_restore(&mut self, slot: Slot, stream: SnapshotStream) -> io::Result<()> {
         let mut receiver = image::Receiver::new(stream);
-        let state = receiver.read_state().await?;
+        let (mut state, _) = receiver.read_header(None).await?;
+        let layout = std::mem::take(&mut state.layout);
         let old = &self.view.log;
-        let log = Log::new(Arc::clone(&old.directory), old.generation + 1, state.layout);
+        let log = Log::new(Arc::clone(&old.directory), old.generation + 1, layout);
         receiver.write_files(&log).await?;
 
         self.deleted.extend(old.segments().cloned());
+        self.install(slot, log, state).await
+    }
+
+    /// Keeps the bytes that the image leaves out, deletes the others, and then writes the image.
+    /// Checkpoints record the progress, so that the next attempt continues from there.
+    async fn try_restore_in_place(&mut self, slot: Slot, stream: SnapshotStream) -> io::Result<()> {
+        let mut receiver = image::Receiver::new(stream);
+        let (mut state, holdings) = receiver.read_header(Holdings::of(&self.view.log)).await?;
+        let (log, unused) = self.view.log.begin_copy(std::mem::take(&mut state.layout), holdings);
+
+        self.deleted.extend(unused);
+        self.publish_and_sync().await?;
+        let kept = self.view.log.clone();
+        let cut = move || {
+            let recover = |segment: &Segment| segment.file.recover(segment.file_bytes());
+            kept.directory.change(|| kept.segments().try_for_each(recover))
+        };
+        log.directory.disk.syncs.run(cut).await?;
+
+        for segment in log.segments() {
+            for range in image::ranges(segment, holdings.bytes_of(segment)) {
+                receiver.write(&log, segment, range.clone()).await?;
+                self.view.log.extend_copy(segment, range);
+                self.checkpoint_if_due().await?;
+            }
+        }
+        receiver.finish().await?;
+        self.install(slot, log, state).await?;
+
+        // A segment that was kept may be known to be damaged.
+        self.view.log.directory.path.request_repair();
+        Ok(())
+    }
+
+    async fn install(&mut self, slot: Slot, log: Log, state: State) -> io::Result<()> {
         self.view = View::new(log, state.timelines, state.producers, state.clock);
         self.records_hash = state.records_hash;
         self.applied = slot;
-        self.view_tx.send_replace(self.view.clone());
+        self.publish_and_sync().await
+    }
 
+    async fn publish_and_sync(&mut self) -> io::Result<()> {
+        self.view_tx.send_replace(self.view.clone());
         self.start_checkpoint();
         self.await_checkpoint().await
     }
@@ -279,11 +328,35 @@ impl StateMachine for Partition {
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
-        Ok(stream::iter(image::chunks(self.state(), &self.view.log)).boxed())
+        self.snapshot_for(Bytes::new()).await
     }
 
     async fn restore(&mut self, slot: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
         self.try_restore(slot, from).await.map_err(SnapshotError::Io)
+    }
+
+    fn streams_copies(&self) -> bool {
+        true
+    }
+
+    async fn holdings(&self) -> Bytes {
+        Holdings::of(&self.view.log).as_ref().map(manifest::encode).unwrap_or_default().into()
+    }
+
+    async fn snapshot_for(&self, holdings: Bytes) -> Result<SnapshotStream, SnapshotError> {
+        Ok(image::chunks(self.state(), &self.view.log, &holdings))
+    }
+
+    async fn restore_in_place(
+        &mut self,
+        slot: Slot,
+        from: SnapshotStream,
+    ) -> Result<(), SnapshotError> {
+        self.try_restore_in_place(slot, from).await.map_err(SnapshotError::Io)
+    }
+
+    fn files(&self) -> Option<Arc<dyn StateFiles>> {
+        Some(Arc::new(Files::new(self.watch())))
     }
 }
 

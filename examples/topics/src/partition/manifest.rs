@@ -5,17 +5,17 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use paxos::storage::atomic::{Access, Fsync, write_atomically};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::checksum;
-use super::files::{Directory, damage};
+use super::files::{Directory, damage, is_loss};
 use super::log::{Layout, Log};
 use super::producers::Producers;
+use super::{checksum, lock};
 use crate::timeline::Timelines;
 
 const VERSION: u8 = 1;
@@ -42,12 +42,13 @@ pub(super) struct Manifest {
 impl Manifest {
     /// Reads the manifest, or creates that of an empty partition.
     pub(super) fn load(directory: &Arc<Directory>) -> io::Result<Self> {
-        let path = directory.path.join(NAME);
+        let path = path(directory);
         directory.path.require(&path);
         match fs::read(&path) {
             Ok(bytes) => {
                 // The last process may have died between renaming it and syncing the directory.
                 directory.sync()?;
+                lock(&directory.manifest).clone_from(&bytes);
                 decode(&bytes, &path)
             }
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -70,11 +71,34 @@ impl Manifest {
     }
 
     fn replace(&self, directory: &Directory) -> io::Result<()> {
-        let path = directory.path.join(NAME);
-        let temporary = directory.path.join(TEMPORARY_NAME);
-        let bytes = encode(self);
-        write_atomically(&path, &temporary, &[&bytes], Access::Mode(0o666), Fsync::FileAndDirectory)
+        let mut bytes = lock(&directory.manifest);
+        *bytes = encode(self);
+        write(directory, &bytes)
     }
+}
+
+pub(super) fn path(directory: &Directory) -> PathBuf {
+    directory.path.join(NAME)
+}
+
+fn write(directory: &Directory, bytes: &[u8]) -> io::Result<()> {
+    let path = path(directory);
+    let temporary = directory.path.join(TEMPORARY_NAME);
+    write_atomically(&path, &temporary, &[bytes], Access::Mode(0o666), Fsync::FileAndDirectory)
+}
+
+/// Returns whether the file still has the bytes that were last written to it.
+pub(super) fn is_intact(directory: &Directory) -> io::Result<bool> {
+    let expected = lock(&directory.manifest);
+    match fs::read(path(directory)) {
+        Err(error) if is_loss(&error) => Ok(false),
+        found => Ok(found? == *expected),
+    }
+}
+
+/// Writes those bytes again.
+pub(super) fn repair(directory: &Directory) -> io::Result<()> {
+    directory.change(|| write(directory, &lock(&directory.manifest)))
 }
 
 /// Removes all that was written after the manifest from which `log` was made. Reads no records.

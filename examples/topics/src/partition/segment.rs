@@ -7,6 +7,7 @@
 //! - Every byte that a read returns has been verified.
 
 use std::io::{self, IoSlice};
+use std::iter;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, BufMut, Bytes};
@@ -36,6 +37,37 @@ pub(super) struct Summary {
     /// The log time of the first append.
     pub(super) created_at: u64,
     pub(super) last_write: LastWrite,
+}
+
+impl Summary {
+    pub(super) fn empty(base_offset: i64, clock: u64) -> Self {
+        Self {
+            base_offset,
+            end_offset: base_offset,
+            max_timestamp: -1,
+            created_at: clock,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn end(&self) -> Cursor {
+        Cursor { offset: self.end_offset, position: self.bytes }
+    }
+
+    /// Counts the next batch, and returns its encoded index entry if it gets one.
+    pub(super) fn add(&mut self, header: &Header) -> Option<Vec<u8>> {
+        let entry = IndexEntry { cursor: self.end(), max_timestamp_before: self.max_timestamp };
+        let is_indexed = self.bytes >= self.next_entry_at;
+        if is_indexed {
+            self.index_entries += 1;
+            self.next_entry_at = self.bytes + INDEX_INTERVAL;
+        }
+
+        self.end_offset += i64::from(header.record_count);
+        self.bytes += header.size as u64;
+        self.max_timestamp = self.max_timestamp.max(header.max_timestamp);
+        is_indexed.then(|| entry.encode())
+    }
 }
 
 /// The start of a batch, or the end of the last one.
@@ -84,14 +116,13 @@ pub(super) struct Segment {
 
 impl Segment {
     pub(super) fn empty(file: Arc<SegmentFile>, base_offset: i64, clock: u64) -> Self {
-        let summary = Summary {
-            base_offset,
-            end_offset: base_offset,
-            max_timestamp: -1,
-            created_at: clock,
-            ..Summary::default()
-        };
-        Self::new(file, summary, Some(Vec::new()))
+        Self::new(file, Summary::empty(base_offset, clock), Some(Vec::new()))
+    }
+
+    /// Describes the first bytes of the file during a copy. They count as holding no offsets.
+    pub(super) fn partial(&self, bytes: u64) -> Self {
+        let summary = Summary { bytes, ..Summary::empty(self.summary.base_offset, 0) };
+        Self::new(Arc::clone(&self.file), summary, None)
     }
 
     pub(super) fn new(file: Arc<SegmentFile>, summary: Summary, index: Option<Vec<u8>>) -> Self {
@@ -119,18 +150,10 @@ impl Segment {
 
         let mut prefixes = Vec::with_capacity(batches.len());
         for (header, batch) in batches {
-            if summary.bytes >= summary.next_entry_at {
-                let cursor = Cursor { offset: summary.end_offset, position: summary.bytes };
-                let entry = IndexEntry { cursor, max_timestamp_before: summary.max_timestamp };
-                lock(index).extend(entry.encode());
-                summary.index_entries += 1;
-                summary.next_entry_at = summary.bytes + INDEX_INTERVAL;
-            }
-
             prefixes.push(prefix(batch, summary.end_offset));
-            summary.end_offset += i64::from(header.record_count);
-            summary.bytes += batch.len() as u64;
-            summary.max_timestamp = summary.max_timestamp.max(header.max_timestamp);
+            if let Some(entry) = summary.add(header) {
+                lock(index).extend(entry);
+            }
             summary.last_write = LastWrite { clock, timestamp: header.max_timestamp };
         }
 
@@ -146,8 +169,16 @@ impl Segment {
         Ok(Self { index: None, ..self })
     }
 
+    /// Like [`Segment::read`], but after the batches it reads the rest of the file.
+    pub(super) fn read_file(&self, cursor: &mut Cursor, bytes_max: usize) -> io::Result<Vec<u8>> {
+        if cursor.position < self.summary.bytes {
+            return self.read(cursor, bytes_max);
+        }
+        self.read_footer().inspect(|_| cursor.position = self.file_bytes())
+    }
+
     /// Returns what follows the batches in the file.
-    pub(super) fn read_footer(&self) -> io::Result<Vec<u8>> {
+    fn read_footer(&self) -> io::Result<Vec<u8>> {
         let length = self.file_bytes() - self.summary.bytes;
         let footer = self.file.read(self.summary.bytes, length as usize)?;
         footer.chunks(ENTRY_BYTES).try_for_each(|entry| self.decode_entry(entry).map(drop))?;
@@ -188,6 +219,11 @@ impl Segment {
         Ok(found)
     }
 
+    /// Finds a batch that starts at this position in the file, or shortly before it.
+    pub(super) fn locate_position(&self, position: u64) -> io::Result<Cursor> {
+        self.search(|entry| entry.cursor.position <= position)
+    }
+
     /// Finds the batch that holds `offset`, and its size.
     pub(super) fn locate(&self, offset: i64) -> io::Result<(Cursor, usize)> {
         let start = self.search(|entry| entry.cursor.offset <= offset)?;
@@ -207,7 +243,7 @@ impl Segment {
 
     fn read_unverified(&self, cursor: Cursor, bytes_max: usize) -> io::Result<Vec<u8>> {
         let available = self.summary.bytes.saturating_sub(cursor.position);
-        self.file.read(cursor.position, bytes_max.min(available as usize))
+        self.file.read_up_to(cursor.position, bytes_max.min(available as usize))
     }
 
     /// Parses the header of the batch at `cursor`, and checks the fields that have no checksum.
@@ -224,7 +260,22 @@ impl Segment {
         damage(&self.file.path, format_args!("the batch at byte {} is invalid", cursor.position))
     }
 
-    /// Reads the whole batches that fit in `bytes_max`, and at least one. Advances `cursor`.
+    /// Returns the headers of the intact batches at the start of `bytes`, which belong at `cursor`.
+    pub(super) fn valid_batches(
+        &self,
+        mut bytes: &[u8],
+        mut cursor: Cursor,
+    ) -> impl Iterator<Item = Header> {
+        iter::from_fn(move || {
+            let header = self.header(bytes.get(..HEADER_BYTES)?, cursor).ok()?;
+            records::verify(bytes.split_off(..header.size)?).ok()?;
+            cursor.advance(&header);
+            Some(header)
+        })
+    }
+
+    /// Reads the whole batches that fit in `bytes_max`, and at least one, but none after a damaged
+    /// one. Advances `cursor`.
     pub(super) fn read(&self, cursor: &mut Cursor, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut bytes = self.read_unverified(*cursor, bytes_max.max(HEADER_BYTES))?;
         let first = self.header(&bytes, *cursor)?;
@@ -233,12 +284,12 @@ impl Segment {
         }
 
         let mut verified = 0;
-        while bytes.len() - verified >= HEADER_BYTES {
-            let header = self.header(&bytes[verified..], *cursor)?;
-            let Some(batch) = bytes[verified..].get(..header.size) else { break };
-            records::verify(batch).map_err(|_| self.damage_at(*cursor))?;
+        for header in self.valid_batches(&bytes, *cursor) {
             verified += header.size;
             cursor.advance(&header);
+        }
+        if verified == 0 {
+            return Err(self.damage_at(*cursor));
         }
 
         bytes.truncate(verified);

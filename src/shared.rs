@@ -110,6 +110,9 @@ pub(crate) struct Shared {
     /// Whether the apply task is waiting for the snapshot that repairs its state.
     pub(crate) is_repairing: AtomicBool,
     is_incomplete: AtomicBool,
+    is_damaged: AtomicBool,
+    /// Whether parts of the state machine's files await their repair.
+    pub(crate) has_damaged_parts: AtomicBool,
     /// Whether the state machine keeps its files in a directory that the library manages.
     pub(crate) has_state_dir: AtomicBool,
     /// Whether all requests are refused, because a second cluster claims to be this one.
@@ -176,6 +179,8 @@ impl Shared {
             application: OnceLock::new(),
             is_repairing: AtomicBool::new(false),
             is_incomplete: AtomicBool::new(false),
+            is_damaged: AtomicBool::new(false),
+            has_damaged_parts: AtomicBool::new(false),
             has_state_dir: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
             owners: AtomicU64::new(0),
@@ -247,7 +252,22 @@ impl Shared {
 
     /// Returns whether the state was given up for a peer's copy, which is not complete yet.
     pub(crate) fn is_incomplete(&self) -> bool {
-        self.is_incomplete.load(Ordering::Acquire)
+        self.is_damaged() || self.is_incomplete.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the state machine's files are damaged, and have yet to be deleted.
+    #[inline]
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_damaged(&self, is_damaged: bool) {
+        self.is_damaged.store(is_damaged, Ordering::Release);
+    }
+
+    /// Returns whether the state is complete, and no part of it is known to be damaged.
+    pub(crate) fn is_intact(&self) -> bool {
+        !self.is_incomplete() && !self.has_damaged_parts.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_incomplete(&self, is_incomplete: bool) {

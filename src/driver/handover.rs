@@ -298,7 +298,8 @@ impl<W: Waiter> Driver<W> {
         };
         let fitness = current.min(self.handover.fitness);
         // Rule N15.
-        let applied = if self.is_replacing_state() { Slot::ZERO } else { self.shared.applied() };
+        let is_intact = self.shared.is_intact() && !self.is_replacing_state();
+        let applied = if is_intact { self.shared.applied() } else { Slot::ZERO };
         let report = FitnessReport { fitness, applied, asks };
 
         // A lost question is repeated.

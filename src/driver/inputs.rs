@@ -227,6 +227,14 @@ impl<W: Waiter> Driver<W> {
                 }
                 #[cfg(feature = "service")]
                 Control::RaiseRound(floor) => self.replica.raise_round(floor, now),
+                #[cfg(feature = "service")]
+                Control::SnapshotDamaged(meta) => {
+                    if self.snapshots.known.contains(&meta) {
+                        self.snapshots.mark_damaged(&meta, now);
+                    }
+                }
+                #[cfg(feature = "service")]
+                Control::StateDamaged(failure) => self.on_state_damaged(*failure),
                 Control::Transfer(request) => self.start_transfer(request, now),
                 Control::Reconfigure(request) => self.queue_change(*request, now),
                 Control::Page(request) => self.serve_page(request, now),

@@ -20,6 +20,7 @@ use crate::node::Node;
 use crate::node::builder::{Environment, Parts, Prepared, assemble, prepare};
 use crate::options::NodeOptions;
 use crate::snapshot::mark::Mark;
+use crate::worker::apply::Reopen;
 
 /// Collects the settings of one group's node. Created by [`Host::group`].
 #[must_use = "nothing runs before `start`"]
@@ -35,6 +36,7 @@ pub struct GroupBuilder<M: StateMachine> {
     is_catalog: bool,
     catalog: Option<Arc<dyn CatalogMachine>>,
     pub(crate) mark: Option<Mark>,
+    pub(crate) reopen: Option<Arc<dyn Reopen<M>>>,
     pub(crate) codec: Arc<dyn CommandCodec<M::Command>>,
 }
 
@@ -61,6 +63,7 @@ impl<M: StateMachine> GroupBuilder<M> {
             is_catalog: false,
             catalog: None,
             mark: None,
+            reopen: None,
             codec: Arc::new(Postcard),
         }
     }
@@ -183,6 +186,9 @@ impl<M: StateMachine> GroupBuilder<M> {
         config.priority = self.priority;
         let Parts { node, mut driver, mut applier, shared } =
             assemble(environment, machine, Arc::clone(&codec), config, options)?;
+        if let Some(reopen) = self.reopen {
+            applier.reopen_with(reopen);
+        }
         driver.set_commit_delay(self.commit_delay);
         shared.admission.limit_delay(self.queue_delay_max, &shared.clock);
         if is_main {

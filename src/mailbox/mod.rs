@@ -102,6 +102,12 @@ pub(crate) enum Control {
     /// Makes a leader whose round is lower than this one campaign again, above it.
     #[cfg(feature = "service")]
     RaiseRound(u64),
+    /// Stops using a snapshot that the scrub has found damaged, so that another is made.
+    #[cfg(feature = "service")]
+    SnapshotDamaged(Box<SnapshotMeta>),
+    /// The state is damaged. Holds the reason to stop with if it cannot be replaced now.
+    #[cfg(feature = "service")]
+    StateDamaged(Box<StopReason>),
     Transfer(TransferRequest),
     Reconfigure(Box<ReconfigureRequest>),
     Page(PageRequest),

@@ -140,6 +140,13 @@ impl Settings {
             return Err(self.violation("host.", &format!("replicas must be 1 to {VOTERS_MAX}")));
         }
 
+        if self.scrub_interval.is_some_and(|time| time.is_zero()) {
+            return Err(self.violation("", "scrub_interval must be off, or above zero"));
+        }
+        if self.scrub_bytes_per_second < 1024 {
+            return Err(self.violation("", "scrub_bytes_per_second must be at least 1KiB"));
+        }
+
         for (table, result) in results {
             result.map_err(|rule| self.violation(table, &rule))?;
         }

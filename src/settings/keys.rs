@@ -164,6 +164,14 @@ const BASICS: &[Key] = &[
         name: "livez_stall",
         kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.livez_stall)),
     },
+    Key {
+        name: "scrub_interval",
+        kind: Kind::Tunable(|all| Field::OptionalTime(&mut all.scrub_interval)),
+    },
+    Key {
+        name: "scrub_bytes_per_second",
+        kind: Kind::Tunable(|all| Field::Size(&mut all.scrub_bytes_per_second)),
+    },
     Key { name: "codec", kind: Kind::Codec },
     Key { name: "drop_fields", kind: Kind::DropFields },
     Key {

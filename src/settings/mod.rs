@@ -113,6 +113,11 @@ pub struct Settings {
     /// The time after which a call of the state machine that has not returned fails `/livez`, if
     /// another replica has progressed. A replay or a restore does not count. Default never.
     pub livez_stall: Option<Duration>,
+    /// The time between the starts of two passes of the scrub, which looks for damage in the log, the
+    /// snapshots and the state machines' files. `None` turns it off. Default 6 hours.
+    pub scrub_interval: Option<Duration>,
+    /// The most that the scrub reads, for all groups together. Default 8 MiB.
+    pub scrub_bytes_per_second: u64,
     /// The encoding of commands and snapshots. It is fixed when the directory is created.
     pub codec: Codec,
     /// Fields of an app's state whose data a snapshot may lose when it is restored, for a rollback
@@ -247,6 +252,8 @@ impl Default for Settings {
             voters_max: VOTERS_MAX,
             remove_after: None,
             livez_stall: None,
+            scrub_interval: Some(Duration::from_secs(6 * 3600)),
+            scrub_bytes_per_second: 8 << 20,
             codec: Codec::default(),
             drop_fields: Vec::new(),
             accept_changed_replay: false,

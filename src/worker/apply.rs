@@ -13,6 +13,7 @@
 
 mod audit;
 mod copies;
+mod damage;
 mod images;
 mod inbox;
 mod memory;
@@ -32,6 +33,7 @@ use tokio::sync::mpsc;
 
 use self::audit::Auditee;
 pub(crate) use self::copies::{overwrite, sync_restored};
+pub(crate) use self::damage::Reopen;
 pub(crate) use self::images::restore_image;
 pub(crate) use self::inbox::SWEEP_INTERVAL;
 use self::inbox::{ApplyInbox, Sweeping, Work};
@@ -58,6 +60,7 @@ pub(crate) struct Applier<M: StateMachine> {
     included: Slot,
     /// Present if the state can be replaced in place.
     pub(crate) mark: Option<Mark>,
+    reopen: Option<Arc<dyn Reopen<M>>>,
     /// The work that waits for an incomplete state. The replica's apply window limits it.
     parked: Vec<Work>,
     pub(crate) dedup: Dedup,
@@ -103,6 +106,7 @@ impl<M: StateMachine> Applier<M> {
             machine,
             included,
             mark: None,
+            reopen: None,
             parked: Vec::new(),
             dedup,
             observer: None,
@@ -145,6 +149,7 @@ impl<M: StateMachine> Applier<M> {
                 self.inbox.listen().await;
             }
             let applied = match self.apply_all().await {
+                Ok(()) if self.inbox.shared.is_damaged() => Box::pin(self.replace_machine()).await,
                 Ok(()) if !self.inbox.reads.is_empty() => self.answer_reads().await,
                 outcome => outcome,
             };
@@ -165,14 +170,19 @@ impl<M: StateMachine> Applier<M> {
             return Ok(());
         }
 
-        while let Some(work) = self.inbox.work.pop_front() {
+        while !self.inbox.shared.is_damaged()
+            && let Some(work) = self.inbox.work.pop_front()
+        {
             match work {
                 // A snapshot restored in the meantime includes this slot.
                 Work::Value(slot, _) if slot <= self.applied => continue,
                 work @ (Work::Value(..) | Work::Sync) if self.inbox.shared.is_incomplete() => {
                     self.parked.push(work);
                 }
-                Work::Value(slot, value) => self.apply_value(slot, &value).await?,
+                Work::Value(slot, value) => {
+                    let outcome = self.apply_value(slot, &value).await;
+                    self.unless_damaged(outcome)?;
+                }
                 Work::Image { above } => self.send_image(above).await?,
                 Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
                 Work::Measure => Box::pin(self.measure_state()).await,
@@ -342,7 +352,9 @@ impl<M: StateMachine> Applier<M> {
     }
 
     fn report_skipped(&mut self) {
-        if let Some(slot) = self.skipped.take() {
+        if let Some(slot) = self.skipped.take()
+            && !self.inbox.shared.is_damaged()
+        {
             self.machine.skipped(slot);
         }
     }

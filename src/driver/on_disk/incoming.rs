@@ -105,6 +105,17 @@ impl<W: Waiter> Driver<W> {
         self.repair.wanted_above().or(incomplete)
     }
 
+    /// Asks for new holdings, which the apply task lists once it has deleted the damaged files. Damage
+    /// during a copy stops the node instead.
+    #[cfg(feature = "service")]
+    pub(in crate::driver) fn on_state_damaged(&mut self, failure: crate::error::StopReason) {
+        if self.snapshots.incoming.is_active() {
+            return self.shared.fail(failure);
+        }
+        self.snapshots.incoming.listing = Listing::Requested;
+        self.apply_tx.send(ApplyMsg::Copy(Box::new(CopyJob::ListHoldings)));
+    }
+
     /// Identifies the newest list of holdings among those of all incarnations.
     fn copy_token(&self) -> ImageDigest {
         let boot = u128::from(self.incarnation.boot()) << 96;

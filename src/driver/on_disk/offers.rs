@@ -58,7 +58,8 @@ impl<W: Waiter> Driver<W> {
     /// for new reports. Rule N15.
     fn are_others_intact(&mut self, receiver: ReplicaId, discards: Slot, now: Time) -> bool {
         let lifetime = self.snapshots.views.timeout * REPORT_TIMEOUTS;
-        let mut intact = Vec::from_iter((self.intake.reported > discards).then_some(self.id));
+        let is_own_intact = self.shared.is_intact() && self.intake.reported > discards;
+        let mut intact = Vec::from_iter(is_own_intact.then_some(self.id));
         let peers: Vec<_> = self.replica.peer_prefixes().collect();
         for (peer, prefix) in peers.into_iter().filter(|(peer, _)| *peer != receiver) {
             // An earlier release never runs on an incomplete state.

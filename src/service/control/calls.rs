@@ -17,6 +17,7 @@ pub(crate) const ROUTING: u64 = 4;
 pub(crate) const LEADERS: u64 = 5;
 pub(crate) const REBUILD: u64 = 6;
 pub(crate) const BACKUPS: u64 = 9;
+pub(crate) const REPAIR: u64 = 10;
 
 pub(crate) async fn call(
     switch: &Switch,

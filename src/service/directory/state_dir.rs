@@ -5,6 +5,9 @@
 //! - A directory is created after its replica, and deleted only after the log has retired that.
 //! - Files that are marked as damaged, or as another replica's, are never opened.
 
+mod files;
+mod replacement;
+
 use core::fmt;
 use core::ops::Deref;
 use core::time::Duration;
@@ -16,9 +19,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use futures::FutureExt as _;
 use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_env::fs;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use self::files::InUse;
+use self::replacement::{Reopener, Replacement, STAND_INS, has_peers};
 use crate::backup::parts::{self, PARTS};
 use crate::backup::state_files::{
     DAMAGED, OWNER, TABLES, UNUSABLE, cluster_dir, delete, mark_as_managed, owner_line, replica_dir,
@@ -27,10 +32,11 @@ use crate::blocking::spawn_blocking;
 use crate::error::{StartError, StopReason};
 use crate::host::{GroupBuilder, Host, HostError};
 use crate::machine::StateMachine;
+use crate::machine::files::StateFiles;
 use crate::node::{Node, NodeIdentity};
 use crate::service::directory::{REPLICA, create_durably, write_atomically};
 use crate::settings::Settings;
-use crate::shared::Shared;
+use crate::shared::{Closing, Shared};
 use crate::snapshot::mark::Mark;
 
 /// The error number of a failed device. It has no [`ErrorKind`].
@@ -56,6 +62,10 @@ struct Inner {
     owner: Option<NodeIdentity>,
     status: Mutex<Status>,
     needs_rebuild: watch::Sender<bool>,
+    /// Whether the log is a write-ahead log, and so certain to store shallow snapshots.
+    has_wal: bool,
+    replacement: watch::Sender<Replacement>,
+    repair_requested: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +74,7 @@ struct Status {
     /// The first failure that was reported.
     failure: Option<StopReason>,
     required: BTreeSet<Arc<Path>>,
+    in_use: Option<InUse>,
 }
 
 impl Deref for StateDir {
@@ -94,12 +105,14 @@ impl StateDir {
         Self(Arc::new(Inner { path: path.into(), ..Inner::default() }))
     }
 
-    /// Reports a failed read or write of the files, from any thread. The replica stops with
-    /// [`StopReason::StateFiles`].
+    /// Reports a failed read or write of the files, from any thread.
     ///
     /// The kinds `InvalidData`, `UnexpectedEof` and `NotFound`, and a device's `EIO`, mean *damage*.
-    /// The call records that with an fsync, and the replica is rebuilt from its peers. After any other
-    /// error, such as a full disk, the files are kept, and the next start continues from them.
+    /// The call records that with an fsync. The replica then votes but serves nothing, until its
+    /// machine has been opened again on an empty directory and restored from an intact peer.
+    ///
+    /// After any other error, such as a full disk, or if it has no peers, the replica stops with
+    /// [`StopReason::StateFiles`], and the files are kept.
     pub fn report(&self, error: &io::Error) {
         self.fail(error, is_damage(error));
     }
@@ -139,7 +152,10 @@ impl StateDir {
         };
 
         let files = self.status().required.clone();
-        if let Some(file) = files.iter().find(|file| is_missing(file) && is_still_missing(file)) {
+        let mut missing = files.iter().filter(|file| is_missing(file) && is_still_missing(file));
+        if let Some(file) =
+            missing.find(|file| file.ends_with(OWNER) || !self.repairs_deleted(file))
+        {
             self.fail(&format_args!("{} was deleted", file.display()), true);
         }
     }
@@ -147,7 +163,8 @@ impl StateDir {
     pub(crate) fn of(settings: &Settings, host: &Host, group: GroupId, replica: ReplicaId) -> Self {
         let owner = NodeIdentity { cluster: host.cluster(), group, replica };
         let path = replica_dir(&home(settings), owner);
-        Self(Arc::new(Inner { path, owner: Some(owner), ..Inner::default() }))
+        let has_wal = settings.adapters.storage.is_none();
+        Self(Arc::new(Inner { path, owner: Some(owner), has_wal, ..Inner::default() }))
     }
 
     fn status(&self) -> MutexGuard<'_, Status> {
@@ -161,7 +178,7 @@ impl StateDir {
 
         // The lock makes a second reporter wait for the mark, so the node stops only after it.
         let mut status = self.status();
-        if status.failure.is_some() {
+        if status.failure.is_some() || self.replacement() != Replacement::NotNeeded {
             return;
         }
         if is_damaged {
@@ -169,6 +186,12 @@ impl StateDir {
         }
 
         let what = cause.to_string();
+        if let Some(node) =
+            status.node.upgrade().filter(|node| is_damaged && Self::can_replace(node))
+        {
+            return self.begin_replacement(&node, what);
+        }
+
         let failure = StopReason::StateFiles { dir: self.to_path_buf(), what, is_damaged };
         status.failure = Some(failure.clone());
         if let Some(node) = status.node.upgrade() {
@@ -189,10 +212,10 @@ impl StateDir {
 
     /// Returns whether the replica cannot run again on these files.
     pub(crate) fn needs_rebuild(&self) -> bool {
-        *self.0.needs_rebuild.borrow()
+        *self.0.needs_rebuild.borrow() || self.awaits_source()
     }
 
-    /// Waits until [`StateDir::needs_rebuild`]. Cancel safe.
+    /// Waits until the replica has stopped, or failed to start, on unusable files. Cancel safe.
     pub(crate) async fn until_unusable(&self) {
         // Cannot fail: `self` holds the sender.
         drop(self.0.needs_rebuild.subscribe().wait_for(|needs_rebuild| *needs_rebuild).await);
@@ -202,10 +225,12 @@ impl StateDir {
     pub(crate) async fn start<M: StateMachine>(
         &self,
         mut builder: GroupBuilder<M>,
-        open: impl Fn(&Self) -> io::Result<M> + Send + 'static,
+        open: impl Fn(&Self) -> io::Result<M> + Send + Sync + 'static,
     ) -> Result<Node<M>, HostError> {
-        let opening = self.off_runtime(|dir| -> io::Result<_> {
-            Ok((dir.claim()?, dir.open(open)?, fs::is_present(dir.join(PARTS))))
+        let reopener = Reopener { dir: self.clone(), open: Arc::new(open) };
+        let open = Arc::clone(&reopener.open);
+        let opening = self.off_runtime(move |dir| -> io::Result<_> {
+            Ok((dir.claim()?, dir.open(&*open)?, fs::is_present(dir.join(PARTS))))
         });
         let mut opened = opening.await.ok_or(HostError::Stopped)?;
         if let Ok((None, machine, true)) = &mut opened
@@ -217,15 +242,34 @@ impl StateDir {
             )));
         }
 
-        let started = match opened {
+        let mut damage = None;
+        if let Err(error) = &opened
+            && let Some(stand_in) = Box::pin(reopener.stand_in_after(error)).await
+        {
+            damage = core::mem::replace(&mut opened, Ok((Some(Slot::MAX), stand_in, false))).err();
+        }
+
+        let unopened = |source| StartError::OpenState { dir: self.to_path_buf(), source }.into();
+        let mut files = None;
+        let mut started = match opened {
             Ok((found, machine, _)) => {
+                files = machine.files();
                 builder.mark = Some(self.incomplete_mark(found));
+                builder.reopen = Some(Arc::new(reopener));
                 builder.start(machine).await
             }
-            Err(source) => Err(StartError::OpenState { dir: self.to_path_buf(), source }.into()),
+            Err(source) => Err(unopened(source)),
         };
 
-        self.record_start(started.as_ref().map(Node::shared)).await;
+        if let Some((source, node)) = damage.zip(started.as_ref().ok().map(Node::shared)) {
+            if has_peers(&node) {
+                self.begin_replacement(&node, source.to_string());
+            } else {
+                node.close(Closing::AtOnce);
+                started = Err(unopened(source));
+            }
+        }
+        self.record_start(started.as_ref().map(Node::shared), files).await;
         started
     }
 
@@ -240,6 +284,11 @@ impl StateDir {
 
     /// Writes [`OWNER`], with or without a [`Mark`]. Blocks on the disk.
     fn write_mark(&self, slot: Option<Slot>) -> io::Result<()> {
+        // The operator may yet declare the damaged files intact.
+        if self.awaits_source() {
+            return Ok(());
+        }
+
         let own = owner_line(self.0.owner.expect("only a managed directory is started"));
         let mark = slot.map(|slot| format!("{INCOMPLETE}{}\n", slot.number()));
         write_atomically(self, OWNER, (own + &mark.unwrap_or_default()).as_bytes())
@@ -263,10 +312,15 @@ impl StateDir {
         Err(error)
     }
 
-    async fn record_start(&self, outcome: Result<Arc<Shared>, &HostError>) {
+    async fn record_start(
+        &self,
+        outcome: Result<Arc<Shared>, &HostError>,
+        files: Option<Arc<dyn StateFiles>>,
+    ) {
         match outcome {
+            Ok(node) if self.awaits_source() => self.attach(&node, None),
             Ok(node) => {
-                self.attach(&node);
+                self.attach(&node, files);
                 // There is usually no such file. If a power loss brought it back, a recovery would
                 // ignore this state.
                 let unmark = |dir: &Self| {
@@ -289,7 +343,8 @@ impl StateDir {
 
     /// Lets reports stop the node, and marks the files as damaged if one is deleted or the state
     /// diverges.
-    fn attach(&self, node: &Arc<Shared>) {
+    fn attach(&self, node: &Arc<Shared>, files: Option<Arc<dyn StateFiles>>) {
+        let in_use = self.begin_use(files);
         self.require(&self.join(OWNER));
         let mut status = self.status();
         status.node = Arc::downgrade(node);
@@ -303,6 +358,11 @@ impl StateDir {
         tokio::spawn(async move {
             while timeout(CHECK_INTERVAL, stopped.wait_for(Option::is_some)).await.is_err() {
                 dir.off_runtime(Self::check_required).await;
+            }
+
+            drop(in_use);
+            if dir.replacement() != Replacement::NotNeeded {
+                dir.0.needs_rebuild.send_replace(true);
             }
 
             let reason = stopped.wait_for(Option::is_some).await.map(|reason| reason.clone());
@@ -340,6 +400,7 @@ impl StateDir {
 
         create_durably(self)?;
         mark_as_managed(self)?;
+        delete(&self.join(STAND_INS));
         if let Some(cause) = read(DAMAGED)? {
             return invalid(format!(
                 "they were reported as damaged ({:?}); if that was wrong, delete the file {DAMAGED} \

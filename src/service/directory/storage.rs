@@ -18,6 +18,7 @@ use paxos_core::port::{
     StorageError,
 };
 use paxos_storage::Wal;
+use paxos_storage::scrub::Scrubber;
 
 use crate::error::StartError;
 use crate::service::blocking::blocking;
@@ -53,31 +54,28 @@ pub(super) fn check_kind(directory: &Directory, settings: &Settings) -> Result<(
     Err(directory.failed(&format!("{cause}. To change the storage, {REPLACE}")))
 }
 
-/// Opens the storage of a replica that has passed [`check_kind`].
+/// Opens the storage of a replica that has passed [`check_kind`]. An adapter has no scrubber.
 pub(crate) async fn open(
     directory: &Arc<Directory>,
     settings: &Settings,
     format: &Format,
     needs_groups: bool,
-) -> Result<Box<dyn Storage>, ServiceError> {
+) -> Result<(Box<dyn Storage>, Option<Scrubber>), ServiceError> {
     let directory = Arc::clone(directory);
     let adapter = settings.adapters.storage.clone();
     let options = settings.wal.clone();
     let format = format.clone();
 
-    blocking(move || -> Result<Box<dyn Storage>, _> {
+    blocking(move || -> Result<(Box<dyn Storage>, _), _> {
         let Some((open, record)) = adapter.zip(directory.adapter_record()?) else {
             let wal = Wal::open(directory.log(), &format, options);
-            return Ok(Box::new(wal.map_err(StartError::Storage)?));
+            let (storage, scrubber) = Scrubber::attach(wal.map_err(StartError::Storage)?);
+            return Ok((storage, Some(scrubber)));
         };
 
         let storage = (open.0)(&directory.adapter_dir()?, &format).map_err(StartError::Storage)?;
-        Ok(Box::new(CheckedStorage {
-            storage,
-            record,
-            needs_groups,
-            directory: Arc::downgrade(&directory),
-        }))
+        let directory = Arc::downgrade(&directory);
+        Ok((Box::new(CheckedStorage { storage, record, needs_groups, directory }), None))
     })
     .await
 }

@@ -44,7 +44,9 @@ impl Census {
 
 fn can_vote(node: &Shared) -> bool {
     let has_stopped = node.stopped.borrow().is_some();
-    !has_stopped && node.published(|published| published.status.repairing.is_none())
+    // Such a replica votes, but must not be the reason why an intact one may leave.
+    let lacks_data = node.is_incomplete();
+    !has_stopped && !lacks_data && node.published(|published| published.status.repairing.is_none())
 }
 
 fn decode(reply: &[u8]) -> Option<BTreeSet<GroupId>> {

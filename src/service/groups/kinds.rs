@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::GroupId;
+use paxos_core::value::{CommandKind, Level};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -35,6 +36,8 @@ pub(crate) trait AnyNode: Any + Send + Sync {
     fn raise_to_first_level(&self);
     fn raise_automatically(&self);
     fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>>;
+    /// Commits and applies a command that changes nothing in any release.
+    fn use_up_slot(&self) -> BoxFuture<'_, Result<(), ClientError>>;
 }
 
 impl<M: StateMachine> AnyNode for Node<M> {
@@ -52,6 +55,11 @@ impl<M: StateMachine> AnyNode for Node<M> {
 
     fn barrier(&self) -> BoxFuture<'_, Result<(), ClientError>> {
         async { self.client().barrier().await.map(drop) }.boxed()
+    }
+
+    fn use_up_slot(&self) -> BoxFuture<'_, Result<(), ClientError>> {
+        let command = CommandKind::Raise { level: Level::default() };
+        async move { self.client().execute_control(command).await.map(drop) }.boxed()
     }
 
     fn handler(&self) -> Handler {

@@ -135,7 +135,8 @@ async fn start_catalog(
     }
 
     let log = Box::new(DedicatedLog::new(&node));
-    let zero = GroupZero { shared: node.shared(), main: None, catalog, log };
+    let dir = StateDir::of(settings, host, GroupId::default(), host.id());
+    let zero = GroupZero { shared: node.shared(), main: None, dir, catalog, log };
     Ok((AnyReplica::new(Arc::new(node)), zero))
 }
 
@@ -185,15 +186,13 @@ impl<M: StateMachine> MainMachine for Main<M> {
             Codec::Postcard => builder.codec(Postcard),
         };
 
+        let dir = StateDir::of(settings, host, GroupId::default(), host.id());
         let node = Arc::new(match *self {
             Self::Given(machine) => {
-                StateDir::of(settings, host, GroupId::default(), host.id()).check_no_tables()?;
+                dir.check_no_tables()?;
                 builder.start(machine).await?
             }
-            Self::OnDisk(open) => {
-                let dir = StateDir::of(settings, host, GroupId::default(), host.id());
-                dir.start(builder, move |dir| open(dir)).await?
-            }
+            Self::OnDisk(open) => dir.start(builder, move |dir| open(dir)).await?,
         });
         if node.status().replica.incarnation.boot() == 1 {
             first_level::raise(&node);
@@ -205,6 +204,7 @@ impl<M: StateMachine> MainMachine for Main<M> {
         let zero = GroupZero {
             shared: node.shared(),
             main: Some(node.clone()),
+            dir,
             catalog: Arc::clone(&catalog.state),
             log: Box::new(MainLog::new(&node, catalog)),
         };

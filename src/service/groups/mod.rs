@@ -13,6 +13,7 @@ mod auto_raise;
 pub(super) mod catalog;
 mod catalog_log;
 mod census;
+mod damage;
 mod departures;
 mod embedded;
 mod error;

@@ -38,7 +38,7 @@ const DELAY_MAX: Duration = Duration::from_secs(3600);
 pub(super) struct RebuildDelays(Mutex<BTreeMap<GroupId, Duration>>);
 
 impl RebuildDelays {
-    fn next(&self, group: GroupId) -> Duration {
+    pub(super) fn next(&self, group: GroupId) -> Duration {
         let mut delays = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let delay = delays.entry(group).or_default();
         core::mem::replace(delay, (*delay * 4).clamp(RETRY_PAUSE_MIN, DELAY_MAX))

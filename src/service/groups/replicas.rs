@@ -31,6 +31,7 @@ use crate::host::{Host, HostError};
 use crate::service::directory::state_dir::{StateDir, delete_retired};
 use crate::service::groups::catalog::{Entry, check_id};
 use crate::service::groups::catalog_log::CatalogLog;
+use crate::service::groups::damage::DamageMeters;
 use crate::service::groups::departures::Departures;
 use crate::service::groups::health::Monitor;
 use crate::service::groups::kinds::AnyNode;
@@ -92,6 +93,8 @@ pub(crate) struct GroupZero {
     pub(crate) shared: Arc<Shared>,
     /// Its node, if it runs an application.
     pub(crate) main: Option<Arc<dyn AnyNode>>,
+    /// It exists only if the application's state is on disk.
+    pub(crate) dir: StateDir,
     pub(crate) catalog: Arc<RwLock<Catalog>>,
     pub(crate) log: Box<dyn CatalogLog>,
 }
@@ -106,6 +109,8 @@ pub(crate) struct Groups {
     pub(super) departures: Departures,
     pub(super) monitor: Monitor,
     pub(super) rebuild_delays: RebuildDelays,
+    pub(super) damage_meters: DamageMeters,
+    pub(super) main_dir: StateDir,
     pub(crate) kinds: Arc<Kinds>,
     /// The main group's node, if the cluster has one.
     pub(crate) main: Option<Arc<dyn AnyNode>>,
@@ -137,6 +142,8 @@ impl Groups {
             departures: Departures::default(),
             monitor: Monitor::default(),
             rebuild_delays: RebuildDelays::default(),
+            damage_meters: DamageMeters::default(),
+            main_dir: zero.dir,
             kinds,
             main: zero.main,
             log: zero.log,
@@ -312,6 +319,13 @@ impl Groups {
             .collect()
     }
 
+    pub(super) fn state_dir(&self, group: GroupId) -> Option<StateDir> {
+        if group == GroupId::default() {
+            return Some(self.main_dir.clone());
+        }
+        self.local().replicas.get(&group).map(|replica| replica.dir.clone())
+    }
+
     /// Returns the groups whose replica on this host has unusable files.
     pub(crate) fn damaged_groups(&self) -> BTreeSet<GroupId> {
         let local = self.local();
@@ -407,6 +421,7 @@ impl Groups {
         tokio::select! {
             () = self.follow_entry(group, &replica, shared.as_deref()) => {}
             never = rebuild => match never {},
+            never = self.keep_state_intact(group, &replica.dir, shared.as_deref()) => match never {},
         }
         Box::pin(self.retire(group)).await;
     }

@@ -6,6 +6,7 @@ use paxos_core::membership::Membership;
 use crate::admin::{Diagnosis, LeaderContact, has_quorum};
 use crate::problem::Problem;
 use crate::service::groups::catalog::Entry;
+use crate::service::groups::damage::STATE_REPAIR;
 use crate::service::groups::rebuild::damage_problem;
 use crate::service::groups::replicas::Started;
 use crate::service::groups::{GroupError, Groups};
@@ -133,7 +134,10 @@ impl Survey {
             local.filter(|local| local.is_caught_up || local.leader == LeaderContact::Lost);
         let is_live = |id| {
             if id == hosts.own {
-                local.is_none_or(|local| Condition::of(local) != Condition::Faulty)
+                // A replica with damaged parts still votes and applies.
+                let is_fault =
+                    |problem: &Problem| problem.is_unready() && problem.name != STATE_REPAIR;
+                local.is_none_or(|local| !local.problems.iter().any(is_fault))
             } else {
                 hosts.is_up(id) && informed.is_none_or(|local| !local.missing.contains(&id))
             }

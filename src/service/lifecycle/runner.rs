@@ -371,7 +371,7 @@ impl Runner {
     /// Starts the replica, and makes it available unless its cluster has been replaced.
     async fn start_replica(&mut self, launch: Launch) -> Result<(), ServiceError> {
         let format = self.parts.state.format.get().expect("the directory holds a replica");
-        let storage =
+        let (storage, scrubber) =
             storage::open(&self.opened.directory, &self.settings, format, launch.has_catalog())
                 .await?;
         let (transport, handle) = network::transport(
@@ -407,6 +407,7 @@ impl Runner {
         let groups = state.groups.get_or_init(|| groups);
         let switch = &groups.host.resources().switch;
         self.tasks.spawn(Arc::clone(groups).run());
+        self.tasks.spawn(Arc::clone(groups).keep_disk_intact(scrubber));
         self.tasks.spawn(calls::serve(Arc::clone(&self.parts), switch.clone()));
         self.tasks.spawn(gossip::run(
             Arc::clone(&self.parts.gossip),

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::error::panic_message;
 use crate::service::control::calls::{
-    APPLICATION, BACKUPS, CENSUS, CONDITIONS, GOSSIP, LEADERS, REBUILD, ROUTING,
+    APPLICATION, BACKUPS, CENSUS, CONDITIONS, GOSSIP, LEADERS, REBUILD, REPAIR, ROUTING,
 };
 use crate::service::server::Parts;
 use crate::service::{backups, gossip, routing};
@@ -82,6 +82,9 @@ pub(crate) async fn serve(parts: Arc<Parts>, switch: Switch) {
             }
             (REBUILD, _) => {
                 handlers.spawn(Arc::clone(groups).answer_rebuild(call));
+            }
+            (REPAIR, _) => {
+                handlers.spawn(Arc::clone(groups).answer_repair(call));
             }
             (ROUTING, _) => {
                 handlers.spawn(routing::answer_call(Arc::clone(groups), call));

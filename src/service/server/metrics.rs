@@ -24,6 +24,9 @@ impl Parts {
         if state.node().is_some() {
             page.merge(self.leader_tasks.metrics());
         }
+        if let Some(groups) = state.groups.get() {
+            page.merge(groups.damage_metrics());
+        }
         page.merge(self.backups.metrics());
         self.metric_sources.append_to(&mut page);
         page.to_string() + self.application_metrics.borrow().as_str()

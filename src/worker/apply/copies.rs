@@ -233,7 +233,7 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    async fn write_mark(&mut self, slot: Option<Slot>) -> Result<(), StopReason> {
+    pub(super) async fn write_mark(&mut self, slot: Option<Slot>) -> Result<(), StopReason> {
         let mark = self.mark.as_ref().expect("only a state with a mark is replaced in place");
         let written = self.inbox.drive((mark.write)(slot.map(|slot| slot.max(mark.floor)))).await;
         written.and_then(|result| result.map_err(|error| error.to_string())).map_err(|cause| {

@@ -216,7 +216,7 @@ impl<M: StateMachine> Applier<M> {
                 continue;
             }
 
-            if self.inbox.shared.is_diverged() {
+            if self.inbox.shared.is_diverged() || self.inbox.shared.is_damaged() {
                 // The caller may have stopped waiting.
                 let _ = reply_tx.send(Err(ClientError::Rejected(Rejection::Diverged)));
                 continue;

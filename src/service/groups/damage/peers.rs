@@ -1,0 +1,96 @@
+//! The calls between a damaged replica and its peers (docs/formats/host.md).
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use paxos_core::ids::{GroupId, ReplicaId, Slot};
+
+use super::LocalReplica;
+use crate::cluster::replica_ids::host_of;
+use crate::node::control;
+use crate::service::control::calls;
+use crate::service::groups::Groups;
+use crate::switch::{CallError, Incoming};
+
+/// The kinds of request.
+const PART: u8 = 0;
+const VERIFY: u8 = 1;
+/// The reply to [`VERIFY`] of a replica that can be a source. Any refusal is empty.
+const INTACT: &[u8] = &[1];
+/// The peer reads its whole state. The call ends earlier if its host goes down.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+impl LocalReplica<'_> {
+    /// Returns the hosts of the other members.
+    pub(super) fn peers(&self) -> Vec<ReplicaId> {
+        let own = self.groups.host.id();
+        self.node.membership().members().map(host_of).filter(|host| *host != own).collect()
+    }
+
+    pub(super) async fn ask_for_part(
+        &self,
+        host: ReplicaId,
+        request: &[u8],
+    ) -> Result<Bytes, CallError> {
+        self.ask(host, PART, request, self.groups.settings.node.request_timeout).await
+    }
+
+    /// Returns whether a peer has read back a whole state that is newer than this replica's.
+    pub(super) async fn ask_to_verify(&self, host: ReplicaId) -> Result<bool, CallError> {
+        let above = self.node.state_slot().number().to_le_bytes();
+        Ok(self.ask(host, VERIFY, &above, VERIFY_TIMEOUT).await? == INTACT)
+    }
+
+    /// Returns whether a host answers a call that earlier releases know too.
+    pub(super) async fn serves_calls(&self, host: ReplicaId) -> bool {
+        let switch = &self.groups.host.resources().switch;
+        let limit = self.groups.settings.node.request_timeout;
+        calls::call(switch, host, calls::CONDITIONS, Bytes::new(), limit).await.is_ok()
+    }
+
+    async fn ask(
+        &self,
+        host: ReplicaId,
+        kind: u8,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        let request = [&[kind][..], &self.group.number().to_le_bytes(), body].concat();
+        let switch = &self.groups.host.resources().switch;
+        calls::call(switch, host, calls::REPAIR, request.into(), limit).await
+    }
+}
+
+impl Groups {
+    pub(crate) async fn answer_repair(self: Arc<Self>, call: Incoming) {
+        let reply = self.reply_for_repair(call.request.body.clone()).await;
+        self.host.resources().switch.answer(&call, Ok(reply.unwrap_or_default()));
+    }
+
+    async fn reply_for_repair(&self, mut request: Bytes) -> Option<Bytes> {
+        let kind = request.try_get_u8().ok()?;
+        let group = GroupId::new(request.try_get_u64_le().ok()?);
+        match kind {
+            PART => {
+                let dir = self.state_dir(group)?;
+                dir.with_files(move |files| Ok(files.serve(&request))).await.ok()?
+            }
+            VERIFY => self.verify_state(group, Slot::new(request.try_get_u64_le().ok()?)).await,
+            _ => None,
+        }
+    }
+
+    async fn verify_state(&self, group: GroupId, above: Slot) -> Option<Bytes> {
+        let node = self.running(group)?;
+        let shared = node.shared();
+        // A copy must be of a later slot, which an idle group would never reach.
+        if shared.applied() <= above {
+            node.use_up_slot().await.ok()?;
+        }
+
+        // Opening an image reads all of it, to compute its digest.
+        let slot = control::open_image(&shared).await.ok()?.meta.slot;
+        (slot > above && !shared.is_incomplete()).then_some(Bytes::from_static(INTACT))
+    }
+}

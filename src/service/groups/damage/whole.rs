@@ -1,0 +1,49 @@
+//! Decides when a replica may delete a damaged state, to fetch a whole image in its place.
+
+use core::convert::Infallible;
+
+use tokio::time::sleep;
+
+use super::meters::Place;
+use super::{LocalReplica, RETRY_PAUSE_MIN, retry_pauses};
+use crate::service::groups::moves::leads;
+use crate::switch::CallError;
+
+impl LocalReplica<'_> {
+    pub(super) async fn keep_replacing_state(&self) -> Infallible {
+        loop {
+            self.dir.until_damaged().await;
+            self.groups.damage_meters.count_found(Place::State);
+            sleep(self.groups.rebuild_delays.next(self.group)).await;
+
+            let mut backoff = retry_pauses();
+            while !Box::pin(self.has_intact_source()).await {
+                sleep(backoff.next_pause()).await;
+            }
+
+            tracing::warn!("replacing the damaged state of {} with a peer's", self.group);
+            self.dir.allow_replacement();
+            while self.node.is_incomplete() && !self.dir.awaits_source() {
+                sleep(RETRY_PAUSE_MIN).await;
+            }
+            self.groups.damage_meters.count_repaired(Place::State);
+        }
+    }
+
+    /// Rule X7.
+    async fn has_intact_source(&self) -> bool {
+        let mut are_all_outdated = true;
+        for host in self.peers() {
+            // A host that is starting serves no calls either.
+            let has_started = self.serves_calls(host).await;
+            match self.ask_to_verify(host).await {
+                Ok(true) => return true,
+                Err(CallError::NotServed(_)) if has_started => {}
+                Ok(false) | Err(_) => are_all_outdated = false,
+            }
+        }
+
+        // A replica of an earlier release stops at any damage that it knows of.
+        are_all_outdated && self.node.leader_host().is_some() && !leads(self.node)
+    }
+}

@@ -4,3 +4,4 @@ mod on_disk;
 mod panics;
 mod paxosctl;
 mod placement;
+mod scrub;

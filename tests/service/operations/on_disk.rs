@@ -1,9 +1,12 @@
 //! On-disk state machines, as the main group and as a created one: rebuilds, backups and recoveries.
 
+mod damage;
+
 use std::collections::BTreeSet;
 use std::future;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
@@ -11,13 +14,14 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use paxos::service::{Machine, Opener};
 use paxos::{
     Batch, GroupId, Kinds, Service, ServiceError, Settings, Slot, SnapshotError, SnapshotStream,
-    StateDigest, StateDir, StateMachine, TestCluster, async_trait,
+    StateDigest, StateDir, StateFiles, StateMachine, TestCluster, async_trait,
 };
 use paxos_env::fs;
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 
+use self::damage::{SumFiles, check_sectors};
 use crate::support::operator::Operator;
 use crate::support::simulation::simulate;
 
@@ -56,6 +60,7 @@ impl StateMachine for DiskSum {
     type Answer = (u64, StateDir);
 
     async fn apply(&mut self, batch: Batch<u64>) -> Vec<()> {
+        self.dir.or_stop(check_sectors(&self.dir));
         self.applied = batch.slot;
         self.sum += batch.commands.iter().sum::<u64>();
         vec![(); batch.commands.len()]
@@ -77,7 +82,12 @@ impl StateMachine for DiskSum {
         Some(future::ready(self.save(slot.max(self.applied))).boxed())
     }
 
+    fn files(&self) -> Option<Arc<dyn StateFiles>> {
+        Some(Arc::new(SumFiles(self.dir.clone())))
+    }
+
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {
+        check_sectors(&self.dir).map_err(SnapshotError::Io)?;
         Ok(stream::iter([Ok(self.sum.to_string().into())]).boxed())
     }
 
@@ -213,6 +223,19 @@ impl Site {
         self.check().await;
     }
 
+    /// Stops the first two replicas of the created group, and only then reports their damage, so that
+    /// they do not vote.
+    async fn stop_two_on_damage(&self, dirs: &[StateDir]) {
+        for node in &self.nodes[..2] {
+            let replica = node.host().node::<DiskSum>(CREATED).await.unwrap();
+            replica.begin_shutdown();
+            replica.stopped().await;
+        }
+        for dir in dirs {
+            dir.report(&ErrorKind::InvalidData.into());
+        }
+    }
+
     /// Returns why a node refuses to start.
     async fn refusal(&self, index: usize) -> String {
         let impatient = |mut settings: Settings| {
@@ -250,7 +273,9 @@ async fn rebuilds_after_each_fault(groups: &'static [GroupId]) -> BTreeSet<paxos
 
         site.restart(2).await;
         site.check().await;
-        is_deleted(&dir).await;
+        if *site.dir(2, groups[0]).await != *dir {
+            is_deleted(&dir).await;
+        }
         is_deleted(&site.cluster.dir(2).join("replaced-replica")).await;
         host_ids.extend(site.nodes[2].id());
     }
@@ -283,15 +308,7 @@ fn reported_damage_rebuilds_a_replica_and_a_full_disk_does_not() {
         let reopened = site.dir(0, CREATED).await;
         assert_eq!(*reopened, *dir);
         reopened.report(&ErrorKind::InvalidData.into());
-        is_deleted(&dir).await;
-        site.check().await;
-
-        let old_id = site.nodes[0].id();
-        site.dir(0, MAIN).await.report(&io::Error::new(ErrorKind::InvalidData, "bad checksum"));
-        let error = timeout(PATIENCE, site.nodes[0].stopped()).await.unwrap().to_string();
-        assert!(error.contains("bad checksum; they are damaged; restart this node"), "{error}");
-        site.restart(0).await;
-        assert_ne!(site.nodes[0].id(), old_id);
+        is_deleted(&dir.join("paxos-damaged")).await;
         site.check().await;
     });
 }
@@ -335,13 +352,14 @@ fn node_that_a_group_needs_keeps_its_files() {
         let old_id = site.nodes[2].id();
         site.dir(1, CREATED).await.report(&ErrorKind::StorageFull.into());
         has_problem(&site.nodes[1], "stopped").await;
-        dir.report(&ErrorKind::InvalidData.into());
+        site.cluster.stop(2).await;
+        let intact = fs::read(dir.join(FILE)).unwrap();
+        fs::write(dir.join(FILE), "garbage").unwrap();
 
         let refusal = site.refusal(2).await;
         assert!(refusal.contains("The files are kept"), "{refusal}");
-        assert!(refusal.contains("delete the file paxos-damaged"), "{refusal}");
 
-        fs::remove_file(dir.join("paxos-damaged")).unwrap();
+        fs::write(dir.join(FILE), intact).unwrap();
         site.restart(2).await;
         assert_eq!(site.nodes[2].id(), old_id);
         assert_eq!(read(&site.nodes[2], MAIN).await.0, 42);
@@ -349,7 +367,7 @@ fn node_that_a_group_needs_keeps_its_files() {
 }
 
 #[tokio::test]
-async fn group_with_two_damaged_replicas_waits_for_recover_groups() {
+async fn group_with_two_stopped_replicas_waits_for_recover_groups() {
     let site = Site::new(&[CREATED]).await;
     let (led_tx, mut led_rx) = watch::channel(CREATED);
     let mut tasks = Vec::new();
@@ -363,9 +381,7 @@ async fn group_with_two_damaged_replicas_waits_for_recover_groups() {
     }
 
     let dirs = [site.dir(0, CREATED).await, site.dir(1, CREATED).await];
-    for dir in &dirs {
-        dir.report(&ErrorKind::InvalidData.into());
-    }
+    site.stop_two_on_damage(&dirs).await;
     has_problem(&site.nodes[0], "state_damaged").await;
 
     let is_listed = async || {
@@ -443,9 +459,7 @@ async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successo
     timeout(PATIENCE, survivor.stopped()).await.unwrap();
     let applied = survivor.status().replica.applied;
     DiskSum { dir: dirs[2].clone(), applied, sum: 42 }.save(applied).unwrap();
-    for dir in &dirs[..2] {
-        dir.report(&ErrorKind::InvalidData.into());
-    }
+    site.stop_two_on_damage(&dirs[..2]).await;
     site.restart(2).await;
 
     let is_listed = async || {

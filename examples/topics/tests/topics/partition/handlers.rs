@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use paxos::admin::{Answer, Request};
 use testkit::eventually;
 use tokio::time::timeout;
 use topics::protocol::{
@@ -305,7 +306,7 @@ async fn retries_survive_a_leader_kill_and_a_lone_leader_sends_clients_away() {
 }
 
 #[tokio::test]
-async fn damaged_leader_serves_nothing_wrong_and_is_rebuilt() {
+async fn damage_on_all_replicas_stops_neither_a_backup_nor_a_fetch() {
     let cluster = Cluster::start(3).await;
     cluster.create_topic(TOPIC, 1, &[]).await;
     produce_numbered(&cluster, 0, 0..5).await;
@@ -315,24 +316,38 @@ async fn damaged_leader_serves_nothing_wrong_and_is_rebuilt() {
         let is_intact = |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes == stored);
         segments_in(&cluster.dir(broker)).into_iter().find(is_intact)
     };
-    let overwrite = |path: &Path, byte| {
-        fs::File::options().write(true).open(path).and_then(|file| file.write_all_at(&[byte], 290))
+    let mut paths = Vec::new();
+    for broker in 0..3 {
+        paths.push(eventually("a segment", async || intact_segment(broker)).await);
+    }
+    let damage_all = || {
+        for (path, position) in paths.iter().zip([90, 190, 290]) {
+            fs::File::options()
+                .write(true)
+                .open(path)
+                .unwrap()
+                .write_all_at(b"x", position)
+                .unwrap();
+        }
     };
-    let damage_leader = async || {
-        let victim = cluster.leader(TOPIC, 0).await;
-        let path = intact_segment(victim)?;
-        overwrite(&path, b'x').ok()?;
-        assert_eq!(fetch(&cluster, 0).await.records, stored);
 
-        // If leadership moved before the read, nobody saw the damage. Undo it and try again.
-        let is_marked = path.with_file_name("paxos-damaged").exists();
-        (is_marked || overwrite(&path, stored[290]).is_err()).then_some(victim)
-    };
+    damage_all();
+    let url = Some(cluster.dir(0).with_file_name("backups").display().to_string());
+    let request = Request::Backup { url };
+    let back_up = async || matches!(cluster.admin(0, &request), Answer::BackedUp(_)).then_some(());
+    eventually("a backup", back_up).await;
 
-    let victim = eventually("a report of damage", damage_leader).await;
-    let path = eventually("a rebuilt replica", async || intact_segment(victim)).await;
+    damage_all();
+    for offset in 0..5 {
+        assert_eq!(
+            values(&fetch(&cluster, offset).await.records)[..1],
+            expected(offset..offset + 1)
+        );
+    }
 
     // Nobody reads or writes this time.
-    fs::remove_file(path).unwrap();
-    eventually("a replacement of the deleted file", async || intact_segment(victim)).await;
+    fs::remove_file(&paths[0]).unwrap();
+    let repaired =
+        eventually("a replacement of the deleted file", async || intact_segment(0)).await;
+    assert_eq!(repaired, paths[0]);
 }

@@ -4,6 +4,7 @@ mod handlers;
 mod producers;
 mod reads;
 mod recovery;
+mod repair;
 mod retention;
 
 use std::path::PathBuf;

@@ -74,7 +74,7 @@ async fn failed_checkpoint_deletes_nothing_and_is_final() {
 }
 
 #[tokio::test]
-async fn start_refuses_missing_or_short_files_but_reads_no_records() {
+async fn start_finds_missing_or_short_files_but_reads_no_records() {
     let mut fixture = Fixture::new(300);
     fixture.append((0..4).map(numbered)).await;
     fixture.sync().await;
@@ -82,16 +82,19 @@ async fn start_refuses_missing_or_short_files_but_reads_no_records() {
     for victim in fixture.files() {
         let open_with = |alter: &dyn Fn(Vec<u8>) -> Option<Vec<u8>>| {
             let alter = |name: &str, bytes| if name == victim { alter(bytes) } else { Some(bytes) };
-            fixture.crash(alter).err().map(|error| error.kind())
+            let damaged = |opened: Fixture| opened.partition.files().unwrap().damaged().len();
+            fixture.crash(alter).map(damaged).map_err(|error| error.kind())
         };
-        assert_eq!(open_with(&|_| None), Some(ErrorKind::InvalidData));
-        assert_eq!(open_with(&|bytes| Some(bytes[1..].to_vec())), Some(ErrorKind::InvalidData));
+        let outcome =
+            |damaged| if victim == "manifest" { Err(ErrorKind::InvalidData) } else { Ok(damaged) };
+        assert_eq!(open_with(&|_| None), outcome(1));
+        assert_eq!(open_with(&|bytes| Some(bytes[1..].to_vec())), outcome(1));
 
         let flipped = open_with(&|mut bytes| {
             bytes[1] ^= 2;
             Some(bytes)
         });
-        assert_eq!(flipped, (victim == "manifest").then_some(ErrorKind::InvalidData));
+        assert_eq!(flipped, outcome(0));
     }
 }
 

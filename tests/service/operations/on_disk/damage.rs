@@ -1,0 +1,99 @@
+//! Damaged states that a whole image replaces, while their replicas vote.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use paxos::{Scrubbed, StateDir, StateFiles};
+use paxos_env::fs;
+use testkit::{PATIENCE, until_within};
+use tokio::time::sleep;
+
+use super::{CREATED, DiskSum, FILE, MAIN, Node, Site, add, has_problem, open, read};
+use crate::operations::scrub::{REPAIRED, metric};
+use crate::support::simulation::simulate;
+
+/// While a file of this name exists, the state beside it cannot be read.
+const BAD_SECTOR: &str = "bad-sector";
+
+pub(super) fn check_sectors(dir: &StateDir) -> io::Result<()> {
+    if fs::is_present(dir.join(BAD_SECTOR)) { Err(ErrorKind::InvalidData.into()) } else { Ok(()) }
+}
+
+pub(super) struct SumFiles(pub(super) StateDir);
+
+impl StateFiles for SumFiles {
+    fn scrub(&self, _: &[u8]) -> io::Result<Scrubbed> {
+        DiskSum::open(&self.0).map(|_| Scrubbed::default())
+    }
+}
+
+async fn has_repaired(node: &Node, count: u64) {
+    until_within(PATIENCE, "a repair", || metric(node, REPAIRED) == count).await;
+}
+
+#[test]
+fn two_of_three_states_that_fail_in_apply_are_replaced_in_place() {
+    simulate(async {
+        let site = Site::new(&[MAIN, CREATED]).await;
+        for (count, group) in (1..).zip([MAIN, CREATED]) {
+            let dirs = [site.dir(0, group).await, site.dir(1, group).await];
+            dirs.iter().try_for_each(|dir| fs::write(dir.join(BAD_SECTOR), "")).unwrap();
+            add(&site.nodes[2], group, 0).await;
+
+            for (node, dir) in site.nodes.iter().zip(dirs) {
+                has_repaired(node, count).await;
+                assert_eq!(*read(node, group).await.1, *dir);
+            }
+        }
+        site.check().await;
+    });
+}
+
+#[test]
+fn damage_that_a_start_or_the_scrub_finds_in_an_idle_group_is_replaced() {
+    simulate(async {
+        let mut site = Site::new(&[CREATED]).await;
+        site.cluster.settings_mut().scrub_interval = Some(Duration::from_millis(100));
+        let file = site.dir(2, CREATED).await.join(FILE);
+        site.cluster.stop(2).await;
+        fs::write(&file, "garbage").unwrap();
+        site.restart(2).await;
+        has_repaired(&site.nodes[2], 1).await;
+
+        sleep(Duration::from_secs(3)).await;
+        fs::write(&file, "garbage").unwrap();
+        has_repaired(&site.nodes[2], 2).await;
+        site.check().await;
+    });
+}
+
+/// **X6** A replica whose whole state is damaged records that durably. It then applies, serves and
+/// copies nothing from that state, and votes as before.
+///
+/// **X7** It deletes that state only after a peer has read back a whole state of a later slot.
+#[test]
+fn x6_x7_damaged_replica_votes_and_keeps_its_files_without_an_intact_source() {
+    simulate(async {
+        let mut site = Site::new(&[MAIN]).await;
+        let unreadable = site.dir(1, MAIN).await;
+        let dir = site.dir(2, MAIN).await;
+        site.cluster.stop(0).await;
+        fs::write(unreadable.join(BAD_SECTOR), "").unwrap();
+        let stored = fs::read(dir.join(FILE)).unwrap();
+        dir.report(&ErrorKind::InvalidData.into());
+
+        for _ in 0..2 {
+            has_problem(&site.nodes[2], "state_damaged").await;
+            sleep(Duration::from_secs(3)).await;
+            assert_eq!(read(&site.nodes[1], MAIN).await.0, 42);
+            site.nodes[2].node().unwrap().client().query(()).await.unwrap_err();
+            assert_eq!(fs::read(dir.join(FILE)).unwrap(), stored);
+            site.nodes[2] = site.cluster.open_with(2, open).await.unwrap();
+        }
+
+        // The operator finds that the report was wrong.
+        fs::remove_file(dir.join("paxos-damaged")).unwrap();
+        site.restart(2).await;
+        assert_eq!(read(&site.nodes[2], MAIN).await.0, 42);
+    });
+}

@@ -212,6 +212,19 @@ tests:
         eval_time: 11m
         exp_samples: [{ labels: '{alertname="PaxosDiskSlow"}', value: 1 }]
 
+  - name: PaxosDiskDamage
+    interval: 1m
+    input_series:
+      - series: paxos_damage_found_total{job="paxos", instance="a", place="log"}
+        values: 0 1x90
+      - series: paxos_damage_found_total{job="paxos", instance="b", place="log"}
+        values: 3x90
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m }
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: [{ labels: '{alertname="PaxosDiskDamage"}', value: 1 }]
+
   - name: PaxosOverloaded
     interval: 1m
     input_series:

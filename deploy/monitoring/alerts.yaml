@@ -139,6 +139,14 @@ groups:
           summary: "Log writes of {{ $labels.instance }} take {{ $value | humanizeDuration }}."
           runbook_url: docs/troubleshooting.md#slow-disks
 
+      - alert: PaxosDiskDamage
+        expr: sum by (job, instance) (increase(paxos_damage_found_total[1h])) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged files on its disk."
+          runbook_url: docs/damage.md#when-the-alert-fires
+
       - alert: PaxosOverloaded
         expr: rate(paxos_requests_busy_total[5m]) > 0
         for: 10m

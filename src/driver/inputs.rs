@@ -235,6 +235,7 @@ impl<W: Waiter> Driver<W> {
                 }
                 #[cfg(feature = "service")]
                 Control::StateDamaged(failure) => self.on_state_damaged(*failure),
+                Control::PreferLeader(host) => self.prefer_leader(host),
                 Control::Transfer(request) => self.start_transfer(request, now),
                 Control::Reconfigure(request) => self.queue_change(*request, now),
                 Control::Page(request) => self.serve_page(request, now),

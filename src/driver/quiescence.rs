@@ -31,6 +31,8 @@ const RANKS: u8 = 16;
 pub(crate) struct Hosted {
     link: GroupLink,
     balances_leaders: bool,
+    /// The host that the program wants to lead, instead of the one that the group's id selects.
+    preferred_host: Option<ReplicaId>,
     agreements: Vec<(ReplicaId, Agreement)>,
     own: Option<Newest>,
     is_quiescent: bool,
@@ -69,12 +71,13 @@ fn find_agreement(
 
 /// Returns the priority that spreads the leaders of consecutive groups evenly over their voters.
 /// The second choice varies too, so the groups of a host that is down are also spread evenly.
-/// The catalog's `preferred_leader` predicts the first choice.
+/// The catalog's `preferred_leader` predicts the first choice, unless `preferred_host` overrides it.
 fn balanced_priority(
     base: Priority,
     group: GroupId,
     own: ReplicaId,
     membership: &Membership,
+    preferred_host: Option<ReplicaId>,
 ) -> Priority {
     let own = host_in(membership, own);
     let mut voters: Vec<_> = membership.voters().iter().map(host_of).collect();
@@ -84,7 +87,8 @@ fn balanced_priority(
     let mut rank = RANKS - 1;
     while rank > 1 && !voters.is_empty() {
         let count = voters.len() as u64;
-        if voters.remove((digits % count) as usize) == own {
+        let preferred = voters.iter().position(|host| Some(*host) == preferred_host);
+        if voters.remove(preferred.unwrap_or((digits % count) as usize)) == own {
             break;
         }
         digits /= count;
@@ -113,6 +117,7 @@ impl<W: Waiter> Driver<W> {
         self.hosted = Some(Box::new(Hosted {
             link,
             balances_leaders,
+            preferred_host: None,
             agreements: Vec::new(),
             own: None,
             // So that the first step looks at the host.
@@ -198,13 +203,21 @@ impl<W: Waiter> Driver<W> {
         self.update_priority();
     }
 
+    pub(super) fn prefer_leader(&mut self, host: Option<ReplicaId>) {
+        if let Some(hosted) = &mut self.hosted {
+            hosted.preferred_host = host;
+            self.update_priority();
+        }
+    }
+
     /// Sets the priority that this replica announces.
     pub(super) fn update_priority(&mut self) {
         let base = self.config.priority;
         self.replica.set_priority(match &self.hosted {
             _ if self.handover.is_draining || self.handover.avoids_leading => Priority::new(0),
             Some(hosted) if hosted.balances_leaders => {
-                balanced_priority(base, self.group, self.id, self.replica.membership())
+                let membership = self.replica.membership();
+                balanced_priority(base, self.group, self.id, membership, hosted.preferred_host)
             }
             Some(_) => Priority::new(base.number().saturating_add(1)),
             None => base,
@@ -361,8 +374,9 @@ mod tests {
         let membership = Membership::voters_only(ids).expect("valid voters");
         for up in [&ids[..], &ids[1..], &ids[..2]] {
             let leaders = (0..600).map(GroupId::new).map(|group| {
-                up.iter()
-                    .max_by_key(|id| balanced_priority(Priority::new(0), group, **id, &membership))
+                up.iter().max_by_key(|id| {
+                    balanced_priority(Priority::new(0), group, **id, &membership, None)
+                })
             });
             let leaders: Vec<_> = leaders.flatten().collect();
             for id in up {
@@ -378,16 +392,31 @@ mod tests {
         let voters = vec![member_on(one, returned), member_on(two, two)];
         let later = Membership::majority(voters).expect("valid voters");
 
-        let of = |id, members| balanced_priority(Priority::new(0), GroupId::new(2), id, members);
+        let of =
+            |id, members| balanced_priority(Priority::new(0), GroupId::new(2), id, members, None);
         assert_eq!([of(returned, &later), of(two, &later)], [of(one, &first), of(two, &first)]);
+    }
+
+    #[test]
+    fn preferred_host_ranks_first_if_it_votes() {
+        let ids = [1, 2, 3].map(ReplicaId::new);
+        let membership = Membership::voters_only(ids).expect("valid voters");
+        for (preferred, first) in [(2, 2), (3, 3), (4, 1)] {
+            let host = Some(ReplicaId::new(preferred));
+            let of = |id: &ReplicaId| {
+                balanced_priority(Priority::new(0), GroupId::new(0), *id, &membership, host)
+            };
+            assert_eq!(ids.into_iter().max_by_key(of), Some(ReplicaId::new(first)));
+        }
     }
 
     #[test]
     fn configured_priority_outranks_balancing() {
         let ids = [1, 2, 3].map(ReplicaId::new);
         let membership = Membership::voters_only(ids).expect("valid voters");
-        let of =
-            |base, id| balanced_priority(Priority::new(base), GroupId::new(0), id, &membership);
+        let of = |base, id| {
+            balanced_priority(Priority::new(base), GroupId::new(0), id, &membership, None)
+        };
         assert!(of(0, ids[0]) > of(0, ids[2]) && of(1, ids[2]) > of(0, ids[0]));
         assert!(of(0, ids[2]) > Priority::new(0) && of(255, ids[0]) == Priority::new(255));
     }

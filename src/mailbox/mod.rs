@@ -108,6 +108,8 @@ pub(crate) enum Control {
     /// The state is damaged. Holds the reason to stop with if it cannot be replaced now.
     #[cfg(feature = "service")]
     StateDamaged(Box<StopReason>),
+    /// Sets the host that leader balancing ranks first.
+    PreferLeader(Option<ReplicaId>),
     Transfer(TransferRequest),
     Reconfigure(Box<ReconfigureRequest>),
     Page(PageRequest),

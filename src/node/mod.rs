@@ -30,6 +30,7 @@ use crate::error::{
     MakeSnapshotError, RaiseError, ReconfigureError, StopReason, TransferError, TrimLogError,
 };
 use crate::machine::StateMachine;
+use crate::mailbox::Control;
 use crate::metrics::Metrics;
 use crate::node::control::{reconfigure, transfer};
 use crate::pipeline::queue::Request;
@@ -197,6 +198,15 @@ impl<M: StateMachine> Node<M> {
     /// Dropping the future does not cancel the transfer.
     pub async fn transfer(&self, to: ReplicaId) -> Result<Ballot, TransferError> {
         transfer(&self.shared, Some(to)).await
+    }
+
+    /// Makes leader balancing rank the voter on `host` first, or with `None` the one that the
+    /// group's id selects. Give all replicas the same choice, and repeat it when one restarts.
+    ///
+    /// A higher priority, draining and a replica's fitness still come first. It has no effect
+    /// on a group whose leaders are not balanced, such as a main group.
+    pub fn prefer_leader(&self, host: Option<ReplicaId>) {
+        self.shared.request(Control::PreferLeader(host));
     }
 
     /// Like [`Node::transfer`], to the voter with the highest priority and, among those, the most

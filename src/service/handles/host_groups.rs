@@ -6,6 +6,7 @@ use std::sync::Arc;
 use paxos_core::ids::{GroupId, ReplicaId};
 use tokio::time::timeout;
 
+use crate::admin::{Diagnosis, LeaderContact};
 use crate::app::App;
 use crate::cluster::replica_ids::RETURNED_ID_MIN;
 use crate::machine::StateMachine;
@@ -183,6 +184,15 @@ impl HostService {
     /// Returns whether this host's replica considers itself the leader of a group. Never waits.
     pub fn leads(&self, group: GroupId) -> bool {
         matches!(self.leadership(group), Leadership::Leads(_))
+    }
+
+    /// Returns whether this host's replica of a group runs, has not lost its leader, and has applied
+    /// all but the last request timeout of the log. Never waits, and wakes no group.
+    pub fn is_caught_up(&self, group: GroupId) -> bool {
+        let node =
+            self.parts.state.groups.get().and_then(|groups| groups.running(self.current_id(group)));
+        node.map(|node| Diagnosis::of(&node.shared()))
+            .is_some_and(|replica| replica.is_caught_up && replica.leader != LeaderContact::Lost)
     }
 
     /// Returns the host that leads a group, as a hint for routing. Never waits, and wakes no group.

@@ -15,6 +15,12 @@ pub(super) fn preferred_leader(group: GroupId, voters: &BTreeSet<ReplicaId>) -> 
     voters.iter().nth(index as usize).copied()
 }
 
+/// Orders groups by Fibonacci hashing, so that each run of consecutive ids, such as the partitions of
+/// a topic, gives a new host its share.
+fn scattered(group: GroupId) -> u32 {
+    (group.number() as u32).wrapping_mul(0x9e37_79b9)
+}
+
 /// The number of groups that prefer each host as their leader.
 struct Leaders(BTreeMap<Option<ReplicaId>, i64>);
 
@@ -142,7 +148,8 @@ impl Catalog {
                 // The group that is barred from the fewest hosts goes first.
                 let (group, entry) = movable.min_by_key(|(group, entry)| {
                     let left = entry.left.iter().filter(|host| self.loads.contains_key(host));
-                    (left.count(), leaders.cost(entry, (*group, source, destination)))
+                    let cost = leaders.cost(entry, (*group, source, destination));
+                    (left.count(), cost, scattered(*group))
                 })?;
                 Some((entry, (group, source, destination), from, to))
             });

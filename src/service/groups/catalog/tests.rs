@@ -191,5 +191,10 @@ fn rebalancing_spreads_the_replicas_and_the_preferred_leaders() {
         };
         assert!(loads.iter().all(|load| load.abs_diff(loads[0]) <= 1), "{loads:?}");
         assert!(leaders.iter().all(is_even), "{leaders:?}");
+
+        let entries: Vec<_> = catalog.entries().collect();
+        for run in entries.chunks_exact(12) {
+            assert!(run.iter().any(|(_, entry)| entry.target.contains(&id(hosts))), "{}", run[0].0);
+        }
     }
 }

@@ -7,7 +7,7 @@ use paxos::{GroupId, HostService};
 use serde::{Deserialize, Serialize};
 
 /// The number of timelines that a partition remembers.
-const TIMELINES_MAX: usize = 16;
+pub(crate) const TIMELINES_MAX: usize = 16;
 
 /// A period in which a group has lost no acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,10 +19,14 @@ pub struct Timeline {
 }
 
 impl Timeline {
+    /// Returns the timeline of a group that is new in this cluster.
+    pub fn first(cluster: u128, group: GroupId) -> Self {
+        Self { cluster: cluster as u64, group: group.number() }
+    }
+
     /// Returns a group's timeline, or `None` if this host's catalog does not list the group.
     pub fn current(host: &HostService, group: GroupId) -> Option<Self> {
-        let cluster = host.host()?.cluster().bits() as u64;
-        Some(Self { cluster, group: host.placement(group)?.group.number() })
+        Some(Self::first(host.host()?.cluster().bits(), host.placement(group)?.group))
     }
 
     /// Returns whether this stored timeline has ended. `current` may come from a stale catalog.

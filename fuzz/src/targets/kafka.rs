@@ -4,7 +4,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::protocol::{decode_request, subscribed_topics};
+use crate::protocol::{assigned_partitions, decode_request, subscribed_topics};
 use crate::records::{self, HEADER_BYTES};
 
 pub(super) fn run(data: &[u8]) {
@@ -17,6 +17,7 @@ pub(super) fn run(data: &[u8]) {
 
 fn check_request(input: Bytes) {
     let _ = subscribed_topics(input.clone());
+    let _ = assigned_partitions(input.clone());
     let Ok((header, request)) = decode_request(input) else { return };
 
     let mut frame = request.encode(&header);

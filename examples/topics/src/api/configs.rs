@@ -1,13 +1,15 @@
-//! `DescribeConfigs` and `IncrementalAlterConfigs`.
+//! `DescribeConfigs`, `AlterConfigs` and `IncrementalAlterConfigs`.
 
 use std::collections::BTreeMap;
 
 use crate::broker::Broker;
+use crate::metadata::config::Overrides;
 use crate::metadata::{Change, Refusal, Topics, check_name, config, refuse};
 use crate::protocol::{
-    AlterConfigsResource, AlterConfigsResult, ConfigSynonym, DescribeConfigsRequest,
-    DescribeConfigsResource, DescribeConfigsResponse, DescribeConfigsResult, DescribedConfig,
-    ErrorCode, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    AlterConfigsRequest, AlterConfigsResource, AlterConfigsResult, AlterableConfig, ConfigSynonym,
+    ConfiguredResource, CreatableConfig, DescribeConfigsRequest, DescribeConfigsResource,
+    DescribeConfigsResponse, DescribeConfigsResult, DescribedConfig, ErrorCode,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 
 /// Kafka's types of resources.
@@ -20,6 +22,7 @@ const FROM_DEFAULT: i8 = 5;
 /// Kafka's operations on a setting.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
+const APPEND: i8 = 2;
 
 /// Lists the settings of topics, or of this broker.
 pub(super) async fn describe(
@@ -69,6 +72,31 @@ pub(super) async fn alter(
     IncrementalAlterConfigsResponse { throttle_time_ms: 0, results }
 }
 
+/// Sets the given settings of topics, and resets all others.
+pub(super) async fn replace(
+    broker: &Broker,
+    request: AlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
+    let settings = config::settings(broker.replicas());
+    let mut results = Vec::new();
+    for ConfiguredResource { resource_type, resource_name, configs } in request.resources {
+        let set = |CreatableConfig { name, value }| AlterableConfig { name, operation: SET, value };
+        let mut configs: Vec<_> = configs.into_iter().map(set).collect();
+        for setting in &settings {
+            if configs.iter().all(|given| given.name != setting.name) {
+                let name = setting.name.to_owned();
+                configs.push(AlterableConfig { name, operation: DELETE, value: None });
+            }
+        }
+
+        let resources = vec![AlterConfigsResource { resource_type, resource_name, configs }];
+        let request =
+            IncrementalAlterConfigsRequest { resources, validate_only: request.validate_only };
+        results.extend(alter(broker, request).await.results);
+    }
+    IncrementalAlterConfigsResponse { throttle_time_ms: 0, results }
+}
+
 fn error_fields<T>(outcome: &Result<T, Refusal>) -> (ErrorCode, Option<String>) {
     match outcome {
         Ok(_) => (ErrorCode::NONE, None),
@@ -88,13 +116,18 @@ fn entry(name: &str, value: String, config_source: i8) -> DescribedConfig {
 
 fn of_topic(broker: &Broker, topics: &Topics, name: &str) -> Result<Vec<DescribedConfig>, Refusal> {
     check_name(name)?;
-    let overrides = &topics.find(name)?.overrides;
-    let entries =
-        config::settings(broker.replicas()).map(|setting| match overrides.get(setting.name) {
+    Ok(with_defaults(broker, &topics.find(name)?.overrides))
+}
+
+/// Describes all settings of a topic that has these overrides.
+pub(super) fn with_defaults(broker: &Broker, overrides: &Overrides) -> Vec<DescribedConfig> {
+    let entries = config::settings(broker.replicas()).into_iter().map(|setting| {
+        match overrides.get(setting.name) {
             Some(value) => entry(setting.name, value.clone(), FROM_TOPIC),
             None => entry(setting.name, setting.default, FROM_DEFAULT),
-        });
-    Ok(entries.into())
+        }
+    });
+    entries.collect()
 }
 
 fn of_broker(broker: &Broker, name: &str) -> Result<Vec<DescribedConfig>, Refusal> {
@@ -131,6 +164,10 @@ fn alteration(broker: &Broker, resource: &AlterConfigsResource) -> Result<Change
         let setting = config::find(&settings, &given.name)?;
         let value = match given.operation {
             SET => Some(setting.check(given.value.as_deref())?),
+            // The only policy that can be appended is already the whole list.
+            APPEND if setting.name == "cleanup.policy" => {
+                Some(setting.check(given.value.as_deref())?)
+            }
             DELETE => None,
             _ => refuse(ErrorCode::INVALID_CONFIG, "a setting can only be set or deleted")?,
         };

@@ -1,6 +1,6 @@
 //! `DeleteRecords`: raises the start offsets of partitions.
 
-use super::leaders::{self, Leader};
+use super::leaders::{self, Deadline, Leader};
 use crate::broker::Broker;
 use crate::partition::{Command, Reply};
 use crate::protocol::{
@@ -12,13 +12,21 @@ pub(crate) async fn handle(
     broker: &Broker,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
-    let topics = leaders::for_each(broker, request.topics, |entry| entry.index, answer).await;
+    let deadline = Deadline::after(request.timeout_ms);
+    let answer = |entry, leader| answer(entry, leader, deadline);
+    let topics =
+        leaders::for_each_until(broker, deadline, request.topics, |entry| entry.index, answer)
+            .await;
     DeleteRecordsResponse { topics, ..Default::default() }
 }
 
-async fn answer(entry: DeleteRecordsPartition, leader: Leader) -> DeleteRecordsResult {
+async fn answer(
+    entry: DeleteRecordsPartition,
+    leader: Leader,
+    deadline: Deadline,
+) -> DeleteRecordsResult {
     let mut result = DeleteRecordsResult { index: entry.index, ..Default::default() };
-    match delete(leader, entry.offset).await {
+    match deadline.limit(delete(leader, entry.offset)).await.unwrap_or_else(Err) {
         Ok(start_offset) => result.low_watermark = start_offset,
         Err(code) => result.error_code = code,
     }

@@ -13,12 +13,14 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::epochs;
 use super::leaders::{self, Leader};
 use crate::broker::Broker;
 use crate::partition::{BATCH_BYTES_MAX, Bounds, Replica};
 use crate::protocol::{
     ByTopic, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchResult,
 };
+use crate::records;
 
 /// The most bytes of records in one response.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -132,6 +134,10 @@ fn read_files(topics: &mut [ByTopic<Source>], bytes_max: usize, memory: &Arc<Sem
             continue;
         };
 
+        if source.entry.current_leader_epoch > 0 {
+            records::set_leader_epoch(&mut bytes, source.entry.current_leader_epoch);
+        }
+
         bytes.shrink_to_fit();
         let counted = bytes.len().saturating_sub(UNCOUNTED_BYTES.saturating_sub(total));
         let Ok(share) = Arc::clone(memory).try_acquire_many_owned(counted as u32) else {
@@ -171,6 +177,7 @@ async fn wait_for_bytes(topics: &[ByTopic<Source>], mut missing: u64) {
 
 impl Source {
     async fn open(entry: FetchPartition, leader: Leader) -> Self {
+        let leader = epochs::check(leader, entry.current_leader_epoch);
         let replica = check_offset(leader, entry.fetch_offset).await;
         let bounds = replica.as_deref().map(Replica::bounds).unwrap_or_default();
         Self { next_offset: entry.fetch_offset, entry, replica, bounds, records: Bytes::new() }

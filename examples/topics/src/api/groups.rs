@@ -10,19 +10,21 @@ use crate::broker::Broker;
 use crate::coordinator::limits::{
     MEMBER_METADATA_BYTES_MAX, NAME_BYTES_MAX, PROTOCOLS_MAX, SESSION_TIMEOUTS_MS,
 };
-use crate::coordinator::{Active, Caller, Change, GROUP, Join, Membership, Profile};
+use crate::coordinator::{Active, Caller, GROUP, Join, Membership, Profile};
 use crate::protocol::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeletionResult, DescribeGroupsRequest,
     DescribeGroupsResponse, DescribedGroup, ErrorCode, FindCoordinatorRequest,
     FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
-    JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest,
-    ListGroupsResponse, ListedGroup, MetadataBroker, RequestHeader, SyncGroupRequest,
-    SyncGroupResponse,
+    JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, LeaveResult, LeavingMember,
+    ListGroupsRequest, ListGroupsResponse, ListedGroup, MetadataBroker, RequestHeader,
+    SyncGroupRequest, SyncGroupResponse,
 };
 
 /// From this version of `JoinGroup` on, a member learns its id before it joins, so that a retry
 /// cannot add it twice (KIP-394).
 const MEMBER_ID_REQUIRED_VERSION: i16 = 4;
+/// From this version of `LeaveGroup` on, a request lists several members.
+const MEMBER_LIST_VERSION: i16 = 3;
 /// The part of a client's name that is kept.
 const CLIENT_ID_CHARS_MAX: usize = 128;
 /// The most groups of one request that are described or deleted at a time.
@@ -104,8 +106,9 @@ pub(crate) async fn join_group(
     }
 
     let join = Join { member_id, is_new, protocol_type: request.protocol_type, profile };
-    let joined = active.join(&request.group_id, join).await;
-    joined.unwrap_or_else(|error_code| failure(error_code, request.member_id))
+    let joined =
+        async { active.join(&request.group_id, join, active.current_topics(broker).await?).await };
+    joined.await.unwrap_or_else(|error_code| failure(error_code, request.member_id))
 }
 
 fn check_join(request: &JoinGroupRequest) -> Result<(), ErrorCode> {
@@ -140,9 +143,19 @@ pub(crate) async fn sync_group(broker: &Broker, request: SyncGroupRequest) -> Sy
     let entries = request.assignments.into_iter();
     let assignments = entries.map(|entry| (entry.member_id, entry.assignment)).collect();
 
-    let synced = async { coordinator_of(broker, group)?.sync(group, caller, assignments).await };
+    let synced = async {
+        let active = coordinator_of(broker, group)?;
+        active.current_topics(broker).await?;
+        active.sync(group, caller, assignments).await
+    };
     match synced.await {
-        Ok(assignment) => SyncGroupResponse { assignment, ..Default::default() },
+        // The caller has both from its generation's join.
+        Ok(assignment) => SyncGroupResponse {
+            protocol_type: request.protocol_type,
+            protocol_name: request.protocol_name,
+            assignment,
+            ..Default::default()
+        },
         Err(error_code) => SyncGroupResponse { error_code, ..Default::default() },
     }
 }
@@ -159,12 +172,32 @@ pub(crate) async fn heartbeat(broker: &Broker, request: HeartbeatRequest) -> Hea
     HeartbeatResponse { error_code: outcome.err().unwrap_or_default(), ..Default::default() }
 }
 
-pub(crate) async fn leave_group(broker: &Broker, request: LeaveGroupRequest) -> LeaveGroupResponse {
+pub(crate) async fn leave_group(
+    broker: &Broker,
+    header: &RequestHeader,
+    request: LeaveGroupRequest,
+) -> LeaveGroupResponse {
     let group = &request.group_id;
-    let leave = Change::Leave(request.member_id);
+    let leave = |member_id, instance_id| async move {
+        let caller = Caller { member_id, instance_id, generation: -1 };
+        coordinator_of(broker, group)?.leave(group, &caller).await
+    };
+    if header.version < MEMBER_LIST_VERSION {
+        let error_code = leave(request.member_id, None).await.err().unwrap_or_default();
+        return LeaveGroupResponse { error_code, ..Default::default() };
+    }
 
-    let outcome = async { coordinator_of(broker, group)?.change(group, leave).await }.await;
-    LeaveGroupResponse { error_code: outcome.err().unwrap_or_default(), ..Default::default() }
+    let mut members = Vec::new();
+    for LeavingMember { member_id, group_instance_id } in request.members {
+        let error_code = match leave(member_id.clone(), group_instance_id.clone()).await {
+            Ok(()) => ErrorCode::NONE,
+            Err(code @ (ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::FENCED_INSTANCE_ID)) => code,
+            // Clients look for another coordinator only after an error of the whole request.
+            Err(error_code) => return LeaveGroupResponse { error_code, ..Default::default() },
+        };
+        members.push(LeaveResult { member_id, group_instance_id, error_code });
+    }
+    LeaveGroupResponse { members, ..Default::default() }
 }
 
 pub(crate) async fn describe_groups(
@@ -192,14 +225,23 @@ async fn describe(broker: &Broker, group: String) -> Result<Option<DescribedGrou
 }
 
 /// Clients ask every broker and join the lists, so only the coordinator's has entries.
-pub(crate) async fn list_groups(broker: &Broker, _: ListGroupsRequest) -> ListGroupsResponse {
+pub(crate) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> ListGroupsResponse {
     let entry = |(name, membership): (&String, &Membership)| ListedGroup {
         group_id: name.clone(),
         protocol_type: membership.protocol_type().to_owned(),
+        state: membership.state(),
     };
+    let states: BTreeSet<_> = request.states.iter().map(|state| state.to_lowercase()).collect();
+    let is_wanted = move |group: &ListedGroup| {
+        states.is_empty() || states.contains(&group.state.to_lowercase())
+    };
+
     let coordinator = broker.coordinator();
     let listed = async {
-        coordinator.active()?.read(move |state| state.memberships().map(entry).collect()).await
+        coordinator
+            .active()?
+            .read(move |state| state.memberships().map(entry).filter(is_wanted).collect())
+            .await
     };
 
     match listed.await {

@@ -16,11 +16,16 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
 pub(crate) async fn handle(broker: &Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let answer = |(topic, entry): (Arc<str>, ListOffsetsPartition), leader| async move {
+    let answer = |(topic, entry): (Arc<str>, ListOffsetsPartition), leader: Leader| async move {
         let result = ListOffsetsResult { index: entry.index, ..Default::default() };
+        let epoch = leader.as_ref().ok().and_then(|(_, config)| config.epoch);
+        let leader_epoch = epoch.map_or(-1, |epoch| epoch.number);
+
         let log = current_log(broker, leader, &topic, entry.index);
         match log.and_then(|log| look_up(broker, log, entry.timestamp)).await {
-            Ok(Some((offset, timestamp))) => ListOffsetsResult { timestamp, offset, ..result },
+            Ok(Some((offset, timestamp))) => {
+                ListOffsetsResult { timestamp, offset, leader_epoch, ..result }
+            }
             Ok(None) => result,
             Err(error_code) => ListOffsetsResult { error_code, ..result },
         }

@@ -2,11 +2,13 @@
 
 mod configs;
 mod delete_records;
+mod epochs;
 mod fetch;
 mod groups;
 mod init_producer_id;
 mod leaders;
 mod list_offsets;
+mod log_dirs;
 mod metadata;
 mod offsets;
 pub(crate) mod produce;
@@ -46,18 +48,26 @@ pub(crate) async fn handle(
         Request::Metadata(request) => {
             encode_response(header, &metadata::handle(broker, request).await?)
         }
+        Request::DescribeCluster(_) => {
+            encode_response(header, &Box::pin(metadata::describe_cluster(broker)).await?)
+        }
+        Request::DescribeLogDirs(request) => {
+            encode_response(header, &Box::pin(log_dirs::handle(broker, request)).await?)
+        }
         Request::CreateTopics(request) => respond!(topic_admin::create_topics(broker, request)),
         Request::CreatePartitions(request) => {
             respond!(topic_admin::create_partitions(broker, request))
         }
         Request::DeleteTopics(request) => respond!(topic_admin::delete_topics(broker, request)),
         Request::DescribeConfigs(request) => respond!(configs::describe(broker, request)),
+        Request::AlterConfigs(request) => respond!(configs::replace(broker, request)),
         Request::IncrementalAlterConfigs(request) => respond!(configs::alter(broker, request)),
 
         Request::InitProducerId(request) => respond!(init_producer_id::handle(broker, request)),
         Request::Produce(_) => unreachable!("the connection pipelines these itself"),
         Request::Fetch(request) => respond!(fetch::handle(broker, request)),
         Request::ListOffsets(request) => respond!(list_offsets::handle(broker, request)),
+        Request::OffsetForLeaderEpoch(request) => respond!(epochs::handle(broker, request)),
         Request::DeleteRecords(request) => respond!(delete_records::handle(broker, request)),
 
         Request::FindCoordinator(request) => {
@@ -69,11 +79,12 @@ pub(crate) async fn handle(
         }
         Request::SyncGroup(request) => respond!(groups::sync_group(broker, request)),
         Request::Heartbeat(request) => respond!(groups::heartbeat(broker, request)),
-        Request::LeaveGroup(request) => respond!(groups::leave_group(broker, request)),
+        Request::LeaveGroup(request) => respond!(groups::leave_group(broker, header, request)),
         Request::DescribeGroups(request) => respond!(groups::describe_groups(broker, request)),
         Request::ListGroups(request) => respond!(groups::list_groups(broker, request)),
         Request::DeleteGroups(request) => respond!(groups::delete_groups(broker, request)),
         Request::OffsetCommit(request) => respond!(offsets::offset_commit(broker, request)),
+        Request::OffsetDelete(request) => respond!(offsets::offset_delete(broker, request)),
         Request::OffsetFetch(request) => respond!(offsets::offset_fetch(broker, request)),
     })
 }

@@ -1,6 +1,6 @@
-//! The calls that store and read the offsets of consumer groups.
+//! The calls that store, read and delete the offsets of consumer groups.
 //!
-//! Both read the topics linearizably, so that a recreated topic never meets its predecessor's offsets.
+//! All read the topics linearizably, so that a recreated topic never meets its predecessor's offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,11 +10,12 @@ use paxos::GroupId;
 use super::groups::coordinator_of;
 use crate::broker::Broker;
 use crate::coordinator::limits::OFFSET_METADATA_BYTES_MAX;
-use crate::coordinator::{Caller, Change, Position};
+use crate::coordinator::{Caller, Change, Membership, Position};
 use crate::metadata::Topics;
 use crate::protocol::{
     ByTopic, ErrorCode, OffsetCommitPartition, OffsetCommitRequest, OffsetCommitResponse,
-    OffsetCommitResult, OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResult,
+    OffsetCommitResult, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest,
+    OffsetFetchResponse, OffsetFetchResult,
 };
 use crate::timeline::Timeline;
 
@@ -49,7 +50,11 @@ async fn commit(broker: &Broker, request: &OffsetCommitRequest) -> Result<Arc<To
     };
     active.touch(&request.group_id, &caller);
 
-    let topics = broker.current_topics().await.ok_or(RETRY)?;
+    let topics = active.current_topics(broker).await?;
+    if topics.may_be_restored() {
+        active.check_not_orphaned(&request.group_id, &caller).await?;
+    }
+
     let mut positions = Vec::new();
     for topic in &request.topics {
         for entry in &topic.partitions {
@@ -96,9 +101,9 @@ async fn fetch(
     request: &OffsetFetchRequest,
 ) -> Result<Vec<ByTopic<OffsetFetchResult>>, ErrorCode> {
     let active = coordinator_of(broker, &request.group_id)?;
+    let topics = active.current_topics(broker).await?;
     let group = request.group_id.clone();
     let positions = active.read(move |state| state.positions(&group)).await?;
-    let topics = broker.current_topics().await.ok_or(RETRY)?;
 
     let result = |topic: &str, index: i32| {
         let stored = topics.group(topic, index).and_then(|id| positions.get_key_value(&id));
@@ -140,4 +145,45 @@ fn wanted_partitions<'a>(
         }
     }
     wanted
+}
+
+pub(crate) async fn offset_delete(
+    broker: &Broker,
+    request: OffsetDeleteRequest,
+) -> OffsetDeleteResponse {
+    match delete(broker, request).await {
+        Ok(topics) => OffsetDeleteResponse { topics, ..Default::default() },
+        Err(error_code) => OffsetDeleteResponse { error_code, ..Default::default() },
+    }
+}
+
+async fn delete(
+    broker: &Broker,
+    request: OffsetDeleteRequest,
+) -> Result<Vec<ByTopic<OffsetCommitResult>>, ErrorCode> {
+    let active = coordinator_of(broker, &request.group_id)?;
+    let topics = active.current_topics(broker).await?;
+    let group = request.group_id.clone();
+    let in_use = active.read(move |state| state.membership(&group).map(Membership::topics_in_use));
+    let in_use = in_use.await?.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)??;
+
+    let mut deleted = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut result = |topic: &str, index| {
+        let error_code = match topics.group(topic, index) {
+            None => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            Some(_) if in_use.contains(topic) => ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC,
+            Some(partition) => {
+                deleted.entry(topic.to_owned()).or_default().insert(partition);
+                ErrorCode::NONE
+            }
+        };
+        OffsetCommitResult { index, error_code }
+    };
+    let results = request.topics.into_iter().map(|topic| topic.map(&mut result)).collect();
+
+    match active.change(&request.group_id, Change::DeleteOffsets(deleted)).await {
+        // A member has subscribed since the read.
+        Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC) => Err(RETRY),
+        outcome => outcome.map(|()| results),
+    }
 }

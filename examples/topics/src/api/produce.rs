@@ -7,8 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join_all, ready};
+use tokio::sync::{Semaphore, oneshot};
 
-use super::leaders::{self, Leader};
+use super::leaders::{self, Deadline, Leader};
 use crate::broker::Broker;
 pub(crate) use crate::partition::Pipeline;
 use crate::partition::{BATCH_BYTES_MAX, LogConfig, PRODUCERS_MAX, Replica};
@@ -58,6 +59,8 @@ pub(crate) async fn enqueue(
     pipeline: &Pipeline,
     request: ProduceRequest,
 ) -> impl Future<Output = ProduceResponse> + Send + use<> {
+    let deadline =
+        if request.acks == 0 { Deadline::default() } else { Deadline::after(request.timeout_ms) };
     let admission = &admit(&request);
     let check = |entry: ProducePartition, leader| async move {
         let valid = match admission {
@@ -66,10 +69,12 @@ pub(crate) async fn enqueue(
         };
         (entry, valid)
     };
-    let topics = leaders::for_each(broker, request.topics, |entry| entry.index, check).await;
+    let topics =
+        leaders::for_each_until(broker, deadline, request.topics, |entry| entry.index, check).await;
 
     let topics = join_all(topics.into_iter().map(|topic| {
-        let topic = topic.map(|name, (entry, valid)| append(pipeline, name, &entry, valid));
+        let topic = topic
+            .map(|name, (entry, valid)| append(broker, deadline, pipeline, name, &entry, valid));
         async { ByTopic { name: topic.name, partitions: join_all(topic.partitions).await } }
     }));
     topics.map(|topics| ProduceResponse { topics, ..Default::default() })
@@ -108,6 +113,8 @@ async fn validate(broker: &Broker, leader: Leader, batch: Bytes) -> Result<Valid
 
 /// Queues one batch at once, and returns the future of its result.
 fn append(
+    broker: &Broker,
+    deadline: Deadline,
     pipeline: &Pipeline,
     topic: &str,
     entry: &ProducePartition,
@@ -132,9 +139,11 @@ fn append(
         }
     };
 
+    let bytes = batch.len() as u32;
+    let memory = broker.overdue_memory();
     let outcome = replica.append(batch, config, position);
     let result = async move {
-        match outcome.await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT)) {
+        match await_outcome(outcome, deadline, memory, bytes).await {
             Ok(base_offset) => {
                 let log_start_offset = replica.bounds().start_offset;
                 ProduceResult { index, base_offset, log_start_offset, ..Default::default() }
@@ -143,4 +152,26 @@ fn append(
         }
     };
     result.right_future()
+}
+
+/// Waits for a batch's offset until the deadline. An overdue batch stays queued, so that later ones
+/// cannot overtake it. Its response releases the request's memory, so it needs a share of `memory`.
+async fn await_outcome(
+    mut outcome: oneshot::Receiver<Result<i64, ErrorCode>>,
+    deadline: Deadline,
+    memory: Arc<Semaphore>,
+    bytes: u32,
+) -> Result<i64, ErrorCode> {
+    const UNKNOWN: Result<i64, ErrorCode> = Err(ErrorCode::REQUEST_TIMED_OUT);
+    if let Ok(outcome) = deadline.limit(&mut outcome).await {
+        return outcome.unwrap_or(UNKNOWN);
+    }
+
+    tokio::select! {
+        outcome = &mut outcome => outcome.unwrap_or(UNKNOWN),
+        share = memory.acquire_many_owned(bytes) => {
+            tokio::spawn(outcome.map(|_| drop(share)));
+            UNKNOWN
+        }
+    }
 }

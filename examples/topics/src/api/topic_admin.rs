@@ -6,13 +6,14 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use tokio::time::Instant;
 
+use super::configs;
 use crate::broker::Broker;
 use crate::metadata::config::{self, Overrides};
 use crate::metadata::{Change, Refusal, refuse};
 use crate::protocol::{
     CreatableTopic, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
-    CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, DeletionResult, ErrorCode,
-    TopicResult,
+    CreateTopicsResponse, CreatedConfig, DeletableTopic, DeleteTopicsRequest, DeleteTopicsResponse,
+    DeletedTopic, DescribedConfig, ErrorCode, TopicResult,
 };
 
 /// The number of topics that one request changes at once.
@@ -28,7 +29,29 @@ pub(super) async fn create_topics(
     let changes = request.topics.iter().map(|topic| (topic.name.clone(), creation(broker, topic)));
     let mut topics = change_all(broker, changes.collect(), request.validate_only).await;
     wait_for_leaders(broker, &mut topics, request.timeout_ms).await;
+
+    let requested: BTreeMap<_, _> =
+        request.topics.iter().map(|topic| (&topic.name, topic)).collect();
+    for result in topics.iter_mut().filter(|result| result.error_code == ErrorCode::NONE) {
+        describe_created(broker, requested[&result.name], result);
+    }
     CreateTopicsResponse { throttle_time_ms: 0, topics }
+}
+
+fn describe_created(broker: &Broker, topic: &CreatableTopic, result: &mut TopicResult) {
+    let Ok(Change::Create { partitions, overrides, .. }) = creation(broker, topic) else { return };
+    let convert = |DescribedConfig { name, value, config_source, .. }| CreatedConfig {
+        name,
+        value,
+        config_source,
+        ..Default::default()
+    };
+
+    result.topic_id =
+        broker.topics().get(&topic.name).map_or(0, |topic| topic.id(broker.cluster_bits()));
+    result.num_partitions = partitions;
+    result.replication_factor = broker.replicas().try_into().unwrap_or(-1);
+    result.configs = configs::with_defaults(broker, &overrides).into_iter().map(convert).collect();
 }
 
 /// Adds partitions, and waits for their leaders.
@@ -52,11 +75,43 @@ pub(super) async fn delete_topics(
     broker: &Broker,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let changes = request.topic_names.into_iter().map(|name| (name, Ok(Change::Delete)));
-    let results = change_all(broker, changes.collect(), false).await.into_iter();
-    let topics =
-        results.map(|TopicResult { name, error_code, .. }| DeletionResult { name, error_code });
-    DeleteTopicsResponse { throttle_time_ms: 0, topics: topics.collect() }
+    let current = broker.confirmed_topics().await;
+    let cluster = broker.cluster_bits();
+    let existing = current.iter().flat_map(|topics| topics.iter());
+    let names: BTreeMap<_, _> = existing.map(|(name, topic)| (topic.id(cluster), name)).collect();
+    let name_of = |topic: &DeletableTopic| match (&current, &topic.name, topic.topic_id) {
+        (Err(refusal), ..) => Err(refusal.clone()),
+        (_, Some(name), 0) => Ok(name.clone()),
+        (_, None, id @ 1..) => match names.get(&id) {
+            Some(name) => Ok((*name).to_owned()),
+            None => refuse(ErrorCode::UNKNOWN_TOPIC_ID, "no topic has this id"),
+        },
+        _ => refuse(ErrorCode::INVALID_REQUEST, "give either a topic's name or its id"),
+    };
+
+    let mut topics = Vec::new();
+    let mut changes = Vec::new();
+    let by_name = |name| DeletableTopic { name: Some(name), topic_id: 0 };
+    for topic in request.topic_names.into_iter().map(by_name).chain(request.topics) {
+        match name_of(&topic) {
+            Ok(name) => changes.push((name, Ok(Change::Delete))),
+            Err(Refusal { code, message }) => topics.push(DeletedTopic {
+                name: topic.name,
+                topic_id: topic.topic_id,
+                error_code: code,
+                error_message: Some(message),
+            }),
+        }
+    }
+
+    for TopicResult { name, error_code, error_message, .. } in
+        change_all(broker, changes, false).await
+    {
+        let topic = current.as_ref().ok().and_then(|topics| topics.get(&name));
+        let topic_id = topic.map_or(0, |topic| topic.id(cluster));
+        topics.push(DeletedTopic { name: Some(name), topic_id, error_code, error_message });
+    }
+    DeleteTopicsResponse { throttle_time_ms: 0, topics }
 }
 
 fn creation(broker: &Broker, topic: &CreatableTopic) -> Result<Change, Refusal> {
@@ -109,9 +164,12 @@ async fn change_all(
     let results = stream::iter(distinct).map(|(name, change)| async move {
         match async { broker.change(&name, change?, only_checks).await }.await {
             Ok(()) => TopicResult { name, ..Default::default() },
-            Err(Refusal { code, message }) => {
-                TopicResult { name, error_code: code, error_message: Some(message) }
-            }
+            Err(Refusal { code, message }) => TopicResult {
+                name,
+                error_code: code,
+                error_message: Some(message),
+                ..Default::default()
+            },
         }
     });
     results.buffered(CHANGES_MAX).collect().await

@@ -7,7 +7,7 @@
 //! - A partition's group is created only after the metadata lists it, and no id is listed twice.
 //!   So a group that exists, and is missing from a later linearizable read, is garbage for good.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -15,7 +15,8 @@ use paxos::{GroupError, GroupId};
 use tokio::time::timeout;
 
 use super::Broker;
-use crate::metadata::{Change, Refusal, Topics};
+use crate::metadata::{Action, Change, EPOCHS_LEVEL, Refusal, Topics};
+use crate::timeline::Timeline;
 use crate::{coordinator, partition};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ fn unavailable(refusal: Refusal) -> GroupError {
 impl Broker {
     pub(super) async fn control(self) {
         self.host().restored().await;
-        let mut changes = self.0.topics.subscribe();
+        let mut changes = self.watch_topics();
         loop {
             match self.reconcile().await {
                 Ok(()) => {}
@@ -50,6 +51,8 @@ impl Broker {
 
         let mut placements = host.placements();
         let topics = self.confirmed_topics().await.map_err(unavailable)?;
+        self.begin_epochs(&topics).await.map_err(unavailable)?;
+
         let listed: BTreeSet<_> = topics.groups().map(|group| host.current_id(group)).collect();
         // A group that was recovered meanwhile is listed under its successor's id.
         placements.retain(|placement| {
@@ -72,6 +75,19 @@ impl Broker {
         // A drained broker may be about to leave.
         if !self.has_draining_broker() {
             host.rebalance().await?;
+        }
+        Ok(())
+    }
+
+    /// Gives new epochs to the partitions that were restored or recovered, or predate the level.
+    async fn begin_epochs(&self, topics: &Topics) -> Result<(), Refusal> {
+        let due: BTreeMap<_, _> = topics
+            .groups()
+            .filter_map(|group| Some((group, Timeline::current(self.host(), group)?)))
+            .filter(|(group, timeline)| topics.epochs().is_due(*group, *timeline))
+            .collect();
+        if !due.is_empty() && self.host().level() >= EPOCHS_LEVEL {
+            self.execute(Action::BeginEpochs(due)).await?;
         }
         Ok(())
     }

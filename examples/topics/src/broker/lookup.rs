@@ -11,6 +11,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use paxos::{Consistency, GroupId, Slot};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Broker;
@@ -46,6 +47,11 @@ impl Broker {
         Arc::clone(&self.0.topics.borrow())
     }
 
+    /// Watches this broker's copy of the topics.
+    pub(crate) fn watch_topics(&self) -> watch::Receiver<Arc<Topics>> {
+        self.0.topics.subscribe()
+    }
+
     /// Returns the topics with every change made before the call, or `None` without a quorum.
     pub async fn current_topics(&self) -> Option<Arc<Topics>> {
         if self.freshness().failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
@@ -78,10 +84,14 @@ impl Broker {
         topic: &str,
         index: i32,
     ) -> Result<(GroupId, LogConfig), ErrorCode> {
-        let find =
-            |topics: &Topics| Some((topics.group(topic, index)?, topics.get(topic)?.log_config()));
-        let has_lease = self.freshness().lease_end > Some(Instant::now());
-        if has_lease && let Some(found) = find(&self.topics()) {
+        let find = |topics: &Topics| {
+            let group = topics.group(topic, index)?;
+            let epoch = topics.epochs().last(group);
+            Some((group, LogConfig { epoch, ..topics.get(topic)?.log_config() }))
+        };
+        if self.has_lease()
+            && let Some(found) = find(&self.topics())
+        {
             return Ok(found);
         }
 
@@ -184,11 +194,15 @@ impl Broker {
         freshness.settled_version = freshness.settled_version.max(version);
     }
 
+    pub(super) fn has_lease(&self) -> bool {
+        self.freshness().lease_end > Some(Instant::now())
+    }
+
     fn freshness(&self) -> MutexGuard<'_, Freshness> {
         self.0.freshness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn execute(&self, action: Action) -> Result<i64, Refusal> {
+    pub(super) async fn execute(&self, action: Action) -> Result<i64, Refusal> {
         let Some(cluster) = self.0.metadata.cluster() else {
             return refuse(ErrorCode::REQUEST_TIMED_OUT, "this broker has not joined its cluster");
         };

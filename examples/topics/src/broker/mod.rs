@@ -1,18 +1,23 @@
 //! One broker: a host with the metadata, and its share of the partitions.
 
+mod balance;
 mod controller;
+mod in_sync;
 mod lookup;
 mod metrics;
 mod peers;
 
+use std::path::{self, Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use paxos::settings::Codec;
-use paxos::{AppNode, HostService, Kinds, ServiceError, Settings};
-use tokio::sync::watch;
+use paxos::{AppNode, ClusterId, HostService, Kinds, ServiceError, Settings};
+use tokio::sync::{Semaphore, watch};
 
+pub use self::balance::spread_leaders;
+pub(crate) use self::in_sync::Lagging;
 use self::lookup::Freshness;
 pub use self::metrics::Traffic;
 pub use self::peers::Address;
@@ -22,6 +27,8 @@ use crate::partition::{PartitionOptions, Partitions};
 
 /// A batch of the log must hold the largest batch of records.
 const LOG_BATCH_BYTES: usize = 2 << 20;
+/// The most bytes of batches that are still queued after their requests have timed out.
+const OVERDUE_BYTES_MAX: usize = 32 << 20;
 
 /// The settings of a broker, besides those of its host.
 #[derive(Clone, Debug)]
@@ -49,6 +56,8 @@ struct Inner {
     options: Options,
     group_replicas: usize,
     zone: Option<String>,
+    dir: PathBuf,
+    overdue_memory: Arc<Semaphore>,
     metadata: AppNode<Metadata>,
     host: HostService,
     partitions: Partitions,
@@ -66,6 +75,7 @@ impl Broker {
         settings.config.batch_bytes_max = settings.config.batch_bytes_max.max(LOG_BATCH_BYTES);
         let group_replicas = settings.group_replicas;
         let zone = settings.zone.clone();
+        let dir = settings.dir.clone().unwrap_or_default();
 
         let partitions = Partitions::new(options.partitions);
         let kinds = coordinator::register(partitions.register(Kinds::new()));
@@ -78,6 +88,8 @@ impl Broker {
             options,
             group_replicas,
             zone,
+            dir: path::absolute(&dir).unwrap_or(dir),
+            overdue_memory: Arc::new(Semaphore::new(OVERDUE_BYTES_MAX)),
             metadata,
             host,
             partitions,
@@ -120,6 +132,19 @@ impl Broker {
         self.0.metadata.cluster().map(|cluster| cluster.to_string())
     }
 
+    /// Returns the cluster's id as a number, or 0 until this broker is a member.
+    pub(crate) fn cluster_bits(&self) -> u128 {
+        self.0.metadata.cluster().map_or(0, ClusterId::bits)
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.0.dir
+    }
+
+    pub(crate) fn overdue_memory(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.0.overdue_memory)
+    }
+
     /// Returns the number of replicas that a new partition gets.
     pub fn replicas(&self) -> usize {
         let hosts = self.host().hosts().map_or(1, |hosts| hosts.members().count());
@@ -131,6 +156,7 @@ impl Broker {
         self.spawn(self.clone().renew_lease());
         self.spawn(self.clone().keep_settling());
         self.spawn(self.clone().keep_reporting());
+        self.spawn(self.clone().balance_leaders());
         self.spawn(coordinator::run(self.clone()));
 
         let broker = self.clone();

@@ -1,5 +1,6 @@
 //! The client addresses of the brokers, which travel by gossip.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
@@ -12,6 +13,7 @@ use tokio::time::sleep;
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::Broker;
+use super::in_sync::{Lagging, Scanner};
 use crate::coordinator;
 use crate::metadata::Format;
 use crate::partition::lock;
@@ -63,7 +65,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// A broker's load report. Later releases may append fields.
+/// A broker's load report. [`Lagging`] follows it, except in release 0.3. Later releases may append more.
 #[derive(Debug, Deserialize, Serialize)]
 struct Report {
     format: Format,
@@ -102,6 +104,15 @@ impl Broker {
         self.brokers().into_iter().find(|broker| broker.node_id == leader)
     }
 
+    /// Returns the replicas that are not in sync, for each broker that reports them.
+    pub(crate) fn lagging(&self) -> BTreeMap<i32, Lagging> {
+        let decode = |host: &HostInfo| {
+            let (_, lagging): (Report, _) = postcard::from_bytes(&host.load).ok()?;
+            Some((host.id.number().into(), lagging))
+        };
+        self.host().gossip().iter().filter_map(decode).collect()
+    }
+
     pub(super) fn has_draining_broker(&self) -> bool {
         self.host().gossip().iter().filter_map(Report::of).any(|report| report.is_draining)
     }
@@ -113,6 +124,7 @@ impl Broker {
 
     /// Publishes this broker's address, problems and metrics.
     pub(super) async fn keep_reporting(self) {
+        let mut scanner = Scanner::default();
         loop {
             let report = Report {
                 format: Format::V1,
@@ -121,6 +133,7 @@ impl Broker {
                 is_draining: self.host().host().is_some_and(Host::is_draining),
                 is_disk_low: self.host().is_disk_low(),
             };
+            let report = (report, scanner.lagging(&self));
             let report = postcard::to_stdvec(&report).expect("a report can be encoded");
             self.host().publish_load(report.into());
 

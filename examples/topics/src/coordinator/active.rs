@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
-use paxos::{ClientError, Consistency, Group, Rejection, Slot};
+use paxos::{App as _, ClientError, Consistency, Group, Rejection, Slot};
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use super::additions::Progress;
 use super::{
     Caller, Change, Command, ConsumerGroups, Join, Leadership, Membership, Phase, Stage, Timers,
     lock,
 };
+use crate::metadata::Topics;
 use crate::protocol::{ErrorCode, JoinGroupResponse};
 
 /// How often a waiting request restarts its member's session timer. It also looks at the group, in
@@ -25,6 +27,8 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 const SIGNALS: usize = 256;
 /// The most ids that are issued but have not joined. The owner of a forgotten one asks again.
 const PENDING_IDS_MAX: NonZeroUsize = NonZeroUsize::new(8192).expect("it is not zero");
+/// How long after its last request a member of a lost group may still try to commit.
+const ORPHAN_GUARD: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Active {
@@ -35,6 +39,9 @@ pub(crate) struct Active {
     timers: Arc<Mutex<Timers>>,
     pending_ids: Mutex<LruCache<String, ()>>,
     signals: Vec<Notify>,
+    /// When a member last called each group that does not exist.
+    orphans: Mutex<LruCache<String, Instant>>,
+    pub(super) added: Progress,
 }
 
 impl Active {
@@ -49,6 +56,8 @@ impl Active {
             lifetime,
             timers: Arc::default(),
             pending_ids: Mutex::new(LruCache::new(PENDING_IDS_MAX)),
+            orphans: Mutex::new(LruCache::new(PENDING_IDS_MAX)),
+            added: Progress::default(),
             signals: (0..SIGNALS).map(|_| Notify::new()).collect(),
         }
     }
@@ -70,6 +79,7 @@ impl Active {
         &self,
         group: &str,
         mut join: Join,
+        topics: Arc<Topics>,
     ) -> Result<JoinGroupResponse, ErrorCode> {
         join.is_new |= lock(&self.pending_ids).pop(&join.member_id).is_some();
         let caller = Caller {
@@ -77,6 +87,11 @@ impl Active {
             instance_id: join.profile.instance_id.clone(),
             generation: -1,
         };
+
+        // A static member would get its old assignment back, and never notice what that lacks.
+        if join.is_new && caller.instance_id.is_some() {
+            self.rebalance_if_incomplete(group, topics).await?;
+        }
 
         loop {
             self.touch(group, &caller);
@@ -86,6 +101,48 @@ impl Active {
                 outcome => return outcome,
             }
         }
+    }
+
+    async fn rebalance_if_incomplete(
+        &self,
+        group: &str,
+        topics: Arc<Topics>,
+    ) -> Result<(), ErrorCode> {
+        let name = group.to_owned();
+        let is_incomplete = self.read(move |state| {
+            state.membership(&name).is_some_and(|group| group.misses_partitions(&topics))
+        });
+        if !is_incomplete.await? {
+            return Ok(());
+        }
+
+        match self.change(group, Change::Rebalance).await {
+            Err(ErrorCode::UNSUPPORTED_VERSION) => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    pub(crate) async fn leave(&self, group: &str, caller: &Caller) -> Result<(), ErrorCode> {
+        if lock(&self.pending_ids).pop(&caller.member_id).is_some() {
+            return Ok(());
+        }
+        let member_id = self.read_as(group, caller, Membership::identify).await?;
+        self.change(group, Change::Leave(member_id)).await
+    }
+
+    /// Refuses a commit to a group that a restore has lost while its members run. Some clients
+    /// send their old positions once more without a generation, as an operator's tool would.
+    pub(crate) async fn check_not_orphaned(
+        &self,
+        group: &str,
+        caller: &Caller,
+    ) -> Result<(), ErrorCode> {
+        let has_orphans =
+            lock(&self.orphans).peek(group).is_some_and(|at| at.elapsed() < ORPHAN_GUARD);
+        if caller.generation >= 0 || has_orphans {
+            self.read_as(group, caller, |_, _| Ok(())).await?;
+        }
+        Ok(())
     }
 
     /// Stores the assignments if the caller is the group's leader, and waits for the caller's own.
@@ -130,7 +187,17 @@ impl Active {
         self.execute(Command::Delete(self.leadership, group.to_owned())).await.map(drop)
     }
 
+    /// Returns false while an upgrade has yet to raise the level for this command.
+    pub(super) fn supports(&self, command: &Command) -> Result<bool, ErrorCode> {
+        let needed = ConsumerGroups::level_of(command);
+        let node = || self.group.node().ok_or(ErrorCode::NOT_COORDINATOR);
+        Ok(needed == 0 || node()?.status().level.machine >= needed)
+    }
+
     pub(super) async fn execute(&self, command: Command) -> Result<Option<Stage>, ErrorCode> {
+        if !self.supports(&command)? {
+            return Err(ErrorCode::UNSUPPORTED_VERSION);
+        }
         self.while_leading(self.group.execute(command)).await?
     }
 
@@ -177,9 +244,13 @@ impl Active {
     ) -> Result<R, ErrorCode> {
         self.touch(group, caller);
 
-        let group = group.to_owned();
+        let was_member = caller.generation >= 0;
+        let name = group.to_owned();
         let caller = caller.clone();
-        let answer = self.read(move |state| Some(read(state.membership(&group)?, &caller))).await?;
+        let answer = self.read(move |state| Some(read(state.membership(&name)?, &caller))).await?;
+        if answer.is_none() && was_member {
+            lock(&self.orphans).put(group.to_owned(), Instant::now());
+        }
         answer.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?
     }
 

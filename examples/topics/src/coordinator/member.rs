@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::subscribed_topics;
+use crate::protocol::{ByTopic, assigned_partitions, subscribed_topics};
 
 /// The estimated memory of a member, apart from its strings and metadata.
 const MEMBER_BYTES: usize = 1024;
@@ -74,6 +74,11 @@ pub(super) struct Member {
 }
 
 impl Member {
+    /// Returns its partitions, or `None` while it waits for them or if it is no consumer.
+    pub(super) fn partitions(&self) -> Option<Vec<ByTopic<i32>>> {
+        assigned_partitions(self.assignment.clone()?).ok()
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.profile.bytes() + self.assignment.as_ref().map_or(0, Bytes::len)
     }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::{MEMBERS_MAX, Room};
 use super::member::{Caller, Member, Profile};
+use crate::metadata::Topics;
 use crate::protocol::{
     DescribedGroup, DescribedMember, ErrorCode, JoinGroupMember, JoinGroupResponse,
 };
@@ -71,6 +72,11 @@ impl Membership {
         &self.protocol_type
     }
 
+    /// Returns Kafka's name for the phase.
+    pub fn state(&self) -> String {
+        format!("{:?}", self.phase)
+    }
+
     /// Answers a heartbeat.
     pub fn heartbeat(&self, caller: &Caller) -> Result<(), ErrorCode> {
         self.current_member(caller)?;
@@ -93,6 +99,7 @@ impl Membership {
         });
         Ok(Some(JoinGroupResponse {
             generation_id: self.generation,
+            protocol_type: Some(self.protocol_type.clone()),
             protocol_name: self.protocol.clone(),
             leader: self.leader.clone(),
             member_id: caller.member_id.clone(),
@@ -128,8 +135,7 @@ impl Membership {
         });
 
         DescribedGroup {
-            // The phases have Kafka's names.
-            state: format!("{:?}", self.phase),
+            state: self.state(),
             protocol_type: self.protocol_type.clone(),
             protocol_name: if is_stable { self.protocol.clone() } else { String::new() },
             members: members.collect(),
@@ -142,9 +148,60 @@ impl Membership {
     }
 
     pub(super) fn subscribes_to_any(&self, topics: &BTreeSet<String>) -> bool {
+        !self.subscriptions().is_disjoint(topics)
+    }
+
+    pub(super) fn subscriptions(&self) -> BTreeSet<String> {
         let profiles = self.members.values().map(|member| &member.profile);
-        let mut subscriptions = profiles.filter_map(|profile| profile.topics(&self.protocol));
-        subscriptions.any(|subscription| !subscription.is_disjoint(topics))
+        profiles.filter_map(|profile| profile.topics(&self.protocol)).flatten().collect()
+    }
+
+    /// Returns the assigned partitions of each topic, or `None` if some member's are not known.
+    pub(super) fn assigned(&self) -> Option<BTreeMap<String, BTreeSet<i32>>> {
+        let mut assigned = BTreeMap::<_, BTreeSet<_>>::new();
+        for member in self.members.values() {
+            for topic in member.partitions()? {
+                assigned.entry(topic.name).or_default().extend(topic.partitions);
+            }
+        }
+        Some(assigned)
+    }
+
+    /// Returns whether the members are consumers, and none has some partition that they subscribe to.
+    pub(super) fn misses_partitions(&self, topics: &Topics) -> bool {
+        let Some(assigned) = self.assigned().filter(|_| self.has_consumers()) else { return false };
+        self.subscriptions().iter().any(|name| {
+            let existing = topics.get(name).map_or(0, |topic| topic.partitions.len());
+            assigned.get(name).map_or(0, BTreeSet::len) < existing
+        })
+    }
+
+    pub(super) fn has_consumers(&self) -> bool {
+        !self.is_empty() && self.protocol_type == "consumer"
+    }
+
+    /// Returns the topics whose offsets must stay. Fails if the members do not name theirs.
+    pub(crate) fn topics_in_use(&self) -> Result<BTreeSet<String>, ErrorCode> {
+        let names_topics = |member: &Member| member.profile.topics(&self.protocol).is_some();
+        if self.is_empty() || self.has_consumers() && self.members.values().all(names_topics) {
+            return Ok(self.subscriptions());
+        }
+        Err(ErrorCode::NON_EMPTY_GROUP)
+    }
+
+    /// Returns the id of a member that is to leave. An operator names only a static one's instance.
+    pub(super) fn identify(&self, caller: &Caller) -> Result<String, ErrorCode> {
+        let instance_id = caller.instance_id.as_deref();
+        let named = instance_id.filter(|_| caller.member_id.is_empty());
+        let member_id = named.and_then(|id| self.id_of_instance(id)).unwrap_or(&caller.member_id);
+        self.member(member_id, instance_id).map(|_| member_id.to_owned())
+    }
+
+    /// Makes the members, if there are any, join again.
+    pub(super) fn request_rebalance(&mut self) {
+        if !self.is_empty() {
+            self.rebalance();
+        }
     }
 
     pub(super) fn awaits_assignment_from(&self, member_id: &str) -> bool {

@@ -4,6 +4,7 @@
 //! stopped. Only the timers are its own. docs/consumer-groups.md in this package has the rules.
 
 mod active;
+mod additions;
 pub mod limits;
 mod member;
 mod membership;
@@ -19,7 +20,9 @@ use paxos::{GroupId, HostService, Kinds};
 pub(crate) use self::active::Active;
 pub use self::member::{Caller, Profile};
 pub use self::membership::{Join, Membership, Phase, Stage};
-pub use self::state::{Change, Command, ConsumerGroups, Leadership, Position, Rewind};
+pub use self::state::{
+    Addition, Change, Command, ConsumerGroups, Leadership, Origin, Position, Rewind,
+};
 pub use self::tasks::run;
 pub use self::timers::Timers;
 use crate::protocol::ErrorCode;

@@ -7,6 +7,7 @@
 //!   commands, after their clients have retried elsewhere.
 //! - All offsets of a partition belong to its entry in `timelines`. Only [`Command::Rewind`] changes
 //!   that entry, and until then a later timeline can neither read nor write them.
+//! - From level 1, no member keeps a position from before [`Command::Add`] in an added partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +17,14 @@ use bytes::Bytes;
 use paxos::{App, Context, GroupId};
 use serde::{Deserialize, Serialize};
 
-use super::limits::{GROUPS_MAX, Room};
+use super::limits::{GROUPS_MAX, Room, STATE_BYTES_MAX};
 use super::member::{Caller, Member};
 use super::membership::{Join, Membership, Stage};
 use crate::protocol::ErrorCode;
 use crate::timeline::Timeline;
 
+/// The level of the commands that release 0.3 lacks.
+const ADMINISTRATION_LEVEL: u32 = 1;
 /// The estimated memory of a group with its names, and of an offset without its metadata.
 const GROUP_BYTES: usize = 1024;
 const OFFSET_BYTES: usize = 96;
@@ -59,6 +62,28 @@ pub struct Rewind {
     pub offset: i64,
 }
 
+/// How a topic came by new partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    /// It is the first of its name.
+    Created,
+    /// It has the name of a deleted topic.
+    Recreated,
+    /// It had others before.
+    Grown,
+}
+
+/// The new partitions of one topic.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Addition {
+    /// The topic's name.
+    pub topic: String,
+    /// How it came by them.
+    pub origin: Origin,
+    /// The index, the group and the timeline of each.
+    pub partitions: Vec<(i32, GroupId, Timeline)>,
+}
+
 /// A change of the state. Variants are stored by number, so add new ones at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
@@ -76,6 +101,8 @@ pub enum Command {
     Rewind(BTreeMap<GroupId, Rewind>),
     /// Records the timelines of new partitions, which members may read before anyone commits.
     Track(BTreeMap<GroupId, Timeline>),
+    /// Like `Track`, and makes the groups that subscribe to these partitions read them whole.
+    Add(Vec<Addition>),
 }
 
 /// A change of one group. Variants are stored by number, so add new ones at the end.
@@ -96,6 +123,10 @@ pub enum Change {
         /// The stage that has outlasted the rebalance timeout.
         overdue: Option<Stage>,
     },
+    /// Makes the members join again.
+    Rebalance,
+    /// Drops the offsets of these topics' partitions, unless a member subscribes to one.
+    DeleteOffsets(BTreeMap<String, BTreeSet<GroupId>>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -111,7 +142,7 @@ struct ConsumerGroup {
     offsets: BTreeMap<GroupId, Committed>,
     /// The log time of its last rebalance or restore. Retention counts from no earlier than this.
     active_at: Duration,
-    /// Whether no member has joined since a restore.
+    /// Whether no member has joined since a restore, or since one of its topics was recreated.
     is_restored: bool,
 }
 
@@ -134,6 +165,52 @@ impl ConsumerGroup {
         self.membership.clear();
         self.active_at = now;
         self.is_restored = true;
+    }
+
+    /// Reacts to new partitions, and stores at most `offsets_left` offsets for them.
+    fn add(&mut self, additions: &[Addition], offsets_left: &mut usize, now: Duration) {
+        let subscriptions = self.membership.subscriptions();
+        let assigned = self.membership.assigned();
+
+        for Addition { topic, origin, partitions } in additions {
+            if !subscriptions.contains(topic) {
+                continue;
+            }
+
+            // What a member already holds is a deleted partition of the same name. During a
+            // rebalance that is not known, and cooperative members keep their positions.
+            let is_held = assigned.as_ref().map_or(*origin == Origin::Recreated, |assigned| {
+                let held = assigned.get(topic);
+                held.is_some_and(|held| partitions.iter().any(|(index, ..)| held.contains(index)))
+            });
+            if is_held {
+                self.restart(now);
+            } else if *origin == Origin::Created {
+                continue;
+            }
+            self.membership.request_rebalance();
+
+            // With `auto.offset.reset=latest`, members would skip what is written until they start.
+            for (_, partition, _) in partitions.iter().take(*offsets_left) {
+                self.offsets
+                    .insert(*partition, Committed { position: Position::default(), at: now });
+                *offsets_left -= 1;
+            }
+        }
+    }
+
+    fn delete_offsets(
+        &mut self,
+        topics: &BTreeMap<String, BTreeSet<GroupId>>,
+    ) -> Result<(), ErrorCode> {
+        if self.membership.topics_in_use()?.iter().any(|topic| topics.contains_key(topic)) {
+            return Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
+        }
+
+        for partition in topics.values().flatten() {
+            self.offsets.remove(partition);
+        }
+        Ok(())
     }
 
     /// Returns whether a position may come from a member that a restore removed. Some clients
@@ -176,6 +253,7 @@ impl App for ConsumerGroups {
             Command::Expire(retention) => self.expire(retention, now),
             Command::Forget(partitions) => self.forget(&partitions),
             Command::Rewind(rewinds) => self.rewind(rewinds, now),
+            Command::Add(additions) => self.add(additions, now),
             Command::Track(timelines) => {
                 for (partition, timeline) in timelines {
                     self.timelines.entry(partition).or_insert(timeline);
@@ -183,6 +261,18 @@ impl App for ConsumerGroups {
             }
         }
         Ok(None)
+    }
+
+    fn level(&self) -> u32 {
+        ADMINISTRATION_LEVEL
+    }
+
+    fn level_of(command: &Command) -> u32 {
+        let is_new = matches!(
+            command,
+            Command::Add(_) | Command::Group(_, _, Change::Rebalance | Change::DeleteOffsets(_))
+        );
+        if is_new { ADMINISTRATION_LEVEL } else { 0 }
     }
 
     fn fork(&self) -> Option<Self> {
@@ -281,6 +371,11 @@ impl ConsumerGroups {
                 group.membership.check_commit(&caller)?;
                 self.commit(group, positions, room, now)
             }
+            Change::Rebalance => {
+                group.membership.request_rebalance();
+                Ok(())
+            }
+            Change::DeleteOffsets(topics) => group.delete_offsets(&topics),
             Change::TimeOut { expired, overdue } => {
                 group.membership.time_out(&expired, overdue);
                 Ok(())
@@ -336,6 +431,23 @@ impl ConsumerGroups {
                 group.offsets.retain(|_, committed| now.saturating_sub(committed.at) < retention);
             }
             !group.offsets.is_empty() || idle < retention.min(UNUSED_GROUP_RETENTION)
+        });
+    }
+
+    fn add(&mut self, mut additions: Vec<Addition>, now: Duration) {
+        // A repetition must not disturb the members that have joined since.
+        for Addition { partitions, .. } in &mut additions {
+            partitions.retain(|(_, partition, _)| !self.timelines.contains_key(partition));
+            self.timelines.extend(partitions.iter().map(|(_, id, timeline)| (*id, *timeline)));
+        }
+        additions.retain(|addition| !addition.partitions.is_empty());
+
+        let mut offsets_left = STATE_BYTES_MAX.saturating_sub(self.bytes) / OFFSET_BYTES;
+        self.retain_groups(|group| {
+            if group.membership.has_consumers() {
+                group.add(&additions, &mut offsets_left, now);
+            }
+            true
         });
     }
 

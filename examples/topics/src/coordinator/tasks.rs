@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use paxos::service::LeaderTask;
 use paxos::{Group, GroupId, HostService, Problem};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Active, Command, ConsumerGroups, GROUP, Leadership, Rewind, lock};
 use crate::broker::Broker;
@@ -132,32 +132,24 @@ async fn expire_offsets(active: &Active, retention: Duration) {
 
 /// Keeps up with the partitions that are created, deleted, restored or recovered.
 async fn follow_partitions(active: &Active, broker: &Broker) {
+    let mut changes = broker.watch_topics();
     loop {
         // Whatever fails is found again in the next round.
         let _ = update_partitions(active, broker).await;
-        sleep(CLEANUP_INTERVAL).await;
+        let _ = timeout(CLEANUP_INTERVAL, changes.changed()).await;
     }
 }
 
 async fn update_partitions(active: &Active, broker: &Broker) -> Result<(), ErrorCode> {
     let timelines = active.read_local(|state| state.timelines().clone()).await?;
     let topics = broker.topics();
+    active.add_partitions(broker, &topics).await?;
 
     let rewinds = find_rewinds(broker.host(), &timelines, &topics).await;
     let partitions = rewinds.len();
     if partitions > 0 {
         active.execute(Command::Rewind(rewinds)).await?;
         tracing::info!(partitions, "committed offsets were limited to the restored records");
-    }
-
-    let created: BTreeMap<_, _> = topic_names(&topics)
-        .into_keys()
-        .filter(|partition| !timelines.contains_key(partition))
-        .filter_map(|partition| Some((partition, Timeline::current(broker.host(), partition)?)))
-        .take(PARTITIONS_MAX)
-        .collect();
-    if !created.is_empty() {
-        active.execute(Command::Track(created)).await?;
     }
 
     // The current topics are read after the timelines, so a partition that they lack is not new.

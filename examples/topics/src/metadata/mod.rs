@@ -6,17 +6,23 @@
 //! - Producer ids only grow, and differ from those of the cluster that this one was restored from.
 
 pub mod config;
+mod epochs;
 mod topics;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use paxos::{App, Context};
+use paxos::{App, Context, GroupId};
 use serde::{Deserialize, Serialize};
 
+pub use self::epochs::{Epoch, Epochs};
 pub use self::topics::{Change, NAME_BYTES_MAX, Topic, Topics, check_name};
 use crate::protocol::ErrorCode;
+use crate::timeline::Timeline;
 
+/// The level from which partitions have leader epochs.
+pub const EPOCHS_LEVEL: u32 = 1;
 /// The low bits of a producer id, which come from the cluster's id.
 const CLUSTER_BITS: u32 = 20;
 /// The latest time that a producer id follows. It leaves half of the ids for counting.
@@ -69,6 +75,8 @@ pub enum Action {
     Change(String, Change),
     /// Allocates a producer id.
     AddProducer,
+    /// Gives partitions an epoch for their timeline, unless they have one.
+    BeginEpochs(BTreeMap<GroupId, Timeline>),
 }
 
 /// The replicated state.
@@ -85,6 +93,14 @@ impl Metadata {
     /// Returns a copy of the topics that later commands do not affect.
     pub fn topics(&self) -> Arc<Topics> {
         Arc::clone(&self.topics)
+    }
+
+    fn begin_epochs(&mut self, timelines: &BTreeMap<GroupId, Timeline>, cx: &Context) {
+        if cx.level() >= EPOCHS_LEVEL && !timelines.is_empty() {
+            let now = cx.now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            let topics = Arc::make_mut(&mut self.topics);
+            topics.begin_epochs(timelines, now.as_millis() as u64, self.last_producer + 1);
+        }
     }
 
     /// A counter alone would repeat the ids that were allocated after a backup. The time prevents
@@ -118,11 +134,24 @@ impl App for Metadata {
                         "the topic is still being deleted; try again",
                     );
                 }
-                Arc::make_mut(&mut self.topics).apply(name, change, self.last_producer + 1)?;
+
+                let topics = Arc::make_mut(&mut self.topics);
+                let added = topics.apply(name, change, self.last_producer + 1)?.map(GroupId::new);
+                let timelines = added.map(|group| (group, Timeline::first(command.cluster, group)));
+                self.begin_epochs(&timelines.collect(), cx);
             }
+            Action::BeginEpochs(timelines) => self.begin_epochs(&timelines, cx),
             Action::AddProducer => self.add_producer(command.cluster, cx.now()),
         }
         Ok(self.last_producer)
+    }
+
+    fn level(&self) -> u32 {
+        EPOCHS_LEVEL
+    }
+
+    fn level_of(command: &Command) -> u32 {
+        if matches!(command.action, Action::BeginEpochs(_)) { EPOCHS_LEVEL } else { 0 }
     }
 
     fn fork(&self) -> Option<Self> {

@@ -1,14 +1,16 @@
 //! The table of topics, and its changes.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use paxos::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::config::Overrides;
-use super::{Refusal, refuse};
+use super::{Epochs, Refusal, first_producer_at, refuse};
 use crate::partition::LogConfig;
 use crate::protocol::ErrorCode;
+use crate::timeline::Timeline;
 
 /// The longest name of a topic, as in Kafka.
 pub const NAME_BYTES_MAX: usize = 249;
@@ -69,11 +71,17 @@ pub struct Topic {
     pub partitions: Vec<GroupId>,
     /// The settings that were given for it.
     pub overrides: Overrides,
-    /// Producers with lower ids may have written to an earlier topic of this name.
+    /// Producers with lower ids may have written records that a deletion or a restore has removed.
     inherited_producers_below: i64,
 }
 
 impl Topic {
+    /// Returns its id, which changes when it is recreated or restored. Without that, librdkafka
+    /// would not accept that it has fewer partitions.
+    pub fn id(&self, cluster: u128) -> u128 {
+        cluster << 64 | u128::from(self.partitions[0].number())
+    }
+
     /// Returns the settings of its partitions.
     pub fn log_config(&self) -> LogConfig {
         let inherited_producers_below = self.inherited_producers_below;
@@ -98,6 +106,8 @@ pub struct Topics {
     /// The newest deletion that was evicted. It stands for every name that is not listed.
     evicted: Deletion,
     by_name: BTreeMap<String, Topic>,
+    #[serde(default, skip_serializing_if = "Epochs::is_unused")]
+    epochs: Epochs,
 }
 
 impl Topics {
@@ -130,6 +140,16 @@ impl Topics {
     /// Returns the groups of all partitions.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.by_name.values().flat_map(|topic| &topic.partitions).copied()
+    }
+
+    /// Returns the partitions' leader epochs.
+    pub fn epochs(&self) -> &Epochs {
+        &self.epochs
+    }
+
+    /// Returns whether the cluster may have been restored or recovered at some time.
+    pub fn may_be_restored(&self) -> bool {
+        self.groups_used >= RESTORE_GAP
     }
 
     /// Returns a version at or after the last deletion of this name, or 0 if there was none.
@@ -174,12 +194,14 @@ impl Topics {
         Ok(added)
     }
 
+    /// Makes a change, and returns the ids of the groups that it adds.
     pub(super) fn apply(
         &mut self,
         name: String,
         change: Change,
         next_producer: i64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Range<u64>, Refusal> {
+        let first_added = FIRST_GROUP + self.groups_used;
         let added = self.check(&name, &change)?;
         self.version += 1;
 
@@ -203,16 +225,49 @@ impl Topics {
             }
             Change::Replace(retired) => {
                 if let Some(group) = topic.partitions.iter_mut().find(|group| **group == retired) {
+                    self.epochs.remove(retired);
                     *group = self.allocate_group();
                 }
             }
             Change::Delete => {
+                topic.partitions.iter().for_each(|group| self.epochs.remove(*group));
                 self.record_deletion(name, next_producer);
-                return Ok(());
+                return Ok(Range::default());
             }
         }
         self.by_name.insert(name, topic);
-        Ok(())
+        Ok(first_added..FIRST_GROUP + self.groups_used)
+    }
+
+    /// Begins the epochs that are due among these.
+    ///
+    /// If a partition may lack records that were acknowledged under its name, the existing producers
+    /// may go on at any sequence number. librdkafka would stop for good after a refusal.
+    pub(super) fn begin_epochs(
+        &mut self,
+        timelines: &BTreeMap<GroupId, Timeline>,
+        millis: u64,
+        next_producer: i64,
+    ) {
+        let may_be_restored = self.may_be_restored();
+        let mut due = BTreeMap::new();
+        for topic in self.by_name.values_mut() {
+            for group in &topic.partitions {
+                let Some(timeline) = timelines.get(group) else { continue };
+                if !self.epochs.is_due(*group, *timeline) {
+                    continue;
+                }
+
+                due.insert(*group, *timeline);
+                let bound = &mut topic.inherited_producers_below;
+                if may_be_restored || *bound > 0 || self.epochs.last(*group).is_some() {
+                    *bound = first_producer_at(millis).max(next_producer).max(*bound);
+                }
+            }
+        }
+
+        self.epochs.begin(&due, millis);
+        self.version += 1;
     }
 
     /// Skips the ids that the previous cluster may have allocated after this state. Their records

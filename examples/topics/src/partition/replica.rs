@@ -20,7 +20,7 @@ const FOLLOWER_READ_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) group: GroupId,
-    pub(super) timeline: Timeline,
+    pub(crate) timeline: Timeline,
     client: Client<Partition>,
     pub(super) view: watch::Receiver<View>,
     pub(super) queue: Mutex<Queue>,
@@ -65,6 +65,12 @@ impl Replica {
 
     pub(crate) fn bounds(&self) -> Bounds {
         self.view.borrow().log.bounds
+    }
+
+    /// Returns the first offset whose record a consumer cannot have read during `old`.
+    pub(crate) fn end_of(&self, old: Timeline) -> i64 {
+        let view = self.view.borrow();
+        view.timelines.end_of(old, self.timeline, view.log.bounds.end_offset)
     }
 
     /// Waits until [`Bounds::appended_bytes`] exceeds `bytes`. Returns false if the replica stops
@@ -126,4 +132,13 @@ pub(crate) async fn follower_log(host: &HostService, group: GroupId) -> Option<L
 
     let view = tokio::time::timeout(FOLLOWER_READ_TIMEOUT, read).await.ok()??;
     Some(view.borrow().log.clone())
+}
+
+/// Returns the size of the records in this host's replica, unless that is absent or busy.
+pub(crate) async fn local_bytes(host: &HostService, group: GroupId) -> Option<u64> {
+    let client = host.running_node::<Partition>(host.current_id(group))?.client();
+    let read = client.read(Consistency::AtLeast(Slot::ZERO), ());
+
+    let view = tokio::time::timeout(FOLLOWER_READ_TIMEOUT, read).await.ok()?.ok()?;
+    Some(view.borrow().log.bytes())
 }

@@ -7,10 +7,14 @@ messages! {
     /// Asks for the brokers, and for the partitions of topics.
     struct MetadataRequest {
         /// `None` asks for all topics.
-        topics: Option<Vec<String>>,
+        topics: Option<Vec<WantedTopic>>,
         allow_auto_topic_creation: bool [4..] = true,
-        include_cluster_authorized_operations: bool [8..],
+        include_cluster_authorized_operations: bool [8..=10],
         include_topic_authorized_operations: bool [8..],
+    }
+    struct WantedTopic {
+        topic_id: u128 [10..],
+        name: String,
     }
     struct MetadataResponse {
         throttle_time_ms: i32 [3..],
@@ -18,7 +22,7 @@ messages! {
         cluster_id: Option<String> [2..],
         controller_id: i32 [1..] = -1,
         topics: Vec<MetadataTopic>,
-        cluster_authorized_operations: i32 [8..] = i32::MIN,
+        cluster_authorized_operations: i32 [8..=10] = i32::MIN,
     }
     struct MetadataBroker {
         node_id: i32,
@@ -29,6 +33,7 @@ messages! {
     struct MetadataTopic {
         error_code: ErrorCode,
         name: String,
+        topic_id: u128 [10..],
         is_internal: bool [1..],
         partitions: Vec<MetadataPartition>,
         topic_authorized_operations: i32 [8..] = i32::MIN,
@@ -41,6 +46,26 @@ messages! {
         replica_nodes: Vec<i32>,
         isr_nodes: Vec<i32>,
         offline_replicas: Vec<i32> [5..],
+    }
+
+    /// Asks for the brokers.
+    struct DescribeClusterRequest {
+        include_cluster_authorized_operations: bool,
+    }
+    struct DescribeClusterResponse {
+        throttle_time_ms: i32,
+        error_code: ErrorCode,
+        error_message: Option<String>,
+        cluster_id: String,
+        controller_id: i32 = -1,
+        brokers: Vec<DescribedBroker>,
+        cluster_authorized_operations: i32 = i32::MIN,
+    }
+    struct DescribedBroker {
+        node_id: i32,
+        host: String,
+        port: i32,
+        rack: Option<String>,
     }
 
     /// Creates topics.
@@ -68,22 +93,46 @@ messages! {
         throttle_time_ms: i32,
         topics: Vec<TopicResult>,
     }
+    /// The outcome of creating a topic, or of adding partitions, whose versions end below 5.
     struct TopicResult {
         name: String,
+        topic_id: u128 [7..],
         error_code: ErrorCode,
         error_message: Option<String>,
+        num_partitions: i32 [5..] = -1,
+        replication_factor: i16 [5..] = -1,
+        configs: Vec<CreatedConfig> [5..],
+    }
+    struct CreatedConfig {
+        name: String,
+        value: Option<String>,
+        read_only: bool,
+        config_source: i8 = -1,
+        is_sensitive: bool,
     }
 
     /// Deletes topics.
     struct DeleteTopicsRequest {
-        topic_names: Vec<String>,
+        topics: Vec<DeletableTopic> [6..],
+        topic_names: Vec<String> [..6],
         timeout_ms: i32 = 60_000,
+    }
+    /// Either a name or an id.
+    struct DeletableTopic {
+        name: Option<String>,
+        topic_id: u128,
     }
     struct DeleteTopicsResponse {
         throttle_time_ms: i32,
-        topics: Vec<DeletionResult>,
+        topics: Vec<DeletedTopic>,
     }
-    /// The outcome of deleting a topic or a consumer group.
+    struct DeletedTopic {
+        name: Option<String>,
+        topic_id: u128 [6..],
+        error_code: ErrorCode,
+        error_message: Option<String> [5..],
+    }
+    /// The outcome of deleting a consumer group.
     struct DeletionResult {
         name: String,
         error_code: ErrorCode,
@@ -99,7 +148,10 @@ messages! {
         name: String,
         /// The new total.
         count: i32,
-        assignments: Option<Vec<Vec<i32>>>,
+        assignments: Option<Vec<PartitionAssignment>>,
+    }
+    struct PartitionAssignment {
+        broker_ids: Vec<i32>,
     }
     struct CreatePartitionsResponse {
         throttle_time_ms: i32,
@@ -110,6 +162,7 @@ messages! {
     struct DescribeConfigsRequest {
         resources: Vec<DescribeConfigsResource>,
         include_synonyms: bool,
+        include_documentation: bool [3..],
     }
     struct DescribeConfigsResource {
         resource_type: i8,
@@ -135,11 +188,25 @@ messages! {
         config_source: i8 = -1,
         is_sensitive: bool,
         synonyms: Vec<ConfigSynonym>,
+        /// 0 stands for an unknown type.
+        config_type: i8 [3..],
+        documentation: Option<String> [3..],
     }
     struct ConfigSynonym {
         name: String,
         value: Option<String>,
         source: i8,
+    }
+
+    /// Replaces all settings.
+    struct AlterConfigsRequest {
+        resources: Vec<ConfiguredResource>,
+        validate_only: bool,
+    }
+    struct ConfiguredResource {
+        resource_type: i8,
+        resource_name: String,
+        configs: Vec<CreatableConfig>,
     }
 
     /// Changes individual settings.

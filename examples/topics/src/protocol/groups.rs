@@ -40,6 +40,7 @@ messages! {
         throttle_time_ms: i32 [2..],
         error_code: ErrorCode,
         generation_id: i32 = -1,
+        protocol_type: Option<String> [7..],
         protocol_name: String,
         leader: String,
         member_id: String,
@@ -58,6 +59,8 @@ messages! {
         generation_id: i32,
         member_id: String,
         group_instance_id: Option<String> [3..],
+        protocol_type: Option<String> [5..],
+        protocol_name: Option<String> [5..],
         assignments: Vec<SyncGroupAssignment>,
     }
     struct SyncGroupAssignment {
@@ -67,6 +70,8 @@ messages! {
     struct SyncGroupResponse {
         throttle_time_ms: i32 [1..],
         error_code: ErrorCode,
+        protocol_type: Option<String> [5..],
+        protocol_name: Option<String> [5..],
         assignment: Bytes,
     }
 
@@ -82,13 +87,25 @@ messages! {
         error_code: ErrorCode,
     }
 
-    /// Removes a member from its group.
+    /// Removes members from their group.
     struct LeaveGroupRequest {
         group_id: String,
+        member_id: String [..3],
+        members: Vec<LeavingMember> [3..],
+    }
+    struct LeavingMember {
+        /// Empty if an operator names a static member.
         member_id: String,
+        group_instance_id: Option<String>,
     }
     struct LeaveGroupResponse {
         throttle_time_ms: i32 [1..],
+        error_code: ErrorCode,
+        members: Vec<LeaveResult> [3..],
+    }
+    struct LeaveResult {
+        member_id: String,
+        group_instance_id: Option<String>,
         error_code: ErrorCode,
     }
 
@@ -106,6 +123,7 @@ messages! {
         index: i32,
         offset: i64,
         leader_epoch: i32 [6..] = -1,
+        commit_timestamp: i64 [1..=1] = -1,
         metadata: Option<String>,
     }
     struct OffsetCommitResponse {
@@ -122,6 +140,7 @@ messages! {
         group_id: String,
         /// `None` asks for all of them.
         topics: Option<Vec<ByTopic<i32>>>,
+        require_stable: bool [7..],
     }
     struct OffsetFetchResponse {
         throttle_time_ms: i32 [3..],
@@ -134,6 +153,17 @@ messages! {
         leader_epoch: i32 [5..] = -1,
         metadata: String,
         error_code: ErrorCode,
+    }
+
+    /// Deletes a group's positions in topics that it does not read.
+    struct OffsetDeleteRequest {
+        group_id: String,
+        topics: Vec<ByTopic<i32>>,
+    }
+    struct OffsetDeleteResponse {
+        error_code: ErrorCode,
+        throttle_time_ms: i32,
+        topics: Vec<ByTopic<OffsetCommitResult>>,
     }
 
     /// Asks for the state and the members of groups.
@@ -164,7 +194,10 @@ messages! {
     }
 
     /// Asks for the groups that a broker coordinates.
-    struct ListGroupsRequest {}
+    struct ListGroupsRequest {
+        /// Empty for all states.
+        states: Vec<String> [4..],
+    }
     struct ListGroupsResponse {
         throttle_time_ms: i32 [1..],
         error_code: ErrorCode,
@@ -173,6 +206,7 @@ messages! {
     struct ListedGroup {
         group_id: String,
         protocol_type: String,
+        state: String [4..],
     }
 
     /// Deletes groups that have no members, with their offsets.

@@ -92,7 +92,18 @@ pub trait Call: Wire {
 }
 
 macro_rules! calls {
-    ($($key:literal $name:ident [$min:literal..=$max:literal] $request:ty => $response:ty,)*) => {
+    ($(
+        $key:literal $name:ident [$min:literal..=$max:literal $(, flexible $flexible:literal)?]
+        $request:ty => $response:ty,
+    )*) => {
+        impl RequestHeader {
+            fn is_flexible(&self) -> bool {
+                [$($(($key, $flexible..=$max),)?)*]
+                    .iter()
+                    .any(|(key, versions)| *key == self.api_key && versions.contains(&self.version))
+            }
+        }
+
         /// The supported calls and their versions.
         pub const CALLS: &[ApiVersion] =
             &[$(ApiVersion { api_key: $key, min_version: $min, max_version: $max },)*];
@@ -139,29 +150,35 @@ macro_rules! calls {
 calls! {
     // librdkafka compresses only if version 0 is listed. The record formats that versions 0 to 2
     // carry are refused when the batch is validated.
-    0 Produce [0..=8] ProduceRequest => ProduceResponse,
-    1 Fetch [4..=11] FetchRequest => FetchResponse,
-    2 ListOffsets [1..=5] ListOffsetsRequest => ListOffsetsResponse,
-    3 Metadata [0..=8] MetadataRequest => MetadataResponse,
-    8 OffsetCommit [2..=7] OffsetCommitRequest => OffsetCommitResponse,
-    9 OffsetFetch [1..=5] OffsetFetchRequest => OffsetFetchResponse,
-    10 FindCoordinator [0..=2] FindCoordinatorRequest => FindCoordinatorResponse,
-    11 JoinGroup [0..=5] JoinGroupRequest => JoinGroupResponse,
-    12 Heartbeat [0..=3] HeartbeatRequest => HeartbeatResponse,
-    13 LeaveGroup [0..=2] LeaveGroupRequest => LeaveGroupResponse,
-    14 SyncGroup [0..=3] SyncGroupRequest => SyncGroupResponse,
-    15 DescribeGroups [0..=4] DescribeGroupsRequest => DescribeGroupsResponse,
-    16 ListGroups [0..=2] ListGroupsRequest => ListGroupsResponse,
+    0 Produce [0..=9, flexible 9] ProduceRequest => ProduceResponse,
+    1 Fetch [4..=12, flexible 12] FetchRequest => FetchResponse,
+    2 ListOffsets [1..=6, flexible 6] ListOffsetsRequest => ListOffsetsResponse,
+    3 Metadata [0..=11, flexible 9] MetadataRequest => MetadataResponse,
+    8 OffsetCommit [1..=8, flexible 8] OffsetCommitRequest => OffsetCommitResponse,
+    9 OffsetFetch [1..=7, flexible 6] OffsetFetchRequest => OffsetFetchResponse,
+    10 FindCoordinator [0..=3, flexible 3] FindCoordinatorRequest => FindCoordinatorResponse,
+    11 JoinGroup [0..=7, flexible 6] JoinGroupRequest => JoinGroupResponse,
+    12 Heartbeat [0..=4, flexible 4] HeartbeatRequest => HeartbeatResponse,
+    13 LeaveGroup [0..=4, flexible 4] LeaveGroupRequest => LeaveGroupResponse,
+    14 SyncGroup [0..=5, flexible 4] SyncGroupRequest => SyncGroupResponse,
+    15 DescribeGroups [0..=5, flexible 5] DescribeGroupsRequest => DescribeGroupsResponse,
+    16 ListGroups [0..=4, flexible 3] ListGroupsRequest => ListGroupsResponse,
     18 ApiVersions [0..=4] ApiVersionsRequest => ApiVersionsResponse,
-    19 CreateTopics [2..=4] CreateTopicsRequest => CreateTopicsResponse,
-    20 DeleteTopics [1..=3] DeleteTopicsRequest => DeleteTopicsResponse,
-    21 DeleteRecords [0..=1] DeleteRecordsRequest => DeleteRecordsResponse,
-    22 InitProducerId [0..=1] InitProducerIdRequest => InitProducerIdResponse,
-    32 DescribeConfigs [1..=2] DescribeConfigsRequest => DescribeConfigsResponse,
-    37 CreatePartitions [0..=1] CreatePartitionsRequest => CreatePartitionsResponse,
-    42 DeleteGroups [0..=1] DeleteGroupsRequest => DeleteGroupsResponse,
-    44 IncrementalAlterConfigs [0..=0]
+    19 CreateTopics [2..=7, flexible 5] CreateTopicsRequest => CreateTopicsResponse,
+    20 DeleteTopics [1..=6, flexible 4] DeleteTopicsRequest => DeleteTopicsResponse,
+    21 DeleteRecords [0..=2, flexible 2] DeleteRecordsRequest => DeleteRecordsResponse,
+    22 InitProducerId [0..=4, flexible 2] InitProducerIdRequest => InitProducerIdResponse,
+    23 OffsetForLeaderEpoch [2..=4, flexible 4]
+        OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse,
+    32 DescribeConfigs [1..=4, flexible 4] DescribeConfigsRequest => DescribeConfigsResponse,
+    33 AlterConfigs [0..=2, flexible 2] AlterConfigsRequest => IncrementalAlterConfigsResponse,
+    35 DescribeLogDirs [0..=2, flexible 2] DescribeLogDirsRequest => DescribeLogDirsResponse,
+    37 CreatePartitions [0..=3, flexible 2] CreatePartitionsRequest => CreatePartitionsResponse,
+    42 DeleteGroups [0..=2, flexible 2] DeleteGroupsRequest => DeleteGroupsResponse,
+    44 IncrementalAlterConfigs [0..=1, flexible 1]
         IncrementalAlterConfigsRequest => IncrementalAlterConfigsResponse,
+    47 OffsetDelete [0..=0] OffsetDeleteRequest => OffsetDeleteResponse,
+    60 DescribeCluster [0..=0, flexible 0] DescribeClusterRequest => DescribeClusterResponse,
 }
 
 /// Checks a request's length prefix, and returns the number of bytes that follow it.
@@ -181,6 +198,9 @@ pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeEr
     };
 
     reader.version = header.version;
+    reader.is_flexible = header.is_flexible();
+    reader.end_struct()?;
+
     let mut request = Request::read(header.api_key, &mut reader)?;
     if let Request::Metadata(request) = &mut request {
         // Version 0 has no null array, and asks for all topics with an empty one.
@@ -193,6 +213,9 @@ pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeEr
 pub fn encode_response(header: &RequestHeader, response: &impl Wire) -> Frame {
     let mut writer = Writer::new(header.version);
     header.correlation_id.write(&mut writer);
+    writer.is_flexible = header.is_flexible();
+    writer.end_struct();
+
     response.write(&mut writer);
     writer.finish()
 }
@@ -204,6 +227,9 @@ pub fn encode_request(header: &RequestHeader, request: &impl Call) -> Frame {
     header.version.write(&mut writer);
     header.correlation_id.write(&mut writer);
     header.client_id.write(&mut writer);
+    writer.is_flexible = header.is_flexible();
+    writer.end_struct();
+
     request.write(&mut writer);
     writer.finish()
 }
@@ -214,12 +240,26 @@ pub fn decode_response<R: Wire>(header: &RequestHeader, frame: Bytes) -> Result<
     if reader.read::<i32>()? != header.correlation_id {
         return Err(DecodeError::Malformed("the correlation id belongs to another request"));
     }
+
+    reader.is_flexible = header.is_flexible();
+    reader.end_struct()?;
     reader.read()
 }
 
 /// Decodes the topics from the metadata with which a consumer joins a group.
 pub fn subscribed_topics(metadata: Bytes) -> Result<Vec<String>, DecodeError> {
     let mut reader = Reader::new(metadata, 0);
+    let _version: i16 = reader.read()?;
+    reader.read()
+}
+
+/// Decodes the partitions from a consumer's assignment. An empty one has none.
+pub fn assigned_partitions(assignment: Bytes) -> Result<Vec<ByTopic<i32>>, DecodeError> {
+    if assignment.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut reader = Reader::new(assignment, 0);
     let _version: i16 = reader.read()?;
     reader.read()
 }

@@ -25,12 +25,15 @@ impl<P> ByTopic<P> {
 
 impl<P: Wire> Wire for ByTopic<P> {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(Self { name: reader.read()?, partitions: reader.read()? })
+        let topic = Self { name: reader.read()?, partitions: reader.read()? };
+        reader.end_struct()?;
+        Ok(topic)
     }
 
     fn write(&self, writer: &mut Writer) {
         self.name.write(writer);
         self.partitions.write(writer);
+        writer.end_struct();
     }
 }
 
@@ -81,6 +84,7 @@ messages! {
         index: i32,
         current_leader_epoch: i32 [9..] = -1,
         fetch_offset: i64,
+        last_fetched_epoch: i32 [12..] = -1,
         log_start_offset: i64 [5..] = -1,
         max_bytes: i32 = i32::MAX,
     }
@@ -129,6 +133,48 @@ messages! {
         leader_epoch: i32 [4..] = -1,
     }
 
+    /// Asks up to which offset the records that were read in an earlier epoch are still valid.
+    struct OffsetForLeaderEpochRequest {
+        replica_id: i32 [3..] = -1,
+        topics: Vec<ByTopic<EpochPartition>>,
+    }
+    struct EpochPartition {
+        index: i32,
+        current_leader_epoch: i32 = -1,
+        leader_epoch: i32,
+    }
+    struct OffsetForLeaderEpochResponse {
+        throttle_time_ms: i32,
+        topics: Vec<ByTopic<EpochResult>>,
+    }
+    struct EpochResult {
+        error_code: ErrorCode,
+        index: i32,
+        leader_epoch: i32 = -1,
+        end_offset: i64 = -1,
+    }
+
+    /// Asks for the sizes of a broker's replicas.
+    struct DescribeLogDirsRequest {
+        /// `None` asks for all of them.
+        topics: Option<Vec<ByTopic<i32>>>,
+    }
+    struct DescribeLogDirsResponse {
+        throttle_time_ms: i32,
+        results: Vec<LogDir>,
+    }
+    struct LogDir {
+        error_code: ErrorCode,
+        path: String,
+        topics: Vec<ByTopic<LogDirPartition>>,
+    }
+    struct LogDirPartition {
+        index: i32,
+        bytes: i64,
+        offset_lag: i64,
+        is_future: bool,
+    }
+
     /// Deletes the records below an offset.
     struct DeleteRecordsRequest {
         topics: Vec<ByTopic<DeleteRecordsPartition>>,
@@ -153,6 +199,8 @@ messages! {
     struct InitProducerIdRequest {
         transactional_id: Option<String>,
         transaction_timeout_ms: i32,
+        producer_id: i64 [3..] = -1,
+        producer_epoch: i16 [3..] = -1,
     }
     struct InitProducerIdResponse {
         throttle_time_ms: i32,

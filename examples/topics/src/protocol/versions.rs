@@ -1,4 +1,4 @@
-//! `ApiVersions`, the only call that needs Kafka's flexible encoding.
+//! `ApiVersions`, which has its own encoding: it answers any version, under a header without tags.
 
 use super::wire::{Reader, Wire, Writer, messages};
 use super::{CALLS, Call, DecodeError, ErrorCode};

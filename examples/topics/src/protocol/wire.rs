@@ -1,6 +1,8 @@
 //! The encoding of the protocol's primitive types, and the macro that declares messages.
 //!
 //! A length is checked against the limits and the remaining input before anything is allocated.
+//! In a call's *flexible* versions, lengths are varints that count from 1, and each struct ends in
+//! tagged fields. None is written, and all are skipped.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -26,16 +28,52 @@ pub trait Wire: Sized {
 pub struct Reader {
     input: Bytes,
     pub(super) version: i16,
+    pub(super) is_flexible: bool,
     elements_left: usize,
 }
 
 impl Reader {
     pub(super) fn new(input: Bytes, version: i16) -> Self {
-        Self { input, version, elements_left: ELEMENTS_MAX }
+        Self { input, version, is_flexible: false, elements_left: ELEMENTS_MAX }
     }
 
     pub(super) fn read<T: Wire>(&mut self) -> Result<T, DecodeError> {
         T::read(self)
+    }
+
+    fn read_varint(&mut self) -> Result<i32, DecodeError> {
+        const TOO_LARGE: DecodeError = DecodeError::Malformed("a varint is too large");
+        let mut value = 0_u64;
+        for shift in (0..32).step_by(7) {
+            let byte = self.input.try_get_u8().map_err(|_| DecodeError::Truncated)?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return value.try_into().map_err(|_| TOO_LARGE);
+            }
+        }
+        Err(TOO_LARGE)
+    }
+
+    /// Reads a length, which is a `T` unless the version is flexible.
+    fn read_length<T: Wire + Into<i32>>(&mut self) -> Result<i32, DecodeError> {
+        if self.is_flexible { Ok(self.read_varint()? - 1) } else { self.read::<T>().map(T::into) }
+    }
+
+    fn count_elements(&mut self, count: usize) -> Result<(), DecodeError> {
+        self.elements_left =
+            self.elements_left.checked_sub(count).ok_or(DecodeError::TooManyElements)?;
+        Ok(())
+    }
+
+    pub(super) fn end_struct(&mut self) -> Result<(), DecodeError> {
+        let tagged_fields = if self.is_flexible { self.read_varint()? } else { 0 };
+        for _ in 0..tagged_fields {
+            self.count_elements(1)?;
+            let _tag = self.read_varint()?;
+            let length = self.read_varint()?;
+            self.take(length)?;
+        }
+        Ok(())
     }
 
     /// Checks that `length` bytes remain. A length of -1 stands for null.
@@ -60,19 +98,43 @@ pub struct Writer {
     chunks: VecDeque<Bytes>,
     tail: BytesMut,
     pub(super) version: i16,
+    pub(super) is_flexible: bool,
 }
 
 impl Writer {
     pub(super) fn new(version: i16) -> Self {
-        Self { chunks: VecDeque::new(), tail: BytesMut::with_capacity(128), version }
+        Self {
+            chunks: VecDeque::new(),
+            tail: BytesMut::with_capacity(128),
+            version,
+            is_flexible: false,
+        }
     }
 
     pub(super) fn write_raw(&mut self, bytes: &[u8]) {
         self.tail.put_slice(bytes);
     }
 
-    fn write_length(&mut self, length: usize) {
-        self.tail.put_i32(i32::try_from(length).expect("handlers keep a response under 2 GiB"));
+    /// Writes a length, or null for `None`. Unless the version is flexible, it takes `width` bytes.
+    fn write_length(&mut self, length: Option<usize>, width: usize) {
+        let length = length.map_or(Ok(-1), i32::try_from);
+        let length = i64::from(length.expect("handlers keep a response under 2 GiB"));
+        if !self.is_flexible {
+            return self.tail.put_int(length, width);
+        }
+
+        let mut rest = (length + 1).cast_unsigned();
+        while rest >= 0x80 {
+            self.tail.put_u8(rest as u8 | 0x80);
+            rest >>= 7;
+        }
+        self.tail.put_u8(rest as u8);
+    }
+
+    pub(super) fn end_struct(&mut self) {
+        if self.is_flexible {
+            self.tail.put_u8(0);
+        }
     }
 
     /// Ends the message, and prefixes it with its length.
@@ -82,7 +144,8 @@ impl Writer {
         }
 
         let length = self.chunks.iter().map(Bytes::len).sum();
-        self.write_length(length);
+        self.is_flexible = false;
+        self.write_length(Some(length), size_of::<i32>());
         let remaining = self.tail.len() + length;
         self.chunks.push_front(self.tail.freeze());
         Frame { chunks: self.chunks, remaining }
@@ -142,6 +205,7 @@ integer!(i8, try_get_i8, put_i8);
 integer!(i16, try_get_i16, put_i16);
 integer!(i32, try_get_i32, put_i32);
 integer!(i64, try_get_i64, put_i64);
+integer!(u128, try_get_u128, put_u128);
 
 impl Wire for bool {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
@@ -155,15 +219,19 @@ impl Wire for bool {
 
 impl Wire for Option<String> {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let length: i16 = reader.read()?;
-        let text = reader.take(length.into())?.map(|bytes| String::from_utf8(bytes.to_vec()));
+        let length = reader.read_length::<i16>()?;
+        if length > i16::MAX.into() {
+            return Err(DecodeError::Malformed("a string is longer than 32,767 bytes"));
+        }
+
+        let text = reader.take(length)?.map(|bytes| String::from_utf8(bytes.to_vec()));
         text.transpose().map_err(|_| DecodeError::Malformed("a string is not UTF-8"))
     }
 
     fn write(&self, writer: &mut Writer) {
         match self {
             Some(text) => text.write(writer),
-            None => writer.tail.put_i16(-1),
+            None => writer.write_length(None, size_of::<i16>()),
         }
     }
 }
@@ -180,7 +248,7 @@ impl Wire for String {
             length -= 1;
         }
 
-        writer.tail.put_u16(length as u16);
+        writer.write_length(Some(length), size_of::<i16>());
         writer.write_raw(&self.as_bytes()[..length]);
     }
 }
@@ -188,12 +256,12 @@ impl Wire for String {
 /// Null is read as empty. The result is a slice of the request, and keeps all of it in memory.
 impl Wire for Bytes {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let length = reader.read()?;
+        let length = reader.read_length::<i32>()?;
         Ok(reader.take(length)?.unwrap_or_default())
     }
 
     fn write(&self, writer: &mut Writer) {
-        writer.write_length(self.len());
+        writer.write_length(Some(self.len()), size_of::<i32>());
         if self.len() < SHARED_BYTES_MIN {
             writer.write_raw(self);
         } else {
@@ -206,13 +274,12 @@ impl Wire for Bytes {
 impl<T: Wire> Wire for Option<Vec<T>> {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         // Every element takes at least one byte.
-        let length = reader.read()?;
+        let length = reader.read_length::<i32>()?;
         let Some(length) = reader.check_length(length)? else { return Ok(None) };
         if length > ARRAY_LENGTH_MAX {
             return Err(DecodeError::ArrayTooLong(length));
         }
-        reader.elements_left =
-            reader.elements_left.checked_sub(length).ok_or(DecodeError::TooManyElements)?;
+        reader.count_elements(length)?;
 
         let mut elements = Vec::with_capacity(length);
         for _ in 0..length {
@@ -224,7 +291,7 @@ impl<T: Wire> Wire for Option<Vec<T>> {
     fn write(&self, writer: &mut Writer) {
         match self {
             Some(elements) => elements.write(writer),
-            None => writer.tail.put_i32(-1),
+            None => writer.write_length(None, size_of::<i32>()),
         }
     }
 }
@@ -236,7 +303,7 @@ impl<T: Wire> Wire for Vec<T> {
     }
 
     fn write(&self, writer: &mut Writer) {
-        writer.write_length(self.len());
+        writer.write_length(Some(self.len()), size_of::<i32>());
         for element in self {
             element.write(writer);
         }
@@ -268,25 +335,27 @@ macro_rules! messages {
             }
         }
 
-        #[allow(unused_variables, reason = "a message may have no fields")]
         impl $crate::protocol::Wire for $name {
             fn read(
                 reader: &mut $crate::protocol::Reader,
             ) -> Result<Self, $crate::protocol::DecodeError> {
-                Ok(Self {$(
+                let message = Self {$(
                     $field: if true $(&& ($versions).contains(&reader.version))? {
                         reader.read()?
                     } else {
                         messages!(@default $($default)?)
                     },
-                )*})
+                )*};
+                reader.end_struct()?;
+                Ok(message)
             }
 
-            fn write(&self, writer: &mut $crate::protocol::Writer) {$(
-                if true $(&& ($versions).contains(&writer.version))? {
+            fn write(&self, writer: &mut $crate::protocol::Writer) {
+                $(if true $(&& ($versions).contains(&writer.version))? {
                     self.$field.write(writer);
-                }
-            )*}
+                })*
+                writer.end_struct();
+            }
         }
     )*};
     (@default) => { Default::default() };

@@ -252,3 +252,11 @@ pub fn find_timestamp(
     })?;
     Ok(found)
 }
+
+/// Sets the leader epoch of consecutive, verified batches. Their checksums do not cover it.
+pub fn set_leader_epoch(mut batches: &mut [u8], epoch: i32) {
+    while let Ok(header) = Header::parse(batches) {
+        (&mut batches[LEADER_EPOCH_AT..]).put_i32(epoch);
+        batches = &mut batches[header.size..];
+    }
+}

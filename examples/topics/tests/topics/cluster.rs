@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use testkit::{Process, eventually};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use topics::protocol::{
-    Call, CreatableConfig, CreatableTopic, CreateTopicsRequest, ErrorCode, MetadataRequest,
-    MetadataResponse,
+    Call, CreatableConfig, CreatableTopic, CreateTopicsRequest, DeletableTopic,
+    DeleteTopicsRequest, ErrorCode, MetadataRequest, MetadataResponse, WantedTopic,
 };
 
 use crate::client::Client;
@@ -43,10 +43,16 @@ pub fn new_topic(name: &str, partitions: i32, configs: &[(&str, &str)]) -> Creat
 /// Asks for one topic, without creating it.
 pub fn metadata_request(topic: &str) -> MetadataRequest {
     MetadataRequest {
-        topics: Some(vec![topic.into()]),
+        topics: Some(vec![WantedTopic { name: topic.into(), topic_id: 0 }]),
         allow_auto_topic_creation: false,
         ..Default::default()
     }
+}
+
+/// Deletes one topic by its name.
+pub fn delete_request(topic: &str) -> DeleteTopicsRequest {
+    let topics = vec![DeletableTopic { name: Some(topic.into()), topic_id: 0 }];
+    DeleteTopicsRequest { topics, ..Default::default() }
 }
 
 /// The brokers, which are killed on drop.

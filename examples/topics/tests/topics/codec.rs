@@ -43,7 +43,8 @@ fn reencode_response(header: &RequestHeader, request: &Request, response: Bytes)
         Produce Fetch ListOffsets Metadata OffsetCommit OffsetFetch FindCoordinator JoinGroup
         Heartbeat LeaveGroup SyncGroup DescribeGroups ListGroups ApiVersions CreateTopics
         DeleteTopics DeleteRecords InitProducerId DescribeConfigs CreatePartitions DeleteGroups
-        IncrementalAlterConfigs
+        IncrementalAlterConfigs AlterConfigs OffsetForLeaderEpoch DescribeLogDirs OffsetDelete
+        DescribeCluster
     )
 }
 
@@ -73,10 +74,10 @@ fn every_version_has_the_layout_of_kafkas_schema() {
 #[test]
 fn api_versions_is_answered_in_a_layout_that_the_client_knows() {
     for (version, expected) in [
-        (0, "0000 00000001 000000000008"),
-        (2, "0000 00000001 000000000008 00000000"),
-        (3, "0000 02 000000000008 00 00000000 00"),
-        (5, "0023 00000001 000000000008"),
+        (0, "0000 00000001 000000000009"),
+        (2, "0000 00000001 000000000009 00000000"),
+        (3, "0000 02 000000000009 00 00000000 00"),
+        (5, "0023 00000001 000000000009"),
     ] {
         assert!(round_trip(version, &ApiVersionsRequest {}).is_ok());
 
@@ -119,9 +120,27 @@ fn lengths_are_limited() {
 }
 
 #[test]
+fn flexible_versions_skip_tagged_fields_and_limit_lengths() {
+    // DeleteGroups 2, with a tagged field in its header.
+    let decode =
+        |body: &str| decode_request(from_hex(&format!("002a000200000000ffff010502abcd{body}")));
+    let request = |name: &str| DeleteGroupsRequest { groups: vec![name.into()] };
+    assert_eq!(decode("020267010701ff").unwrap().1, Request::DeleteGroups(request("g")));
+
+    assert_eq!(decode("ffffffff07"), Err(DecodeError::Truncated));
+    for body in ["ffffffff0f", "808080808000", "02818002"] {
+        assert!(matches!(decode(body), Err(DecodeError::Malformed(_))), "{body}");
+    }
+    for length in [126, 127, 16_383] {
+        let request = request(&"g".repeat(length));
+        assert_eq!(round_trip(2, &request), Ok(Request::DeleteGroups(request)));
+    }
+}
+
+#[test]
 fn unsupported_calls_name_a_remedy() {
     for (call, remedy) in
-        [("00110001", "SASL"), ("001a0000", "transactions"), ("0001000c", "negotiate")]
+        [("00110001", "SASL"), ("001a0000", "transactions"), ("0001000d", "negotiate")]
     {
         let error = decode_request(from_hex(&format!("{call}00000000ffff"))).unwrap_err();
         assert!(error.to_string().contains(remedy), "{error}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use paxos::admin::{Answer, Request as AdminRequest};
 use paxos::archive::StoredBackup;
 use paxos::backup::Progress;
@@ -13,7 +13,7 @@ use topics::protocol::*;
 
 use crate::batch::Batch;
 use crate::client::Client;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, delete_request, metadata_request};
 
 const GROUP: &str = "readers";
 const TOPIC: &str = "events";
@@ -53,7 +53,11 @@ fn commit_request(member: &JoinGroupResponse, offset: i64) -> OffsetCommitReques
 }
 
 fn fetch_request() -> OffsetFetchRequest {
-    OffsetFetchRequest { group_id: GROUP.into(), topics: Some(in_topic(vec![0])) }
+    OffsetFetchRequest {
+        group_id: GROUP.into(),
+        topics: Some(in_topic(vec![0])),
+        ..Default::default()
+    }
 }
 
 impl Router<'_> {
@@ -157,6 +161,50 @@ impl Router<'_> {
             .await
     }
 
+    async fn leave(self, member_id: &str, instance_id: Option<&str>) -> ErrorCode {
+        let member = LeavingMember {
+            member_id: member_id.into(),
+            group_instance_id: instance_id.map(Into::into),
+        };
+        let request = LeaveGroupRequest {
+            group_id: GROUP.into(),
+            members: vec![member],
+            ..Default::default()
+        };
+        self.call(&request, |response| response.error_code).await.members[0].error_code
+    }
+
+    async fn delete_offset(self) -> ErrorCode {
+        let request = OffsetDeleteRequest { group_id: GROUP.into(), topics: in_topic(vec![0]) };
+        let response = self.call(&request, |response| response.error_code).await;
+        response.topics.first().map_or(response.error_code, |topic| topic.partitions[0].error_code)
+    }
+
+    /// Starts or restarts the only member, "instance", which assigns itself partition 0.
+    async fn start_static(self) -> JoinGroupResponse {
+        let mut request =
+            JoinGroupRequest { group_instance_id: Some("instance".into()), ..join_request("") };
+        request.protocols[0].metadata = "\0\0\0\0\0\x01\0\x06events".into();
+        let member = self.try_join(&request).await;
+
+        let assignment = "\0\0\0\0\0\x01\0\x06events\0\0\0\x01\0\0\0\0".into();
+        let request = SyncGroupRequest {
+            group_id: GROUP.into(),
+            generation_id: member.generation_id,
+            member_id: member.member_id.clone(),
+            assignments: vec![SyncGroupAssignment {
+                member_id: member.member_id.clone(),
+                assignment,
+            }],
+            ..Default::default()
+        };
+        assert_eq!(
+            self.call(&request, |response| response.error_code).await.error_code,
+            ErrorCode::NONE
+        );
+        member
+    }
+
     async fn delete(self) -> ErrorCode {
         let request = DeleteGroupsRequest { groups: vec![GROUP.into()] };
         self.call(&request, |response| response.results[0].error_code).await.results[0].error_code
@@ -173,6 +221,27 @@ async fn produce(cluster: &Cluster) -> i64 {
         (result.error_code == ErrorCode::NONE).then_some(result.base_offset + 100)
     })
     .await
+}
+
+async fn leader_epoch(cluster: &Cluster) -> i32 {
+    cluster.leader(TOPIC, 0).await;
+    cluster.call(0, &metadata_request(TOPIC)).await.topics[0].partitions[0].leader_epoch
+}
+
+/// Checks that an epoch has ended, and returns where its consumers go on. The topic has records.
+async fn end_of_epoch(cluster: &Cluster, old: i32) -> i64 {
+    let current = leader_epoch(cluster).await;
+    let fetch = async |current_leader_epoch| {
+        let topics = in_topic(vec![FetchPartition { current_leader_epoch, ..Default::default() }]);
+        let mut response = cluster.call(0, &FetchRequest { topics, ..Default::default() }).await;
+        response.topics[0].partitions.remove(0)
+    };
+    assert_eq!(fetch(old).await.error_code, ErrorCode::FENCED_LEADER_EPOCH);
+    assert_eq!(fetch(current).await.records.slice(12..).get_i32(), current);
+
+    let topics = in_topic(vec![EpochPartition { leader_epoch: old, ..Default::default() }]);
+    let request = OffsetForLeaderEpochRequest { topics, ..Default::default() };
+    cluster.call(0, &request).await.topics[0].partitions[0].end_offset
 }
 
 #[tokio::test]
@@ -232,15 +301,18 @@ async fn a_group_is_described_listed_left_and_deleted() {
     let group = router.describe().await;
     assert_eq!([group.state, group.protocol_name], ["Stable", "range"]);
     assert_eq!(group.members[0].client_host, "/127.0.0.1");
-    let listed = router.call(&ListGroupsRequest {}, |response| response.error_code).await;
+    let listed = router.call(&ListGroupsRequest::default(), |response| response.error_code).await;
     assert_eq!(
         listed.groups,
-        [ListedGroup { group_id: GROUP.into(), protocol_type: "consumer".into() }]
+        [ListedGroup {
+            group_id: GROUP.into(),
+            protocol_type: "consumer".into(),
+            state: "Stable".into()
+        }]
     );
     assert_eq!(router.delete().await, ErrorCode::NON_EMPTY_GROUP);
 
-    let leave = LeaveGroupRequest { group_id: GROUP.into(), member_id: member.member_id.clone() };
-    router.call(&leave, |response| response.error_code).await;
+    router.leave(&member.member_id, None).await;
     assert_eq!(router.heartbeat(&member).await, ErrorCode::UNKNOWN_MEMBER_ID);
     let rejoined = router.try_join(&join_request(&member.member_id)).await;
     assert_eq!(rejoined.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
@@ -327,13 +399,62 @@ async fn a_recreated_topic_has_no_offsets() {
     let router = Router { cluster: &cluster, bootstrap: 0 };
     assert_eq!(router.commit(&JoinGroupResponse::default(), 7).await, ErrorCode::NONE);
 
-    let delete = DeleteTopicsRequest { topic_names: vec![TOPIC.into()], ..Default::default() };
+    let delete = delete_request(TOPIC);
     eventually("the deletion", async || {
         let error_code = cluster.call(0, &delete).await.topics[0].error_code;
         (error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some(())
     })
     .await;
     cluster.create_topic(TOPIC, 1, &[]).await;
+    assert_eq!(router.committed().await, -1);
+}
+
+#[tokio::test]
+async fn a_running_consumer_reads_a_recreated_topic_from_its_start() {
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic(TOPIC, 1, &[]).await;
+    let router = Router { cluster: &cluster, bootstrap: 0 };
+    let member = router.start_static().await;
+    let old_epoch = leader_epoch(&cluster).await;
+
+    cluster.call(0, &delete_request(TOPIC)).await;
+    cluster.create_topic(TOPIC, 1, &[]).await;
+    for caller in [&member, &JoinGroupResponse::default()] {
+        assert_eq!(router.commit(caller, 7).await, ErrorCode::UNKNOWN_MEMBER_ID);
+    }
+    assert_eq!(router.committed().await, 0);
+
+    produce(&cluster).await;
+    assert_eq!(end_of_epoch(&cluster, old_epoch).await, 0);
+}
+
+#[tokio::test]
+async fn a_static_member_rebalances_for_added_partitions_and_is_removed_by_name() {
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic(TOPIC, 1, &[]).await;
+    let router = Router { cluster: &cluster, bootstrap: 0 };
+    assert_eq!(router.delete_offset().await, ErrorCode::GROUP_ID_NOT_FOUND);
+    router.start_static().await;
+    let member = router.start_static().await;
+    assert_eq!(member.generation_id, 1);
+
+    let topics = vec![CreatePartitionsTopic { name: TOPIC.into(), count: 2, assignments: None }];
+    cluster.call(0, &CreatePartitionsRequest { topics, ..Default::default() }).await;
+    assert_eq!(router.commit(&member, 7).await, ErrorCode::NONE);
+    assert_eq!(router.heartbeat(&member).await, ErrorCode::REBALANCE_IN_PROGRESS);
+    assert_eq!(router.start_static().await.generation_id, 2);
+    assert_eq!(router.start_static().await.generation_id, 3, "partition 1 was left out");
+
+    assert_eq!(router.delete_offset().await, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
+    assert_eq!(router.leave("", Some("other")).await, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(
+        router.leave(&member.member_id, Some("instance")).await,
+        ErrorCode::FENCED_INSTANCE_ID
+    );
+    assert_eq!(router.leave("", Some("instance")).await, ErrorCode::NONE);
+
+    assert_eq!(router.committed().await, 7);
+    assert_eq!(router.delete_offset().await, ErrorCode::NONE);
     assert_eq!(router.committed().await, -1);
 }
 
@@ -347,6 +468,7 @@ async fn no_record_written_after_a_restore_is_skipped() {
     // The backup is as if it had copied the partition 50 records before the coordinator.
     let end_offset = produce(&cluster).await;
     assert_eq!(router.commit(&member, end_offset + 50).await, ErrorCode::NONE);
+    let old_epoch = leader_epoch(&cluster).await;
     let backups = tempfile::tempdir().unwrap();
     let url = backups.path().to_str().unwrap();
     let answer = cluster.admin(0, &AdminRequest::Backup { url: Some(url.into()) });
@@ -365,6 +487,14 @@ async fn no_record_written_after_a_restore_is_skipped() {
     let (new_end_offset, first_answer) = tokio::join!(produce(&cluster), router.committed());
     assert_eq!([first_answer, router.committed().await], [end_offset; 2]);
     assert_eq!(router.commit(&member, end_offset + 60).await, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(end_of_epoch(&cluster, old_epoch).await, end_offset);
+
+    // A member of a group that the backup lacks commits with its generation, and then without.
+    for caller in [&member, &JoinGroupResponse::default()] {
+        let request =
+            OffsetCommitRequest { group_id: "lost".into(), ..commit_request(caller, 160) };
+        assert_eq!(router.commit_all(&request).await, [ErrorCode::UNKNOWN_MEMBER_ID]);
+    }
 
     let member = router.form_group().await;
     assert_eq!(router.commit(&member, new_end_offset).await, ErrorCode::NONE);

@@ -449,3 +449,44 @@ fn the_encoding_of_commands_is_pinned() {
         );
     }
 }
+
+fn recreation() -> Command {
+    let partitions = vec![(0, PARTITION, ORIGINAL)];
+    Command::Add(vec![Addition { topic: "t".into(), origin: Origin::Recreated, partitions }])
+}
+
+#[test]
+fn the_commands_of_level_1_are_pinned() {
+    let change = |change| Command::Group(LEADERSHIP, "g".into(), change);
+    let offsets = [("t".into(), [PARTITION].into())].into();
+    for (command, hex) in [
+        (recreation(), "07010174010100100710"),
+        (change(Change::Rebalance), "01071005016705"),
+        (change(Change::DeleteOffsets(offsets)), "010710050167060101740110"),
+    ] {
+        assert_eq!(postcard::to_stdvec(&command).unwrap(), crate::codec::from_hex(hex));
+        assert_eq!(ConsumerGroups::level_of(&command), 1);
+    }
+}
+
+#[test]
+fn a_recreation_removes_only_members_that_may_have_old_positions() {
+    for (topic, share, phase) in [
+        (b't', Some("\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0"), Empty),
+        (b't', None, Empty),
+        (b't', Some(""), PreparingRebalance),
+        (b'u', None, CompletingRebalance),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.join(static_member("b", topic)).unwrap();
+        if let Some(share) = share {
+            fixture.assign("b", 1, share).unwrap();
+        }
+        fixture.apply(recreation()).unwrap();
+        assert_eq!(fixture.group().stage().1, phase);
+
+        fixture.join(static_member("b2", topic)).unwrap();
+        fixture.apply(recreation()).unwrap();
+        assert_eq!(fixture.members(), ["b2"], "a repetition has no effect");
+    }
+}

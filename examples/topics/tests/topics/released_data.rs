@@ -84,7 +84,8 @@ async fn start_and_check(mut cluster: Cluster, rounds: i64) {
 
     for round in 0..rounds {
         let group_id = format!("round-{round}");
-        let request = OffsetFetchRequest { group_id, topics: Some(in_topic(0)) };
+        let request =
+            OffsetFetchRequest { group_id, topics: Some(in_topic(0)), require_stable: false };
         let attempt = async || {
             let response = cluster.call(0, &request).await;
             (response.error_code == ErrorCode::NONE).then_some(response)
@@ -98,7 +99,7 @@ async fn start_and_check(mut cluster: Cluster, rounds: i64) {
         resource_name: TOPIC.into(),
         configuration_keys: Some(vec!["segment.bytes".into()]),
     }];
-    let request = DescribeConfigsRequest { resources, include_synonyms: false };
+    let request = DescribeConfigsRequest { resources, ..Default::default() };
     let config = cluster.call(0, &request).await.results[0].configs.remove(0);
     assert_eq!(config.value.as_deref(), Some("1024"));
 

@@ -1,15 +1,15 @@
 //! The calls that manage topics, on one broker.
 
 use topics::protocol::{
-    AlterConfigsResource, AlterableConfig, CreatableTopic, CreatePartitionsRequest,
-    CreatePartitionsTopic, CreateTopicsRequest, DeleteTopicsRequest, DescribeConfigsRequest,
-    DescribeConfigsResource, ErrorCode, IncrementalAlterConfigsRequest, InitProducerIdRequest,
-    MetadataRequest, ReplicaAssignment,
+    AlterConfigsRequest, AlterConfigsResource, AlterableConfig, ConfiguredResource, CreatableTopic,
+    CreatePartitionsRequest, CreatePartitionsTopic, CreateTopicsRequest, DescribeClusterRequest,
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeLogDirsRequest, ErrorCode,
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, MetadataRequest, ReplicaAssignment,
 };
 
 use super::{append, produce_request, wait_for_metric};
 use crate::batch::Batch;
-use crate::cluster::{Cluster, metadata_request, new_topic};
+use crate::cluster::{Cluster, delete_request, metadata_request, new_topic};
 
 /// Returns a topic's error and its number of partitions.
 async fn look_up(cluster: &Cluster, topic: &str, creates: bool) -> (ErrorCode, usize) {
@@ -25,6 +25,8 @@ async fn topics_are_managed_and_bad_requests_change_nothing() {
     invalid_topics_are_refused(&cluster).await;
     topics_are_created_up_to_the_limit(&cluster).await;
     settings_are_altered_together(&cluster).await;
+    satisfied_settings_replace_the_others(&cluster).await;
+    cluster_and_replicas_are_described(&cluster).await;
     recreated_topic_is_empty(&cluster).await;
 
     let request =
@@ -68,6 +70,10 @@ async fn invalid_topics_are_refused(cluster: &Cluster) {
         ("min.insync.replicas", "2", "from 1 to 1"),
         ("retention.ms", "-2", "-1 for no limit"),
         ("segment.bytes", "1023", "from 1024"),
+        ("flush.messages", "0", "from 1"),
+        ("min.cleanable.dirty.ratio", "NaN", "from 0 to 1"),
+        ("message.format.version", "0.10.2", "from 0.11"),
+        ("remote.storage.enable", "true", "tiered storage"),
         (&longest, "1", "is not supported"),
     ] {
         cases.push((new_topic("a", 1, &[(setting, value)]), ErrorCode::INVALID_CONFIG, reason));
@@ -128,7 +134,7 @@ async fn settings_are_altered_together(cluster: &Cluster) {
             resource_name: "auto".into(),
             configuration_keys: Some(vec![LIMIT.into()]),
         }];
-        let request = DescribeConfigsRequest { resources, include_synonyms: false };
+        let request = DescribeConfigsRequest { resources, ..Default::default() };
         let config = cluster.call(0, &request).await.results[0].configs.remove(0);
         (config.value.unwrap(), config.config_source)
     };
@@ -146,8 +152,44 @@ async fn settings_are_altered_together(cluster: &Cluster) {
     assert_eq!(describe().await, ("1048588".into(), 5));
 }
 
+async fn satisfied_settings_replace_the_others(cluster: &Cluster) {
+    let first = [("flush.ms", "0"), ("min.cleanable.dirty.ratio", "0.1")];
+    let second = [("message.format.version", "2.8-IV1"), ("preallocate", "true")];
+    for settings in [first, second] {
+        let configs = new_topic("", 1, &settings).configs;
+        let resources =
+            vec![ConfiguredResource { resource_type: 2, resource_name: "auto".into(), configs }];
+        cluster.call(0, &AlterConfigsRequest { resources, validate_only: false }).await;
+
+        let resources = vec![DescribeConfigsResource {
+            resource_type: 2,
+            resource_name: "auto".into(),
+            configuration_keys: None,
+        }];
+        let response =
+            cluster.call(0, &DescribeConfigsRequest { resources, ..Default::default() }).await;
+        let set = response.results[0].configs.iter().filter(|config| config.config_source == 1);
+        let set: Vec<_> =
+            set.map(|config| (&*config.name, config.value.as_deref().unwrap())).collect();
+        assert_eq!(set, settings);
+    }
+}
+
+async fn cluster_and_replicas_are_described(cluster: &Cluster) {
+    let described = cluster.call(0, &DescribeClusterRequest::default()).await;
+    assert_eq!(described.controller_id, described.brokers[0].node_id);
+    assert_eq!(cluster.index_of(described.brokers[0].port), 0);
+
+    let list = async || {
+        let mut dir = cluster.call(0, &DescribeLogDirsRequest::default()).await.results.remove(0);
+        dir.topics.pop().filter(|topic| topic.partitions.len() == 5)
+    };
+    let replicas = testkit::eventually("all replicas", list).await.partitions;
+    assert!(replicas.iter().all(|replica| (replica.bytes > 0) == (replica.index == 0)));
+}
+
 async fn recreated_topic_is_empty(cluster: &Cluster) {
-    let request = DeleteTopicsRequest { topic_names: vec!["a".into()], ..Default::default() };
+    let request = delete_request("a");
     for _ in 0..2 {
         cluster.create_topic("a", 1, &[]).await;
         assert_eq!(append(cluster, "a").await, 0);

@@ -9,11 +9,11 @@ use paxos::service::{Survivors, restore_stored};
 use paxos::storage::WalOptions;
 use paxos::{GroupId, Settings};
 use testkit::eventually;
-use topics::protocol::{CreateTopicsRequest, DeleteTopicsRequest, ErrorCode, MetadataResponse};
+use topics::protocol::{CreateTopicsRequest, ErrorCode, MetadataResponse, ProduceRequest};
 
 use super::{append, produce_request, producer_id};
 use crate::batch::Batch;
-use crate::cluster::{Cluster, metadata_request, new_topic};
+use crate::cluster::{Cluster, delete_request, metadata_request, new_topic};
 
 const FIRST_PARTITION: GroupId = GroupId::new(16);
 
@@ -100,6 +100,13 @@ async fn isolated_broker_stops_serving_its_partition_and_a_successor_takes_over(
     };
     eventually("the end of the lease", produce).await;
 
+    let impatient = ProduceRequest { timeout_ms: 1, ..request };
+    let produce = async || {
+        let code = cluster.call(2, &impatient).await.topics[0].partitions[0].error_code;
+        (code == ErrorCode::REQUEST_TIMED_OUT).then_some(())
+    };
+    eventually("the request's own timeout", produce).await;
+
     cluster.kill(2);
     cluster.restart(0);
     cluster.restart(1);
@@ -151,9 +158,7 @@ async fn groups_follow_the_topics_through_crashes_a_restore_and_a_recovery() {
     cluster.restart(0);
     cluster.ready().await;
     wait_for_groups(&cluster, 9).await;
-    cluster
-        .call(0, &DeleteTopicsRequest { topic_names: vec!["brief".into()], timeout_ms: 0 })
-        .await;
+    cluster.call(0, &delete_request("brief")).await;
     cluster.restart(0);
     cluster.ready().await;
     wait_for_groups(&cluster, 1).await;

@@ -5,9 +5,21 @@ use std::time::{Duration, SystemTime};
 
 use paxos::{App as _, Context, Slot};
 use topics::metadata::{Action, Change, Command, Format, Metadata};
+use topics::timeline::Timeline;
 
 fn apply(state: &mut Metadata, cluster: u128, millis: u64, action: Action) -> i64 {
-    let cx = Context::new(Slot::ZERO, SystemTime::UNIX_EPOCH + Duration::from_millis(millis));
+    apply_at_level(0, state, cluster, millis, action)
+}
+
+fn apply_at_level(
+    level: u32,
+    state: &mut Metadata,
+    cluster: u128,
+    millis: u64,
+    action: Action,
+) -> i64 {
+    let cx = Context::new(Slot::ZERO, SystemTime::UNIX_EPOCH + Duration::from_millis(millis))
+        .with_level(level);
     state
         .apply(&cx, Command { format: Format::V1, cluster, settled_version: u64::MAX, action })
         .unwrap()
@@ -112,4 +124,34 @@ fn version_1_of_commands_and_state_is_pinned() {
                   \x06\x04\x01\x01b\x02\x02\0\0\x01\x01a\x02\x13\x12\x01\x01k\x01v\0";
     assert_eq!(postcard::to_stdvec(&state).unwrap(), image);
     assert!(postcard::from_bytes::<Command>(b"\x01\x07\0\x01").is_err());
+}
+
+#[test]
+fn epochs_rise_and_producers_go_on_through_recreations_and_restores() {
+    const NOW: u64 = 1_800_000_000_000;
+    let epoch = |state: &Metadata| {
+        let topics = state.topics();
+        topics.epochs().last(topics.group("a", 0).unwrap()).unwrap().number
+    };
+    let mut original = Metadata::default();
+    apply_at_level(1, &mut original, 1, NOW, create("a"));
+    let mut restored = original.clone();
+
+    apply_at_level(1, &mut original, 1, NOW, Action::Change("a".into(), Change::Delete));
+    apply_at_level(1, &mut original, 1, NOW, create("a"));
+    assert!(epoch(&original) > epoch(&restored));
+    let producer = apply_at_level(1, &mut original, 1, NOW, Action::AddProducer);
+
+    let timelines = restored.topics().groups().map(|id| (id, Timeline::first(2, id))).collect();
+    let begin = Action::BeginEpochs(timelines);
+    assert_eq!(postcard::to_stdvec(&begin).unwrap(), [2, 2, 16, 2, 16, 17, 2, 17]);
+    for millis in [NOW + 5000, NOW + 9000] {
+        apply_at_level(1, &mut restored, 2, millis, begin.clone());
+        assert_eq!(epoch(&restored), epoch(&original) + 4);
+    }
+
+    apply_at_level(1, &mut restored, 2, NOW + 9000, create("lost"));
+    for (name, topic) in restored.topics().iter() {
+        assert!(producer < topic.log_config().inherited_producers_below, "{name}");
+    }
 }

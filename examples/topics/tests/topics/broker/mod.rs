@@ -1,6 +1,7 @@
 //! The metadata, the admin calls, connections and the binary.
 
 mod admin;
+mod balance;
 mod connections;
 mod failures;
 mod metadata;

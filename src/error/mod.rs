@@ -268,8 +268,8 @@ pub enum ReconfigureError {
     /// The leader refused the change. Nothing has changed.
     #[error("{0}")]
     Refused(#[source] paxos_core::output::ReconfigureError),
-    /// The transport could not link its members, or too few voters would keep a valid key. The text
-    /// gives the reason and the remedy; nothing has changed.
+    /// The transport could not link its members, or too few voters would keep a valid key or an
+    /// intact state. The text gives the reason and the remedy; nothing has changed.
     #[error("{0}")]
     Links(String),
     /// The leader changed, and another value was chosen in the slot. The change will not happen.

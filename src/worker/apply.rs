@@ -187,7 +187,11 @@ impl<M: StateMachine> Applier<M> {
                 Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
                 Work::Measure => Box::pin(self.measure_state()).await,
                 Work::Sync => self.begin_sync()?,
-                Work::Synced(slot, result) => self.end_sync(slot, result)?,
+                Work::Synced(slot, result) => {
+                    if let Err(reason) = self.end_sync(slot, result) {
+                        Box::pin(self.after_failed_sync(reason)).await?;
+                    }
+                }
                 Work::Restore(meta, image) => self.restore(meta, image).await?,
                 Work::Copy(job) => Box::pin(self.work_on_copy(*job)).await?,
             }
@@ -335,6 +339,10 @@ impl<M: StateMachine> Applier<M> {
             self.note_state_change();
         }
 
+        // The replies may come from damaged files. Rule X6.
+        if self.inbox.shared.is_damaged() {
+            return Err(StopReason::Apply { slot, what: "its files are damaged".to_owned() });
+        }
         if replies.len() != count {
             let what = format!("{} replies to {count} commands", replies.len());
             return Err(StopReason::Apply { slot, what });

@@ -22,6 +22,9 @@ pub(crate) trait Reopen<M>: Send + Sync {
     /// Returns whether the node starts with damaged files.
     fn is_needed(&self) -> bool;
 
+    /// Reports the error of a sync, if it means damage.
+    async fn report_damage(&self, error: Arc<io::Error>);
+
     /// Waits until the files may be deleted. Cancel safe.
     async fn until_allowed(&self);
 
@@ -47,6 +50,19 @@ impl<M: StateMachine> Applier<M> {
             Err(StopReason::Apply { .. }) if self.inbox.shared.is_damaged() => Ok(()),
             outcome => outcome,
         }
+    }
+
+    /// Leaves a sync that has met damage to the next machine.
+    pub(super) async fn after_failed_sync(&mut self, reason: StopReason) -> Result<(), StopReason> {
+        if let (StopReason::SyncState { error, .. }, Some(reopen)) = (&reason, &self.reopen) {
+            reopen.report_damage(Arc::clone(error)).await;
+        }
+        if !self.inbox.shared.is_damaged() {
+            return Err(reason);
+        }
+
+        self.inbox.work.push_front(Work::Sync);
+        Ok(())
     }
 
     /// Returns when the state is empty and incomplete, or the node has stopped.

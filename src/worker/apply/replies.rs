@@ -242,8 +242,10 @@ impl<M: StateMachine> Applier<M> {
                 )))
             });
 
+            // The query itself may have found the damage. Rule X6.
+            let refusal = Err(ClientError::Rejected(Rejection::Diverged));
             // The caller may have stopped waiting.
-            let _ = reply_tx.send(answered);
+            let _ = reply_tx.send(if self.inbox.shared.is_damaged() { refusal } else { answered });
             // A query may never yield by itself.
             self.inbox.yield_now().await;
         }
@@ -284,6 +286,7 @@ async fn answer_beside<T>(
         () = reply_tx.closed() => return,
         answered = answering => answered,
     };
+    let answered = if permit.0.is_damaged() { Err(Rejection::Diverged) } else { answered };
     drop(permit);
 
     // The caller may have stopped waiting.

@@ -471,15 +471,15 @@ async fn survivor_whose_state_is_ahead_of_its_recorded_prefix_seeds_the_successo
 }
 
 #[tokio::test]
-async fn sync_that_fails_from_damage_rebuilds_the_replica() {
+async fn sync_that_fails_from_damage_is_repeated_on_a_new_copy() {
     let site = Site::new(&[CREATED]).await;
     let dir = site.dir(0, CREATED).await;
     fs::remove_file(dir.join(FILE)).unwrap();
     std::os::unix::fs::symlink("missing/file", dir.join(FILE)).unwrap();
 
     let replica = site.nodes[0].host().node::<DiskSum>(CREATED).await.unwrap();
-    replica.snapshot().await.unwrap_err();
-    is_deleted(&dir).await;
+    timeout(PATIENCE, replica.snapshot()).await.unwrap().unwrap();
+    assert!(!dir.join(FILE).is_symlink());
     site.check().await;
 }
 

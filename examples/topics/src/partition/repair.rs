@@ -119,8 +119,10 @@ impl StateFiles for Files {
             // An open descriptor would hide that another file has taken its name.
             segment.file.close();
         }
-        let read = segment.read_file(&mut cursor, STEP_BYTES);
-        let read = read.inspect_err(|error| segment.file.report_read(error));
+        let read = match segment.read_file(&mut cursor, STEP_BYTES) {
+            Err(error) if error.kind() != ErrorKind::InvalidData => return Err(error),
+            read => read.inspect_err(|error| segment.file.report_read(error)),
+        };
 
         // The repair verifies the rest of a damaged segment.
         let has_more = read.is_ok() && cursor.position < segment.file_bytes();

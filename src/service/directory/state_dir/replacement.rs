@@ -14,7 +14,7 @@ use paxos_core::ids::{GroupId, Slot};
 use paxos_env::fs;
 
 use super::{StateDir, is_damage};
-use crate::backup::state_files::{DAMAGED, OWNER, UNUSABLE, delete};
+use crate::backup::state_files::{DAMAGED, OWNER, UNUSABLE, delete, owner_line};
 use crate::blocking::spawn_blocking;
 use crate::error::StopReason;
 use crate::machine::StateMachine;
@@ -129,6 +129,13 @@ impl<M: StateMachine> Reopener<M> {
             return None;
         }
 
+        // Another replica's files may be intact, and on the wrong volume.
+        let own = owner_line(self.dir.0.owner?);
+        let found = self.dir.off_runtime(|dir| fs::read_to_string(dir.join(OWNER))).await?;
+        if found.is_ok_and(|found| !found.starts_with(&own)) {
+            return None;
+        }
+
         let mut machine = self.open_stand_in_at("start").await.ok()?;
         machine.sync_state(Slot::ZERO)?.await.ok()?;
 
@@ -151,6 +158,12 @@ impl<M: StateMachine> Reopener<M> {
 impl<M: StateMachine> Reopen<M> for Reopener<M> {
     fn is_needed(&self) -> bool {
         self.dir.awaits_source()
+    }
+
+    async fn report_damage(&self, error: Arc<io::Error>) {
+        if is_damage(&error) {
+            self.dir.off_runtime(move |dir| dir.report(&error)).await;
+        }
     }
 
     async fn until_allowed(&self) {

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use paxos_core::ids::ReplicaId;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::meters::Place;
-use super::{LocalReplica, retry_pauses};
+use super::{LocalReplica, RETRY_PAUSE_MIN, retry_pauses};
 use crate::machine::files::{DamagedPart, RepairStep};
 use crate::node::control;
 use crate::problem::Problem;
@@ -73,8 +73,16 @@ impl LocalReplica<'_> {
         let mut backoff = retry_pauses();
         loop {
             let attempt = self.dir.begin_repair();
+            let was_incomplete = self.node.is_incomplete();
             let parts = self.dir.with_files(|files| Ok(files.damaged())).await;
             let parts = parts.ok().flatten().unwrap_or_default();
+            if was_incomplete || self.node.is_incomplete() {
+                // A copy may keep damaged parts, which are listed once it is complete.
+                drop(attempt);
+                sleep(RETRY_PAUSE_MIN).await;
+                continue;
+            }
+
             self.node.has_damaged_parts.store(!parts.is_empty(), Ordering::Relaxed);
             if parts.is_empty() {
                 return self.node.problems.clear(STATE_REPAIR);
@@ -158,7 +166,7 @@ impl LocalReplica<'_> {
                 }
                 Err(CallError::NotServed(host)) => obstacle = Obstacle::Outdated(host),
                 Err(_) if matches!(obstacle, Obstacle::NoSource) => {
-                    obstacle = Obstacle::Unreachable
+                    obstacle = Obstacle::Unreachable;
                 }
                 Err(_) => {}
             }

@@ -42,13 +42,6 @@ impl LocalReplica<'_> {
         Ok(self.ask(host, VERIFY, &above, VERIFY_TIMEOUT).await? == INTACT)
     }
 
-    /// Returns whether a host answers a call that earlier releases know too.
-    pub(super) async fn serves_calls(&self, host: ReplicaId) -> bool {
-        let switch = &self.groups.host.resources().switch;
-        let limit = self.groups.settings.node.request_timeout;
-        calls::call(switch, host, calls::CONDITIONS, Bytes::new(), limit).await.is_ok()
-    }
-
     async fn ask(
         &self,
         host: ReplicaId,

@@ -6,8 +6,6 @@ use tokio::time::sleep;
 
 use super::meters::Place;
 use super::{LocalReplica, RETRY_PAUSE_MIN, retry_pauses};
-use crate::service::groups::moves::leads;
-use crate::switch::CallError;
 
 impl LocalReplica<'_> {
     pub(super) async fn keep_replacing_state(&self) -> Infallible {
@@ -32,18 +30,17 @@ impl LocalReplica<'_> {
 
     /// Rule X7.
     async fn has_intact_source(&self) -> bool {
-        let mut are_all_outdated = true;
-        for host in self.peers() {
-            // A host that is starting serves no calls either.
-            let has_started = self.serves_calls(host).await;
-            match self.ask_to_verify(host).await {
-                Ok(true) => return true,
-                Err(CallError::NotServed(_)) if has_started => {}
-                Ok(false) | Err(_) => are_all_outdated = false,
-            }
+        // A peer of an earlier release does not verify on request, but sends a staged image.
+        let newest = self.node.status().snapshots.last;
+        if newest.is_some_and(|image| !image.is_shallow && image.slot > self.node.state_slot()) {
+            return true;
         }
 
-        // A replica of an earlier release stops at any damage that it knows of.
-        are_all_outdated && self.node.leader_host().is_some() && !leads(self.node)
+        for host in self.peers() {
+            if self.ask_to_verify(host).await == Ok(true) {
+                return true;
+            }
+        }
+        false
     }
 }

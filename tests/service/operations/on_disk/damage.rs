@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use paxos::{Scrubbed, StateDir, StateFiles};
+use paxos::{Change, Scrubbed, StateDir, StateFiles};
 use paxos_env::fs;
 use testkit::{PATIENCE, until_within};
 use tokio::time::sleep;
@@ -95,5 +95,23 @@ fn x6_x7_damaged_replica_votes_and_keeps_its_files_without_an_intact_source() {
         fs::remove_file(dir.join("paxos-damaged")).unwrap();
         site.restart(2).await;
         assert_eq!(read(&site.nodes[2], MAIN).await.0, 42);
+    });
+}
+
+#[test]
+fn last_complete_state_is_not_removed() {
+    simulate(async {
+        let site = Site::new(&[MAIN]).await;
+        // This keeps it from being a source, so the others stay damaged.
+        fs::write(site.dir(2, MAIN).await.join(BAD_SECTOR), "").unwrap();
+        for dir in [site.dir(0, MAIN).await, site.dir(1, MAIN).await] {
+            dir.report(&ErrorKind::InvalidData.into());
+        }
+
+        let last = &site.nodes[2];
+        until_within(PATIENCE, "a handover", || last.leader() == last.id()).await;
+        sleep(Duration::from_secs(2)).await;
+        let removal = last.node().unwrap().reconfigure(Change::Remove(last.id().unwrap())).await;
+        assert!(removal.unwrap_err().to_string().contains("an intact state"));
     });
 }

@@ -64,6 +64,7 @@ impl Site {
             // Replicas then often need a copy, and a small one takes many messages.
             settings.node.trim_reserve_bytes = 1 << 10;
             settings.node.snapshot_chunk_bytes = 1 << 10;
+            settings.scrub_interval = Some(Duration::from_secs(3));
         }
         if let Some(keep) = setup.backups_kept {
             settings.backup.url = Some(self.bucket.url());

@@ -267,7 +267,9 @@ impl Shared {
 
     /// Returns whether the state is complete, and no part of it is known to be damaged.
     pub(crate) fn is_intact(&self) -> bool {
-        !self.is_incomplete() && !self.has_damaged_parts.load(Ordering::Relaxed)
+        !self.is_diverged()
+            && !self.is_incomplete()
+            && !self.has_damaged_parts.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_incomplete(&self, is_incomplete: bool) {
@@ -280,7 +282,8 @@ impl Shared {
         self.problems.report(Problem::unready(
             STATE_INCOMPLETE,
             "this replica serves nothing until it has a whole copy of a peer's state",
-            "wait, and keep the other replicas running; if none is intact, restore a backup",
+            "wait, and keep the other replicas running; if none is intact, restore a backup, or \
+             one group of it with `paxosctl recover-groups`",
         ));
     }
 

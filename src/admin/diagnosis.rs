@@ -73,7 +73,8 @@ impl Diagnosis {
                 problems,
                 leader,
                 is_caught_up: progress.pace == Pace::Current
-                    && published.snapshots.receiving.is_none(),
+                    && published.snapshots.receiving.is_none()
+                    && !shared.is_incomplete(),
                 is_stopped: false,
                 missing: members
                     .filter(|member| member.id != own && !is_live(member.id))

@@ -124,7 +124,11 @@ pub(crate) async fn load(dir: PathBuf, machine: &mut impl StateMachine) -> io::R
         sync.await?;
     }
 
-    spawn_blocking(move || fs::remove_dir_all(dir)).await?
+    let remove = move || {
+        fs::remove_dir_all(&dir)?;
+        fs::sync_dir(dir.parent().expect("it is in a state directory"))
+    };
+    spawn_blocking(remove).await?
 }
 
 async fn open_state(dir: PathBuf, level: u32) -> io::Result<(Slot, SnapshotStream)> {

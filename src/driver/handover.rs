@@ -122,15 +122,15 @@ impl Handover {
         self.reports.iter().filter(move |(_, (report, _))| report.applied > slot).map(|(id, _)| *id)
     }
 
-    /// Returns the applied slot that a peer has reported within `lifetime`.
-    pub(super) fn recently_applied(
+    /// Returns the report that a peer has sent within `lifetime`.
+    pub(super) fn recent_report(
         &self,
         peer: ReplicaId,
         lifetime: Duration,
         now: Time,
-    ) -> Option<Slot> {
+    ) -> Option<FitnessReport> {
         let (report, at) = self.reports.get(&peer)?;
-        (now.since(*at) < lifetime).then_some(report.applied)
+        (now.since(*at) < lifetime).then_some(*report)
     }
 
     /// Returns a peer's fitness, if it has just reported that and keeps up with the log.
@@ -321,7 +321,10 @@ impl<W: Waiter> Driver<W> {
             return;
         }
 
-        self.handover.reports.insert(from, (report, now));
+        let earlier = self.handover.reports.insert(from, (report, now));
+        if report.is_stateless() || earlier.is_some_and(|(earlier, _)| earlier.is_stateless()) {
+            self.timer.published = None;
+        }
         if report.asks {
             self.send_fitness(from, false, now);
         }

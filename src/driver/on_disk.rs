@@ -10,6 +10,7 @@ mod incoming;
 mod offers;
 mod retention;
 mod shallow;
+mod stateless;
 mod views;
 
 use core::time::Duration;

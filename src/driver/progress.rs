@@ -117,10 +117,11 @@ impl<W: Waiter> Driver<W> {
             live_peers.extend((peer.lag.pace == Pace::Current).then_some(*id));
         }
 
+        live_peers.retain(|peer| !self.is_stateless(*peer, now));
         Progress {
             limit: Some(limit),
-            pace: tracker.own.pace,
-            leaderless_since: tracker.leaderless_since,
+            pace: self.progress.own.pace,
+            leaderless_since: self.progress.leaderless_since,
             is_disk_stalled: self.disk.is_stalled(),
             live_peers,
             stall: self.measure_stall(status, now),

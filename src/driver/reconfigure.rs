@@ -16,7 +16,6 @@ use paxos_core::replica::Replica;
 
 use crate::driver::Driver;
 use crate::driver::lockout::{Reachability, Verdict};
-use crate::driver::upgrade::STREAMS;
 use crate::error::ReconfigureError;
 use crate::mailbox::{ChangeReply, ReconfigureRequest};
 use crate::pipeline::waiters::Waiter;
@@ -25,8 +24,6 @@ use crate::wire::router;
 
 /// Election timeouts that a change waits for space in the window or for a link to return.
 const BUSY_MAX: u32 = 4;
-const NO_STATE_LEFT: &str = "no remaining voter is known to have an intact state; wait until one \
-                             has been repaired, or restore a backup";
 
 /// A proposed change.
 #[derive(Debug)]
@@ -106,12 +103,13 @@ impl<W: Waiter> Driver<W> {
                 self.replica.reconfigure(change.clone(), now).map(|proposed| (proposed, None))
             }
             Ok(next) => {
-                let verdict = if self.keeps_a_state(&next, now) {
-                    self.check_change(&next, now < deadline)
-                } else if now < deadline {
-                    Verdict::Wait
-                } else {
-                    Verdict::Refuse(ReconfigureError::Links(NO_STATE_LEFT.to_owned()))
+                let verdict = match self.find_stateless_voter(&next, now) {
+                    Some(_) if now < deadline => Verdict::Wait,
+                    Some(id) => Verdict::Refuse(ReconfigureError::Links(format!(
+                        "the remaining voters need {id}, which is not known to have an intact state; \
+                         wait until it has its copy, or restore a backup"
+                    ))),
+                    None => self.check_change(&next, now < deadline),
                 };
                 match verdict {
                     Verdict::Propose => {}
@@ -149,37 +147,6 @@ impl<W: Waiter> Driver<W> {
             }
             Err(error) => reply(answer, Err(ReconfigureError::Refused(error))),
         }
-    }
-
-    /// Returns false if a change drops a voter that may have the last complete state. The others would
-    /// choose it, since they vote without one. Asks for new reports if it needs them.
-    fn keeps_a_state(&mut self, next: &Membership, now: Time) -> bool {
-        let stays = |id| next.voter_index(id).is_some();
-        let drops_voter = self.replica.membership().voters().iter().any(|voter| !stays(voter.id));
-        let is_own_enough =
-            !self.shared.is_incomplete() && (stays(self.id) || self.shared.applied() == Slot::ZERO);
-        if !self.leads || self.snapshots.on_disk.is_none() || !drops_voter || is_own_enough {
-            return true;
-        }
-
-        let own = self.id;
-        let others = || next.voters().iter().map(|voter| voter.id).filter(|id| *id != own);
-        let report = |driver: &Self, id| {
-            driver.handover.recently_applied(id, driver.config.election_timeout, now)
-        };
-        // An earlier release never runs on an incomplete state.
-        if others()
-            .any(|id| self.releases.omits(id, STREAMS) || report(self, id) > Some(Slot::ZERO))
-        {
-            return true;
-        }
-
-        for id in others() {
-            if report(self, id).is_none() {
-                self.send_fitness(id, true, now);
-            }
-        }
-        false
     }
 
     /// Runs the leader's checks that need more than the replica knows: retired ids, links and keys.

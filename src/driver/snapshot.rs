@@ -269,6 +269,7 @@ impl<W: Waiter> Driver<W> {
             SnapshotEvent::ViewPolled(id, polled) => self.on_view_polled(id, polled, now),
             SnapshotEvent::Space(free_bytes) => {
                 self.abandon_views_if_short(free_bytes, now);
+                self.interrupt_copy_if_short(free_bytes, now);
                 self.begin_copy_if_it_fits(free_bytes, now);
             }
             SnapshotEvent::Began(name, held) => self.snapshots.receiver.began(name, held, now),
@@ -649,6 +650,7 @@ impl<W: Waiter> Driver<W> {
                 .is_some_and(|on_disk| on_disk.is_busy() || self.snapshots.newest().is_some())
             || self.is_replacing_state()
             || self.snapshots.views.is_busy()
+            || self.snapshots.incoming.is_announcing()
             || self.turns.is_busy()
             || !maker.next.is_empty()
             || receive_permit.as_ref().is_some_and(Permit::is_held)

@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn rejects_corrupt_chunk() {
         let group = GroupId::new(6);
-        let chunk = frames(group).remove(5);
+        let chunk = frames(group).remove(8);
         let chunks = encode(group, &chunk);
         assert_eq!(chunks[0].len(), CHUNK_HEAD_LEN);
 

@@ -22,6 +22,11 @@ pub(crate) struct FitnessReport {
 }
 
 impl FitnessReport {
+    /// Returns whether the sender has no state to serve or to copy.
+    pub(crate) fn is_stateless(self) -> bool {
+        self.fitness == Fitness::Unfit && self.applied == Slot::ZERO
+    }
+
     pub(super) fn put(self, out: &mut impl BufMut) {
         out.put_slice(&[self.fitness as u8, self.asks.into()]);
     }

@@ -28,6 +28,10 @@ use crate::snapshot::view::Total;
 
 /// The download runs ahead of the state machine by at most this much.
 const BUFFER_BYTES: u64 = 4 << 20;
+/// The disk is measured after each this many bytes of a copy.
+const MEASURE_BYTES: u64 = 1 << 20;
+/// A copy must leave an eighth of the state's size free, or this much.
+const RESERVE_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Debug, Default)]
 pub(in crate::driver) struct Incoming {
@@ -41,6 +45,10 @@ pub(in crate::driver) struct Incoming {
     /// When an incomplete state asks the next peer, and the peer that it asked last.
     ask_at: Time,
     asked: Option<ReplicaId>,
+    /// When the peers are next told whether the state is incomplete.
+    pub(super) announce_at: Option<Time>,
+    /// The free space that the next copy waits for, because the last one has run out of it.
+    awaited_bytes: u64,
     transfer: Option<Box<Transfer>>,
 }
 
@@ -62,6 +70,8 @@ struct Transfer {
     pieces_tx: Option<mpsc::UnboundedSender<Piece>>,
     given_bytes: u64,
     consumed_bytes: u64,
+    /// The free space at the last measurement.
+    free_bytes: u64,
     total: Option<Total>,
     stage: Stage,
 }
@@ -81,6 +91,10 @@ impl Incoming {
 
     pub(in crate::driver) fn is_active(&self) -> bool {
         self.transfer.is_some()
+    }
+
+    pub(in crate::driver) fn is_announcing(&self) -> bool {
+        self.announce_at.is_some()
     }
 
     pub(in crate::driver) fn is_from(&self, peer: ReplicaId) -> bool {
@@ -214,6 +228,7 @@ impl<W: Waiter> Driver<W> {
             pieces_tx: Some(pieces_tx),
             given_bytes: 0,
             consumed_bytes: 0,
+            free_bytes: 0,
             total: None,
             stage: Stage::CheckingSpace(holdings, pieces_rx),
         }));
@@ -221,6 +236,20 @@ impl<W: Waiter> Driver<W> {
         // They would keep the old state's space.
         self.close_views("this replica is replacing its state");
         self.submit_snapshot_job(SnapshotJob::MeasureSpace);
+    }
+
+    /// Interrupts a copy that is about to fill the disk, which would stop the node.
+    pub(in crate::driver) fn interrupt_copy_if_short(&mut self, free_bytes: u64, now: Time) {
+        let incoming = &mut self.snapshots.incoming;
+        let Some(transfer) = &mut incoming.transfer else { return };
+        let before = core::mem::replace(&mut transfer.free_bytes, free_bytes);
+        let reserve = (transfer.meta.bytes / 8).min(RESERVE_BYTES_MAX);
+
+        if free_bytes < before.min(reserve) && transfer.total.is_none() {
+            transfer.pieces_tx = None;
+            incoming.awaited_bytes = reserve;
+            self.report_image(Some(format!("a copy has left only {free_bytes} bytes free")), now);
+        }
     }
 
     /// Hands the copy to the apply task, if it fits in place of the old state.
@@ -231,9 +260,13 @@ impl<W: Waiter> Driver<W> {
             return self.end_copy(false, now);
         }
 
-        // An incomplete state has passed this check, and may not know its size.
-        let needed = transfer.meta.bytes.saturating_sub(holdings.state_bytes);
-        if free_bytes < needed && !self.shared.is_incomplete() {
+        // An incomplete state may not know its size.
+        let needed = if self.shared.is_incomplete() {
+            self.snapshots.incoming.awaited_bytes
+        } else {
+            transfer.meta.bytes.saturating_sub(holdings.state_bytes)
+        };
+        if free_bytes < needed {
             let cause =
                 format!("the state needs {needed} free bytes, but the disk has {free_bytes}");
             self.report_image(Some(cause), now);
@@ -270,6 +303,12 @@ impl<W: Waiter> Driver<W> {
         let piece = match action {
             Act::Write(bytes) => {
                 transfer.given_bytes += bytes.len() as u64;
+                if let Some(jobs_tx) = &self.snapshots.jobs_tx
+                    && transfer.given_bytes % MEASURE_BYTES < bytes.len() as u64
+                {
+                    jobs_tx.push(SnapshotJob::MeasureSpace);
+                }
+
                 // The next step takes the next chunk.
                 self.shared.wake();
                 Some(Piece::Bytes(bytes))
@@ -311,6 +350,7 @@ impl<W: Waiter> Driver<W> {
     fn on_copy_synced(&mut self, head: &Head, state_bytes: u64, now: Time) {
         self.snapshots.on_disk.iter_mut().for_each(|on_disk| on_disk.state_bytes = state_bytes);
         self.snapshots.incoming.is_tainted = false;
+        self.snapshots.incoming.awaited_bytes = 0;
         let Some(transfer) = &mut self.snapshots.incoming.transfer else { return };
 
         let (meta, head) = head.to_shallow(transfer.meta.clone());
@@ -355,6 +395,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     pub(in crate::driver) fn tend_incoming(&mut self, now: Time) {
+        self.announce_if_stateless(now);
         let Some(transfer) = &mut self.snapshots.incoming.transfer else {
             return self.ask_if_incomplete(now);
         };

@@ -13,7 +13,7 @@ use crate::snapshot::receive::COPY_SILENCES;
 
 const NEEDS_QUORUM: &str = "copy_needs_quorum";
 /// A report counts for this many request timeouts, and the members get as long to send one.
-const REPORT_TIMEOUTS: u32 = 3;
+pub(super) const REPORT_TIMEOUTS: u32 = 3;
 
 /// The peers that wait for an intact quorum, with the times of their first and last requests.
 pub(super) type Unconfirmed = BTreeMap<ReplicaId, (Time, Time)>;
@@ -57,7 +57,6 @@ impl<W: Waiter> Driver<W> {
     /// Returns whether a quorum without `receiver` has complete states above `discards`, and asks
     /// for new reports. Rule N15.
     fn are_others_intact(&mut self, receiver: ReplicaId, discards: Slot, now: Time) -> bool {
-        let lifetime = self.snapshots.views.timeout * REPORT_TIMEOUTS;
         let is_own_intact = self.shared.is_intact() && self.intake.reported > discards;
         let mut intact = Vec::from_iter(is_own_intact.then_some(self.id));
         let peers: Vec<_> = self.replica.peer_prefixes().collect();
@@ -67,7 +66,7 @@ impl<W: Waiter> Driver<W> {
                 Some(prefix)
             } else {
                 self.send_fitness(peer, true, now);
-                self.handover.recently_applied(peer, lifetime, now)
+                self.recent_report(peer, now).map(|report| report.applied)
             };
             intact.extend((reached > Some(discards)).then_some(peer));
         }

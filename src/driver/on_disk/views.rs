@@ -48,6 +48,9 @@ pub(in crate::driver) struct Views {
     retry: Retry,
     /// The time of the next measurement of the disk, or `None` during one.
     measure_at: Option<Time>,
+    /// The free space before the recent views that ran out of it. A database may not return what they
+    /// took, so the reserve of the next must not shrink.
+    base_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -134,10 +137,10 @@ impl Entry {
 }
 
 /// Returns whether a view must go, now that the free space has changed from `before` to `free`.
-fn is_short(before: u64, free: u64, log_space: DiskSpace) -> bool {
+fn is_short(base: u64, before: u64, free: u64, log_space: DiskSpace) -> bool {
     let reserve = match log_space {
-        DiskSpace::Ample => before / 4,
-        DiskSpace::Full => before / 2,
+        DiskSpace::Ample => base.max(before) / 4,
+        DiskSpace::Full => base.max(before) / 2,
     };
     free < before.min(reserve.clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX))
 }
@@ -152,6 +155,7 @@ impl Views {
             last_id: 0,
             retry: Retry::new(timeout * 4),
             measure_at: Some(Time::ZERO),
+            base_bytes: 0,
         }
     }
 
@@ -373,12 +377,16 @@ impl<W: Waiter> Driver<W> {
     pub(in crate::driver) fn abandon_views_if_short(&mut self, free_bytes: u64, now: Time) {
         let views = &mut self.snapshots.views;
         views.measure_at = Some(now.after(SPACE_INTERVAL));
+        if self.snapshots.on_disk.as_ref().is_some_and(|on_disk| on_disk.failed_at.is_none()) {
+            views.base_bytes = 0;
+        }
 
         let mut short = Vec::new();
         for (id, entry) in &mut views.by_id {
             let before = *entry.free_bytes_at_start.get_or_insert(free_bytes);
             let holds_space = !matches!(entry.reader, Reader::Peer { has_ended: true, .. });
-            if holds_space && is_short(before, free_bytes, self.disk_space) {
+            if holds_space && is_short(views.base_bytes, before, free_bytes, self.disk_space) {
+                views.base_bytes = views.base_bytes.max(before);
                 short.push((*id, before));
             }
         }

@@ -167,6 +167,11 @@ impl<M: StateMachine> Applier<M> {
         self.await_sync().await?;
         if slot > self.included {
             self.mark_incomplete().await?;
+            // Damaged files get no mark, because the operator may yet declare them intact.
+            if self.inbox.shared.is_damaged() {
+                return Ok(CopyEvent::Failed(CopyFailure::Interrupted));
+            }
+
             let written = self.inbox.drive(overwrite(&mut self.machine, slot, state)).await;
             let written = written.map_err(failed)?;
             if let Some(failure) = failure() {

@@ -6,8 +6,10 @@ mod site;
 use std::path::Path;
 use std::sync::Arc;
 
+use paxos_core::membership::Change;
 use tokio::time::sleep;
 
+use self::ring::Ring;
 use self::site::{Site, TICK, simulate, until};
 use crate::admin::{Answer, Request, Target as _};
 use crate::archive::{BackupOptions, SimBucket, StoredBackup};
@@ -87,10 +89,11 @@ fn n13_incomplete_state_serves_nothing_and_its_copy_resumes() {
 /// **N14** A replica stores the head of a streamed copy as a shallow snapshot only after it has
 /// verified the whole copy and synced the state. Only a durable snapshot above the mark ends the mark.
 #[test]
-fn n14_copy_survives_a_power_loss_at_each_write() {
+fn n14_copy_survives_a_power_loss_at_each_step() {
     simulate(SMALL, 1, async |site| {
         let id = site.look(2, Service::id);
-        for changes in 0..60 {
+        // Each file takes at least four changes to replace.
+        for changes in (0..60).step_by(4) {
             site.leave_behind(2).await;
             site.start(2).await;
             sleep(TICK * 5).await;
@@ -128,6 +131,38 @@ fn n15_old_state_is_kept_until_a_quorum_of_others_is_intact() {
         site.start(1).await;
         site.check(2).await;
         until("its end", || !site.has_problem(0, "copy_needs_quorum")).await;
+    });
+}
+
+/// **N16** A leader proposes to drop a voter of a state on disk only if an accept quorum of the
+/// remaining voters has just reported complete states.
+#[test]
+fn n16_voter_stays_while_its_state_is_needed() {
+    simulate(SMALL, 1, async |site| {
+        site.settings.node.snapshot_receive_bytes_per_second = SMALL as u64 * 4;
+        site.leave_behind(32).await;
+        site.start(2).await;
+        until("a copy", || site.has_problem(2, "state_incomplete")).await;
+
+        let leader = usize::from(site.look(1, |node| node.leader() == node.id()));
+        let change = Change::Remove(site.look(1 - leader, Service::id).unwrap());
+        let remove = async |node: &Service<Ring>| node.node().unwrap().reconfigure(change).await;
+        let refusal = site.on(leader, remove).await.unwrap_err().to_string();
+        assert!(refusal.contains("an intact state"), "{refusal}");
+    });
+}
+
+#[test]
+fn copy_stops_before_it_fills_the_receivers_disk() {
+    simulate(LARGE, 70, async |site| {
+        interrupt_copy(site).await;
+        site.machines[2].disk().set_total_bytes(14 << 20);
+        site.start(2).await;
+        until("a warning", || site.has_problem(2, "image_failed")).await;
+        sleep(TICK * 200).await;
+
+        site.machines[2].disk().set_total_bytes(24 << 20);
+        site.check(2).await;
     });
 }
 

@@ -201,11 +201,12 @@ impl<M: StateMachine> Applier<M> {
         for _ in 0..due {
             // Take one at a time, so that timeouts and shutdown still reach the others.
             let Some(read) = self.inbox.next_read(slot) else { break };
-            self.inbox.shared.admission.release(read.load.bucket, 1);
+            let permit = Permit(Arc::clone(&self.inbox.shared), read.load.bucket);
 
             let (query, reply_tx) = match read.waiter {
                 ReplyTo::Query(query) => *query,
                 ReplyTo::Session(barrier) => {
+                    drop(permit);
                     // The caller may have stopped waiting.
                     let _ = barrier.send(Ok(slot));
                     continue;
@@ -223,11 +224,11 @@ impl<M: StateMachine> Applier<M> {
             }
 
             if let Some(answering) = self.machine.query_beside(&query) {
-                let permit = Permit::take(&self.inbox.shared, read.load.bucket);
                 spawn(answer_beside(answering, reply_tx, permit).boxed());
                 continue;
             }
 
+            drop(permit);
             let answered = self.inbox.drive(self.machine.query(query)).await;
             let answered = answered.map_err(|what| {
                 // A query changes no state, so the node keeps running. Otherwise a client that
@@ -255,15 +256,8 @@ impl<M: StateMachine> Applier<M> {
     }
 }
 
-/// Counts a query that runs beside the apply task as a request, so that their number is limited.
+/// A read's admission. Queries that run beside the apply task keep it, which limits their number.
 struct Permit(Arc<Shared>, ClientBucket);
-
-impl Permit {
-    fn take(shared: &Arc<Shared>, bucket: ClientBucket) -> Self {
-        shared.admission.admit_retry(bucket);
-        Self(Arc::clone(shared), bucket)
-    }
-}
 
 impl Drop for Permit {
     fn drop(&mut self) {

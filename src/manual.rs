@@ -36,5 +36,9 @@ mod releases {}
 #[doc = include_str!("../docs/state-machines.md")]
 mod state_machines {}
 
+#[cfg(feature = "tables")]
+#[doc = include_str!("../docs/tables.md")]
+mod tables {}
+
 #[doc = include_str!("../docs/testing-a-service.md")]
 mod testing_a_service {}

@@ -97,8 +97,8 @@ use crate::machine::StateDigest;
 /// the memory of a second state. If the state cannot be restored as it is, or is nested deeper than
 /// 8,000 levels, the node reports the field in its health, keeps its log and retries.
 ///
-/// Implement [`crate::StateMachine`] instead when that pause or memory is too much, when the state
-/// lives in a database, or when applying needs `async` or whole batches.
+/// Implement `TableApp` (feature `tables`) instead when that pause or memory is too much, and
+/// [`crate::StateMachine`] for a database of your own, or when applying needs `async` or whole batches.
 pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// A request that changes the state.
     type Command: Serialize + DeserializeOwned + Send + 'static;

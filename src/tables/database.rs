@@ -18,7 +18,7 @@ use bytes::{Buf as _, Bytes};
 use paxos_core::ids::Slot;
 use paxos_env::fs::{self, File};
 use paxos_storage::private;
-use redb::{Durability, ReadableDatabase as _, TableDefinition};
+use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
 use super::file::{Backend, PAGE_BYTES, PageFile, damaged, read_header};
 use super::rows::{Bounds, Change, Head, ROW, Row, Summary};
@@ -34,6 +34,9 @@ const UNFINISHED: &str = "tables.new";
 const PROGRESS: Slice = &[ROW - 1];
 /// The first byte of the keys of the parts of long values.
 const PART: u8 = ROW + 1;
+/// An empty entry between the rows and the parts. redb gives a page of its own to each entry that is
+/// inserted just before a long one.
+const DIVIDER: Slice = &[PART];
 /// What a part's page holds beside the part and its row's key: redb's lengths, and the index.
 const PART_OVERHEAD: usize = 12 + 4;
 const PART_PAGE_BYTES_MAX: usize = 64 << 10;
@@ -147,6 +150,9 @@ impl Database {
             let mut transaction = self.redb().begin_write()?;
             let mut entries = transaction.open_table(ENTRIES)?;
             entries.insert(PROGRESS, &progress[..])?;
+            if entries.get(DIVIDER)?.is_none() {
+                entries.insert(DIVIDER, &[][..])?;
+            }
 
             // redb splits a full page in the middle, so ascending keys would leave all pages half
             // empty. Every third row is held back, and then goes into those pages.
@@ -194,9 +200,10 @@ fn part_lengths(key: &[u8], len: usize) -> impl Iterator<Item = usize> + use<> {
     core::iter::from_fn(move || {
         let needed = rest + overhead;
         let rounded = needed.next_power_of_two();
-        let is_tight =
-            (PAGE_BYTES..=PART_PAGE_BYTES_MAX).contains(&rounded) && rounded - needed <= len / 8;
-        let part = if is_tight {
+        // A row of over half a page would make its neighbours split their page early.
+        let is_last = rounded == PAGE_BYTES
+            || (PAGE_BYTES..=PART_PAGE_BYTES_MAX).contains(&rounded) && rounded - needed <= len / 8;
+        let part = if is_last {
             rest
         } else if needed > PAGE_BYTES {
             (rounded / 2).min(PART_PAGE_BYTES_MAX) - overhead

@@ -202,7 +202,7 @@ pub(super) struct Backend(pub(super) Arc<PageFile>);
 
 impl redb::StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
-        let pages = self.0.with(File::metadata)?.len() / PAGE;
+        let pages = self.0.with(File::metadata)?.len().div_ceil(PAGE);
         Ok((pages - pages.saturating_sub(1).div_ceil(RUN_PAGES + 1)) * PAGE)
     }
 

@@ -13,6 +13,7 @@ use super::database::End;
 use super::key::{self, Key, PAST};
 use super::rows::{Bounds, PREFIX_BYTES, ROW, Row};
 use super::state::State;
+use crate::codec::cbor::loss::Loss;
 use crate::codec::cbor::stored::{self, Defaults};
 
 /// The number of rows at each end of a table that a release must be able to read before it starts.
@@ -151,19 +152,43 @@ impl Declared {
             ))
         })?;
 
-        // With the same hash, any unknown fields held their defaults.
-        if is_for_command && may_lack_data && self.encode(&value)?.hash != row.hash {
-            let losses = stored::dropped(&row.value, &value, &self.droppable);
-            if let Some(loss) = losses.map_err(|error| self.error(error))?.first() {
-                return Err(self.error(format_args!(
-                    "a row holds data in `{}` that this release would drop; run the release that \
-                     wrote it, or, to delete the data, list {:?} in `TableApp::REMOVED_FIELDS` or \
-                     in the setting `drop_fields` (PAXOS_DROP_FIELDS)",
-                    loss.path, loss.name
-                )));
-            }
+        if is_for_command && may_lack_data {
+            self.check_kept(row, &value)?;
         }
         Ok(value)
+    }
+
+    /// Checks that writing `value` back would change `row` only in fields that may be dropped.
+    fn check_kept<V: Value>(&self, row: &Row, value: &V) -> io::Result<()> {
+        // With the same hash, any unknown fields held their defaults.
+        if self.encode(value)?.hash == row.hash {
+            return Ok(());
+        }
+
+        let losses = stored::dropped(&row.value, value, &self.droppable);
+        self.explain_change(row, &losses.map_err(|error| self.error(error))?)
+    }
+
+    fn explain_change(&self, row: &Row, losses: &[Loss]) -> io::Result<()> {
+        if !losses.is_empty() {
+            let names: Vec<_> = losses.iter().map(|loss| &loss.name).collect();
+            return Err(self.error(format_args!(
+                "a row holds data in {names:?} that this release would drop; run the release that \
+                 wrote it, or, to delete the data, list those fields in `TableApp::REMOVED_FIELDS` \
+                 or in the setting `drop_fields` (PAXOS_DROP_FIELDS)"
+            )));
+        }
+
+        let is_in_row =
+            |name: &str| row.value.windows(name.len().max(1)).any(|text| text == name.as_bytes());
+        if self.droppable.iter().any(|name| name == self.name || is_in_row(name)) {
+            return Ok(());
+        }
+        Err(self.error(
+            "this release would change a stored row, and diverge from the one that wrote it; keep \
+             every field, its default, and its name with `#[serde(rename)]`, or stop all nodes and \
+             list the field in `TableApp::REMOVED_FIELDS` or in the setting `drop_fields`",
+        ))
     }
 
     fn check<K: Key, V: Value>(&self, state: &State) -> io::Result<()> {
@@ -175,17 +200,7 @@ impl Declared {
         for end in [End::Front, End::Back].repeat(SAMPLE_ROWS) {
             let Some((key, row)) = scan.next(end)? else { break };
             self.decode_key::<K>(&key)?;
-            let value: V = self.decode(&row, true)?;
-
-            let drops_nothing = || matches!(stored::decode::<V>(&row.value), Ok((_, false)));
-            if self.encode(&value)?.hash != row.hash && drops_nothing() {
-                return Err(self.error(
-                    "this release hashes a stored row differently, so it would diverge from the one \
-                     that wrote it; keep the defaults of fields, and their names with \
-                     `#[serde(rename)]`, or stop all nodes and list the table in \
-                     `TableApp::REMOVED_FIELDS` to skip this check",
-                ));
-            }
+            self.check_kept::<V>(&row, &self.decode(&row, false)?)?;
         }
         Ok(())
     }

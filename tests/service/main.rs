@@ -12,4 +12,5 @@ mod hosts;
 mod leaders;
 mod operations;
 mod support;
+mod tables;
 mod upgrades;

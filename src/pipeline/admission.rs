@@ -112,7 +112,7 @@ impl Admission {
         if !admitted {
             self.put_back(bucket, 1);
         } else if let Some(delay) = self.delay.get() {
-            delay.limit().on_admitted(held + 1, || delay.clock.now());
+            delay.limit().on_admitted(held + 1, delay.clock.now());
         }
         admitted
     }

@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! - There are at least [`PERMITS_MIN`] permits.
-//! - One pause of a lightly loaded node takes no permits away.
+//! - The queue does not grow while probes are late.
+//! - One pause of a lightly loaded node has no lasting effect on its permits.
 
 use core::time::Duration;
 
@@ -33,25 +34,31 @@ pub(super) struct DelayLimit {
     probe: Option<Probe>,
     /// Whether the last probe took longer than `delay_max`.
     was_late: bool,
+    /// The length of the queue when a probe became late, until one is on time or the queue is empty.
+    late_length: Option<usize>,
 }
 
 impl DelayLimit {
     pub(super) fn new(delay_max: Duration) -> Self {
-        Self { delay_max, permits: PERMITS_FIRST, probe: None, was_late: false }
+        Self { delay_max, permits: PERMITS_FIRST, probe: None, was_late: false, late_length: None }
     }
 
     /// Returns the number of requests that the node is expected to answer within the limit.
     pub(super) fn permits(&self) -> usize {
-        self.permits
+        self.late_length.map_or(self.permits, |length| length.clamp(PERMITS_MIN, self.permits))
     }
 
     /// Records an admission, after which `pending` requests are unanswered.
-    pub(super) fn on_admitted(&mut self, pending: usize, now: impl FnOnce() -> Time) {
-        self.probe.get_or_insert_with(|| Probe { began: now(), pending, answered: 0 });
+    pub(super) fn on_admitted(&mut self, pending: usize, now: Time) {
+        let probe = self.probe.get_or_insert(Probe { began: now, pending, answered: 0 });
+        if now.since(probe.began) > self.delay_max {
+            self.late_length.get_or_insert(pending);
+        }
     }
 
     /// Records `count` answers, after which `pending` requests are unanswered.
     pub(super) fn on_answered(&mut self, count: usize, pending: usize, now: impl FnOnce() -> Time) {
+        self.late_length.take_if(|_| pending == 0);
         let ended = self.probe.take_if(|probe| {
             probe.answered += count;
             probe.answered >= probe.pending || pending == 0
@@ -74,6 +81,7 @@ impl DelayLimit {
         };
         self.permits = in_time.max(kept).max(PERMITS_MIN);
         self.was_late = is_late;
+        self.late_length.take_if(|_| !is_late);
     }
 }
 
@@ -85,7 +93,7 @@ mod tests {
     fn permits_after(probes: &[(usize, u64)]) -> usize {
         let mut limit = DelayLimit::new(Duration::from_millis(10));
         for &(pending, millis) in probes {
-            limit.on_admitted(pending, || Time::ZERO);
+            limit.on_admitted(pending, Time::ZERO);
             limit.on_answered(pending, 1, || Time::from_nanos(millis * 1_000_000));
         }
         limit.permits()
@@ -99,6 +107,20 @@ mod tests {
         assert_eq!(permits_after(&[(1000, 100), (500, 50)]), 100);
         assert_eq!(permits_after(&[(100, 900), (100, 900)]), PERMITS_MIN);
         assert_eq!(permits_after(&[(100, 900), (100, 900), (16, 1)]), 160);
+    }
+
+    #[test]
+    fn queue_stops_growing_while_a_probe_is_late() {
+        let mut limit = DelayLimit::new(Duration::from_nanos(10));
+        let late = Time::from_nanos(11);
+
+        limit.on_admitted(1, Time::ZERO);
+        limit.on_admitted(70, late);
+        limit.on_answered(1, 69, || late);
+        assert_eq!(limit.permits(), 70);
+
+        limit.on_answered(69, 0, || late);
+        assert_eq!(limit.permits(), PERMITS_FIRST);
     }
 
     #[test]

@@ -89,7 +89,7 @@ fn reads_do_not_break_up_batches() {
             try_join_all(callers).await.unwrap();
 
             let per_slot = 2000 / (slots() - before);
-            assert!(per_slot >= 30, "{per_slot} commands per slot");
+            assert!(per_slot >= 35, "{per_slot} commands per slot");
         }
     });
 }

@@ -4,8 +4,8 @@
 //!
 //! - Only a starting host waits for new replicas, so a repair takes no serving host out of service.
 //! - A replica makes its host unready only if another host's replica is in a better condition, so
-//!   one group cannot make every host unready. The exceptions are a fault of the shared disk, and a
-//!   host whose replicas are all faulty.
+//!   one group cannot make every host unready. The exceptions are a fault of the shared disk,
+//!   damaged files, and a host whose replicas are all faulty.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +59,10 @@ fn summarize(survey: Survey, better_elsewhere: &BTreeSet<GroupId>) -> Vec<Proble
     let mut merged = BTreeMap::<_, (Problem, Vec<GroupId>)>::new();
     for Finding { group, problems, .. } in survey.findings {
         for mut problem in problems {
-            let is_disk_problem = matches!(problem.name.as_str(), "disk_full" | "disk_stalled");
+            let is_disk_problem = matches!(
+                problem.name.as_str(),
+                "disk_full" | "disk_stalled" | "state_repair" | "state_damaged"
+            );
             if !(is_disk_problem || are_all_faulty || better_elsewhere.contains(&group)) {
                 problem.severity = Severity::Warning;
             }

@@ -31,8 +31,6 @@ enum Obstacle {
     Failed(io::Error),
 }
 
-/// Describes the damage. Where waiting cannot help, the host stays ready for its other data, and for
-/// the rest of an upgrade.
 fn problem(cause: &str, obstacle: Option<&Obstacle>) -> Problem {
     match obstacle {
         None | Some(Obstacle::Unreachable) => Problem::unready(
@@ -45,12 +43,12 @@ fn problem(cause: &str, obstacle: Option<&Obstacle>) -> Problem {
             format!("{cause}, and its repair failed: {error}"),
             "correct the cause; the repair is tried again by itself",
         ),
-        Some(Obstacle::Outdated(_)) => Problem::warning(
+        Some(Obstacle::Outdated(_)) => Problem::unready(
             STATE_REPAIR,
             cause,
-            "upgrade the other replicas' hosts, whose release cannot repair it",
+            "upgrade the other replicas' hosts, whose release cannot repair it, or replace this node",
         ),
-        Some(Obstacle::NoSource) => Problem::warning(
+        Some(Obstacle::NoSource) => Problem::unready(
             STATE_REPAIR,
             format!("{cause}, and no running replica has an intact copy"),
             "start the other replicas, delete that data through the service, or restore a backup",

@@ -81,7 +81,7 @@ impl<'a> ScrubbedStorage<'a> {
         let problems = &self.groups.hosts.problems;
         let lost = self.lost.borrow();
         let Some(path) = lost.keys().next() else { return problems.clear(STORAGE_DAMAGED) };
-        problems.report(Problem::warning(
+        problems.report(Problem::unready(
             STORAGE_DAMAGED,
             format!("{} is damaged, and waits to be replaced by new snapshots", path.display()),
             "keep this node running, and check its disk; if this lasts, replace the node",

@@ -55,14 +55,12 @@ fn check(kind: Kind, dir: &Path, disk_bytes: u64) -> Outcome<()> {
     println!("took a backup in {:.1?}", began.elapsed());
     let digest = audit(&mut nodes, &load)?;
 
-    // A restore holds the backup beside the state, so that one node gets a larger disk.
     nodes.iter().try_for_each(NodeProcess::wipe)?;
-    nodes[0].dir = dir.join("restored");
     let order = RestoreOrder::record(&nodes[0].dir, &settings.peers[0])?;
     load.runtime.block_on(order.restore_url(&url, &settings.backup, None, &Progress::default()))?;
     nodes.iter_mut().try_for_each(|node| node.start(&[]))?;
     nodes.iter_mut().try_for_each(|node| node.wait_until("restored", NodeProcess::is_ready))?;
-    println!("restored it on a larger disk, and two nodes joined on the small ones");
+    println!("restored it on the same disks");
 
     let mut restored = Load::connect(kind, &settings)?;
     restored.next = load.count().into();

@@ -41,7 +41,7 @@ impl<K: Key + Send, V: Value + Send> TableApp for Map<K, V> {
                 Step::Insert(key, value) => tx.insert(table, &key, &value),
                 Step::Remove(key) => drop(tx.remove(table, &key)),
                 Step::ScanCarelessly => {
-                    drop(catch_unwind(AssertUnwindSafe(|| tx.range(table, ..).count())))
+                    drop(catch_unwind(AssertUnwindSafe(|| tx.range(table, ..).count())));
                 }
                 Step::Fail => return Err(()),
             }

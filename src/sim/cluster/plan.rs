@@ -394,7 +394,9 @@ pub(crate) fn draw(seed: u64, options: &Options, has_tables: bool) -> (Setup, Ve
             seed: rng.bits(),
             lead: Duration::from_millis(lead_millis),
             hazard: rng.pick(&hazards).filter(|_| !action.is_exclusive() && !action.is_fault()),
-            begins_healthy: action.is_exclusive() || (number > 1 && rng.chance(repairs)),
+            begins_healthy: action.is_exclusive()
+                || (action.needs_tables() && rng.chance(600))
+                || (number > 1 && rng.chance(repairs)),
         }
     };
     let mut steps: Vec<_> = (1..=count).map(draw_step).collect();

@@ -8,7 +8,7 @@ use paxos_core::ids::ClusterId;
 use self::Remedy::{
     AbandonOthers, AcceptReplay, ClearAlarm, CorrectSettings, JoinChosen, KeepState, Recover,
     RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing, RepeatRecovery, RepeatRestore,
-    Restart, RestartFounders, StartOver, Supersede, Upgrade,
+    Restart, RestartFounders, RestoreIfNoneIntact, StartOver, Supersede, Upgrade,
 };
 use crate::sim::cluster::plan::Action;
 
@@ -36,6 +36,8 @@ pub(super) enum Remedy {
     RecoverGroups,
     /// Restore a backup, because the host of an unfinished restore is lost.
     StartOver,
+    /// Restore a backup, if the state of every running member is damaged or incomplete.
+    RestoreIfNoneIntact,
     ClearAlarm,
     KeepState,
     AcceptReplay,
@@ -52,6 +54,7 @@ impl Remedy {
                 | Recover
                 | RecoverGroups
                 | StartOver
+                | RestoreIfNoneIntact
                 | KeepState
         )
     }
@@ -81,7 +84,6 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         "restoring" if text.contains("paxosctl restore") => &[(StartOver, 10)],
         "restoring"
         | "catching_up"
-        | "state_incomplete"
         | "copy_needs_quorum"
         | "behind"
         | "driver_stuck"
@@ -114,7 +116,8 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "repair_paused"
         | "awaiting_replacement"
         | "groups_under_replicated" => &[(RemoveMissing, 3)],
-        "groups_unavailable" | "state_damaged" => &[(RecoverGroups, 6)],
+        "groups_unavailable" => &[(RecoverGroups, 6)],
+        "state_damaged" | "state_incomplete" => &[(RecoverGroups, 6), (RestoreIfNoneIntact, 15)],
         "recovery_interrupted" => &[(RepeatRecovery, 1)],
         "other_cluster" => &[(Supersede, 9), (AbandonOthers, 10)],
         "contested" => &[(Supersede, 2), (AbandonOthers, 10)],

@@ -22,6 +22,11 @@ pub(super) struct Repairs<'a> {
     orders: BTreeSet<(usize, Option<ClusterId>, Vec<ClusterId>)>,
 }
 
+fn lacks_state(node: &Node) -> bool {
+    let mut problems = node.health().into_iter().flat_map(|health| health.problems);
+    problems.any(|problem| matches!(problem.name.as_str(), "state_damaged" | "state_incomplete"))
+}
+
 impl<'a> Repairs<'a> {
     pub(super) fn new(site: &'a Site, rng: Rng) -> Self {
         Self { site, rng, chosen: None, orders: BTreeSet::new() }
@@ -83,6 +88,9 @@ impl<'a> Repairs<'a> {
                     })
                 };
                 !running_members(site, node).iter().any(shows_progress) && self.start_over().await
+            }
+            Remedy::RestoreIfNoneIntact => {
+                running_members(site, node).into_iter().all(lacks_state) && self.start_over().await
             }
             Remedy::ClearAlarm => site.ask(node, Request::ClearAlarm).await.is_ok(),
             Remedy::KeepState => self.ask_each_group(node, Request::KeepState).await,

@@ -89,7 +89,7 @@ pub(super) async fn damage_state(site: &Site, rng: &mut Rng) -> Done {
 
     site.note(format_args!("  {} on {node} is damaged", path.display()));
     site.copies.borrow_mut().excuse_damage(&disk);
-    for _ in 0..*rng.pick(&[1, 4, 30]) {
+    for _ in 0..*rng.pick(&[1, 10, 100, 100]) {
         let (index, page) = *rng.pick(&written);
         let byte = index * PAGE_BYTES + rng.below(page.len() as u64) as usize;
         disk.rot(&path, byte, rng.below(8) as u8);

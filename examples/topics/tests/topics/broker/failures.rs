@@ -69,6 +69,28 @@ async fn five_brokers_know_all_leaders_and_never_deny_a_topic() {
     assert_eq!(produced.topics[0].partitions[0].error_code, ErrorCode::NOT_LEADER_OR_FOLLOWER);
 }
 
+async fn wait_for_in_sync(cluster: &Cluster, counts: &[usize]) {
+    let compare = async || {
+        let response = cluster.call(0, &metadata_request("a")).await;
+        let found = response.topics[0].partitions.iter().map(|partition| partition.isr_nodes.len());
+        found.eq(counts.iter().copied()).then_some(())
+    };
+    eventually("the in-sync replicas", compare).await;
+}
+
+#[tokio::test]
+async fn replica_that_cannot_open_its_data_is_not_in_sync() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.create_topic("a", 2, &[]).await;
+    append(&cluster, "a").await;
+    cluster.kill(0);
+
+    let state = fs::read_dir(cluster.dir(0).join("replica/state")).unwrap().next().unwrap();
+    fs::write(state.unwrap().path().join("16-1/paxos-owner"), "another replica").unwrap();
+    cluster.restart(0);
+    wait_for_in_sync(&cluster, &[0, 1]).await;
+}
+
 /// Takes a broker out of the first partition, and waits until `remaining` replicas are left.
 async fn leave(cluster: &Cluster, broker: usize, remaining: usize) {
     let remove = async || {
@@ -86,6 +108,7 @@ async fn leave(cluster: &Cluster, broker: usize, remaining: usize) {
 async fn isolated_broker_stops_serving_its_partition_and_a_successor_takes_over() {
     let mut cluster = Cluster::start(3).await;
     cluster.create_topic("a", 1, &[]).await;
+    wait_for_in_sync(&cluster, &[3]).await;
     leave(&cluster, 0, 2).await;
     leave(&cluster, 1, 1).await;
     assert_eq!(append(&cluster, "a").await, 0);

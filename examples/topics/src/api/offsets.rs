@@ -65,6 +65,15 @@ async fn commit(broker: &Broker, request: &OffsetCommitRequest) -> Result<Arc<To
         }
     }
 
+    let mut entries = request.topics.iter().flat_map(|topic| &topic.partitions);
+    if entries.any(|entry| entry.leader_epoch > 0) {
+        let change = Change::CommitWithEpochs(caller.clone(), positions.clone());
+        match active.change(&request.group_id, change).await {
+            Err(ErrorCode::UNSUPPORTED_VERSION) => {}
+            outcome => return outcome.map(|()| topics),
+        }
+    }
+
     active.change(&request.group_id, Change::Commit(caller, positions)).await?;
     Ok(topics)
 }
@@ -103,7 +112,8 @@ async fn fetch(
     let active = coordinator_of(broker, &request.group_id)?;
     let topics = active.current_topics(broker).await?;
     let group = request.group_id.clone();
-    let positions = active.read(move |state| state.positions(&group)).await?;
+    let (positions, uses_epochs) =
+        active.read(move |state| (state.positions(&group), state.uses_epochs(&group))).await?;
 
     let result = |topic: &str, index: i32| {
         let stored = topics.group(topic, index).and_then(|id| positions.get_key_value(&id));
@@ -113,8 +123,13 @@ async fn fetch(
         if Timeline::current(broker.host(), *partition) != Some(*timeline) {
             return Err(RETRY);
         }
+
+        // Without an epoch, a consumer that has read nothing yet would not notice a recreation.
+        let epoch = topics.epochs().last(*partition);
+        let epoch = epoch.filter(|epoch| uses_epochs && epoch.timeline == *timeline);
+        let leader_epoch = epoch.map_or(-1, |epoch| epoch.number);
         let Position { offset, metadata } = position.clone();
-        Ok(OffsetFetchResult { index, offset, metadata, ..Default::default() })
+        Ok(OffsetFetchResult { index, offset, leader_epoch, metadata, ..Default::default() })
     };
 
     let wanted = wanted_partitions(request, &topics, |partition| positions.contains_key(partition));

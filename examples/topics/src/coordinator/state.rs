@@ -127,6 +127,8 @@ pub enum Change {
     Rebalance,
     /// Drops the offsets of these topics' partitions, unless a member subscribes to one.
     DeleteOffsets(BTreeMap<String, BTreeSet<GroupId>>),
+    /// Like `Commit`, from a client that knows leader epochs.
+    CommitWithEpochs(Caller, Vec<(GroupId, Timeline, Position)>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -144,6 +146,9 @@ struct ConsumerGroup {
     active_at: Duration,
     /// Whether no member has joined since a restore, or since one of its topics was recreated.
     is_restored: bool,
+    /// Whether its last commit named leader epochs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    uses_epochs: bool,
 }
 
 impl ConsumerGroup {
@@ -270,7 +275,12 @@ impl App for ConsumerGroups {
     fn level_of(command: &Command) -> u32 {
         let is_new = matches!(
             command,
-            Command::Add(_) | Command::Group(_, _, Change::Rebalance | Change::DeleteOffsets(_))
+            Command::Add(_)
+                | Command::Group(
+                    _,
+                    _,
+                    Change::Rebalance | Change::DeleteOffsets(_) | Change::CommitWithEpochs(..)
+                )
         );
         if is_new { ADMINISTRATION_LEVEL } else { 0 }
     }
@@ -295,6 +305,11 @@ impl ConsumerGroups {
     pub fn positions(&self, group: &str) -> BTreeMap<GroupId, (Timeline, Position)> {
         let offsets = self.groups.get(group).into_iter().flat_map(|group| &group.offsets);
         offsets.map(|(id, entry)| (*id, (self.timelines[id], entry.position.clone()))).collect()
+    }
+
+    /// Returns whether a group's clients expect a leader epoch with each offset.
+    pub fn uses_epochs(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(|group| group.uses_epochs)
     }
 
     /// Returns whether new groups are refused.
@@ -363,13 +378,16 @@ impl ConsumerGroups {
         room: Room,
         now: Duration,
     ) -> Result<(), ErrorCode> {
+        let uses_epochs = matches!(change, Change::CommitWithEpochs(..));
         match change {
             Change::Join(join) => group.membership.join(join, room),
             Change::Assign(caller, shares) => group.membership.assign(&caller, shares, room),
             Change::Leave(member_id) => group.membership.leave(&member_id),
-            Change::Commit(caller, positions) => {
+            Change::Commit(caller, positions) | Change::CommitWithEpochs(caller, positions) => {
                 group.membership.check_commit(&caller)?;
-                self.commit(group, positions, room, now)
+                self.commit(group, positions, room, now)?;
+                group.uses_epochs = uses_epochs;
+                Ok(())
             }
             Change::Rebalance => {
                 group.membership.request_rebalance();

@@ -417,6 +417,14 @@ async fn a_running_consumer_reads_a_recreated_topic_from_its_start() {
     let member = router.start_static().await;
     let old_epoch = leader_epoch(&cluster).await;
 
+    for leader_epoch in [-1, old_epoch] {
+        let mut request = commit_request(&member, 5);
+        request.topics[0].partitions[0].leader_epoch = leader_epoch;
+        router.commit_all(&request).await;
+        let response = router.call(&fetch_request(), |response| response.error_code).await;
+        assert_eq!(response.topics[0].partitions[0].leader_epoch, leader_epoch);
+    }
+
     cluster.call(0, &delete_request(TOPIC)).await;
     cluster.create_topic(TOPIC, 1, &[]).await;
     for caller in [&member, &JoinGroupResponse::default()] {

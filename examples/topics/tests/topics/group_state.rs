@@ -463,6 +463,7 @@ fn the_commands_of_level_1_are_pinned() {
         (recreation(), "07010174010100100710"),
         (change(Change::Rebalance), "01071005016705"),
         (change(Change::DeleteOffsets(offsets)), "010710050167060101740110"),
+        (change(Change::CommitWithEpochs(caller("a", 2), Vec::new())), "010710050167070161000400"),
     ] {
         assert_eq!(postcard::to_stdvec(&command).unwrap(), crate::codec::from_hex(hex));
         assert_eq!(ConsumerGroups::level_of(&command), 1);

@@ -90,6 +90,12 @@ impl Pins {
         }
     }
 
+    /// Returns whether a peer has asked for a staged image, and has yet to install it.
+    pub(crate) fn awaits_image(&self, peer: ReplicaId) -> bool {
+        let stage = self.by_peer.get(&peer).map(|pin| pin.stage);
+        matches!(stage, Some(Stage::Asked { .. } | Stage::Waiting { .. } | Stage::Loading { .. }))
+    }
+
     fn is_streaming(&self, peer: ReplicaId) -> bool {
         self.by_peer.get(&peer).is_some_and(|pin| matches!(pin.stage, Stage::Streaming { .. }))
     }

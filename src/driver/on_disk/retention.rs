@@ -36,10 +36,15 @@ impl<W: Waiter> Driver<W> {
     /// Records the peers' progress, and releases the pins that have reached a limit. The whole log
     /// is `excess_bytes` over its budget.
     fn refresh_pins(&mut self, excess_bytes: u64, now: Time) {
+        let peers = self.replica.peers().iter().copied();
+        let stateless: Vec<_> = peers.filter(|peer| self.is_stateless(*peer, now)).collect();
         let snapshots = &mut self.snapshots;
         let Some(on_disk) = &mut snapshots.on_disk else { return };
         for (peer, prefix) in self.replica.peer_prefixes() {
-            on_disk.pins.on_prefix(peer, prefix, self.replica.committed(), now);
+            // A peer without a state needs its image however far its log has come.
+            if !(stateless.contains(&peer) && on_disk.pins.awaits_image(peer)) {
+                on_disk.pins.on_prefix(peer, prefix, self.replica.committed(), now);
+            }
         }
         on_disk.pins.expire(self.replica.peers(), snapshots.trimmed, now);
 

@@ -6,21 +6,31 @@ use std::time::Duration;
 
 use paxos::{GroupId, Kinds, Opener, Service, StateMachine, TestCluster};
 use paxos_env::fs;
-use testkit::{PATIENCE, eventually, until_within};
-use tokio::time::sleep;
+use testkit::{PATIENCE, eventually};
+use tokio::time::{Instant, sleep};
 
 use crate::support::groups::Counter;
 use crate::support::simulation::simulate;
 
 const FOUND: &str = "paxos_damage_found_total";
 pub(super) const REPAIRED: &str = "paxos_damage_repaired_total";
+const QUIESCENT: &str = "paxos_groups_quiescent";
 const PASSES: &str = "paxos_scrub_passes_total";
 
 /// Returns the sum of a metric's samples.
-pub(super) fn metric(node: &Service<impl StateMachine>, name: &str) -> u64 {
+fn metric(node: &Service<impl StateMachine>, name: &str) -> u64 {
     let page = node.prometheus();
     let samples = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
     samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+/// Waits until a metric has reached `count`. Rendering the page is slow, so it looks rarely.
+pub(super) async fn reaches(node: &Service<impl StateMachine>, name: &str, count: u64) {
+    let began = Instant::now();
+    while metric(node, name) < count {
+        assert!(began.elapsed() < PATIENCE, "{name} stays below {count}");
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 fn scrubbed_cluster(size: usize) -> TestCluster {
@@ -60,22 +70,18 @@ fn x8_scrub_repairs_or_replaces_each_file_of_a_lone_node() {
             }
         }
         let file = |end| last_file(&cluster.dir(0), end).expect(end);
-        let repaired = |count| {
-            let node = &node;
-            until_within(PATIENCE, "a repair", move || metric(node, REPAIRED) == count)
-        };
 
         let flips = [("META", 20), (".wal", 20), (".wal", 9000), (".image", 20), (".manifest", 20)];
         for (count, (end, at)) in (1..).zip(flips) {
             let intact = invert(&file(end), at..at + 1);
-            repaired(count).await;
+            reaches(&node, REPAIRED, count).await;
             assert_eq!(fs::read(file(end)).unwrap()[..=at], intact[..=at], "{end}");
         }
 
         for (count, end) in (6..).zip([".image", ".wal", ".image"]) {
             let path = file(end);
             invert(&path, 0..14_000);
-            repaired(count).await;
+            reaches(&node, REPAIRED, count).await;
             assert_ne!(file(end), path);
         }
         assert_eq!(metric(&node, FOUND), 8);
@@ -83,7 +89,7 @@ fn x8_scrub_repairs_or_replaces_each_file_of_a_lone_node() {
 
         let node = cluster.restart(0, Counter(0)).await.unwrap();
         assert_eq!(node.read(|counter| counter.0).await.unwrap(), 100);
-        until_within(PATIENCE, "a pass", || metric(&node, PASSES) > 0).await;
+        reaches(&node, PASSES, 1).await;
         assert_eq!(metric(&node, FOUND), 0);
     });
 }
@@ -103,12 +109,11 @@ fn scrub_keeps_to_its_rate_and_wakes_no_idle_group() {
         eventually("a group", async || node.host().create(GroupId::new(1), "counter").await.ok())
             .await;
 
-        let is_idle = || metric(node, "paxos_groups_quiescent") == 1;
-        until_within(PATIENCE, "quiescence", is_idle).await;
+        reaches(node, QUIESCENT, 1).await;
         let before = metric(node, PASSES);
         for _ in 0..30 {
             sleep(Duration::from_millis(100)).await;
-            assert!(is_idle());
+            assert_eq!(metric(node, QUIESCENT), 1);
         }
 
         // A pass has at least five steps, and this rate allows eight a second.

@@ -9,7 +9,7 @@ use testkit::{PATIENCE, until_within};
 use tokio::time::sleep;
 
 use super::{CREATED, DiskSum, FILE, MAIN, Node, Site, add, has_problem, open, read};
-use crate::operations::scrub::{REPAIRED, metric};
+use crate::operations::scrub::{REPAIRED, reaches};
 use crate::support::simulation::simulate;
 
 /// While a file of this name exists, the state beside it cannot be read.
@@ -28,7 +28,7 @@ impl StateFiles for SumFiles {
 }
 
 async fn has_repaired(node: &Node, count: u64) {
-    until_within(PATIENCE, "a repair", || metric(node, REPAIRED) == count).await;
+    reaches(node, REPAIRED, count).await;
 }
 
 #[test]

@@ -144,7 +144,7 @@ async fn health_names_fork_once_snapshots_stall_commands() {
         let _ = node.execute(fill).await;
         let _ = node.node().unwrap().snapshot().await;
 
-        let problems = node.health().problems;
+        let problems = node.probes().report().problems;
         if let Some(problem) = problems.iter().find(|problem| problem.name == "state_pauses") {
             assert!(!problem.is_unready() && problem.remedy.contains("App::fork"), "{problem:?}");
             return;

@@ -94,7 +94,7 @@ fn reads_do_not_break_up_batches() {
     });
 }
 
-/// Offers six commands a millisecond for a second, to a machine that applies two. Returns the sorted
+/// Offers three commands a millisecond for 2 s, to a machine that applies one. Returns the sorted
 /// latencies of those that were admitted in the second half.
 async fn overload(node: &Service<Worker>) -> Vec<Duration> {
     let client = node.node().unwrap().client();
@@ -102,9 +102,9 @@ async fn overload(node: &Service<Worker>) -> Vec<Duration> {
     let calls = (0..6000).map(|number| {
         let client = client.clone();
         tokio::spawn(async move {
-            sleep_until(begin + MILLISECOND * (number / 6)).await;
+            sleep_until(begin + MILLISECOND * (number / 3)).await;
             let sent = Instant::now();
-            let Err(error) = client.execute(500).await else { return Some(sent.elapsed()) };
+            let Err(error) = client.execute(1000).await else { return Some(sent.elapsed()) };
 
             assert_eq!(error, ClientError::Rejected(Rejection::Busy));
             assert_eq!(sent.elapsed(), Duration::ZERO);

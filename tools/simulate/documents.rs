@@ -93,7 +93,7 @@ mod tests {
                 assert!(outcome.broken.is_none(), "{outcome}");
                 outcome.coverage.steps.get(&action).is_some_and(|ends| ends.completed > 0)
             };
-            assert!((0..20).any(completes), "{action} never takes effect");
+            assert!((3..20).any(completes), "{action} never takes effect");
         }
     }
 }

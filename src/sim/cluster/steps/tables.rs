@@ -14,10 +14,20 @@ use crate::sim::cluster::clients::groups_of;
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::site::Site;
 
-/// Much shorter than a copy.
-const COPY_POLL: Duration = Duration::from_millis(5);
+/// Much shorter than a copy or a repair, which [`Site::wait`] can miss.
+const POLL: Duration = Duration::from_millis(5);
 
 const PAGE_BYTES: usize = 4096;
+
+/// Returns whether `holds` became true within [`PATIENCE`].
+async fn happens(holds: impl Fn() -> bool) -> bool {
+    let polling = async {
+        while !holds() {
+            sleep(POLL).await;
+        }
+    };
+    timeout(PATIENCE, polling).await.is_ok()
+}
 
 fn has_incomplete_state(node: &Node) -> bool {
     let disk = node.machine.disk();
@@ -49,12 +59,7 @@ pub(super) async fn interrupt_copy(site: &Site, rng: &mut Rng) -> Done {
     let node = others.pop().filter(|_| others.len() >= 2)?;
     leave_behind(site, node, &others, rng).await;
 
-    let copy_begins = async {
-        while !has_incomplete_state(node) {
-            sleep(COPY_POLL).await;
-        }
-    };
-    if timeout(PATIENCE, copy_begins).await.is_err() {
+    if !happens(|| has_incomplete_state(node)).await {
         return Some(false);
     }
     site.note(format_args!("  {node} is receiving a copy"));
@@ -99,7 +104,7 @@ pub(super) async fn damage_state(site: &Site, rng: &mut Rng) -> Done {
     }
 
     let mark = path.with_file_name(DAMAGED);
-    let is_found = site.wait(PATIENCE, || disk.contents(&mark).is_some()).await;
+    let is_found = happens(|| disk.contents(&mark).is_some()).await;
     if is_found && rng.chance(500) {
         site.note(format_args!("  {node} will lose power during its repair"));
         plan_power_cut(node, rng);

@@ -21,7 +21,7 @@ use paxos_storage::private;
 use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
 use super::file::{Backend, PAGE_BYTES, PageFile, damaged, read_header};
-use super::rows::{Bounds, Change, Head, ROW, Row, Summary};
+use super::rows::{Bounds, Change, Head, ROW, Row, Summary, Totals};
 use crate::backup::state_files::TABLES;
 use crate::error::panic_message;
 
@@ -39,6 +39,8 @@ const PART: u8 = ROW + 1;
 const DIVIDER: Slice = &[PART];
 /// What a part's page holds beside the part and its row's key: redb's lengths, and the index.
 const PART_OVERHEAD: usize = 12 + 4;
+/// What a page holds for a row beside its key and value: redb's lengths, and the head.
+const ROW_OVERHEAD: usize = 8 + 12;
 const PART_PAGE_BYTES_MAX: usize = 64 << 10;
 /// redb reuses a replaced page only after a durable commit. One is made when such pages may take
 /// this share of the state, within these limits.
@@ -214,6 +216,19 @@ fn part_lengths(key: &[u8], len: usize) -> impl Iterator<Item = usize> + use<> {
         rest -= part;
         Some(part)
     })
+}
+
+/// Estimates the space that a table takes in a new file, as if all its rows had the same length.
+pub(super) fn file_bytes(totals: Totals) -> u64 {
+    let mut rest = totals.bytes.div_ceil(totals.rows.max(1)) as usize;
+    let mut in_parts = 0;
+    for part in part_lengths(&[], rest) {
+        rest -= part;
+        in_parts += (part + PART_OVERHEAD).next_power_of_two();
+    }
+
+    // The pages of rows are about three quarters full.
+    totals.rows * (in_parts + (rest + ROW_OVERHEAD) * 4 / 3) as u64
 }
 
 fn part_key(key: &[u8], index: usize) -> Vec<u8> {

@@ -20,12 +20,6 @@ const FORMAT: &[u8] = b"PAXOSTAB\x01\x00";
 const RECORD_HEAD_BYTES: usize = 16;
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Returns the length of an image's rows.
-pub(super) fn len(summary: &Summary) -> u64 {
-    let totals = summary.totals();
-    totals.bytes + totals.rows * RECORD_HEAD_BYTES as u64
-}
-
 fn put_record(out: &mut Vec<u8>, key: &[u8], row: &Row) {
     out.put_u32_le(key.len() as u32);
     out.put_u32_le(row.value.len() as u32);

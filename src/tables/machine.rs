@@ -18,7 +18,8 @@ use paxos_core::ids::Slot;
 use tokio::sync::Semaphore;
 
 use super::TableApp;
-use super::image::{self, Exporter};
+use super::database::file_bytes;
+use super::image::Exporter;
 use super::restore::restore;
 use super::schema::Schema;
 use super::scrub::Scrubber;
@@ -88,11 +89,15 @@ impl<A: TableApp> Tables<A> {
 }
 
 async fn answer(
-    view: View,
+    mut view: View,
     read: Read<View>,
     queries: QueryHandler<View>,
     readers: Arc<Semaphore>,
 ) -> Result<Answer, Rejection> {
+    // Dropping this future ends the read, because its view keeps replaced pages on the disk.
+    let caller = Arc::new(());
+    view.caller = cfg!(panic = "unwind").then(|| Arc::downgrade(&caller));
+
     let permit = readers.acquire_owned().await;
     let reading = spawn_blocking(move || {
         let answer = catch_unwind(AssertUnwindSafe(|| read.answer(&view, &queries)));
@@ -203,11 +208,12 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     fn sync_state(&mut self, slot: Slot) -> Option<BoxFuture<'static, io::Result<()>>> {
         let store = Arc::clone(&self.store);
-        Some(async move { spawn_blocking(move || store.sync(slot)).await? }.boxed())
+        let sync = move || store.sync(slot).inspect_err(|error| store.dir.report(error));
+        Some(async { spawn_blocking(sync).await? }.boxed())
     }
 
     fn state_bytes(&self) -> u64 {
-        image::len(&self.store.state().summary)
+        self.store.state().summary.tables.values().map(|table| file_bytes(table.totals)).sum()
     }
 
     fn digest(&self) -> Option<StateDigest> {

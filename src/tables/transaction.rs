@@ -38,6 +38,8 @@ struct Undo {
     key: Bytes,
     change: Option<Change>,
     totals: Totals,
+    /// The sample key that it added.
+    sample: Option<u32>,
 }
 
 impl Deref for Transaction {
@@ -84,15 +86,17 @@ impl Transaction {
         let (key, names) = self.or_unwind(table.encode_key(key));
         let row = self.or_unwind(table.encode(value));
 
+        let mut added_sample = None;
         let samples = self.state.summary.tables.get(name).map(|table| &table.sample_keys);
         if samples.is_none_or(|keys| keys.len() < SAMPLE_KEYS_MAX && !keys.contains_key(&names)) {
             let sample = &key[PREFIX_BYTES..];
             self.or_unwind(table.verify_key::<K>(sample, names));
             if sample.len() <= SAMPLE_KEY_BYTES_MAX {
                 self.summary(name).sample_keys.insert(names, sample.to_vec());
+                added_sample = Some(names);
             }
         }
-        self.write(name, key.into(), Some(row));
+        self.write(name, key.into(), Some(row), added_sample);
     }
 
     /// Removes a key, and returns its value.
@@ -104,7 +108,7 @@ impl Transaction {
         let value = self.get(table, key)?;
         let table = self.declared(table);
         let (key, _) = self.or_unwind(table.encode_key(key));
-        self.write(table.name, key.into(), None);
+        self.write(table.name, key.into(), None, None);
         Some(value)
     }
 
@@ -131,7 +135,7 @@ impl Transaction {
         self.view.failure.into_inner().map_or(Ok(state), Err)
     }
 
-    fn write(&mut self, table: &'static str, key: Bytes, change: Change) {
+    fn write(&mut self, table: &'static str, key: Bytes, change: Change, sample: Option<u32>) {
         let [removed, added] =
             [self.or_unwind(self.state.head(&key)), change.as_ref().map(Row::head)]
                 .map(|head| head.map(|head| Totals::of(&key, head)).unwrap_or_default());
@@ -141,7 +145,7 @@ impl Transaction {
         let change = self.layer().replace(key.clone(), Some(change));
 
         if self.is_in_attempt {
-            self.undo.push(Undo { table, key, change, totals });
+            self.undo.push(Undo { table, key, change, totals, sample });
         } else if let Some(spill) = &mut self.spill {
             let spilled = spill(&mut self.view.state);
             self.or_unwind(spilled);
@@ -149,9 +153,13 @@ impl Transaction {
     }
 
     fn roll_back(&mut self, start: usize) {
-        for Undo { table, key, change, totals } in self.undo.split_off(start).into_iter().rev() {
+        for Undo { table, key, change, totals, sample } in
+            self.undo.split_off(start).into_iter().rev()
+        {
             self.layer().replace(key, change);
-            self.summary(table).totals = totals;
+            let summary = self.summary(table);
+            summary.totals = totals;
+            summary.sample_keys.retain(|names, _| Some(*names) != sample);
         }
     }
 

@@ -9,7 +9,7 @@ use core::marker::PhantomData;
 use core::ops::{Bound, RangeBounds};
 use std::io::{self, ErrorKind};
 use std::panic::resume_unwind;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 
@@ -27,11 +27,13 @@ pub(super) type Reporter = Arc<dyn Fn(&io::Error) + Send + Sync>;
 /// Its methods may block on the disk, and return no errors, so that a fault of one replica cannot
 /// become a result. They unwind instead, as a panic does. After a failure of the disk, the replica
 /// stops or is rebuilt. If a table is not declared or a row does not fit its type, a read is
-/// rejected, and a command stops the node.
+/// rejected, and a command stops the node. A read is also unwound after its timeout.
 pub struct View {
     pub(super) state: State,
     pub(super) schema: Arc<Schema>,
     pub(super) is_for_command: bool,
+    /// Lives for as long as someone waits for this read.
+    pub(super) caller: Option<Weak<()>>,
     reporter: Option<Reporter>,
     pub(super) failure: OnceLock<io::Error>,
 }
@@ -45,7 +47,14 @@ impl fmt::Debug for View {
 
 impl View {
     pub(super) fn new(state: State, schema: Arc<Schema>, reporter: Option<Reporter>) -> Self {
-        Self { state, schema, is_for_command: false, reporter, failure: OnceLock::new() }
+        Self {
+            state,
+            schema,
+            is_for_command: false,
+            caller: None,
+            reporter,
+            failure: OnceLock::new(),
+        }
     }
 
     /// Returns the value of a key.
@@ -129,6 +138,9 @@ impl View {
     }
 
     pub(super) fn or_unwind<T>(&self, result: io::Result<T>) -> T {
+        if self.caller.as_ref().is_some_and(|caller| caller.strong_count() == 0) {
+            resume_unwind(Box::new("the read was cancelled"));
+        }
         result.unwrap_or_else(|error| self.unwind(error))
     }
 

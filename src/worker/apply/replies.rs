@@ -1,5 +1,6 @@
 //! Answers clients: the replies to applied commands, and the reads that have become due.
 
+use core::time::Duration;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -224,7 +225,8 @@ impl<M: StateMachine> Applier<M> {
             }
 
             if let Some(answering) = self.machine.query_beside(&query) {
-                spawn(answer_beside(answering, reply_tx, permit).boxed());
+                let time_left = read.deadline.since(self.inbox.clock.now());
+                spawn(answer_beside(answering, time_left, reply_tx, permit).boxed());
                 continue;
             }
 
@@ -272,6 +274,7 @@ fn spawn(task: BoxFuture<'static, ()>) {
 
 async fn answer_beside<T>(
     answering: BoxFuture<'static, Result<T, Rejection>>,
+    time_left: Duration,
     mut reply_tx: AnswerSender<T>,
     permit: Permit,
 ) {
@@ -279,6 +282,7 @@ async fn answer_beside<T>(
         biased;
         () = reply_tx.closed() => return,
         answered = answering => answered,
+        () = tokio::time::sleep(time_left) => Err(Rejection::TimedOut),
     };
     let answered = if permit.0.is_damaged() { Err(Rejection::Diverged) } else { answered };
     drop(permit);

@@ -207,7 +207,7 @@ fn remote_client_has_errors_sessions_queries_and_waits() {
 }
 
 #[tokio::test]
-async fn slow_read_keeps_its_view_and_holds_up_nothing() {
+async fn slow_read_keeps_its_view_and_holds_up_nothing_until_its_timeout() {
     let mut cluster = TestCluster::new(1).unwrap();
     cluster.settings_mut().node.request_timeout = PATIENCE;
     let node = cluster.start_tables::<Tally>().await.unwrap().remove(0);
@@ -227,6 +227,17 @@ async fn slow_read_keeps_its_view_and_holds_up_nothing() {
         resume_tx.send(()).unwrap();
     };
     assert_eq!(tokio::join!(slow, others).0, Ok(1));
+
+    let (finished_tx, finished_rx) = oneshot::channel();
+    let (resume_tx, resume_rx) = mpsc::channel::<()>();
+    let impatient = node.group().with_timeout(Duration::from_millis(300));
+    let late = impatient.read(move |view| {
+        resume_rx.recv_timeout(PATIENCE).unwrap_err();
+        finished_tx.send(view.len(COUNTS)).unwrap();
+    });
+    assert!(late.await.unwrap_err().is_retryable());
+    drop(resume_tx);
+    assert!(finished_rx.await.is_err(), "the read went on");
     cluster.stop(0).await;
 }
 

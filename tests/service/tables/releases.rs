@@ -193,6 +193,20 @@ async fn release_that_would_misread_rows_does_not_start() {
 }
 
 #[tokio::test]
+async fn refused_command_leaves_no_trace_of_its_key() {
+    let dir = tempdir().unwrap();
+    let mut tables = open::<(Tier, u8), OldCard>(&dir).unwrap();
+    let insert = |tier| Step::Insert((tier, 1), OldCard { limit: 1 });
+
+    let mut images = Vec::new();
+    for command in [vec![insert(Tier::Basic)], vec![insert(Tier::Gold), Step::Fail]] {
+        apply(&mut tables, vec![command]).await;
+        images.push(tables.snapshot().await.unwrap().try_collect::<Vec<_>>().await.unwrap());
+    }
+    assert_eq!(images[0], images[1]);
+}
+
+#[tokio::test]
 async fn golden_file_opens_with_the_same_rows_digest_and_image() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/service/tables/tables-1.db.gz");
     let row = |len: u64| {

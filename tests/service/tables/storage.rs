@@ -172,6 +172,8 @@ async fn file_stays_close_to_the_size_of_its_rows() {
         let pages = written_pages(&fs::read(dir.path().join(FILE)).unwrap()).len();
         let percent = (pages * PAGE_BYTES * 100) as u64 / (count * len);
         assert!(percent <= percent_max, "rows of {len} bytes take {percent} %");
+        let estimate = open(&dir).unwrap().state_bytes() * 100 / (count * len);
+        assert!(estimate.abs_diff(percent) <= 12, "{estimate} % is not {percent} %");
     }
 }
 

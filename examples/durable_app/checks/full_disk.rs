@@ -39,7 +39,9 @@ fn check(kind: Kind, dir: &Path, disk_bytes: u64) -> Outcome<()> {
     }
 
     let bytes = disk_bytes * STATE_PERCENT / 100;
-    let (mut nodes, settings) = start_cluster(kind, dir, bytes, Vec::new())?;
+    // This check measures no failover, and a debug build under load misses heartbeats.
+    let variables = vec![("PAXOS_ELECTION_TIMEOUT", "3s".to_owned())];
+    let (mut nodes, settings) = start_cluster(kind, dir, bytes, variables)?;
     let load = Load::connect(kind, &settings)?;
     load.run_until(CLIENTS, Duration::ZERO, || load.bytes() >= bytes)?;
     settle(&mut nodes)?;

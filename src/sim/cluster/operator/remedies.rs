@@ -6,9 +6,9 @@
 use paxos_core::ids::ClusterId;
 
 use self::Remedy::{
-    AbandonOthers, AcceptReplay, ClearAlarm, CorrectSettings, JoinChosen, KeepState, Recover,
-    RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing, RepeatRecovery, RepeatRestore,
-    Restart, RestartFounders, RestoreIfNoneIntact, StartOver, Supersede, Upgrade,
+    AbandonOthers, AcceptReplay, ClearAlarm, CorrectSettings, JoinChosen, KeepState, ListMembers,
+    Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing, RepeatRecovery,
+    RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact, StartOver, Supersede, Upgrade,
 };
 use crate::sim::cluster::plan::Action;
 
@@ -17,6 +17,8 @@ pub(super) enum Remedy {
     Restart,
     /// Restart the nodes whose peers or secret are outdated.
     CorrectSettings,
+    /// Add the running members to the peers.
+    ListMembers,
     /// Restart the empty nodes that remember a member which is gone.
     RestartFounders,
     Upgrade,
@@ -134,7 +136,8 @@ pub(super) fn for_waiting(name: &str) -> Option<Remedies> {
         "starting" | "sibling_starts" | "conflict" | "cannot_record" | "no_leader"
         | "quorum_lost" | "not_added" => &[],
         "cannot_found" => &[(CorrectSettings, 2), (RestartFounders, 4)],
-        "other_settings" | "unknown_address" => &[(CorrectSettings, 2)],
+        "other_settings" => &[(CorrectSettings, 2), (ListMembers, 4)],
+        "unknown_address" => &[(CorrectSettings, 2)],
         "several_clusters" => &[(CorrectSettings, 10), (AbandonOthers, 11)],
         "superseded" | "copied_directory" => &[(Rejoin, 2)],
         "other_data" => &[(JoinChosen, 3), (Supersede, 3), (AbandonOthers, 10)],

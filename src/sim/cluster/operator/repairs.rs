@@ -10,7 +10,7 @@ use crate::admin::{ChangeRequest, Request};
 use crate::sim::Rng;
 use crate::sim::cluster::checks::quorums::{has_running_quorum, running_members};
 use crate::sim::cluster::clients::groups_of;
-use crate::sim::cluster::node::{Config, DIR, Node};
+use crate::sim::cluster::node::{Config, DIR, Node, Role};
 use crate::sim::cluster::site::Site;
 
 pub(super) struct Repairs<'a> {
@@ -42,15 +42,12 @@ impl<'a> Repairs<'a> {
 
         match remedy {
             Remedy::Restart => self.restart(|other| other == node).await,
-            Remedy::CorrectSettings => {
-                let right = site.config();
-                self.restart(|node| {
-                    let config = node.config.borrow();
-                    config.peers != right.peers
-                        || config.has_new_secret != right.has_new_secret
-                        || config.is_observer
-                })
-                .await
+            Remedy::CorrectSettings => self.correct_settings().await,
+            Remedy::ListMembers => {
+                for member in site.wanted().into_iter().filter(|other| other.seen().is_some()) {
+                    site.set_role(member, Role::Listed);
+                }
+                self.correct_settings().await
             }
             Remedy::RestartFounders => {
                 self.restart(|other| text.contains(&format!("restart {} ", other.address()))).await
@@ -100,6 +97,17 @@ impl<'a> Repairs<'a> {
                 true
             }
         }
+    }
+
+    async fn correct_settings(&self) -> bool {
+        let right = self.site.config();
+        self.restart(|node| {
+            let config = node.config.borrow();
+            config.peers != right.peers
+                || config.has_new_secret != right.has_new_secret
+                || config.is_observer
+        })
+        .await
     }
 
     async fn ask_each_group(&self, node: &Node, request: Request) -> bool {

@@ -281,14 +281,25 @@ mod tests {
         assert!(outcome.steps.is_empty());
     }
 
-    #[test]
-    fn health_of_a_survivor_names_the_recovery() {
+    fn assert_lost_disks_need(remedy: &str, seed: u64) {
         let mut options = Options::default();
         options.actions = vec![Action::LoseDisk];
         options.steps = Some(vec![1]);
 
-        let outcome = ClusterArguments::default().simulation().run_seed(3, &options);
+        let outcome = ClusterArguments::default().simulation().run_seed(seed, &options);
         assert!(outcome.broken.is_none(), "{outcome}");
-        assert!(outcome.coverage.remedies.contains_key("quorum_lost: Recover"), "{outcome}");
+        assert!(outcome.coverage.remedies.contains_key(remedy), "{outcome}");
+    }
+
+    #[test]
+    fn health_of_a_survivor_names_the_recovery() {
+        // Two of three nodes lose their disks.
+        assert_lost_disks_need("quorum_lost: Recover", 60);
+    }
+
+    #[test]
+    fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
+        // Both nodes behind a shared name lose their disks, and a joiner is left.
+        assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);
     }
 }

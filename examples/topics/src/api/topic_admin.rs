@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::configs;
 use crate::broker::Broker;
 use crate::metadata::config::{self, Overrides};
-use crate::metadata::{Change, Refusal, refuse};
+use crate::metadata::{Change, EPOCHS_LEVEL, Refusal, refuse};
 use crate::protocol::{
     CreatableTopic, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
     CreateTopicsResponse, CreatedConfig, DeletableTopic, DeleteTopicsRequest, DeleteTopicsResponse,
@@ -78,12 +78,17 @@ pub(super) async fn delete_topics(
     let current = broker.confirmed_topics().await;
     let cluster = broker.cluster_bits();
     let existing = current.iter().flat_map(|topics| topics.iter());
-    let names: BTreeMap<_, _> = existing.map(|(name, topic)| (topic.id(cluster), name)).collect();
-    let name_of = |topic: &DeletableTopic| match (&current, &topic.name, topic.topic_id) {
+    let by_id: BTreeMap<_, _> =
+        existing.map(|(name, topic)| (topic.id(cluster), (name, topic))).collect();
+    let deletion_of = |topic: &DeletableTopic| match (&current, &topic.name, topic.topic_id) {
         (Err(refusal), ..) => Err(refusal.clone()),
-        (_, Some(name), 0) => Ok(name.clone()),
-        (_, None, id @ 1..) => match names.get(&id) {
-            Some(name) => Ok((*name).to_owned()),
+        (_, Some(name), 0) => Ok((name.clone(), Change::Delete)),
+        (_, None, 1..) if broker.host().level() < EPOCHS_LEVEL => {
+            let message = "delete topics by name until all brokers have been upgraded";
+            refuse(ErrorCode::UNSUPPORTED_VERSION, message)
+        }
+        (_, None, id @ 1..) => match by_id.get(&id) {
+            Some(&(name, topic)) => Ok((name.to_owned(), Change::DeleteById(topic.partitions[0]))),
             None => refuse(ErrorCode::UNKNOWN_TOPIC_ID, "no topic has this id"),
         },
         _ => refuse(ErrorCode::INVALID_REQUEST, "give either a topic's name or its id"),
@@ -93,8 +98,8 @@ pub(super) async fn delete_topics(
     let mut changes = Vec::new();
     let by_name = |name| DeletableTopic { name: Some(name), topic_id: 0 };
     for topic in request.topic_names.into_iter().map(by_name).chain(request.topics) {
-        match name_of(&topic) {
-            Ok(name) => changes.push((name, Ok(Change::Delete))),
+        match deletion_of(&topic) {
+            Ok((name, change)) => changes.push((name, Ok(change))),
             Err(Refusal { code, message }) => topics.push(DeletedTopic {
                 name: topic.name,
                 topic_id: topic.topic_id,

@@ -21,7 +21,7 @@ pub use self::topics::{Change, NAME_BYTES_MAX, Topic, Topics, check_name};
 use crate::protocol::ErrorCode;
 use crate::timeline::Timeline;
 
-/// The level from which partitions have leader epochs.
+/// The level from which partitions have leader epochs, and topics can be deleted by id.
 pub const EPOCHS_LEVEL: u32 = 1;
 /// The low bits of a producer id, which come from the cluster's id.
 const CLUSTER_BITS: u32 = 20;
@@ -151,7 +151,11 @@ impl App for Metadata {
     }
 
     fn level_of(command: &Command) -> u32 {
-        if matches!(command.action, Action::BeginEpochs(_)) { EPOCHS_LEVEL } else { 0 }
+        let is_new = matches!(
+            command.action,
+            Action::BeginEpochs(_) | Action::Change(_, Change::DeleteById(_))
+        );
+        if is_new { EPOCHS_LEVEL } else { 0 }
     }
 
     fn fork(&self) -> Option<Self> {

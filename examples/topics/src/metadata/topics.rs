@@ -62,6 +62,8 @@ pub enum Change {
     Replace(GroupId),
     /// Deletes it.
     Delete,
+    /// Deletes it if its first partition has this group, so that a recreated topic is kept.
+    DeleteById(GroupId),
 }
 
 /// One topic.
@@ -173,6 +175,8 @@ impl Topics {
             Change::Configure(_) | Change::Replace(_) | Change::Delete => {
                 self.find(name).map(|_| 0)
             }
+            Change::DeleteById(group) if self.group(name, 0) == Some(group) => Ok(0),
+            Change::DeleteById(_) => refuse(ErrorCode::UNKNOWN_TOPIC_ID, "no topic has this id"),
         }
     }
 
@@ -229,7 +233,7 @@ impl Topics {
                     *group = self.allocate_group();
                 }
             }
-            Change::Delete => {
+            Change::Delete | Change::DeleteById(_) => {
                 topic.partitions.iter().for_each(|group| self.epochs.remove(*group));
                 self.record_deletion(name, next_producer);
                 return Ok(Range::default());

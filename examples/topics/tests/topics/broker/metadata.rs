@@ -82,6 +82,18 @@ fn recreated_topic_has_new_groups_and_inherits_only_older_producers() {
 }
 
 #[test]
+fn late_deletion_by_id_keeps_a_recreated_topic() {
+    let mut state = Metadata::default();
+    apply(&mut state, 1, 0, create("a"));
+    let deletion = Change::DeleteById(state.topics().group("a", 0).unwrap());
+    apply_at_level(1, &mut state, 1, 0, Action::Change("a".into(), deletion.clone()));
+    assert!(state.topics().get("a").is_none());
+
+    apply(&mut state, 1, 0, create("a"));
+    assert!(state.topics().check("a", &deletion).is_err());
+}
+
+#[test]
 fn deleted_name_is_refused_until_its_deletion_has_settled() {
     let mut state = Metadata::default();
     for name in (0..1025).map(|number| number.to_string()) {

@@ -10,11 +10,13 @@ use std::{env, fs};
 use paxos::backup::Progress;
 use paxos::service::RestoreOrder;
 
-use super::large_state::{CLIENTS, Load, MIB, audit, ensure, replace, settle, start_cluster};
+use super::large_state::{Load, MIB, audit, ensure, replace, settle, start_cluster};
 use super::node_process::NodeProcess;
 use crate::{Kind, Outcome};
 
 const STATE_PERCENT: u64 = 70;
+/// With more, a slow machine answers so late that the client keeps sending its deposits again.
+const FILLING_CLIENTS: usize = 4;
 /// Passes the directory to the process that has its own mounts.
 const DIR_VARIABLE: &str = "DURABLE_APP_DISKS";
 
@@ -43,7 +45,7 @@ fn check(kind: Kind, dir: &Path, disk_bytes: u64) -> Outcome<()> {
     let variables = vec![("PAXOS_ELECTION_TIMEOUT", "3s".to_owned())];
     let (mut nodes, settings) = start_cluster(kind, dir, bytes, variables)?;
     let load = Load::connect(kind, &settings)?;
-    load.run_until(CLIENTS, Duration::ZERO, || load.bytes() >= bytes)?;
+    load.run_until(FILLING_CLIENTS, Duration::ZERO, || load.bytes() >= bytes)?;
     settle(&mut nodes)?;
     print_use(&nodes, &load, disk_bytes)?;
 

@@ -22,7 +22,7 @@ pub(super) const MIB: u64 = 1 << 20;
 /// One receipt fills a page of 32 KiB.
 const RECEIPT_BYTES: u64 = 32_000;
 const AMOUNT: u64 = 3;
-pub(super) const CLIENTS: usize = 24;
+const CLIENTS: usize = 24;
 /// From this size on, the nodes have the default settings, and the state far exceeds the log.
 const LARGE: u64 = 1 << 30;
 

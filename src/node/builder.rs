@@ -328,9 +328,8 @@ pub(crate) async fn restore_at_startup<M: StateMachine>(
         settle_mark(mark, store.as_mut(), recovered.snapshot.as_ref(), machine, read_mode).await?;
     }
 
-    let group = recovered.format.group;
     let replica = recovered.format.replica.number();
-    let stored = store.list(group).map_err(StartError::Storage)?;
+    let stored = store.list(recovered.format.group).map_err(StartError::Storage)?;
     let trimmed = recovered.trimmed;
     // An incomplete state takes only the head of a snapshot.
     let is_incomplete = restored.snapshot_init.is_incomplete();

@@ -17,7 +17,7 @@ use paxos_core::ids::{GroupId, ReplicaId, Slot};
 use paxos_core::value::Level;
 use thiserror::Error;
 
-use crate::machine::{SnapshotError, StateDigest};
+use crate::machine::{QueryFailure, SnapshotError, StateDigest};
 
 pub use paxos_core::output::{Halt, RecoverError};
 pub use paxos_core::port::StorageError;
@@ -160,6 +160,16 @@ pub enum Rejection {
     /// The request's session token cannot be used.
     #[error("{0}")]
     Token(TokenError),
+}
+
+impl From<QueryFailure> for Rejection {
+    fn from(failure: QueryFailure) -> Self {
+        match failure {
+            QueryFailure::Answer(reason) => Self::Answer(reason),
+            QueryFailure::Damaged => Self::Diverged,
+            QueryFailure::Stopped => Self::Stopped,
+        }
+    }
 }
 
 /// The reason why a session token cannot be used. The session can go on only with a new token.

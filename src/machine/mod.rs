@@ -238,7 +238,7 @@ pub trait StateMachine: Send + Sync + 'static {
     fn query_beside(
         &self,
         _query: &Self::Query,
-    ) -> Option<BoxFuture<'static, Result<Self::Answer, crate::error::Rejection>>> {
+    ) -> Option<BoxFuture<'static, Result<Self::Answer, QueryFailure>>> {
         None
     }
 
@@ -342,6 +342,18 @@ pub trait StateMachine: Send + Sync + 'static {
     ) -> Result<(), SnapshotError> {
         self.restore(slot, from).await
     }
+}
+
+/// Why a query that ran beside the apply task has no answer.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum QueryFailure {
+    /// The query itself failed, for this reason.
+    Answer(String),
+    /// This replica's state is damaged.
+    Damaged,
+    /// The runtime is stopping.
+    Stopped,
 }
 
 /// Making or restoring a snapshot failed.

@@ -30,7 +30,9 @@ use crate::blocking::spawn_blocking;
 use crate::codec::CodecError;
 use crate::error::{Rejection, panic_message};
 use crate::machine::files::StateFiles;
-use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
+use crate::machine::{
+    Batch, QueryFailure, SnapshotError, SnapshotStream, StateDigest, StateMachine,
+};
 use crate::service::StateDir;
 
 /// The most reads that run at once. Each takes a thread.
@@ -83,7 +85,7 @@ impl<A: TableApp> Tables<A> {
         self.store.view()
     }
 
-    fn read(&self, read: Read<View>) -> BoxFuture<'static, Result<Answer, Rejection>> {
+    fn read(&self, read: Read<View>) -> BoxFuture<'static, Result<Answer, QueryFailure>> {
         answer(self.view(), read, self.queries.clone(), Arc::clone(&self.readers)).boxed()
     }
 }
@@ -93,7 +95,7 @@ async fn answer(
     read: Read<View>,
     queries: QueryHandler<View>,
     readers: Arc<Semaphore>,
-) -> Result<Answer, Rejection> {
+) -> Result<Answer, QueryFailure> {
     // Dropping this future ends the read, because its view keeps replaced pages on the disk.
     let caller = Arc::new(());
     view.caller = cfg!(panic = "unwind").then(|| Arc::downgrade(&caller));
@@ -105,16 +107,19 @@ async fn answer(
 
         match view.failure.get() {
             Some(error) if error.kind() == ErrorKind::Unsupported => {
-                Err(Rejection::Answer(error.to_string()))
+                Err(QueryFailure::Answer(error.to_string()))
             }
             // Another replica can answer, or this one once it has a new copy.
-            Some(_) => Err(Rejection::Diverged),
+            Some(_) => Err(QueryFailure::Damaged),
             None => answer.map_err(|panic| {
-                Rejection::Answer(format!("the read panicked: {}", panic_message(panic.as_ref())))
+                QueryFailure::Answer(format!(
+                    "the read panicked: {}",
+                    panic_message(panic.as_ref())
+                ))
             }),
         }
     });
-    reading.await.unwrap_or(Err(Rejection::Stopped))
+    reading.await.unwrap_or(Err(QueryFailure::Stopped))
 }
 
 fn export(store: &Store) -> SnapshotStream {
@@ -172,13 +177,13 @@ impl<A: TableApp> StateMachine for Tables<A> {
 
     async fn query(&self, read: Read<View>) -> Answer {
         let failed = |rejection: Rejection| Answer::new(Err(CodecError(rejection.to_string())));
-        self.read(read).await.unwrap_or_else(failed)
+        self.read(read).await.map_err(Rejection::from).unwrap_or_else(failed)
     }
 
     fn query_beside(
         &self,
         read: &Read<View>,
-    ) -> Option<BoxFuture<'static, Result<Answer, Rejection>>> {
+    ) -> Option<BoxFuture<'static, Result<Answer, QueryFailure>>> {
         Some(self.read(read.clone()))
     }
 

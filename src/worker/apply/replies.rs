@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::error::{ClientError, Rejection, StopReason};
-use crate::machine::StateMachine;
+use crate::machine::{QueryFailure, StateMachine};
 use crate::pipeline::admission::ClientBucket;
 use crate::pipeline::run::{Callers, Retry};
 use crate::pipeline::session::{RequestPosition, opens};
@@ -273,7 +273,7 @@ fn spawn(task: BoxFuture<'static, ()>) {
 }
 
 async fn answer_beside<T>(
-    answering: BoxFuture<'static, Result<T, Rejection>>,
+    answering: BoxFuture<'static, Result<T, QueryFailure>>,
     time_left: Duration,
     mut reply_tx: AnswerSender<T>,
     permit: Permit,
@@ -281,7 +281,7 @@ async fn answer_beside<T>(
     let answered = tokio::select! {
         biased;
         () = reply_tx.closed() => return,
-        answered = answering => answered,
+        answered = answering => answered.map_err(Rejection::from),
         () = tokio::time::sleep(time_left) => Err(Rejection::TimedOut),
     };
     let answered = if permit.0.is_damaged() { Err(Rejection::Diverged) } else { answered };

@@ -298,6 +298,12 @@ mod tests {
     }
 
     #[test]
+    fn hosts_without_a_main_group_are_recovered() {
+        // Two of three such hosts lose their disks.
+        assert_lost_disks_need("quorum_lost: Recover", 61);
+    }
+
+    #[test]
     fn empty_nodes_join_an_unlisted_survivor_once_they_list_it() {
         // Both nodes behind a shared name lose their disks, and a joiner is left.
         assert_lost_disks_need("waiting/other_settings: ListMembers", 7030);

@@ -53,7 +53,8 @@ pub(super) async fn read_dedicated(
     })
     .map_err(text)?;
 
-    let mut settings = Settings::default();
+    // The replica runs in memory, and never uses its directory.
+    let mut settings = Settings { dir: Some("unused".into()), ..Settings::default() };
     settings.node.request_timeout = REPLAY_TIMEOUT;
     let launch = Launch::without_main(Kinds::new().level(u32::MAX));
     let transport = Box::new(MemoryNetwork::new().transport(replica));

@@ -260,8 +260,12 @@ impl Directory {
         let pending = self.path.join(PENDING);
         create_durably(&pending).map_err(|error| self.failed(&error))?;
 
-        let key = Identity::load_or_generate(made_private(pending.join(KEY)));
-        let key = key.map_err(|error| self.failed(&error))?;
+        let has_key = fs::is_present(pending.join(KEY));
+        let key = match Identity::load_or_generate(made_private(pending.join(KEY))) {
+            Ok(key) => key,
+            Err(error) if has_key => return Err(self.damaged(KEY, &error)),
+            Err(error) => return Err(self.failed(&error)),
+        };
         // The previous process may have been killed before its own fsync.
         let synced = sync_dir(&pending).and_then(|()| sync_dir(&self.path));
         synced

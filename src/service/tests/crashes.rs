@@ -174,3 +174,14 @@ async fn j4_directory_that_lost_a_part_is_never_taken_for_empty() {
     ready(&restarted).await;
     assert_eq!(restarted.id(), id);
 }
+
+#[test]
+fn damaged_key_of_an_empty_node_is_refused_with_a_remedy() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::lock(dir.path()).unwrap();
+    directory.pending_key().unwrap();
+    fs::write(dir.path().join("pending/key.pem"), "damaged").unwrap();
+
+    let error = directory.pending_key().map(drop).unwrap_err().to_string();
+    assert!(error.contains("move the directory away"), "{error}");
+}

@@ -149,7 +149,7 @@ impl Catalog {
                 let (group, entry) = movable.min_by_key(|(group, entry)| {
                     let left = entry.left.iter().filter(|host| self.loads.contains_key(host));
                     let cost = leaders.cost(entry, (*group, source, destination));
-                    (left.count(), cost, scattered(*group))
+                    (left.count(), cost, self.is_elastic().then(|| scattered(*group)))
                 })?;
                 Some((entry, (group, source, destination), from, to))
             });

@@ -165,7 +165,11 @@ fn invalid_move_changes_nothing() {
 fn rebalancing_spreads_the_replicas_and_the_preferred_leaders() {
     for (groups, hosts) in [(17, 4), (17, 5), (200, 4), (200, 6)] {
         let mut catalog = Catalog::of(&[1, 2, 3], groups);
+        catalog.run(Command::Upgrade).unwrap();
         catalog.hosts(2, &(1..=hosts).collect::<Vec<_>>());
+        for host in (1..=hosts).map(id) {
+            catalog.change_roster(RosterChange::Register { host, zone: None }).unwrap();
+        }
         assert_eq!(catalog.plan_moves(Epoch::new(3), 4), [], "the hosts have changed since");
 
         for _ in 0..groups {

@@ -140,7 +140,9 @@ pub enum Rejection {
     Unsupported(Box<Incompatibility>),
     /// This node's state differs from the cluster's, and has not been rebuilt yet, or it is being
     /// replaced by a peer's copy.
-    #[error("this node's state differs from the cluster's; use another node, or retry later")]
+    #[error(
+        "this node's state differs from the cluster's, or is being repaired; use another node, or retry later"
+    )]
     Diverged,
     /// The group was never created.
     #[error("the group does not exist; create it first")]

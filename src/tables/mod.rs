@@ -5,6 +5,7 @@
 //! digest, and verifies every page that it reads.
 
 mod database;
+mod dropped;
 mod file;
 mod image;
 mod key;

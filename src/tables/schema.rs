@@ -16,8 +16,8 @@ use super::state::State;
 use crate::codec::cbor::loss::Loss;
 use crate::codec::cbor::stored::{self, Defaults};
 
-/// The number of rows at each end of a table that a release must be able to read before it starts.
-const SAMPLE_ROWS: usize = 8;
+/// The number of rows at the ends of a table that a release must be able to read before it starts.
+pub(super) const SAMPLE_ROWS: usize = 16;
 
 /// The value of a [`Table`]: anything that [`crate::Cbor`] can encode.
 pub trait Value: Serialize + DeserializeOwned + 'static {}
@@ -89,7 +89,7 @@ pub struct Declared {
     /// The fields whose data may be dropped.
     droppable: Vec<String>,
     defaults: Mutex<Defaults>,
-    check: fn(&Self, &State) -> io::Result<()>,
+    check: fn(&Self, &State, usize) -> io::Result<()>,
 }
 
 /// An error of the program. It is not damage, because a copy from a peer would not help.
@@ -175,7 +175,8 @@ impl Declared {
             return Err(self.error(format_args!(
                 "a row holds data in {names:?} that this release would drop; run the release that \
                  wrote it, or, to delete the data, list those fields in `TableApp::REMOVED_FIELDS` \
-                 or in the setting `drop_fields` (PAXOS_DROP_FIELDS)"
+                 or in the setting `drop_fields` (PAXOS_DROP_FIELDS) until every such row has been \
+                 rewritten"
             )));
         }
 
@@ -191,13 +192,13 @@ impl Declared {
         ))
     }
 
-    fn check<K: Key, V: Value>(&self, state: &State) -> io::Result<()> {
+    fn check<K: Key, V: Value>(&self, state: &State, rows: usize) -> io::Result<()> {
         for (names, sample) in &state.summary.tables[self.name].sample_keys {
             self.verify_key::<K>(sample, *names)?;
         }
 
         let mut scan = state.scan(self.bounds());
-        for end in [End::Front, End::Back].repeat(SAMPLE_ROWS) {
+        for end in [End::Front, End::Back].into_iter().cycle().take(rows) {
             let Some((key, row)) = scan.next(end)? else { break };
             self.decode_key::<K>(&key)?;
             self.check_kept::<V>(&row, &self.decode(&row, false)?)?;
@@ -249,17 +250,18 @@ impl Schema {
         self.tables.iter().find(|table| table.name == name)
     }
 
-    /// Checks that this release knows every stored table, and reads some rows of each correctly.
-    pub(super) fn check(&self, state: &State) -> io::Result<()> {
+    /// Checks that this release knows every stored table, and reads up to `rows` of each correctly.
+    pub(super) fn check(&self, state: &State, rows: usize) -> io::Result<()> {
         for name in state.summary.tables.keys().filter(|name| !self.droppable.contains(name)) {
             let table = self.named(name).ok_or_else(|| {
                 unsupported(format!(
-                    "the table {name:?} has rows, but `TableApp::TABLES` does not list it; to run \
-                     without them, list it in `TableApp::REMOVED_FIELDS` or in the setting \
-                     `drop_fields` (PAXOS_DROP_FIELDS)"
+                    "the table {name:?} has rows, but `TableApp::TABLES` does not list it; if it \
+                     was renamed, restore its name, because a new name is an empty table; only if \
+                     no node uses its rows any more, list it in `TableApp::REMOVED_FIELDS` or in \
+                     the setting `drop_fields` (PAXOS_DROP_FIELDS)"
                 ))
             })?;
-            (table.check)(table, state)?;
+            (table.check)(table, state, rows)?;
         }
         Ok(())
     }

@@ -12,7 +12,8 @@ use paxos_core::ids::Slot;
 use redb::Durability;
 
 use super::database::Database;
-use super::schema::Schema;
+use super::dropped::check_at_startup;
+use super::schema::{SAMPLE_ROWS, Schema};
 use super::state::State;
 use super::transaction::Transaction;
 use super::view::View;
@@ -49,7 +50,7 @@ impl Store {
         let cache_bytes = memory_bytes - buffer_bytes;
         let database = Database::open(dir, cache_bytes)?;
         let state = State::of(&database)?;
-        schema.check(&state)?;
+        check_at_startup(dir, &schema, &state)?;
         dir.require(&dir.join(TABLES));
 
         Ok(Self {
@@ -154,7 +155,7 @@ impl Store {
     /// Replaces the state atomically with a complete copy, if this release can read that.
     pub(super) fn install(&self, mut database: Database, slot: Slot) -> io::Result<()> {
         let copy = State::of(&database)?;
-        self.schema.check(&copy)?;
+        self.schema.check(&copy, SAMPLE_ROWS)?;
 
         let mut writer = self.writer();
         database.install(slot, &copy.summary)?;

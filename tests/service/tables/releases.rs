@@ -9,8 +9,8 @@ use std::path::Path;
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
 use futures::{FutureExt as _, TryStreamExt as _};
-use paxos::StateMachine as _;
-use paxos::tables::{Key, Transaction, Value};
+use paxos::tables::{AnyTable, Key, TableApp, Tables, Transaction, Value};
+use paxos::{Context, StateDir, StateMachine as _};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tempfile::tempdir;
@@ -165,6 +165,33 @@ async fn old_release_drops_only_defaults_and_listed_fields() {
     // An empty value is data where the default is another.
     store(&listed, [(1_u64, NewCard { old: OldCard { limit: 1 }, is_active: false })]).await;
     assert_refused::<u64, OldCard>(&listed, "would change a stored row");
+}
+
+#[tokio::test]
+async fn field_stays_listed_while_any_row_holds_its_data() {
+    struct Unlisted;
+
+    impl TableApp for Unlisted {
+        type Command = ();
+        type Reply = ();
+        type Error = ();
+        const TABLES: &[&dyn AnyTable] = &[&rows::<u64, OldCard>()];
+
+        fn apply(_: &mut Transaction, _: &Context, (): ()) -> Result<(), ()> {
+            Ok(())
+        }
+    }
+
+    // `Map` lists the field. The row with data is outside the sample.
+    let dir = tempdir().unwrap();
+    store(&dir, (0..40_u64).map(|key| (key, OldCard { limit: 1 }))).await;
+    store(&dir, [(20_u64, json!({"limit": 1, "retired": 2}))]).await;
+
+    let open_unlisted = || Tables::<Unlisted>::open(&StateDir::unmanaged(dir.path()));
+    assert!(open_unlisted().unwrap_err().to_string().contains("retired"));
+
+    store(&dir, [(20_u64, OldCard { limit: 1 })]).await;
+    open_unlisted().unwrap();
 }
 
 #[tokio::test]

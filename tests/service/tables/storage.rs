@@ -148,7 +148,8 @@ async fn only_a_whole_image_replaces_the_tables() {
         assert_eq!(contents(&target), blobs(50, 10));
     }
     target.restore_in_place(slot, in_chunks(&whole[..999])).await.unwrap_err();
-    assert_eq!(fs::read_dir(&dirs[1]).unwrap().count(), 0);
+    let files = fs::read_dir(&dirs[1]).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(files.collect::<Vec<_>>(), ["dropped-fields"]);
 
     target.restore_in_place(slot, in_chunks(&whole)).await.unwrap();
     assert_eq!((target.applied(), target.digest()), (slot, source.digest()));

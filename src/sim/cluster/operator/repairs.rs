@@ -35,8 +35,7 @@ impl<'a> Repairs<'a> {
     /// Applies a remedy for the problem `text` of `node`. Returns false if that changed nothing.
     pub(super) async fn apply(&mut self, remedy: Remedy, node: &Node, text: &str) -> bool {
         let site = self.site;
-        // Otherwise a recovery would hide that the library has lost a quorum by itself.
-        if remedy.costs_writes() && !site.begun.borrow().iter().any(|step| step.may_cost_writes()) {
+        if remedy.costs_writes() && !self.has_cause_for(remedy) {
             return false;
         }
 
@@ -97,6 +96,15 @@ impl<'a> Repairs<'a> {
                 true
             }
         }
+    }
+
+    /// Without this condition, a recovery would hide that the library has lost a quorum by itself.
+    fn has_cause_for(&self, remedy: Remedy) -> bool {
+        // If every listed node has started empty again, they may have founded a second cluster.
+        let are_all_wiped =
+            self.site.listed().iter().all(|node| node.moved_away.borrow().is_some());
+        (are_all_wiped && matches!(remedy, Remedy::Supersede | Remedy::AbandonOthers))
+            || self.site.begun.borrow().iter().any(|step| step.may_cost_writes())
     }
 
     async fn correct_settings(&self) -> bool {

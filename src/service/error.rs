@@ -97,8 +97,9 @@ fn remedy(reason: &StopReason) -> &'static str {
         StopReason::Halt(Halt::Removed { .. } | Halt::Refused { .. }) | StopReason::Diverged { .. }
     );
     if is_final {
-        "; to join again, move the directory away and restart this node. Keep the old one until \
-         every group is healthy, because a recovery may need its data"
+        "; to join again, move the directory away and restart this node with current members \
+         in `peers`. Keep the old one until every group is healthy, because a recovery may need \
+         its data"
     } else {
         ""
     }

@@ -35,7 +35,11 @@ impl TraceSink for Probe {
         }
 
         let begin = Instant::now();
-        while self.blocks.load(Ordering::Relaxed) && begin.elapsed() < PATIENCE * 2 {
+        while self.blocks.load(Ordering::Relaxed) {
+            // A test that has failed never releases the driver.
+            if begin.elapsed() > PATIENCE * 2 {
+                self.blocks.store(false, Ordering::Relaxed);
+            }
             std::thread::sleep(Duration::from_millis(5));
         }
     }

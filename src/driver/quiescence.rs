@@ -212,8 +212,13 @@ impl<W: Waiter> Driver<W> {
 
     /// Sets the priority that this replica announces.
     pub(super) fn update_priority(&mut self) {
+        let priority = self.priority();
+        self.replica.set_priority(priority);
+    }
+
+    fn priority(&self) -> Priority {
         let base = self.config.priority;
-        self.replica.set_priority(match &self.hosted {
+        match &self.hosted {
             _ if self.handover.is_draining || self.handover.avoids_leading => Priority::new(0),
             Some(hosted) if hosted.balances_leaders => {
                 let membership = self.replica.membership();
@@ -221,7 +226,7 @@ impl<W: Waiter> Driver<W> {
             }
             Some(_) => Priority::new(base.number().saturating_add(1)),
             None => base,
-        });
+        }
     }
 
     /// Returns whether the group's proposals in flight have used up its share of the host's memory.
@@ -329,7 +334,12 @@ impl<W: Waiter> Driver<W> {
     fn are_heartbeats_settled(&self, hosted: &Hosted) -> bool {
         let peers = self.replica.peers();
         let committed = self.replica.committed();
-        let is_current = |own: &Newest| own.is_stable() && own.heartbeat.held == committed;
+        // `prefer_leader` changes the priority after this step's heartbeat was made.
+        let is_current = |own: &Newest| {
+            own.is_stable()
+                && own.heartbeat.held == committed
+                && own.heartbeat.priority == self.priority()
+        };
         let is_settled = |(peer, agreement): &(ReplicaId, Agreement)| {
             agreement.is_complete() || agreement.is_gone() && !self.replica.hears(*peer)
         };

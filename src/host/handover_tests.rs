@@ -75,6 +75,10 @@ fn is_stalled(node: &Node<Slow>) -> bool {
     node.shared().published(|published| published.progress.stall.is_some())
 }
 
+fn is_quiescent(node: &Node<Slow>) -> bool {
+    node.shared().published(|published| published.is_quiescent)
+}
+
 async fn assert_no_transfer_by(nodes: &[Node<Slow>]) {
     let transfers = || nodes.iter().map(|node| node.metrics().core.transfers_begun).sum::<u64>();
     let before = transfers();
@@ -205,22 +209,28 @@ fn stuck_follower_stalls_unless_it_replays_its_log() {
     });
 }
 
+/// Starts three hosts that all run `groups`. The nodes are ordered by host, then by group.
+async fn start_hosts(network: &MemoryNetwork, groups: &[GroupId]) -> (Vec<Host>, Vec<Node<Slow>>) {
+    let mut hosts = Vec::new();
+    let mut nodes = Vec::new();
+    for index in 0..3 {
+        let builder = Host::builder().storage(storage(index));
+        let host = builder.transport(network.transport(id(index))).open().await.unwrap();
+        for &group in groups {
+            host.create(group, membership()).await.unwrap();
+            nodes.push(host.group(group).start(Slow::default()).await.unwrap());
+        }
+        hosts.push(host);
+    }
+    (hosts, nodes)
+}
+
 #[test]
 fn low_disk_moves_the_leaders_of_quiescent_groups_too() {
     simulate(async {
         let network = MemoryNetwork::new();
-        let mut hosts = Vec::new();
-        let mut nodes = Vec::new();
-        for index in 0..3 {
-            let builder = Host::builder().storage(storage(index));
-            let host = builder.transport(network.transport(id(index))).open().await.unwrap();
-            // Balancing gives both groups to the first host.
-            for group in [0, 3].map(GroupId::new) {
-                host.create(group, membership()).await.unwrap();
-                nodes.push(host.group(group).start(Slow::default()).await.unwrap());
-            }
-            hosts.push(host);
-        }
+        // Balancing gives both groups to the first host.
+        let (_hosts, nodes) = start_hosts(&network, &[0, 3].map(GroupId::new)).await;
 
         let [busy, idle, ..] = &nodes[..] else { unreachable!() };
         for is_low in [false, true, false] {
@@ -228,10 +238,30 @@ fn low_disk_moves_the_leaders_of_quiescent_groups_too() {
             drop(busy.client().execute(()).await);
 
             let is_settled = async || {
-                let is_quiescent = idle.shared().published(|published| published.is_quiescent);
-                (is_quiescent && idle.watch().borrow().is_leader != is_low).then_some(())
+                (is_quiescent(idle) && idle.watch().borrow().is_leader != is_low).then_some(())
             };
             eventually("the idle group's leader", is_settled).await;
+        }
+    });
+}
+
+#[test]
+fn quiescent_group_moves_to_its_preferred_leader_without_a_request() {
+    simulate(async {
+        let network = MemoryNetwork::new();
+        let (_hosts, nodes) = start_hosts(&network, &[0, 3].map(GroupId::new)).await;
+        let replicas = [&nodes[1], &nodes[3], &nodes[5]];
+
+        for index in [0, 2, 1] {
+            for node in replicas {
+                node.prefer_leader(Some(id(index)));
+            }
+            leads(replicas[index]).await;
+
+            let is_settled = async || replicas.into_iter().all(is_quiescent).then_some(());
+            eventually("quiescence", is_settled).await;
+            // The next choice then arrives in a step in which a heartbeat is due.
+            sleep(QUIET_TIME).await;
         }
     });
 }

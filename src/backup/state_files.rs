@@ -26,6 +26,9 @@ pub(crate) const UNUSABLE: &str = "paxos-unusable";
 /// The database of a `TableApp`.
 #[cfg(feature = "service")]
 pub(crate) const TABLES: &str = "tables.db";
+/// What the last start of a `TableApp` could drop, and what it declared. Neither holds any state.
+pub(crate) const DROPPED_FIELDS: &str = "dropped-fields";
+pub(crate) const TABLE_NAMES: &str = "table-names";
 
 /// Returns the parent of a cluster's state directories. `home` is the parent of the log's directory.
 pub(crate) fn cluster_dir(home: &Path, cluster: ClusterId) -> PathBuf {
@@ -91,11 +94,12 @@ impl StoredState {
         let is_foreign =
             fs::read_to_string(dir.join(OWNER)).is_ok_and(|line| line != owner_line(owner));
         let is_marked = [DAMAGED, UNUSABLE].iter().any(|mark| fs::is_present(dir.join(mark)));
+        let records = [OWNER, DROPPED_FIELDS, TABLE_NAMES];
         let has_files = fs::read_dir(&dir)
             .into_iter()
             .flatten()
             .flatten()
-            .any(|file| file.file_name() != OWNER);
+            .any(|file| records.iter().all(|record| file.file_name() != *record));
         if has_files && !is_foreign && !is_marked {
             Self::Managed(dir)
         } else {

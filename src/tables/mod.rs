@@ -83,7 +83,8 @@ pub trait TableApp: 'static {
     /// The serialized names of the fields that were removed from values on purpose, at any depth. A
     /// command that reads a row with data in any other unknown field stops the node.
     ///
-    /// A table's name exempts that table from the checks at startup. Its rows are kept.
+    /// A table's name exempts that table from the checks at startup. Its rows are kept. A node
+    /// still refuses to drop a table with rows in the start that adds another, as a rename would.
     const REMOVED_FIELDS: &'static [&'static str] = &[];
 
     /// The highest command level that this release supports. See [`crate::App::level`].

@@ -246,6 +246,10 @@ impl Schema {
         })
     }
 
+    pub(super) fn table_names(&self) -> Vec<&'static str> {
+        self.tables.iter().map(|table| table.name).collect()
+    }
+
     fn named(&self, name: &str) -> Option<&Declared> {
         self.tables.iter().find(|table| table.name == name)
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
 use futures::{FutureExt as _, TryStreamExt as _};
-use paxos::tables::{AnyTable, Key, TableApp, Tables, Transaction, Value};
+use paxos::tables::{AnyTable, Key, Table, TableApp, Tables, Transaction, Value};
 use paxos::{Context, StateDir, StateMachine as _};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -192,6 +192,42 @@ async fn field_stays_listed_while_any_row_holds_its_data() {
 
     store(&dir, [(20_u64, OldCard { limit: 1 })]).await;
     open_unlisted().unwrap();
+}
+
+#[tokio::test]
+async fn table_with_rows_is_not_dropped_in_the_start_that_adds_another() {
+    const ADDED: Table<u64, u64> = Table::new("added");
+    const BOTH: &[&dyn AnyTable] = &[&rows::<u64, u64>(), &ADDED];
+    const RENAMED: &[&dyn AnyTable] = &[&ADDED];
+
+    struct Release<const KEEPS_OLD: bool>;
+
+    impl<const KEEPS_OLD: bool> TableApp for Release<KEEPS_OLD> {
+        type Command = ();
+        type Reply = ();
+        type Error = ();
+        const TABLES: &'static [&'static dyn AnyTable] = if KEEPS_OLD { BOTH } else { RENAMED };
+        const REMOVED_FIELDS: &'static [&'static str] = &["rows"];
+
+        fn apply(_: &mut Transaction, _: &Context, (): ()) -> Result<(), ()> {
+            Ok(())
+        }
+    }
+
+    let dir = tempdir().unwrap();
+    store(&dir, [(1_u64, 2_u64)]).await;
+    let state_dir = || StateDir::unmanaged(dir.path());
+
+    // A refused start records nothing, so the next is refused too.
+    for _ in 0..2 {
+        let error = Tables::<Release<false>>::open(&state_dir()).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unsupported);
+        assert!(error.to_string().contains("adds the empty table \"added\""), "{error}");
+    }
+
+    Tables::<Release<true>>::open(&state_dir()).unwrap();
+    Tables::<Release<false>>::open(&state_dir()).unwrap();
+    assert_eq!(open::<u64, u64>(&dir).unwrap().view().get(rows::<u64, u64>(), &1), Some(2));
 }
 
 #[tokio::test]

@@ -149,7 +149,9 @@ async fn only_a_whole_image_replaces_the_tables() {
     }
     target.restore_in_place(slot, in_chunks(&whole[..999])).await.unwrap_err();
     let files = fs::read_dir(&dirs[1]).unwrap().map(|entry| entry.unwrap().file_name());
-    assert_eq!(files.collect::<Vec<_>>(), ["dropped-fields"]);
+    let mut files: Vec<_> = files.collect();
+    files.sort();
+    assert_eq!(files, ["dropped-fields", "table-names"]);
 
     target.restore_in_place(slot, in_chunks(&whole)).await.unwrap();
     assert_eq!((target.applied(), target.digest()), (slot, source.digest()));

@@ -1,11 +1,11 @@
 //! The fuzz targets as functions. `./run` calls them through the fuzzer, and `tests/corpora` calls
 //! them directly on the committed corpora.
 
+#[path = "../../examples/topics/src/kafka/mod.rs"]
+pub mod kafka;
 #[path = "../../examples/resp-server/src/limits.rs"]
 #[allow(dead_code, reason = "only the parser is fuzzed")]
 mod limits;
-#[path = "../../examples/topics/src/protocol/mod.rs"]
-pub mod protocol;
 #[path = "../../examples/topics/src/records/mod.rs"]
 pub mod records;
 #[path = "../../examples/resp-server/src/resp.rs"]

@@ -11,8 +11,8 @@ mod targets;
 // The fuzz targets import these from the crate root.
 use resp_server::{limits, resp};
 // A dependency on `topics` would make every test of this package wait for the whole broker.
-#[path = "../../examples/topics/src/protocol/mod.rs"]
-pub mod protocol;
+#[path = "../../examples/topics/src/kafka/mod.rs"]
+pub mod kafka;
 #[path = "../../examples/topics/src/records/mod.rs"]
 pub mod records;
 

@@ -4,7 +4,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::protocol::{assigned_partitions, decode_request, subscribed_topics};
+use crate::kafka::{assigned_partitions, decode_request, subscribed_topics};
 use crate::records::{self, HEADER_BYTES};
 
 pub(super) fn run(data: &[u8]) {

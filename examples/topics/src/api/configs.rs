@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::broker::Broker;
-use crate::metadata::config::Overrides;
-use crate::metadata::{Change, Refusal, Topics, check_name, config, refuse};
-use crate::protocol::{
+use crate::kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResult, AlterableConfig, ConfigSynonym,
     ConfiguredResource, CreatableConfig, DescribeConfigsRequest, DescribeConfigsResource,
     DescribeConfigsResponse, DescribeConfigsResult, DescribedConfig, ErrorCode,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
+use crate::metadata::config::Overrides;
+use crate::metadata::{Change, Refusal, Topics, check_name, config, refuse};
 
 /// Kafka's types of resources.
 const TOPIC: i8 = 2;

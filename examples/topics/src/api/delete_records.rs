@@ -2,11 +2,11 @@
 
 use super::leaders::{self, Deadline, Leader};
 use crate::broker::Broker;
-use crate::partition::{Command, Reply};
-use crate::protocol::{
+use crate::kafka::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsResult,
     ErrorCode,
 };
+use crate::partition::{Command, Reply};
 
 pub(crate) async fn handle(
     broker: &Broker,

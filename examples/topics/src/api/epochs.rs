@@ -6,7 +6,7 @@ use paxos::GroupId;
 
 use super::leaders::{self, Leader};
 use crate::broker::Broker;
-use crate::protocol::{
+use crate::kafka::{
     EpochPartition, EpochResult, ErrorCode, OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
 };

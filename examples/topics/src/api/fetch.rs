@@ -16,10 +16,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::epochs;
 use super::leaders::{self, Leader};
 use crate::broker::Broker;
+use crate::kafka::{ByTopic, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchResult};
 use crate::partition::{BATCH_BYTES_MAX, Bounds, Replica};
-use crate::protocol::{
-    ByTopic, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchResult,
-};
 use crate::records;
 
 /// The most bytes of records in one response.

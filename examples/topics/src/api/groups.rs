@@ -11,7 +11,7 @@ use crate::coordinator::limits::{
     MEMBER_METADATA_BYTES_MAX, NAME_BYTES_MAX, PROTOCOLS_MAX, SESSION_TIMEOUTS_MS,
 };
 use crate::coordinator::{Active, Caller, GROUP, Join, Membership, Profile};
-use crate::protocol::{
+use crate::kafka::{
     DeleteGroupsRequest, DeleteGroupsResponse, DeletionResult, DescribeGroupsRequest,
     DescribeGroupsResponse, DescribedGroup, ErrorCode, FindCoordinatorRequest,
     FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,

@@ -1,7 +1,7 @@
 //! `InitProducerId`: gives an idempotent producer its id.
 
 use crate::broker::Broker;
-use crate::protocol::{ErrorCode, InitProducerIdRequest, InitProducerIdResponse};
+use crate::kafka::{ErrorCode, InitProducerIdRequest, InitProducerIdResponse};
 
 /// Allocates an id. A transactional producer gets an error that clients do not retry.
 pub(super) async fn handle(

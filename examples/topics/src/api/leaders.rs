@@ -9,8 +9,8 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
 use crate::broker::Broker;
+use crate::kafka::{ByTopic, ErrorCode};
 use crate::partition::{LogConfig, Replica};
-use crate::protocol::{ByTopic, ErrorCode};
 
 /// The most entries of one request that are handled at once.
 const CONCURRENT_MAX: usize = 512;

@@ -6,11 +6,11 @@ use futures::TryFutureExt as _;
 
 use super::leaders::{self, Leader};
 use crate::broker::Broker;
-use crate::partition::{Log, follower_log};
-use crate::protocol::{
+use crate::kafka::{
     ByTopic, ErrorCode, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsResult,
 };
+use crate::partition::{Log, follower_log};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;

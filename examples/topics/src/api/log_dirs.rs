@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt as _, stream};
 
 use crate::broker::Broker;
-use crate::partition::local_bytes;
-use crate::protocol::{
+use crate::kafka::{
     ByTopic, DescribeLogDirsRequest, DescribeLogDirsResponse, LogDir, LogDirPartition,
 };
+use crate::partition::local_bytes;
 
 /// The most replicas that are read at once.
 const CONCURRENT_MAX: usize = 256;

@@ -8,12 +8,12 @@ use paxos::{GroupId, ReplicaId};
 use tokio::time::Instant;
 
 use crate::broker::{Broker, Lagging};
-use crate::metadata::config::Overrides;
-use crate::metadata::{Change, Topics, check_name};
-use crate::protocol::{
+use crate::kafka::{
     DescribeClusterResponse, DescribedBroker, ErrorCode, MetadataBroker, MetadataPartition,
     MetadataRequest, MetadataResponse, MetadataTopic,
 };
+use crate::metadata::config::Overrides;
+use crate::metadata::{Change, Topics, check_name};
 use crate::timeline::Timeline;
 
 /// The most topics that one request creates. The client asks again for the rest.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::broker::Broker;
-use crate::protocol::{ApiVersionsResponse, Frame, Request, RequestHeader, encode_response};
+use crate::kafka::{ApiVersionsResponse, Frame, Request, RequestHeader, encode_response};
 
 /// How long a new connection waits for a broker that has no metadata yet.
 const START_TIMEOUT: Duration = Duration::from_secs(10);

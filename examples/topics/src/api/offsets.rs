@@ -11,12 +11,12 @@ use super::groups::coordinator_of;
 use crate::broker::Broker;
 use crate::coordinator::limits::OFFSET_METADATA_BYTES_MAX;
 use crate::coordinator::{Caller, Change, Membership, Position};
-use crate::metadata::Topics;
-use crate::protocol::{
+use crate::kafka::{
     ByTopic, ErrorCode, OffsetCommitPartition, OffsetCommitRequest, OffsetCommitResponse,
     OffsetCommitResult, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest,
     OffsetFetchResponse, OffsetFetchResult,
 };
+use crate::metadata::Topics;
 use crate::timeline::Timeline;
 
 /// Makes the client retry on the same broker.

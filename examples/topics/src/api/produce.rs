@@ -11,11 +11,11 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::leaders::{self, Deadline, Leader};
 use crate::broker::Broker;
-pub(crate) use crate::partition::Pipeline;
-use crate::partition::{BATCH_BYTES_MAX, LogConfig, PRODUCERS_MAX, Replica};
-use crate::protocol::{
+use crate::kafka::{
     ByTopic, ErrorCode, ProducePartition, ProduceRequest, ProduceResponse, ProduceResult,
 };
+pub(crate) use crate::partition::Pipeline;
+use crate::partition::{BATCH_BYTES_MAX, LogConfig, PRODUCERS_MAX, Replica};
 use crate::records::{self, BatchError, Header};
 
 #[derive(Clone)]

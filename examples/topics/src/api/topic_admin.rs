@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use super::configs;
 use crate::broker::Broker;
-use crate::metadata::config::{self, Overrides};
-use crate::metadata::{Change, EPOCHS_LEVEL, Refusal, refuse};
-use crate::protocol::{
+use crate::kafka::{
     CreatableTopic, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
     CreateTopicsResponse, CreatedConfig, DeletableTopic, DeleteTopicsRequest, DeleteTopicsResponse,
     DeletedTopic, DescribedConfig, ErrorCode, TopicResult,
 };
+use crate::metadata::config::{self, Overrides};
+use crate::metadata::{Change, EPOCHS_LEVEL, Refusal, refuse};
 
 /// The number of topics that one request changes at once.
 const CHANGES_MAX: usize = 32;

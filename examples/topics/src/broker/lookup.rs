@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Broker;
+use crate::kafka::ErrorCode;
 use crate::metadata::{Action, Change, Command, Format, Metadata, Refusal, Topics, refuse};
 use crate::partition::LogConfig;
-use crate::protocol::ErrorCode;
 
 /// Long enough for an election, and short enough that a client can still ask another broker.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);

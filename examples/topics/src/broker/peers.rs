@@ -15,9 +15,9 @@ use tracing::subscriber::{NoSubscriber, with_default};
 use super::Broker;
 use super::in_sync::{Lagging, Scanner};
 use crate::coordinator;
+use crate::kafka::MetadataBroker;
 use crate::metadata::Format;
 use crate::partition::lock;
-use crate::protocol::MetadataBroker;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const HOST_BYTES_MAX: usize = 253;

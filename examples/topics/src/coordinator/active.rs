@@ -17,8 +17,8 @@ use super::{
     Caller, Change, Command, ConsumerGroups, Join, Leadership, Membership, Phase, Stage, Timers,
     lock,
 };
+use crate::kafka::{ErrorCode, JoinGroupResponse};
 use crate::metadata::Topics;
-use crate::protocol::{ErrorCode, JoinGroupResponse};
 
 /// How often a waiting request restarts its member's session timer. It also looks at the group, in
 /// case the request that changed it was cancelled or came through an earlier coordinator.

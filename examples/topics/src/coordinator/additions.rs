@@ -14,8 +14,8 @@ use tokio::sync::Mutex;
 
 use super::{Active, Addition, Command, Origin};
 use crate::broker::Broker;
+use crate::kafka::ErrorCode;
 use crate::metadata::Topics;
-use crate::protocol::ErrorCode;
 use crate::timeline::Timeline;
 
 /// The most topics that one command names.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::{ByTopic, assigned_partitions, subscribed_topics};
+use crate::kafka::{ByTopic, assigned_partitions, subscribed_topics};
 
 /// The estimated memory of a member, apart from its strings and metadata.
 const MEMBER_BYTES: usize = 1024;

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::{MEMBERS_MAX, Room};
 use super::member::{Caller, Member, Profile};
-use crate::metadata::Topics;
-use crate::protocol::{
+use crate::kafka::{
     DescribedGroup, DescribedMember, ErrorCode, JoinGroupMember, JoinGroupResponse,
 };
+use crate::metadata::Topics;
 
 /// Where a group is in the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

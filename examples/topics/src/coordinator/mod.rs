@@ -25,7 +25,7 @@ pub use self::state::{
 };
 pub use self::tasks::run;
 pub use self::timers::Timers;
-use crate::protocol::ErrorCode;
+use crate::kafka::ErrorCode;
 
 /// The Paxos group that stores all consumer groups.
 pub const GROUP: GroupId = GroupId::new(1);

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::limits::{GROUPS_MAX, Room, STATE_BYTES_MAX};
 use super::member::{Caller, Member};
 use super::membership::{Join, Membership, Stage};
-use crate::protocol::ErrorCode;
+use crate::kafka::ErrorCode;
 use crate::timeline::Timeline;
 
 /// The level of the commands that release 0.3 lacks.

@@ -13,9 +13,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{Active, Command, ConsumerGroups, GROUP, Leadership, Rewind, lock};
 use crate::broker::Broker;
+use crate::kafka::ErrorCode;
 use crate::metadata::Topics;
 use crate::partition::timeline_end;
-use crate::protocol::ErrorCode;
 use crate::timeline::Timeline;
 
 const TIMER_INTERVAL: Duration = Duration::from_millis(200);

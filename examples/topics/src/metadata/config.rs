@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Refusal, refuse};
+use crate::kafka::ErrorCode;
 use crate::partition::{BATCH_BYTES_MAX, LogConfig};
-use crate::protocol::ErrorCode;
 
 const INT_MAX: i64 = i32::MAX as i64;
 /// A larger `segment.bytes` is met by segments of this size.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::epochs::{Epoch, Epochs};
 pub use self::topics::{Change, NAME_BYTES_MAX, Topic, Topics, check_name};
-use crate::protocol::ErrorCode;
+use crate::kafka::ErrorCode;
 use crate::timeline::Timeline;
 
 /// The level from which partitions have leader epochs, and topics can be deleted by id.

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::config::Overrides;
 use super::{Epochs, Refusal, first_producer_at, refuse};
+use crate::kafka::ErrorCode;
 use crate::partition::LogConfig;
-use crate::protocol::ErrorCode;
 use crate::timeline::Timeline;
 
 /// The longest name of a topic, as in Kafka.

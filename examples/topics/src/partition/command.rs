@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BATCH_BYTES_MAX;
 use super::expiry::Expiry;
-use crate::protocol::ErrorCode;
+use crate::kafka::ErrorCode;
 use crate::records::Header;
 use crate::timeline::Timeline;
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::expiry::{Expiry, LastWrite};
+use crate::kafka::ErrorCode;
 use crate::metadata::first_producer_at;
-use crate::protocol::ErrorCode;
 use crate::records::Header;
 
 /// The most idempotent producers that a partition remembers.

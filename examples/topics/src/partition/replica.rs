@@ -11,7 +11,7 @@ use super::lock;
 use super::log::{Bounds, Log};
 use super::machine::{Partition, View};
 use super::writer::Queue;
-use crate::protocol::ErrorCode;
+use crate::kafka::ErrorCode;
 use crate::timeline::Timeline;
 
 /// A follower that needs longer for a read sends the client to the leader.

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::command::{Append, Command, Reply, Rolling};
 use super::replica::Replica;
 use super::{BATCH_BYTES_MAX, LogConfig, Position, lock};
-use crate::protocol::ErrorCode;
+use crate::kafka::ErrorCode;
 
 /// A command misses the end offset only if one that was given up, or another leader's, got in first.
 const ATTEMPTS_MAX: usize = 4;

@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use self::compression::Compression;
 pub use self::record::Record;
-use crate::protocol::ErrorCode;
+use crate::kafka::ErrorCode;
 
 /// The size of a batch's header.
 pub const HEADER_BYTES: usize = 61;

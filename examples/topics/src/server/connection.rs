@@ -26,9 +26,7 @@ use tokio::time::timeout;
 use super::memory::Reservation;
 use super::{DRAIN_TIMEOUT, Server, TRANSFER_TIMEOUT};
 use crate::api::{self, produce};
-use crate::protocol::{
-    self, DecodeError, ErrorCode, Frame, ProduceResponse, Request, RequestHeader,
-};
+use crate::kafka::{self, DecodeError, ErrorCode, Frame, ProduceResponse, Request, RequestHeader};
 
 /// The most `Produce` requests that wait for their turn to be answered.
 const PIPELINE_MAX: usize = 512;
@@ -85,7 +83,7 @@ impl<'a> Connection<'a> {
                 let response = produce::enqueue(&self.server.broker, &pipeline, request).await;
                 place.send(Box::pin(response.map(move |response| {
                     if has_response {
-                        Ok(Some((protocol::encode_response(&header, &response), reservation)))
+                        Ok(Some((kafka::encode_response(&header, &response), reservation)))
                     } else {
                         check_unacknowledged(&response).map(|()| None)
                     }
@@ -109,15 +107,14 @@ impl<'a> Connection<'a> {
         reader: &mut BufReader<Reader>,
     ) -> io::Result<(RequestHeader, Request, Reservation<'a>)> {
         let prefix = timeout(self.server.options.idle_timeout, reader.read_i32()).await??;
-        let length = protocol::request_length(prefix).map_err(|error| self.reject(error))?;
+        let length = kafka::request_length(prefix).map_err(|error| self.reject(error))?;
         let (bytes, reservation) = self.server.memory.read(reader, length).await?;
 
         let traffic = self.server.broker.traffic();
         traffic.requests.fetch_add(1, Ordering::Relaxed);
         traffic.received_bytes.fetch_add(size_of_val(&prefix) + length, Ordering::Relaxed);
 
-        let (header, request) =
-            protocol::decode_request(bytes).map_err(|error| self.reject(error))?;
+        let (header, request) = kafka::decode_request(bytes).map_err(|error| self.reject(error))?;
         Ok((header, request, reservation))
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::TRANSFER_TIMEOUT;
-use crate::protocol::{Call as _, ProduceRequest, REQUEST_BYTES_MAX};
+use crate::kafka::{Call as _, ProduceRequest, REQUEST_BYTES_MAX};
 
 /// The size of each pool.
 const POOL_BYTES: usize = 64 << 20;

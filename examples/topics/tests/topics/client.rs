@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
-use topics::protocol::{Call, RequestHeader, decode_response, encode_request};
+use topics::kafka::{Call, RequestHeader, decode_response, encode_request};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 

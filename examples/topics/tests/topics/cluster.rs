@@ -9,7 +9,7 @@ use paxos::admin::{Answer, Request};
 use tempfile::TempDir;
 use testkit::{Process, eventually};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use topics::protocol::{
+use topics::kafka::{
     Call, CreatableConfig, CreatableTopic, CreateTopicsRequest, DeletableTopic,
     DeleteTopicsRequest, ErrorCode, MetadataRequest, MetadataResponse, WantedTopic,
 };

@@ -9,7 +9,7 @@ use paxos::backup::Progress;
 use testkit::eventually;
 use tokio::time::timeout;
 use topics::coordinator::limits::*;
-use topics::protocol::*;
+use topics::kafka::*;
 
 use crate::batch::Batch;
 use crate::client::Client;

@@ -1,7 +1,7 @@
 //! The validation and decompression of record batches.
 
 use bytes::{BufMut, Bytes};
-use topics::protocol::ErrorCode;
+use topics::kafka::ErrorCode;
 use topics::records::{
     self, BatchError, Compression, DECOMPRESSED_BYTES_MAX, HEADER_BYTES, validate,
 };

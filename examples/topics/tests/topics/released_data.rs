@@ -10,7 +10,7 @@ use paxos::backup::Progress;
 use paxos::service::restore_stored;
 use tempfile::TempDir;
 use testkit::eventually;
-use topics::protocol::{
+use topics::kafka::{
     ByTopic, DescribeConfigsRequest, DescribeConfigsResource, ErrorCode, FetchPartition,
     FetchRequest, FetchResult, OffsetFetchRequest, ProducePartition, ProduceRequest,
 };

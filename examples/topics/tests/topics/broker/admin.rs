@@ -1,6 +1,6 @@
 //! The calls that manage topics, on one broker.
 
-use topics::protocol::{
+use topics::kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, ConfiguredResource, CreatableTopic,
     CreatePartitionsRequest, CreatePartitionsTopic, CreateTopicsRequest, DescribeClusterRequest,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeLogDirsRequest, ErrorCode,

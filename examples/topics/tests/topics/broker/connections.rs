@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
-use topics::protocol::{
+use topics::kafka::{
     ApiVersionsRequest, ByTopic, FetchPartition, FetchRequest, ProduceRequest, REQUEST_BYTES_MAX,
 };
 

@@ -9,7 +9,7 @@ use paxos::service::{Survivors, restore_stored};
 use paxos::storage::WalOptions;
 use paxos::{GroupId, Settings};
 use testkit::eventually;
-use topics::protocol::{CreateTopicsRequest, ErrorCode, MetadataResponse, ProduceRequest};
+use topics::kafka::{CreateTopicsRequest, ErrorCode, MetadataResponse, ProduceRequest};
 
 use super::{append, produce_request, producer_id};
 use crate::batch::Batch;

@@ -9,9 +9,7 @@ mod program;
 
 use paxos::admin::{Answer, Request};
 use testkit::eventually;
-use topics::protocol::{
-    ByTopic, ErrorCode, InitProducerIdRequest, ProducePartition, ProduceRequest,
-};
+use topics::kafka::{ByTopic, ErrorCode, InitProducerIdRequest, ProducePartition, ProduceRequest};
 
 use crate::batch::Batch;
 use crate::cluster::Cluster;

@@ -3,7 +3,7 @@
 use tempfile::TempDir;
 use testkit::{Process, eventually};
 use topics::broker::Address;
-use topics::protocol::MetadataRequest;
+use topics::kafka::MetadataRequest;
 
 use crate::client::Client;
 use crate::cluster::program;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use paxos::admin::{Answer, Request};
 use testkit::eventually;
 use tokio::time::timeout;
-use topics::protocol::{
+use topics::kafka::{
     ByTopic, DeleteRecordsPartition, DeleteRecordsRequest, ErrorCode, FetchPartition, FetchRequest,
     FetchResult, ListOffsetsPartition, ListOffsetsRequest, ProducePartition, ProduceRequest,
     ProduceResult,

@@ -16,8 +16,8 @@ use paxos::{
     CommandCodec, Encoded, LogClock, Slot, SnapshotError, SnapshotStream, StateDir, StateMachine,
 };
 use tempfile::TempDir;
+use topics::kafka::ErrorCode;
 use topics::partition::{Append, Codec, Command, Disk, Expiry, Log, Partition, Reply, Rolling};
-use topics::protocol::ErrorCode;
 use topics::timeline::Timeline;
 
 use crate::batch::{Batch, values};

@@ -1,8 +1,8 @@
 //! Deduplication and ordering.
 
 use bytes::Bytes;
+use topics::kafka::ErrorCode;
 use topics::partition::{Append, Command, Expiry, PRODUCERS_MAX, Reply};
-use topics::protocol::ErrorCode;
 
 use super::{Fixture, expected, numbered};
 use crate::batch::Batch;

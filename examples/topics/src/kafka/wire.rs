@@ -335,10 +335,10 @@ macro_rules! messages {
             }
         }
 
-        impl $crate::protocol::Wire for $name {
+        impl $crate::kafka::Wire for $name {
             fn read(
-                reader: &mut $crate::protocol::Reader,
-            ) -> Result<Self, $crate::protocol::DecodeError> {
+                reader: &mut $crate::kafka::Reader,
+            ) -> Result<Self, $crate::kafka::DecodeError> {
                 let message = Self {$(
                     $field: if true $(&& ($versions).contains(&reader.version))? {
                         reader.read()?
@@ -350,7 +350,7 @@ macro_rules! messages {
                 Ok(message)
             }
 
-            fn write(&self, writer: &mut $crate::protocol::Writer) {
+            fn write(&self, writer: &mut $crate::kafka::Writer) {
                 $(if true $(&& ($versions).contains(&writer.version))? {
                     self.$field.write(writer);
                 })*

@@ -77,7 +77,7 @@ pub(super) async fn replace(
     broker: &Broker,
     request: AlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let settings = config::settings(broker.replicas());
+    let settings = config::all_settings(broker.replicas());
     let mut results = Vec::new();
     for ConfiguredResource { resource_type, resource_name, configs } in request.resources {
         let set = |CreatableConfig { name, value }| AlterableConfig { name, operation: SET, value };
@@ -121,12 +121,13 @@ fn of_topic(broker: &Broker, topics: &Topics, name: &str) -> Result<Vec<Describe
 
 /// Describes all settings of a topic that has these overrides.
 pub(super) fn with_defaults(broker: &Broker, overrides: &Overrides) -> Vec<DescribedConfig> {
-    let entries = config::settings(broker.replicas()).into_iter().map(|setting| {
-        match overrides.get(setting.name) {
-            Some(value) => entry(setting.name, value.clone(), FROM_TOPIC),
-            None => entry(setting.name, setting.default, FROM_DEFAULT),
-        }
-    });
+    let entries =
+        config::all_settings(broker.replicas()).into_iter().map(|setting| {
+            match overrides.get(setting.name) {
+                Some(value) => entry(setting.name, value.clone(), FROM_TOPIC),
+                None => entry(setting.name, setting.default, FROM_DEFAULT),
+            }
+        });
     entries.collect()
 }
 
@@ -158,7 +159,7 @@ fn alteration(broker: &Broker, resource: &AlterConfigsResource) -> Result<Change
         return refuse(ErrorCode::INVALID_REQUEST, message);
     }
 
-    let settings = config::settings(broker.replicas());
+    let settings = config::all_settings(broker.replicas());
     let mut values = BTreeMap::new();
     for given in &resource.configs {
         let setting = config::find(&settings, &given.name)?;

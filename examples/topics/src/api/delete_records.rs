@@ -34,7 +34,7 @@ async fn answer(
 }
 
 async fn delete(leader: Leader, mut offset: i64) -> Result<i64, ErrorCode> {
-    let (replica, _) = leader?;
+    let (replica, ..) = leader?;
 
     // A command may be applied long after its timeout, and must then spare the newer records.
     replica.barrier().await?;

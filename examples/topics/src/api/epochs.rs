@@ -14,11 +14,11 @@ use crate::kafka::{
 /// Refuses a client that knows another epoch, which then updates its metadata and checks its
 /// position. A client without epochs sends -1 or 0.
 pub(super) fn check(leader: Leader, known: i32) -> Leader {
-    let (replica, config) = leader?;
-    match known.cmp(&config.epoch.map_or(0, |epoch| epoch.number)) {
+    let (replica, config, current) = leader?;
+    match known.cmp(&current.map_or(0, |epoch| epoch.number)) {
         Ordering::Less if known > 0 => Err(ErrorCode::FENCED_LEADER_EPOCH),
         Ordering::Greater => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
-        Ordering::Less | Ordering::Equal => Ok((replica, config)),
+        Ordering::Less | Ordering::Equal => Ok((replica, config, current)),
     }
 }
 
@@ -50,11 +50,11 @@ async fn end_of(
     group: Option<GroupId>,
     number: i32,
 ) -> Result<i64, ErrorCode> {
-    let (replica, config) = leader?;
+    let (replica, _, current) = leader?;
     replica.barrier().await?;
 
     let topics = broker.topics();
-    let unchanged = group.filter(|group| topics.epochs().last(*group) == config.epoch);
+    let unchanged = group.filter(|group| topics.epochs().last(*group) == current);
     let epoch = topics.epochs().find(unchanged.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?, number);
     let end_offset = epoch.map_or(0, |epoch| replica.end_of(epoch.timeline));
     Ok(end_offset.max(replica.bounds().start_offset))

@@ -209,7 +209,7 @@ impl Source {
 }
 
 async fn check_offset(leader: Leader, offset: i64) -> Result<Arc<Replica>, ErrorCode> {
-    let (replica, _) = leader?;
+    let (replica, ..) = leader?;
     replica.catch_up().await?;
 
     // The error resets the consumer, so it must not come from a leader that has been replaced.

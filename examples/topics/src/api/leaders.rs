@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::broker::Broker;
 use crate::kafka::{ByTopic, ErrorCode};
+use crate::metadata::Epoch;
 use crate::partition::{LogConfig, Replica};
 
 /// The most entries of one request that are handled at once.
@@ -19,7 +20,7 @@ const CONCURRENT_MAX: usize = 512;
 pub(super) const READ_FAILED: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
 /// A partition that this broker leads, or the error that sends the client elsewhere.
-pub(super) type Leader = Result<(Arc<Replica>, LogConfig), ErrorCode>;
+pub(super) type Leader = Result<(Arc<Replica>, LogConfig, Option<Epoch>), ErrorCode>;
 
 /// The end of a request's timeout, if it has one.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,10 +95,10 @@ pub(super) async fn for_each_until<P, F: Future>(
 }
 
 async fn find(broker: &Broker, topic: &str, index: i32) -> Leader {
-    let (group, config) = broker.partition(topic, index).await?;
+    let (group, config, epoch) = broker.partition_with_epoch(topic, index).await?;
     let replica = broker.partitions().leader(broker.host(), group).await;
     // A restored partition waits for its new epoch, by which consumers learn of the restore.
-    let replica = replica
-        .filter(|replica| config.epoch.is_none_or(|epoch| epoch.timeline == replica.timeline));
-    Ok((replica.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?, config))
+    let replica =
+        replica.filter(|replica| epoch.is_none_or(|epoch| epoch.timeline == replica.timeline));
+    Ok((replica.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?, config, epoch))
 }

@@ -18,7 +18,7 @@ const EARLIEST: i64 = -2;
 pub(crate) async fn handle(broker: &Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let answer = |(topic, entry): (Arc<str>, ListOffsetsPartition), leader: Leader| async move {
         let result = ListOffsetsResult { index: entry.index, ..Default::default() };
-        let epoch = leader.as_ref().ok().and_then(|(_, config)| config.epoch);
+        let epoch = leader.as_ref().ok().and_then(|(.., epoch)| *epoch);
         let leader_epoch = epoch.map_or(-1, |epoch| epoch.number);
 
         let log = current_log(broker, leader, &topic, entry.index);
@@ -49,7 +49,7 @@ async fn current_log(
     index: i32,
 ) -> Result<Log, ErrorCode> {
     match leader {
-        Ok((replica, _)) => replica.barrier().await.map(|()| replica.log()),
+        Ok((replica, ..)) => replica.barrier().await.map(|()| replica.log()),
         Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => {
             let (group, _) = broker.partition(topic, index).await?;
             let log = Box::pin(follower_log(broker.host(), group)).await;

@@ -91,7 +91,7 @@ fn admit(request: &ProduceRequest) -> Result<(), Refusal> {
 }
 
 async fn validate(broker: &Broker, leader: Leader, batch: Bytes) -> Result<Valid, Refusal> {
-    let (replica, config) = leader?;
+    let (replica, config, _) = leader?;
     if !broker.partitions().has_space(broker.host(), replica.group) {
         let message = "the partition's brokers are low on disk space or memory; see their health";
         return Err(Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, message));

@@ -129,7 +129,7 @@ fn creation(broker: &Broker, topic: &CreatableTopic) -> Result<Change, Refusal> 
         return refuse(ErrorCode::INVALID_REPLICATION_FACTOR, message);
     }
 
-    let settings = config::settings(replicas);
+    let settings = config::all_settings(replicas);
     let mut overrides = Overrides::new();
     for given in &topic.configs {
         let value = config::find(&settings, &given.name)?.check(given.value.as_deref())?;

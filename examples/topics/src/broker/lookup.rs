@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Broker;
 use crate::kafka::ErrorCode;
-use crate::metadata::{Action, Change, Command, Format, Metadata, Refusal, Topics, refuse};
+use crate::metadata::{Action, Change, Command, Epoch, Format, Metadata, Refusal, Topics, refuse};
 use crate::partition::LogConfig;
 
 /// Long enough for an election, and short enough that a client can still ask another broker.
@@ -84,10 +84,20 @@ impl Broker {
         topic: &str,
         index: i32,
     ) -> Result<(GroupId, LogConfig), ErrorCode> {
+        let (group, config, _) = self.partition_with_epoch(topic, index).await?;
+        Ok((group, config))
+    }
+
+    /// Like [`Broker::partition`], with the leader epoch from the same version of the topics.
+    pub(crate) async fn partition_with_epoch(
+        &self,
+        topic: &str,
+        index: i32,
+    ) -> Result<(GroupId, LogConfig, Option<Epoch>), ErrorCode> {
         let find = |topics: &Topics| {
             let group = topics.group(topic, index)?;
             let epoch = topics.epochs().last(group);
-            Some((group, LogConfig { epoch, ..topics.get(topic)?.log_config() }))
+            Some((group, topics.get(topic)?.log_config(), epoch))
         };
         if self.has_lease()
             && let Some(found) = find(&self.topics())

@@ -96,7 +96,7 @@ impl Active {
         loop {
             self.touch(group, &caller);
             self.change(group, Change::Join(join.clone())).await?;
-            match self.wait_for(group, &caller, Membership::joined).await {
+            match self.wait_for(group, &caller, Membership::join_response).await {
                 Err(ErrorCode::REBALANCE_IN_PROGRESS) => join.is_new = false,
                 outcome => return outcome,
             }

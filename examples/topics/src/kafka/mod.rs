@@ -3,17 +3,19 @@
 //! A message is one struct for all of its versions. Decoding allocates at most [`ELEMENTS_MAX`]
 //! array elements and a copy of the strings. Byte fields, such as records, are not copied.
 
+pub(crate) mod calls;
 mod cluster;
 mod error_code;
 mod groups;
 mod partitions;
 mod versions;
-mod wire;
+pub(crate) mod wire;
 
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
+use self::calls::calls;
 pub use self::cluster::*;
 pub use self::error_code::ErrorCode;
 pub use self::groups::*;
@@ -81,72 +83,6 @@ pub struct RequestHeader {
     pub client_id: String,
 }
 
-/// The request of a supported call.
-pub trait Call: Wire {
-    /// The call's number.
-    const API_KEY: i16;
-    /// The supported versions.
-    const VERSIONS: RangeInclusive<i16>;
-    /// The answer.
-    type Response: Wire;
-}
-
-macro_rules! calls {
-    ($(
-        $key:literal $name:ident [$min:literal..=$max:literal $(, flexible $flexible:literal)?]
-        $request:ty => $response:ty,
-    )*) => {
-        impl RequestHeader {
-            fn is_flexible(&self) -> bool {
-                [$($(($key, $flexible..=$max),)?)*]
-                    .iter()
-                    .any(|(key, versions)| *key == self.api_key && versions.contains(&self.version))
-            }
-        }
-
-        /// The supported calls and their versions.
-        pub const CALLS: &[ApiVersion] =
-            &[$(ApiVersion { api_key: $key, min_version: $min, max_version: $max },)*];
-
-        /// The request of any supported call.
-        #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum Request {
-            $(#[doc = concat!("API key ", $key, ".")] $name($request),)*
-        }
-
-        impl Request {
-            /// Returns the call's name in Kafka's protocol guide.
-            pub fn name(&self) -> &'static str {
-                match self {
-                    $(Self::$name(_) => stringify!($name),)*
-                }
-            }
-
-            /// Encodes the request, as [`encode_request`] does.
-            pub fn encode(&self, header: &RequestHeader) -> Frame {
-                match self {
-                    $(Self::$name(request) => encode_request(header, request),)*
-                }
-            }
-
-            fn read(api_key: i16, reader: &mut Reader) -> Result<Self, DecodeError> {
-                match (api_key, reader.version) {
-                    $(($key, $min..=$max) => reader.read().map(Self::$name),)*
-                    // A client cannot know the supported versions before this call's answer.
-                    (ApiVersionsRequest::API_KEY, _) => reader.read().map(Self::ApiVersions),
-                    (_, version) => Err(DecodeError::Unsupported { api_key, version }),
-                }
-            }
-        }
-
-        $(impl Call for $request {
-            const API_KEY: i16 = $key;
-            const VERSIONS: RangeInclusive<i16> = $min..=$max;
-            type Response = $response;
-        })*
-    };
-}
-
 calls! {
     // librdkafka compresses only if version 0 is listed. The record formats that versions 0 to 2
     // carry are refused when the batch is validated.
@@ -187,8 +123,8 @@ pub fn request_length(prefix: i32) -> Result<usize, DecodeError> {
     length.ok_or(DecodeError::RequestLength(prefix))
 }
 
-/// Decodes the bytes after a request's length prefix. Like Kafka, it ignores trailing bytes.
-pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeError> {
+/// Decodes a request's header up to its tagged fields, and returns a reader of the rest.
+pub(crate) fn read_header(frame: Bytes) -> Result<(RequestHeader, Reader), DecodeError> {
     let mut reader = Reader::new(frame, 0);
     let header = RequestHeader {
         api_key: reader.read()?,
@@ -199,14 +135,7 @@ pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeEr
 
     reader.version = header.version;
     reader.is_flexible = header.is_flexible();
-    reader.end_struct()?;
-
-    let mut request = Request::read(header.api_key, &mut reader)?;
-    if let Request::Metadata(request) = &mut request {
-        // Version 0 has no null array, and asks for all topics with an empty one.
-        request.topics.take_if(|topics| header.version == 0 && topics.is_empty());
-    }
-    Ok((header, request))
+    Ok((header, reader))
 }
 
 /// Encodes the response to the request that had `header`.
@@ -220,8 +149,7 @@ pub fn encode_response(header: &RequestHeader, response: &impl Wire) -> Frame {
     writer.finish()
 }
 
-/// Encodes a request, for a client.
-pub fn encode_request(header: &RequestHeader, request: &impl Call) -> Frame {
+pub(crate) fn write_request(header: &RequestHeader, request: &impl Wire) -> Frame {
     let mut writer = Writer::new(header.version);
     header.api_key.write(&mut writer);
     header.version.write(&mut writer);

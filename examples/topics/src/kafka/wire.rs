@@ -27,7 +27,7 @@ pub trait Wire: Sized {
 #[derive(Debug)]
 pub struct Reader {
     input: Bytes,
-    pub(super) version: i16,
+    pub(crate) version: i16,
     pub(super) is_flexible: bool,
     elements_left: usize,
 }
@@ -37,7 +37,7 @@ impl Reader {
         Self { input, version, is_flexible: false, elements_left: ELEMENTS_MAX }
     }
 
-    pub(super) fn read<T: Wire>(&mut self) -> Result<T, DecodeError> {
+    pub(crate) fn read<T: Wire>(&mut self) -> Result<T, DecodeError> {
         T::read(self)
     }
 
@@ -65,7 +65,7 @@ impl Reader {
         Ok(())
     }
 
-    pub(super) fn end_struct(&mut self) -> Result<(), DecodeError> {
+    pub(crate) fn end_struct(&mut self) -> Result<(), DecodeError> {
         let tagged_fields = if self.is_flexible { self.read_varint()? } else { 0 };
         for _ in 0..tagged_fields {
             self.count_elements(1)?;
@@ -97,7 +97,7 @@ pub struct Writer {
     /// The output before `tail`. No chunk is empty.
     chunks: VecDeque<Bytes>,
     tail: BytesMut,
-    pub(super) version: i16,
+    pub(crate) version: i16,
     pub(super) is_flexible: bool,
 }
 
@@ -131,7 +131,7 @@ impl Writer {
         self.tail.put_u8(rest as u8);
     }
 
-    pub(super) fn end_struct(&mut self) {
+    pub(crate) fn end_struct(&mut self) {
         if self.is_flexible {
             self.tail.put_u8(0);
         }
@@ -362,4 +362,4 @@ macro_rules! messages {
     (@default $default:expr) => { $default };
 }
 
-pub(super) use messages;
+pub(crate) use messages;

@@ -44,7 +44,14 @@ pub struct Setting {
 }
 
 /// Returns the settings of a cluster whose partitions have this many replicas.
-pub fn settings(replicas: usize) -> Vec<Setting> {
+pub fn all_settings(replicas: usize) -> Vec<Setting> {
+    let mut all: Vec<_> = settings(replicas).into_iter().chain(satisfied_settings()).collect();
+    all.sort_unstable_by_key(|setting| setting.name);
+    all
+}
+
+/// Returns those of [`all_settings`] that describe how a partition behaves.
+pub fn settings(replicas: usize) -> [Setting; 10] {
     let log = LogConfig::default();
     let quorum = replicas as u64 / 2 + 1;
     let number = |name, default: u64, min, max| Setting {
@@ -63,7 +70,7 @@ pub fn settings(replicas: usize) -> Vec<Setting> {
         values: Values::Default(reason),
     };
 
-    let mut settings = vec![
+    [
         fixed("cleanup.policy", "delete", "compaction is not supported"),
         fixed("compression.type", "producer", "batches are stored as the producer sent them"),
         number(
@@ -79,10 +86,7 @@ pub fn settings(replicas: usize) -> Vec<Setting> {
         number("segment.bytes", log.segment_bytes, 1 << 10, INT_MAX),
         number("segment.ms", log.segment_ms, 1, i64::MAX),
         fixed("unclean.leader.election.enable", "false", "a leader always needs a quorum"),
-    ];
-    settings.extend(satisfied_settings());
-    settings.sort_unstable_by_key(|setting| setting.name);
-    settings
+    ]
 }
 
 /// Returns the settings that are only stored, because each allowed value is met or has no effect.

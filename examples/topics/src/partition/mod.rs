@@ -40,7 +40,6 @@ pub use self::machine::{Partition, View};
 pub(crate) use self::pipeline::{Pipeline, Position};
 pub use self::producers::PRODUCERS_MAX;
 pub(crate) use self::replica::{Replica, follower_log, local_bytes};
-use crate::metadata::Epoch;
 
 /// The kind of a partition's group.
 pub const KIND: &str = "partition";
@@ -71,8 +70,6 @@ pub struct LogConfig {
     /// Producers with lower ids may have written to a deleted topic of the same name, and so may
     /// start at any sequence number.
     pub inherited_producers_below: i64,
-    /// The partition's leader epoch, if it has one.
-    pub epoch: Option<Epoch>,
 }
 
 impl Default for LogConfig {
@@ -84,7 +81,6 @@ impl Default for LogConfig {
             segment_ms: WEEK_MS,
             batch_bytes_max: 1_048_588,
             inherited_producers_below: 0,
-            epoch: None,
         }
     }
 }

@@ -14,7 +14,7 @@ pub(crate) fn rows(text: &str) -> impl Iterator<Item = Vec<&str>> {
     text.lines().filter(|line| !line.starts_with('#')).map(|line| line.split(' ').collect())
 }
 
-fn body(mut frame: Frame) -> Bytes {
+pub(crate) fn body(mut frame: Frame) -> Bytes {
     let length = frame.get_u32() as usize;
     assert_eq!(length, frame.remaining());
     frame.copy_to_bytes(length)

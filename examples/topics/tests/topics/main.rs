@@ -12,4 +12,5 @@ mod consumer_groups;
 mod group_state;
 mod partition;
 mod records;
+mod released_api;
 mod released_data;

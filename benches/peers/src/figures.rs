@@ -59,7 +59,9 @@ fn short(rate: f64) -> String {
         format!("{:.1} M", rate / 1e6)
     } else if rate >= 1e6 {
         format!("{:.2} M", rate / 1e6)
-    } else {
+    } else if rate >= 1e5 {
         format!("{:.0} k", rate / 1e3)
+    } else {
+        format!("{:.2} k", rate / 1e3)
     }
 }

@@ -27,13 +27,13 @@ mod preset;
 enum Command {
     /// Compare the protocol core with the omnipaxos and raft crates, and print medians
     Core {
-        /// Run one short round, as a smoke test
+        /// Run one short round
         #[arg(long)]
         quick: bool,
     },
     /// Compare in-process nodes with openraft, and print medians
     Host {
-        /// Run one short round, as a smoke test
+        /// Run one short round
         #[arg(long)]
         quick: bool,
     },

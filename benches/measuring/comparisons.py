@@ -1,0 +1,129 @@
+"""The sections that measure other systems beside ours."""
+
+import json
+import re
+import sys
+import tempfile
+from collections.abc import Iterator
+
+from .nodes import client_names
+from .programs import COLUMNS, Build, find, run
+from .tables import ROOT, Table
+
+# The rows of `peers` that become columns, by their names without a version.
+CONTENDERS = {
+    "this library": "Ours",
+    "this library, through its codec": "Ours, with codec",
+    "omnipaxos": "omnipaxos",
+    "raft": "raft",
+    "openraft": "openraft",
+}
+
+
+def store_rates(build: Build, store: str) -> dict[str, int]:
+    output = run(
+        ROOT / "benches/durable",
+        store,
+        timeout=1800,
+        CORE=build.program("consistent-core"),
+        PEERS=find(build.peers),
+        DIR=str(build.dir.resolve()),
+        ROUNDS="1",
+        SECONDS_EACH=str(build.seconds),
+        CASES="leader|256",
+    )
+
+    rates = {}
+    for case, rate, failed in re.findall(
+        rf"^{store}\|(.*?)\|(\d+) .* (\d+) failed", output, re.MULTILINE
+    ):
+        if int(failed):
+            raise RuntimeError(f"{failed} requests failed: {store}, {case}")
+        rates[case.capitalize()] = int(rate)
+    return rates
+
+
+def etcd(build: Build) -> Iterator[Table]:
+    theirs = {} if build.is_baseline else store_rates(build, "etcd")
+    yield {case: {"etcd": rate} for case, rate in theirs.items()}
+
+    ours = store_rates(build, "core")
+    yield {case: {"`consistent-core`": rate} for case, rate in ours.items()}
+    yield {case: {"Ratio": ours[case] / rate} for case, rate in theirs.items()}
+
+
+def hiqlite(build: Build) -> Iterator[Table]:
+    yield from beside_hiqlite(build, "--clients 1,64,1024", client_names([1, 64, 1024]))
+    # These rows do not fit in the tables' write buffer.
+    yield from beside_hiqlite(
+        build, "--entries 100000 --clients 1024", ["1,024 clients, 100,000 rows"]
+    )
+
+
+def beside_hiqlite(build: Build, load: str, names: list[str]) -> Iterator[Table]:
+    # With 1,024 clients, a write to hiqlite waits for as many syncs.
+    length = 3
+
+    def measure(*flags: str) -> Table:
+        with tempfile.TemporaryDirectory(dir=build.dir) as scratch:
+            arguments = f"{load} --payload 256 --seconds {build.seconds * length}".split()
+            output = run(find(build.hiqlite), "--dir", f"{scratch}/nodes", *arguments, *flags)
+        return dict(zip(names, json.loads(output)["rows"], strict=True))
+
+    ours = build.rows(
+        f"--app record --state tables {load}", names, ["Per second", "p50 ms", "Failed"], length
+    )
+    yield {name: {"Tables": row["Per second"]} for name, row in ours.items()}
+    if build.is_baseline:
+        return
+
+    synced = measure()
+    unsynced = measure("--default-sync")
+    yield {
+        name: {
+            "hiqlite": synced[name]["answers_per_second"],
+            "Ratio": row["Per second"] / synced[name]["answers_per_second"],
+            "hiqlite, default sync": unsynced[name]["answers_per_second"],
+            "Tables p50 ms": row["p50 ms"],
+            "hiqlite p50 ms": COLUMNS["p50 ms"](synced[name]),
+            "Failed": row["Failed"],
+        }
+        for name, row in ours.items()
+    }
+
+
+def libraries(build: Build, command: str, load_name: str) -> Table:
+    """Runs one round of `peers`, and transposes its table. The ratio is to the fastest other."""
+    program = build.programs / "peers" if build.is_baseline else build.peers
+    if build.is_baseline and not program.is_file():
+        print(f"skipped: {program} is missing", file=sys.stderr)
+        return {}
+
+    output = run(find(program), command, "--quick")
+    head, _, *lines = (
+        [cell.strip() for cell in line.split("|")[1:-1]] for line in output.splitlines()
+    )
+
+    table: Table = {}
+    for payload, contender, _durability, *rates in lines:
+        if column := CONTENDERS.get(re.sub(r" \d\S+$", "", contender)):
+            for level, rate in zip(head[3:], rates, strict=True):
+                count, comma, rest = level.partition(",")
+                name = load_name.format(
+                    payload=payload, count=int(count), clients=client_names([int(count)])[0]
+                )
+                row = table.setdefault(name + comma + rest, {})
+                row[column] = float(rate.replace(" k", "e3").replace(" M", "e6"))
+
+    for row in table.values():
+        others = [rate for column, rate in row.items() if not column.startswith("Ours")]
+        row["Ratio"] = row["Ours"] / max(others)
+    return table
+
+
+def cores(build: Build) -> Iterator[Table]:
+    yield libraries(build, "core", "{payload}, batches of {count:,}")
+
+
+def hosts(build: Build) -> Iterator[Table]:
+    yield libraries(build, "host", "{clients}")

@@ -1,0 +1,101 @@
+//! Closed loops with the records, keys and counting of `bench --app record`.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, Instant};
+
+use hiqlite::{Client, Param};
+use serde_json::{Value, json};
+
+use crate::{Error, Options};
+
+/// The records in one transaction of the initial state, which must fit in a log file.
+const FILL_STEP: u16 = 1000;
+/// The length of the initial records' text.
+const FILL_TEXT_LEN: usize = 40;
+const WARM_UP: Duration = Duration::from_millis(500);
+
+/// The key is the row id, so a write changes only one B-tree.
+const CREATE: &str =
+    "CREATE TABLE records (id INTEGER PRIMARY KEY, owner TEXT, text TEXT, version INTEGER)";
+const PUT: &str = "REPLACE INTO records VALUES ($1, $2, $3, $4)";
+
+#[derive(Clone)]
+pub(crate) struct Table {
+    leader: Client,
+    entries: i64,
+    payload: usize,
+    next_number: Arc<AtomicI64>,
+}
+
+impl Table {
+    /// Creates the table, with a record at each key.
+    pub(crate) async fn create(leader: Client, options: &Options) -> Result<Self, Error> {
+        leader.execute(CREATE, Vec::new()).await?;
+
+        let entries = options.entries.get().into();
+        let table =
+            Self { leader, entries, payload: options.payload.into(), next_number: Arc::default() };
+        for first in (0..entries).step_by(FILL_STEP.into()) {
+            let keys = first..entries.min(first + i64::from(FILL_STEP));
+            let puts = keys.map(|key| (PUT, table.record(key, FILL_TEXT_LEN)));
+            for result in table.leader.txn(puts).await? {
+                result?;
+            }
+        }
+        Ok(table)
+    }
+
+    /// Returns the rate, and the latencies in microseconds. Fails if any write does.
+    pub(crate) async fn measure(&self, clients: u16, duration: Duration) -> Result<Value, Error> {
+        let begin = Instant::now() + WARM_UP;
+        let spawn = |_| tokio::spawn(self.clone().repeat(begin..begin + duration));
+        let tasks: Vec<_> = (0..clients).map(spawn).collect();
+
+        let mut latencies = Vec::new();
+        for task in tasks {
+            latencies.extend(task.await??);
+        }
+        latencies.sort_unstable();
+
+        // Each client's last answer came after the end. It counts for the latency only.
+        let answers = latencies.len() - usize::from(clients);
+        let percentile = |percent: usize| latencies[latencies.len() * percent / 100].as_micros();
+        Ok(json!({
+            "clients": clients,
+            "answers_per_second": answers as f64 / duration.as_secs_f64(),
+            "writes": { "p50": percentile(50), "p99": percentile(99) },
+        }))
+    }
+
+    /// Returns the latencies of the answers within `period`, and of the first after it.
+    async fn repeat(self, period: Range<Instant>) -> Result<Vec<Duration>, Error> {
+        let mut latencies = Vec::new();
+        loop {
+            let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+            let sent = Instant::now();
+            let changed = self.leader.execute(PUT, self.record(number, self.payload)).await?;
+            let answered = Instant::now();
+            if changed != 1 {
+                return Err(format!("a write changed {changed} rows instead of one").into());
+            }
+
+            if answered >= period.start {
+                latencies.push(answered - sent);
+            }
+            if answered >= period.end {
+                return Ok(latencies);
+            }
+        }
+    }
+
+    fn record(&self, number: i64, text_len: usize) -> Vec<Param> {
+        vec![
+            Param::Integer(number % self.entries),
+            Param::Text("accounting".to_owned()),
+            Param::Text("x".repeat(text_len)),
+            Param::Integer(number),
+        ]
+    }
+}

@@ -1,0 +1,71 @@
+//! Runs the load of `bench --app record --state tables` on hiqlite. README.md lists what differs.
+
+mod cluster;
+mod load;
+
+use std::num::{NonZeroU16, NonZeroU32};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use serde_json::{Value, json};
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// Measures writes at the leader of three hiqlite nodes, and prints rows like those of `bench --json`.
+#[derive(Parser)]
+struct Options {
+    /// The directory for the nodes' files, which must not exist yet
+    #[arg(long)]
+    dir: PathBuf,
+    /// Concurrent clients, each with one write in flight; a list is run in turn
+    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,64,1024")]
+    clients: Vec<NonZeroU16>,
+    /// Rows in the table, which the writes replace in turn
+    #[arg(long, value_name = "N", default_value = "1000")]
+    entries: NonZeroU32,
+    /// Size of each row's text
+    #[arg(long, value_name = "BYTES", default_value = "256")]
+    payload: u16,
+    /// Measurement time for each load
+    #[arg(long, value_name = "S", default_value = "5")]
+    seconds: NonZeroU16,
+    /// Sync the log every 200 ms, as hiqlite does by default, instead of before each acknowledgement
+    #[arg(long)]
+    default_sync: bool,
+}
+
+// As in `bench`, the nodes and the clients share two threads.
+#[tokio::main(worker_threads = 2)]
+async fn main() -> ExitCode {
+    match run(Options::parse()).await {
+        Ok(report) => {
+            println!("{report:#}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("hiqlite-bench: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(options: Options) -> Result<Value, Error> {
+    std::fs::create_dir(&options.dir)
+        .map_err(|error| format!("cannot create {}: {error}", options.dir.display()))?;
+    let nodes = cluster::start(&options).await?;
+    let table = load::Table::create(cluster::leader(&nodes).await?, &options).await?;
+
+    let duration = Duration::from_secs(options.seconds.get().into());
+    let term = nodes[0].metrics_db().await?.current_term;
+    let mut rows = Vec::new();
+    for clients in options.clients {
+        rows.push(table.measure(clients.get(), duration).await?);
+    }
+
+    if nodes[0].metrics_db().await?.current_term != term {
+        return Err("there was an election during the measurement: run it again".into());
+    }
+    Ok(json!({ "rows": rows }))
+}

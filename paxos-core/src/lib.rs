@@ -113,6 +113,7 @@ mod ring;
 #[cfg(feature = "serde")]
 mod serialize;
 pub mod session;
+mod shared_votes;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
 pub mod single;

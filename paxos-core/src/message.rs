@@ -151,6 +151,9 @@ pub struct Accept {
 }
 
 /// Phase 2b: the sender accepted the proposals for these slots at exactly this ballot.
+///
+/// It goes to the ballot's leader, or from that leader to a follower
+/// ([`crate::replica::Replica::share_vote`]).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Accepted {
     /// The ballot.

@@ -278,6 +278,12 @@ impl Outbox {
         self.send_behind_barrier(Addressee::Own, message.into());
     }
 
+    /// Sends a peer votes that have already passed the write barrier. Rule L6.
+    pub(crate) fn send_durable_votes(&mut self, to: ReplicaId, accepted: Accepted) {
+        assert!(accepted.last <= self.durable_vote, "only durable votes are shared");
+        self.enqueue(Addressee::Peers(Recipients::One(to)), Queued::Accepted(accepted));
+    }
+
     /// Acknowledges a vote in `slot` to the leader of `ballot`, once the vote is durable.
     pub(crate) fn acknowledge(&mut self, ballot: Ballot, slot: Slot) {
         let to = if ballot.leader() == self.origin.replica {

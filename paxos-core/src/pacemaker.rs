@@ -76,6 +76,8 @@ struct PeerState {
     heard_at: Option<Time>,
     /// The send time of the newest heartbeat that the peer has echoed.
     echoed: Option<Time>,
+    /// Whether the peer has ever echoed a heartbeat of this incarnation.
+    has_echoed: bool,
     promised: Option<Ballot>,
     leader: Option<Ballot>,
     connectivity: Connectivity,
@@ -192,6 +194,7 @@ impl Pacemaker {
                     sequence: 0,
                     heard_at: None,
                     echoed: None,
+                    has_echoed: false,
                     promised: None,
                     leader: None,
                     connectivity: Connectivity::Partial,
@@ -415,11 +418,7 @@ impl Pacemaker {
         self.see(heartbeat.promised);
         self.leases.on_released(from, heartbeat.released);
 
-        let echoed = heartbeat
-            .echoes
-            .iter()
-            .find(|echo| echo.peer == self.own && echo.incarnation == self.incarnation)
-            .and_then(|echo| self.sent_at(echo.sequence));
+        let echoed = self.echo_in(heartbeat).and_then(|sequence| self.sent_at(sequence));
 
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else {
             return false;
@@ -436,6 +435,7 @@ impl Pacemaker {
         peer.sequence = heartbeat.sequence;
         peer.heard_at = Some(now);
         peer.echoed = peer.echoed.max(echoed);
+        peer.has_echoed |= echoed.is_some();
         peer.promised = heartbeat.promised;
         peer.leader = heartbeat.leader;
         peer.connectivity = heartbeat.connectivity;
@@ -450,6 +450,24 @@ impl Pacemaker {
             self.claims.push((ballot, now));
         }
         true
+    }
+
+    /// Returns the sequence number of this incarnation's heartbeat that a peer's heartbeat echoes.
+    pub(crate) fn echo_in(&self, heartbeat: &Heartbeat) -> Option<u64> {
+        let mut echoes = heartbeat.echoes.iter();
+        let echo =
+            echoes.find(|echo| echo.peer == self.own && echo.incarnation == self.incarnation)?;
+        Some(echo.sequence)
+    }
+
+    /// Returns whether a peer has accepted this incarnation under rules D5 and D7.
+    pub(crate) fn is_recognized_by(&self, id: ReplicaId) -> bool {
+        self.peers.iter().any(|peer| peer.id == id && peer.has_echoed)
+    }
+
+    /// Returns the sequence number of this replica's newest heartbeat.
+    pub(crate) fn sequence(&self) -> u64 {
+        self.sequence
     }
 
     /// Returns the send time of a heartbeat, if it is recent.

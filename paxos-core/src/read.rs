@@ -40,6 +40,18 @@ struct Round {
     /// The voters that are known to honour that membership's lease terms.
     grantors: VoterSet,
     confirmed: VoterSet,
+    /// The peers that may have committed slots above `point` before the round started.
+    peers_ahead: Vec<PeerAhead>,
+}
+
+/// A peer that had this leader's votes in open slots when a round started. Rule R14.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) struct PeerAhead {
+    pub(crate) peer: ReplicaId,
+    /// The highest slot that it can have committed from those votes.
+    pub(crate) through: Slot,
+    /// The sequence number of this leader's last heartbeat before the round.
+    pub(crate) heartbeat: u64,
 }
 
 impl Reads {
@@ -101,8 +113,42 @@ impl Reads {
         self.rounds += 1;
         let through = self.asked;
         let confirmed = VoterSet::EMPTY;
-        self.open = Some(Round { through, point: committed, asked, grantors, confirmed });
+        let peers_ahead = Vec::new();
+        self.open =
+            Some(Round { through, point: committed, asked, grantors, confirmed, peers_ahead });
         self.rounds
+    }
+
+    /// Makes the open round wait for the slots that a peer may have committed.
+    pub(crate) fn cover(&mut self, peer_ahead: PeerAhead) {
+        if let Some(open) = &mut self.open {
+            open.peers_ahead.push(peer_ahead);
+        }
+    }
+
+    /// Handles a peer's heartbeat, which echoes heartbeat `echoed` and reports no durable vote above
+    /// `durable`. This keeps reads going while the followers' disks are full or stalled.
+    pub(crate) fn on_durable_report(&mut self, peer: ReplicaId, echoed: u64, durable: Slot) {
+        let Some(open) = &mut self.open else { return };
+        for ahead in &mut open.peers_ahead {
+            if ahead.peer == peer && echoed > ahead.heartbeat {
+                ahead.through = ahead.through.min(durable);
+            }
+        }
+    }
+
+    /// Raises the open round's read index over the covered slots, once all are committed. Returns
+    /// the round's number and state if that happened.
+    pub(crate) fn on_committed(&mut self, committed: Slot) -> Option<(u64, Confirmation)> {
+        let open = self.open.as_mut()?;
+        let covered = open.peers_ahead.iter().map(|ahead| ahead.through).max()?;
+        if covered > committed {
+            return None;
+        }
+
+        open.point = open.point.max(covered);
+        open.peers_ahead.clear();
+        Some((self.rounds, self.finish()))
     }
 
     /// Counts a voter's confirmation of a round.
@@ -116,7 +162,13 @@ impl Reads {
         if !place.is_some_and(|place| open.confirmed.insert(place)) {
             return Confirmation::Stale;
         }
-        if !open.asked.quorums().is_accept_quorum(open.confirmed) {
+        self.finish()
+    }
+
+    /// Ends the open round if it waits for nothing more.
+    fn finish(&mut self) -> Confirmation {
+        let Some(open) = &self.open else { return Confirmation::Stale };
+        if !open.asked.quorums().is_accept_quorum(open.confirmed) || !open.peers_ahead.is_empty() {
             return Confirmation::Counted;
         }
 
@@ -159,7 +211,7 @@ pub(crate) struct Granted {
 pub(crate) enum Confirmation {
     /// It is a duplicate or belongs to an earlier round.
     Stale,
-    /// It was counted, but there is no quorum yet.
+    /// It was counted, but the round still waits for a quorum or a commit.
     Counted,
     /// A quorum has confirmed the round.
     Stands {

@@ -23,6 +23,7 @@ mod read;
 mod reconfigure;
 mod repair;
 mod safety;
+mod shared_votes;
 mod snapshot;
 mod transfer;
 
@@ -58,6 +59,7 @@ use crate::quorum_read::QuorumReads;
 use crate::read::Reads;
 use crate::replica::snapshot::StartState;
 use crate::retransmit::Retransmits;
+use crate::shared_votes::SharedVotes;
 use crate::stored::Recovered;
 use crate::value::{Batch, Command, Value};
 
@@ -83,6 +85,7 @@ pub struct Replica {
     loads: Loads,
     reads: Reads,
     quorum_reads: QuorumReads,
+    shared_votes: SharedVotes,
     pacemaker: Pacemaker,
     outbox: Outbox,
     /// The highest clock of any known batch. The next batch's clock is at least this (V1).
@@ -169,6 +172,7 @@ impl Replica {
             loads: Loads::new(),
             reads: Reads::default(),
             quorum_reads: QuorumReads::default(),
+            shared_votes: SharedVotes::default(),
             pacemaker: Pacemaker::new(&config, &history, own, incarnation, seed, now),
             outbox: Outbox::new(origin, reach),
             clock,
@@ -585,6 +589,10 @@ impl Replica {
             } else if !self.may_owe_proposals() || !self.propose_adopted() && !self.fill_window() {
                 break;
             }
+        }
+
+        if let Some(accepted) = self.shared_votes.received() {
+            self.learn_from_shared_votes(accepted);
         }
 
         self.notify_transfer_target();

@@ -100,6 +100,7 @@ impl<W: Waiter> Driver<W> {
                     self.report_slot(proposal.numbers, proposed.slot, proposed.ballot);
 
                     for forwarded in proposal.forwards {
+                        self.replica.share_vote(slot, forwarded.from);
                         let taken = HostFrame::Taken {
                             origin: forwarded.origin,
                             sequence: forwarded.sequence,

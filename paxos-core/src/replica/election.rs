@@ -113,6 +113,10 @@ impl Replica {
             (Some(_) | None, Some(_) | None) => {}
         }
 
+        if let Some(echoed) = self.pacemaker.echo_in(heartbeat) {
+            self.reads.on_durable_report(from, echoed, heartbeat.durable);
+        }
+
         self.catchup.replace(from, heartbeat.committed);
         if let Some((ballot, committed)) = Pacemaker::watermark(from, heartbeat) {
             self.on_watermark(from, ballot, committed);
@@ -404,6 +408,7 @@ impl Replica {
         self.proposer = Proposer::Idle;
         self.learner.abandon();
         self.flows.reset();
+        self.shared_votes.abandon();
 
         if let Some(through) = self.reads.abandon() {
             self.outbox.reads_lost(through);

@@ -150,7 +150,11 @@ impl Replica {
     pub(super) fn on_accepted(&mut self, from: ReplicaId, accepted: Accepted) {
         let Accepted { ballot, first, last } = accepted;
         if !self.is_leading_at(ballot) || !self.history.is_voter(from) {
-            self.counters.dropped_stale += 1;
+            if ballot.leader() == from && from != self.outbox.replica() {
+                self.on_shared_votes(accepted);
+            } else {
+                self.counters.dropped_stale += 1;
+            }
             return;
         }
 
@@ -178,6 +182,10 @@ impl Replica {
         }
 
         self.extend_committed();
+        if self.shared_votes.has_requests() && from == self.outbox.replica() {
+            self.send_shared_votes(ballot, accepted.last);
+        }
+
         if self.is_leading_at(ballot)
             && self.retransmits.answered(from, accepted.first, accepted.last)
         {

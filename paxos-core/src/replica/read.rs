@@ -10,13 +10,17 @@ use crate::message::{Confirm, Confirmed, Reject};
 use crate::output::Recipients;
 use crate::proposer::Proposer;
 use crate::quorum::VoterSet;
-use crate::read::Confirmation;
+use crate::read::{Confirmation, PeerAhead};
 
 impl Replica {
     /// Serves pending reads under the lease, or starts a round for them if none is open. Rules R1,
-    /// R2 and R7.
+    /// R2, R7 and R14.
     #[inline(never)]
     pub(super) fn serve_reads(&mut self) {
+        if let Some((round, confirmation)) = self.reads.on_committed(self.learner.committed()) {
+            self.on_confirmation(round, confirmation);
+        }
+
         let Proposer::Leading(leadership) = &self.proposer else {
             return;
         };
@@ -74,6 +78,11 @@ impl Replica {
         let asked = self.history.effective_at(committed.next()).clone();
         let grantors = self.grantors(&asked);
         let round = self.reads.begin(committed, asked, grantors);
+        let heartbeat = self.pacemaker.sequence();
+        for (peer, through) in self.shared_votes.sent_above(committed) {
+            self.reads.cover(PeerAhead { peer, through, heartbeat });
+        }
+
         self.pacemaker.on_round_asked(round, self.now);
         self.counters.read_rounds += 1;
         self.count_confirmation(self.outbox.replica(), round);
@@ -120,7 +129,12 @@ impl Replica {
     }
 
     fn count_confirmation(&mut self, voter: ReplicaId, round: u64) {
-        match self.reads.confirm(voter, round) {
+        let confirmation = self.reads.confirm(voter, round);
+        self.on_confirmation(round, confirmation);
+    }
+
+    fn on_confirmation(&mut self, round: u64, confirmation: Confirmation) {
+        match confirmation {
             Confirmation::Stale => self.counters.dropped_stale += 1,
             Confirmation::Counted => {}
             Confirmation::Stands { granted, serves, point } => {

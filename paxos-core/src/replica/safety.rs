@@ -4,7 +4,7 @@
 //!
 //! - Given the same input, two replicas with equal views produce the same effects and still have
 //!   equal views. This holds if the same timers are due, a leader's election timer is not among
-//!   them, and no peer is at its flow control limit.
+//!   them, no peer is at its flow control limit, and no votes are shared.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +23,7 @@ use crate::proposer::Proposer;
 use crate::quorum_read::QuorumReads;
 use crate::read::Reads;
 use crate::retransmit::Retransmits;
+use crate::shared_votes::SharedVotes;
 
 /// The events that a model can still generate. [`SafetyState`] omits state that matters only for
 /// other events.
@@ -65,6 +66,7 @@ pub struct SafetyState<'a> {
     retransmits: &'a Retransmits,
     reads: &'a Reads,
     quorum_reads: QuorumReads,
+    shared_votes: &'a SharedVotes,
     leases: Leases,
     probed: Vec<bool>,
     outbid: Option<Ballot>,
@@ -105,6 +107,7 @@ impl Replica {
             retransmits: &self.retransmits,
             reads: &self.reads,
             quorum_reads: self.quorum_reads.normalized(),
+            shared_votes: &self.shared_votes,
             leases: self.pacemaker.leases(self.now),
             probed: self.flows.probed(),
             outbid: self.acceptor.promised().max(self.pacemaker.seen()),

@@ -44,6 +44,7 @@ mod salvage;
 mod same_round;
 mod scripts;
 mod sessions;
+mod shared_votes;
 mod single;
 mod snapshots;
 mod support;

@@ -68,7 +68,28 @@ fn forwarded_writes_are_announced_at_once() {
     let (mut world, _, follower) = calm(COMMIT_DELAY);
     // The first write may also open the node's session.
     world.add(follower, 1);
-    assert_eq!(stream(&mut world, follower), 2 * WRITES);
+    world.run_for(Duration::from_millis(5));
+
+    let before = world.commits;
+    stream(&mut world, follower);
+    // The last reply may precede the leader's commit.
+    world.run_for(Duration::from_millis(5));
+    assert_eq!(world.commits - before, 2 * WRITES);
+}
+
+#[test]
+fn write_at_a_follower_takes_one_round_trip() {
+    let (mut world, leader, follower) = calm(Duration::ZERO);
+    world.calm_delay = Duration::from_millis(10);
+
+    for node in [leader, follower] {
+        world.add(node, 1);
+        let begin = world.now;
+        stream(&mut world, node);
+
+        let hops = world.now.since(begin).as_millis() / 10 / WRITES as u128;
+        assert_eq!(hops, 2, "at node {node}");
+    }
 }
 
 #[test]

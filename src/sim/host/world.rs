@@ -69,8 +69,9 @@ pub(super) struct World {
     scheduled: u64,
     /// The reason that a node stopped by itself.
     pub(super) failures: BTreeMap<usize, String>,
-    /// Whether every frame arrives after [`CALM_DELAY`], instead of late or never.
+    /// Whether every frame arrives after `calm_delay`, instead of late or never.
     pub(super) is_calm: bool,
+    pub(super) calm_delay: Duration,
     /// The `Commit` frames sent so far.
     pub(super) commits: usize,
 }
@@ -102,6 +103,7 @@ impl World {
             scheduled: 0,
             failures: BTreeMap::new(),
             is_calm: false,
+            calm_delay: CALM_DELAY,
             commits: 0,
         };
 
@@ -172,7 +174,7 @@ impl World {
             match effect {
                 Effect::Send { to, frame } if self.is_calm || !self.rng.chance(30) => {
                     let delay = Duration::from_micros(self.rng.between(100, 5000));
-                    let at = self.now.after(if self.is_calm { CALM_DELAY } else { delay });
+                    let at = self.now.after(if self.is_calm { self.calm_delay } else { delay });
                     let channel = frame.channel;
                     let bytes = frame.chunks.concat().into();
                     let message = paxos_core::codec::decode(&bytes);

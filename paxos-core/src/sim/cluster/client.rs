@@ -245,7 +245,10 @@ impl Cluster {
 
     fn client_asks(&mut self, index: usize, at: ReplicaId, commands: Vec<Command>, new: bool) {
         let since = self.now;
-        match self.propose(at, &commands) {
+        // In a third of the runs, each client's commands count as forwarded by a replica of its own.
+        let forwarder = self.ids().nth(index).filter(|_| self.options.seed % 3 == 2);
+
+        match self.propose_for(at, &commands, forwarder) {
             None => {
                 self.clients[index].hint = None;
                 self.clients[index].wait(commands, since, new);

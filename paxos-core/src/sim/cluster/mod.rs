@@ -443,6 +443,16 @@ impl Cluster {
         id: ReplicaId,
         commands: &[Command],
     ) -> Option<Result<Proposed, ProposeError>> {
+        self.propose_for(id, commands, None)
+    }
+
+    /// Like [`Cluster::propose`], for commands that a replica may have forwarded.
+    pub(crate) fn propose_for(
+        &mut self,
+        id: ReplicaId,
+        commands: &[Command],
+        forwarder: Option<ReplicaId>,
+    ) -> Option<Result<Proposed, ProposeError>> {
         for command in commands {
             self.check.submitted(command);
         }
@@ -468,6 +478,10 @@ impl Cluster {
         let result = replica.propose(commands.to_vec(), clock.wall(now), clock.local(now));
         match &result {
             Ok(proposed) => {
+                if let Some(forwarder) = forwarder {
+                    replica.share_vote(proposed.slot, forwarder);
+                }
+
                 let status = replica.status();
                 self.check.proposed(id, commands, *proposed);
                 self.check.admitted(id, &status);

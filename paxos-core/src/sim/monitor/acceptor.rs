@@ -421,6 +421,8 @@ impl Monitor {
                 format!("{from} acknowledges a non-durable vote in slot {slot} at {ballot}")
             })?;
         }
-        self.remembers(from, to, ballot)
+
+        // A leader's own votes answer no message (L6).
+        if from == ballot.leader { Ok(()) } else { self.remembers(from, to, ballot) }
     }
 }

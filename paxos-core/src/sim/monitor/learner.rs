@@ -1,4 +1,4 @@
-//! Checks learner steps: committed prefixes, fetched values and applied slots (L1–L5, D4, D6).
+//! Checks learner steps: committed prefixes, fetched values and applied slots (L1–L7, D4, D6).
 //!
 //! # Invariants
 //!
@@ -6,6 +6,7 @@
 //!   that, from a message or from its disk.
 
 use super::event::{Acceptor, Ballot, Kind, Value};
+use super::quorums::Set;
 use super::verdict::{Invariant, Rule, StepResult, require};
 use super::{Monitor, Replica};
 
@@ -153,6 +154,10 @@ impl Monitor {
         first: u64,
         last: u64,
     ) {
+        if from == ballot.leader {
+            self.replica(to).memory.shared_votes.extend((first..=last).map(|slot| (slot, ballot)));
+        }
+
         let life = self.replica(to).life;
         let Some(campaign) = self.campaigns.get_mut(&ballot) else { return };
         if ballot.leader != to || Some(campaign.life) != life {
@@ -218,6 +223,16 @@ impl Monitor {
         }
 
         let quorums = &self.memberships.governing(slot).membership.quorums;
+        let mut shared =
+            replica.memory.shared_votes.range((slot, Ballot::MIN)..=(slot, Ballot::MAX));
+        let completes_quorum = |ballot: Ballot| {
+            let pair = Set::default().with(ballot.leader).with(at);
+            replica.disk.votes.contains((slot, ballot)) && quorums.is_accept(pair)
+        };
+        if shared.any(|(_, ballot)| completes_quorum(*ballot)) {
+            return None;
+        }
+
         let mut rule = Rule::L3;
         for ballot in replica.memory.leaderships.iter().rev() {
             let proposal = self.campaigns.get(ballot).and_then(|c| c.proposals.get(slot));

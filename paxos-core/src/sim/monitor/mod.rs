@@ -128,6 +128,8 @@ struct Memory {
     waiting: BTreeSet<Ballot>,
     /// The highest committed prefix announced for each ballot.
     watermarks: BTreeMap<Ballot, u64>,
+    /// The delivered votes of each ballot's own leader, by slot and ballot (L6).
+    shared_votes: BTreeSet<(u64, Ballot)>,
     /// Slots above the prefix whose value was delivered as chosen.
     known: BTreeSet<u64>,
     /// Like `known`, but from messages that the replica may have dropped.

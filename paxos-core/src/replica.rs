@@ -110,6 +110,8 @@ pub struct Replica {
     /// Replicas with a different initial membership, and the difference (Q4).
     disagreeing: BTreeMap<ReplicaId, Disagreement>,
     now: Time,
+    /// The joining observers that the host does not want promoted yet.
+    held_promotions: Vec<ReplicaId>,
     halted: bool,
 }
 
@@ -188,6 +190,7 @@ impl Replica {
             counters: Counters::default(),
             disagreeing: BTreeMap::new(),
             now,
+            held_promotions: Vec::new(),
             halted: false,
             peers: history.peers(own),
             is_voter: history.is_voter(own),

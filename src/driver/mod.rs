@@ -328,6 +328,7 @@ impl<W: Waiter> Driver<W> {
 
         if self.timers_due().is_some_and(|at| at <= now) {
             self.check_fitness(now);
+            self.hold_promotions(now);
             self.replica.handle_timeout(now);
         }
 

@@ -97,6 +97,12 @@ impl Replica {
             && (lag > self.history.window() || !self.pacemaker.is_connected(id, self.now))
     }
 
+    /// Keeps these joining observers from being promoted, until the next call. Promotions are
+    /// proposed only in [`Replica::handle_timeout`].
+    pub fn hold_promotions(&mut self, observers: Vec<ReplicaId>) {
+        self.held_promotions = observers;
+    }
+
     /// Promotes a joining observer that has caught up, or transfers leadership if this leader is no
     /// longer a voter. Rules M9 and M10.
     pub(super) fn lead_change(&mut self) {
@@ -113,7 +119,9 @@ impl Replica {
         }
 
         let newest = self.history.newest();
-        let ready = |joining: &&Joining| !self.lags(joining.id);
+        let ready = |joining: &&Joining| {
+            !self.lags(joining.id) && !self.held_promotions.contains(&joining.id)
+        };
         let ready = newest.joining().iter().find(ready).copied();
         // `propose_membership` checks whether a change is allowed now.
         if let Some(next) = ready.and_then(|joining| newest.promoted(joining).ok())

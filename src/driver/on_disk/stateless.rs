@@ -2,6 +2,7 @@
 
 use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::membership::Membership;
+use paxos_core::output::Role;
 
 use super::offers::REPORT_TIMEOUTS;
 use crate::driver::Driver;
@@ -34,6 +35,22 @@ impl<W: Waiter> Driver<W> {
             && self.recent_report(peer, now).is_some_and(FitnessReport::is_stateless)
     }
 
+    /// Applies rule N16 to the promotions that end replacements.
+    pub(in crate::driver) fn hold_promotions(&mut self, now: Time) {
+        let membership = self.replica.membership();
+        let promotions: Vec<_> = membership
+            .joining()
+            .iter()
+            .filter_map(|joining| Some((joining.id, membership.promoted(*joining).ok()?)))
+            .collect();
+
+        let held = promotions
+            .into_iter()
+            .filter_map(|(id, next)| self.find_stateless_voter(&next, now).map(|_| id))
+            .collect();
+        self.replica.hold_promotions(held);
+    }
+
     /// If `next` drops a voter, returns one without whose state the rest would be no quorum, and
     /// which has not reported one. Asks for the missing reports. Rule N16.
     pub(in crate::driver) fn find_stateless_voter(
@@ -43,7 +60,8 @@ impl<W: Waiter> Driver<W> {
     ) -> Option<ReplicaId> {
         let mut voters = self.replica.membership().voters().iter();
         let drops_voter = voters.any(|voter| next.voter_index(voter.id).is_none());
-        if !(drops_voter && self.leads && self.snapshots.on_disk.is_some()) {
+        let leads = self.replica.role() == Role::Leader;
+        if !(drops_voter && leads && self.snapshots.on_disk.is_some()) {
             return None;
         }
 

@@ -300,6 +300,36 @@ fn n16_voter_stays_while_its_state_is_needed() {
 }
 
 #[test]
+fn replaced_voter_stays_until_its_successor_has_the_state() {
+    simulate(SMALL, 1, async |site| {
+        site.settings.node.snapshot_receive_bytes_per_second = SMALL as u64 * 4;
+        site.leave_behind(32).await;
+        site.start(2).await;
+        until("a copy", || site.has_problem(2, "state_incomplete")).await;
+
+        let leader = usize::from(site.look(1, |node| node.leader() == node.id()));
+        let old = site.look(1 - leader, Service::id).unwrap();
+        let successor = site.look(2, Service::id).unwrap();
+        let replace = async |service: &Service<Ring>| {
+            let node = service.node().unwrap();
+            let membership = node.membership();
+            let mut voters = membership.voters().to_vec();
+            let new = voters.remove(membership.voter_index(successor).unwrap());
+            let observers = vec![new.clone()];
+            let rule = membership.quorums().rule().clone();
+            node.reconfigure(Change::Set { voters, observers, rule }).await.unwrap();
+            node.reconfigure(Change::Replace { old, new }).await.unwrap();
+        };
+        site.on(leader, replace).await;
+
+        let is_member = || site.look(leader, Service::membership).unwrap().contains(old);
+        sleep(TICK * 50).await;
+        assert!(site.has_problem(2, "state_incomplete") && is_member());
+        until("the promotion", || !is_member()).await;
+    });
+}
+
+#[test]
 fn copy_stops_before_it_fills_the_receivers_disk() {
     simulate(LARGE, 70, async |site| {
         interrupt_copy(site).await;

@@ -110,6 +110,10 @@ impl PeerIncarnations {
         IncarnationsState { newest: &self.newest, waiting: waiting.collect(), report }
     }
 
+    pub(crate) fn newest_of(&self, peer: ReplicaId) -> Option<Incarnation> {
+        self.newest.get(peer).copied()
+    }
+
     /// Classifies a peer's message by its incarnation. Rules D5 and D7.
     #[inline]
     pub(crate) fn classify(&self, peer: ReplicaId, message: &Message) -> Verdict {

@@ -13,10 +13,11 @@
 
 use std::sync::Arc;
 
-use crate::ids::{Epoch, ReplicaId, Slot};
+use crate::ids::{Epoch, Incarnation, ReplicaId, Slot};
 use crate::membership::{LeaseTerms, Membership};
 use crate::output::ReadTicket;
 use crate::quorum::VoterSet;
+use crate::shared_votes::SentVotes;
 
 /// The pending reads and the open `Confirm` round.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
@@ -47,9 +48,8 @@ struct Round {
 /// A peer that had this leader's votes in open slots when a round started. Rule R14.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct PeerAhead {
-    pub(crate) peer: ReplicaId,
-    /// The highest slot that it can have committed from those votes.
-    pub(crate) through: Slot,
+    /// Those votes, as far as it can have used them.
+    pub(crate) votes: SentVotes,
     /// The sequence number of this leader's last heartbeat before the round.
     pub(crate) heartbeat: u64,
 }
@@ -128,11 +128,17 @@ impl Reads {
 
     /// Handles a peer's heartbeat, which echoes heartbeat `echoed` and reports no durable vote above
     /// `durable`. This keeps reads going while the followers' disks are full or stalled.
-    pub(crate) fn on_durable_report(&mut self, peer: ReplicaId, echoed: u64, durable: Slot) {
+    pub(crate) fn on_durable_report(
+        &mut self,
+        peer: ReplicaId,
+        incarnation: Incarnation,
+        echoed: u64,
+        durable: Slot,
+    ) {
         let Some(open) = &mut self.open else { return };
-        for ahead in &mut open.peers_ahead {
-            if ahead.peer == peer && echoed > ahead.heartbeat {
-                ahead.through = ahead.through.min(durable);
+        for PeerAhead { votes, heartbeat } in &mut open.peers_ahead {
+            if (votes.peer, votes.incarnation) == (peer, incarnation) && echoed > *heartbeat {
+                votes.last = votes.last.min(durable);
             }
         }
     }
@@ -141,7 +147,7 @@ impl Reads {
     /// the round's number and state if that happened.
     pub(crate) fn on_committed(&mut self, committed: Slot) -> Option<(u64, Confirmation)> {
         let open = self.open.as_mut()?;
-        let covered = open.peers_ahead.iter().map(|ahead| ahead.through).max()?;
+        let covered = open.peers_ahead.iter().map(|ahead| ahead.votes.last).max()?;
         if covered > committed {
             return None;
         }

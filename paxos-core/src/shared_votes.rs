@@ -2,17 +2,25 @@
 //!
 //! See "Shared votes" in protocol.md §9.
 
-use crate::ids::{ReplicaId, Slot};
+use crate::ids::{Incarnation, ReplicaId, Slot};
 use crate::message::Accepted;
 
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct SharedVotes {
     /// The votes to send once they are durable.
     requests: Vec<(Slot, ReplicaId)>,
-    /// The highest slot shared with each peer during this leadership.
-    sent: Vec<(ReplicaId, Slot)>,
+    /// What each peer was sent during this leadership.
+    sent: Vec<SentVotes>,
     /// A leader's newest votes, until their slots are committed here.
     received: Option<Accepted>,
+}
+
+/// The highest slot whose vote was sent while a peer had this incarnation.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) struct SentVotes {
+    pub(crate) peer: ReplicaId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) last: Slot,
 }
 
 impl SharedVotes {
@@ -33,16 +41,17 @@ impl SharedVotes {
         Some((last, peer))
     }
 
-    pub(crate) fn on_sent(&mut self, peer: ReplicaId, last: Slot) {
-        match self.sent.iter_mut().find(|(other, _)| *other == peer) {
-            Some((_, highest)) => *highest = last.max(*highest),
-            None => self.sent.push((peer, last)),
-        }
+    pub(crate) fn on_sent(&mut self, new: SentVotes, committed: Slot) {
+        let is_included = |old: &SentVotes| {
+            (old.peer, old.incarnation) == (new.peer, new.incarnation) && old.last <= new.last
+        };
+        self.sent.retain(|old| old.last > committed && !is_included(old));
+        self.sent.push(new);
     }
 
     /// Returns the peers that may have committed more than `committed`, and how far.
-    pub(crate) fn sent_above(&self, committed: Slot) -> impl Iterator<Item = (ReplicaId, Slot)> {
-        self.sent.iter().copied().filter(move |(_, slot)| *slot > committed)
+    pub(crate) fn sent_above(&self, committed: Slot) -> impl Iterator<Item = SentVotes> {
+        self.sent.iter().copied().filter(move |sent| sent.last > committed)
     }
 
     /// Forgets the leader's part when leadership ends. Rule R1 covers its slots under the next ballot.

@@ -239,7 +239,7 @@ impl<W: Waiter> Driver<W> {
                 Control::Transfer(request) => self.start_transfer(request, now),
                 Control::Reconfigure(request) => self.queue_change(*request, now),
                 Control::Page(request) => self.serve_page(request, now),
-                Control::Snapshot(request) => self.queue_snapshot(request),
+                Control::Snapshot(request) => self.on_snapshot_request(request, now),
                 Control::Lend(request) => self.open_newest_snapshot(request),
                 Control::LendAgreed(request) => self.open_agreed_snapshot(request),
                 #[cfg(all(unix, feature = "ctl"))]

@@ -39,6 +39,7 @@ mod send;
 mod sim_access;
 mod slowdown;
 mod snapshot;
+mod snapshot_requests;
 mod snapshot_state;
 mod snapshot_turns;
 mod start;
@@ -118,6 +119,7 @@ pub(crate) struct Driver<W> {
     transport: Box<dyn Transport>,
     backlog: Backlog,
     commit_delay: CommitDelay,
+    snapshot_requests: Vec<snapshot_requests::HeldSnapshotRequest>,
     journal: Journal,
     requests: Inbox<Request<W>>,
     worker_events: Inbox<WorkerEvent>,
@@ -332,6 +334,7 @@ impl<W: Waiter> Driver<W> {
             self.replica.handle_timeout(now);
         }
 
+        self.release_snapshot_requests(now);
         self.on_controls(now);
         self.start_transfers(now);
         self.begin_changes(now);

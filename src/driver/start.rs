@@ -94,6 +94,7 @@ impl<W: Waiter> Driver<W> {
             peer_configs: PeerConfigs::new(own_config),
             backlog: Backlog::new(backlog_bytes_max(&config)),
             commit_delay: CommitDelay::default(),
+            snapshot_requests: Vec::new(),
             config,
             options,
             random: clock.seed() | 1, // Xorshift never leaves zero.

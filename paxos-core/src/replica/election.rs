@@ -114,7 +114,7 @@ impl Replica {
         }
 
         if let Some(echoed) = self.pacemaker.echo_in(heartbeat) {
-            self.reads.on_durable_report(from, echoed, heartbeat.durable);
+            self.reads.on_durable_report(from, incarnation, echoed, heartbeat.durable);
         }
 
         self.catchup.replace(from, heartbeat.committed);

@@ -79,8 +79,8 @@ impl Replica {
         let grantors = self.grantors(&asked);
         let round = self.reads.begin(committed, asked, grantors);
         let heartbeat = self.pacemaker.sequence();
-        for (peer, through) in self.shared_votes.sent_above(committed) {
-            self.reads.cover(PeerAhead { peer, through, heartbeat });
+        for votes in self.shared_votes.sent_above(committed) {
+            self.reads.cover(PeerAhead { votes, heartbeat });
         }
 
         self.pacemaker.on_round_asked(round, self.now);

@@ -8,6 +8,7 @@ use crate::ballot::Ballot;
 use crate::ids::{ReplicaId, Slot};
 use crate::message::Accepted;
 use crate::proposer::Proposer;
+use crate::shared_votes::SentVotes;
 use crate::value::Value;
 
 impl Replica {
@@ -25,15 +26,26 @@ impl Replica {
         }
     }
 
+    /// Returns the highest slot that a follower may have committed from this leader's shared votes,
+    /// or else the committed prefix.
+    pub fn shared_through(&self) -> Slot {
+        let committed = self.learner.committed();
+        self.shared_votes.sent_above(committed).map(|sent| sent.last).max().unwrap_or(committed)
+    }
+
     /// Sends the requested votes, now that this leader's vote in `durable` is on its disk. Each
     /// message starts after the committed prefix, because the peer commits in order. Rule L6.
     #[inline(never)]
     pub(super) fn send_shared_votes(&mut self, ballot: Ballot, durable: Slot) {
-        let first = self.learner.committed().next();
+        let committed = self.learner.committed();
+        let first = committed.next();
 
         while let Some((last, peer)) = self.shared_votes.take_request(durable) {
-            if first <= last && self.may_share(ballot, last) {
-                self.shared_votes.on_sent(peer, last);
+            if first <= last
+                && self.may_share(ballot, last)
+                && let Some(incarnation) = self.incarnations.newest_of(peer)
+            {
+                self.shared_votes.on_sent(SentVotes { peer, incarnation, last }, committed);
                 self.outbox.send_durable_votes(peer, Accepted { ballot, first, last });
             }
         }

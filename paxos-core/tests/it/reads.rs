@@ -63,7 +63,7 @@ fn r1_new_leader_serves_no_read_until_reported_slots_are_committed() {
 /// **R2** Without a lease, a read index is the leader's committed prefix at the start of a Confirm
 /// round. It is valid once an accept quorum of the membership in effect for the slot after it,
 /// counting the leader, has confirmed exactly that ballot and round. It serves only the reads that
-/// were requested before the round started.
+/// were requested before the round started. R14 may raise it.
 #[test]
 fn r2_read_is_confirmed_only_by_a_round_that_began_after_it() {
     let mut harness = Harness::new(1, 5);

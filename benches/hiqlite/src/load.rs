@@ -1,6 +1,5 @@
-//! Closed loops with the records, keys and counting of `bench --app record`.
+//! Closed loops with the records and keys of `bench --app record`.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -49,42 +48,46 @@ impl Table {
 
     /// Returns the rate, and the latencies in microseconds. Fails if any write does.
     pub(crate) async fn measure(&self, clients: u16, duration: Duration) -> Result<Value, Error> {
-        let begin = Instant::now() + WARM_UP;
-        let spawn = |_| tokio::spawn(self.clone().repeat(begin..begin + duration));
-        let tasks: Vec<_> = (0..clients).map(spawn).collect();
+        self.run(clients, WARM_UP).await?;
+
+        // Answers come in bursts, which a fixed period would cut off. So the time ends with the last.
+        let begin = Instant::now();
+        let mut latencies = self.run(clients, duration).await?;
+        let rate = latencies.len() as f64 / begin.elapsed().as_secs_f64();
+
+        latencies.sort_unstable();
+        let percentile = |percent: usize| latencies[latencies.len() * percent / 100].as_micros();
+        Ok(json!({
+            "clients": clients,
+            "answers_per_second": rate,
+            "writes": { "p50": percentile(50), "p99": percentile(99) },
+        }))
+    }
+
+    /// Sends writes for `duration`, and returns the latencies of all of them.
+    async fn run(&self, clients: u16, duration: Duration) -> Result<Vec<Duration>, Error> {
+        let end = Instant::now() + duration;
+        let tasks: Vec<_> = (0..clients).map(|_| tokio::spawn(self.clone().repeat(end))).collect();
 
         let mut latencies = Vec::new();
         for task in tasks {
             latencies.extend(task.await??);
         }
-        latencies.sort_unstable();
-
-        // Each client's last answer came after the end. It counts for the latency only.
-        let answers = latencies.len() - usize::from(clients);
-        let percentile = |percent: usize| latencies[latencies.len() * percent / 100].as_micros();
-        Ok(json!({
-            "clients": clients,
-            "answers_per_second": answers as f64 / duration.as_secs_f64(),
-            "writes": { "p50": percentile(50), "p99": percentile(99) },
-        }))
+        Ok(latencies)
     }
 
-    /// Returns the latencies of the answers within `period`, and of the first after it.
-    async fn repeat(self, period: Range<Instant>) -> Result<Vec<Duration>, Error> {
+    async fn repeat(self, end: Instant) -> Result<Vec<Duration>, Error> {
         let mut latencies = Vec::new();
         loop {
             let number = self.next_number.fetch_add(1, Ordering::Relaxed);
             let sent = Instant::now();
             let changed = self.leader.execute(PUT, self.record(number, self.payload)).await?;
-            let answered = Instant::now();
             if changed != 1 {
                 return Err(format!("a write changed {changed} rows instead of one").into());
             }
 
-            if answered >= period.start {
-                latencies.push(answered - sent);
-            }
-            if answered >= period.end {
+            latencies.push(sent.elapsed());
+            if Instant::now() >= end {
                 return Ok(latencies);
             }
         }

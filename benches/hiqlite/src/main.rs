@@ -5,7 +5,7 @@ mod load;
 
 use std::num::{NonZeroU16, NonZeroU32};
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::exit;
 use std::time::Duration;
 
 use clap::Parser;
@@ -38,15 +38,16 @@ struct Options {
 
 // As in `bench`, the nodes and the clients share two threads.
 #[tokio::main(worker_threads = 2)]
-async fn main() -> ExitCode {
+async fn main() {
+    // Exits at once, because hiqlite's threads panic if the runtime ends before them.
     match run(Options::parse()).await {
         Ok(report) => {
             println!("{report:#}");
-            ExitCode::SUCCESS
+            exit(0);
         }
         Err(error) => {
             eprintln!("hiqlite-bench: {error}");
-            ExitCode::FAILURE
+            exit(1);
         }
     }
 }

@@ -55,7 +55,7 @@ impl Layout {
 }
 
 /// The groups that the first host of `cluster` stores, until its catalog lists them all.
-#[derive(Clone, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Plan {
     pub(super) cluster: ClusterId,
     /// Whether the catalog has durably recorded that a restore is in progress.
@@ -63,9 +63,18 @@ pub(super) struct Plan {
     pub(super) layout: Layout,
     /// The size of each group's snapshot, in the order of the layout.
     pub(super) sizes: Vec<u64>,
+    /// The plan that this one has overwritten. It applies until the new log has replaced the old.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) previous: Option<Box<Self>>,
 }
 
 impl Plan {
+    /// Returns this plan or the previous one, whichever is that of `cluster`.
+    pub(super) fn of(mut self, cluster: ClusterId) -> Option<Self> {
+        let previous = self.previous.take().map(|previous| *previous);
+        [self].into_iter().chain(previous).find(|plan| plan.cluster == cluster)
+    }
+
     /// Writes the plan durably into `home`, the directory that holds the log.
     pub(super) fn store(&self, home: &Path) -> io::Result<()> {
         let dir = home.join(RESTORE_DIR);
@@ -81,6 +90,8 @@ pub(super) struct FirstLog<'a> {
     /// The directory that will hold the log.
     pub(super) home: &'a Path,
     pub(super) old: ClusterId,
+    /// The plan of `old` in that directory, if it has one.
+    pub(super) old_plan: Option<Plan>,
 }
 
 impl FirstLog<'_> {
@@ -110,7 +121,8 @@ impl FirstLog<'_> {
             sizes.push(filled.snapshot.map_or(0, |meta| meta.bytes));
         }
 
-        let plan = Plan { cluster, has_begun: false, layout, sizes };
+        let previous = self.old_plan.map(Box::new);
+        let plan = Plan { cluster, has_begun: false, layout, sizes, previous };
         let what = format!("cannot write {PLAN_FILE} in {}", self.home.display());
         plan.store(self.home)
             .and_then(|()| mark_as_restoring(self.home))

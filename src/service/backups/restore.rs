@@ -330,7 +330,8 @@ impl RestoreOrder {
         };
 
         directory.create_replica(format, &record, Settings::default().wal, |wal| {
-            let filled = FirstLog { wal, format, home, old }.fill(layout, progress, copy);
+            let log = FirstLog { wal, format, home, old, old_plan: None };
+            let filled = log.fill(layout, progress, copy);
             filled.map(drop).map_err(|error| directory.failed(&error))
         })?;
         directory.withdraw_restore_order()?;

@@ -103,7 +103,7 @@ async fn read_plan(
         let dir = directory.path().join(REPLICA).join(RESTORE_DIR);
         if fs::exists(dir.join(PLAN_FILE)).map_err(|error| directory.failed(&error))? {
             let plan: Plan = directory.read_json(&format!("{RESTORE_DIR}/{PLAN_FILE}"))?;
-            if plan.cluster == cluster {
+            if let Some(plan) = plan.of(cluster) {
                 return Ok(Some(plan));
             }
         }

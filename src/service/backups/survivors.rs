@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use futures::FutureExt as _;
 use paxos_core::bootstrap::{known_prefix, salvage};
-use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
+use paxos_core::ids::{ClusterId, Epoch, GroupId, ReplicaId, Slot};
 use paxos_core::port::{Recovered, StorageError};
 use paxos_storage::WalOptions;
 use paxos_storage::inspect::Inspection;
@@ -18,7 +18,7 @@ use crate::backup::stopped::{Extent, copy_directory};
 use crate::backup::{Progress, Recovery, RecoveryError, Survey, survey};
 use crate::node::NodeIdentity;
 use crate::service::directory::{Directory, REPLICA};
-use crate::service::groups::Catalog;
+use crate::service::groups::{Catalog, RestoreStep};
 
 /// What the survivors hold of one group.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -45,6 +45,8 @@ pub struct Survivors {
     first: Survey,
     /// The other survivors' logs, each with the directory that holds it.
     others: Vec<(Inspection, PathBuf)>,
+    /// The plan of the restore or the recovery that created the cluster, and the survivor that has it.
+    old_plan: Option<(Plan, ReplicaId)>,
     layout: Layout,
     groups: Vec<SurvivingGroup>,
 }
@@ -53,10 +55,9 @@ fn refusal(reason: impl ToString) -> RecoveryError {
     StorageError::Mismatch { what: super::text(reason) }.into()
 }
 
-/// Returns the plan of the restore or the recovery that created the surveyed cluster.
-fn read_plan(directory: &Directory, survey: &Survey) -> Option<Plan> {
-    let plan = directory.read_json::<Plan>(&format!("{RESTORE_DIR}/{PLAN_FILE}"));
-    plan.ok().filter(|plan| plan.cluster == survey.facts().cluster)
+/// Returns the plan of the restore or the recovery that created `cluster`.
+fn read_plan(directory: &Directory, cluster: ClusterId) -> Option<Plan> {
+    directory.read_json::<Plan>(&format!("{RESTORE_DIR}/{PLAN_FILE}")).ok()?.of(cluster)
 }
 
 fn restored_already(dir: &Path) -> RecoveryError {
@@ -117,37 +118,64 @@ impl Survivors {
         let first = survey(directory.log())?;
 
         let cluster = first.facts().cluster;
-        if read_plan(&directory, &first).is_some_and(|plan| !plan.has_begun) {
+        let mut old_plan = read_plan(&directory, cluster).map(|plan| (plan, first.facts().replica));
+        if old_plan.as_ref().is_some_and(|(plan, _)| !plan.has_begun) {
             return Err(restored_already(dir));
         }
 
         let mut inspections = Vec::new();
         for other in others {
             progress.set_step(format!("reading {}", other.display()));
-            let inspection = Inspection::open(lock(other)?.log())?;
+            let other_directory = lock(other)?;
+            let inspection = Inspection::open(other_directory.log())?;
             if inspection.format().cluster != cluster {
                 return Err(refusal(format!("{} is not of cluster {cluster}", other.display())));
+            }
+            if let Some(plan) = read_plan(&other_directory, cluster) {
+                old_plan.get_or_insert((plan, inspection.format().replica));
             }
             inspections.push((inspection, other.join(REPLICA)));
         }
 
         progress.set_step("reading the catalog of groups");
         let layout = Layout { has_main: !record.is_host, ..Layout::default() };
-        Ok(Self { directory, first, others: inspections, layout, groups: Vec::new() })
+        Ok(Self { directory, first, others: inspections, old_plan, layout, groups: Vec::new() })
     }
 
     async fn with_plan(mut self) -> Result<Self, RecoveryError> {
-        let catalog = Box::pin(self.read_catalog()).await?;
+        let mut catalog = Box::pin(self.read_catalog()).await?;
         // A crash can leave the plan of a restore that has ended, so the catalog decides.
         if catalog.is_restoring() {
-            return Err(match read_plan(&self.directory, &self.first) {
-                Some(_) => restored_already(self.directory.path()),
-                None => refusal("the cluster's restore never finished; restore the backup again"),
-            });
+            self.list_remaining_groups(&mut catalog)?;
         }
 
         self.plan(&catalog)?;
         Ok(self)
+    }
+
+    /// Adds the groups and retired ids that an unfinished restore or recovery had yet to list.
+    fn list_remaining_groups(&self, catalog: &mut Catalog) -> Result<(), RecoveryError> {
+        let Some((Plan { layout, .. }, founder)) = &self.old_plan else {
+            return Err(refusal(
+                "the cluster's restore or recovery never finished, and only its first host has all \
+                 groups; add that host's directory with --with, or restore a backup",
+            ));
+        };
+
+        let facts = self.first.facts();
+        if facts.replica == *founder && facts.voters == [*founder] {
+            return Err(restored_already(self.directory.path()));
+        }
+        if layout.has_dump {
+            return Err(refusal("the cluster's restore never finished; restore the backup again"));
+        }
+
+        catalog.apply_restore(RestoreStep::Retired(layout.retired.clone())).map_err(refusal)?;
+        for spec in layout.groups.iter().cloned() {
+            let step = RestoreStep::List { spec, founder: *founder, avoid: Vec::new() };
+            catalog.apply_restore(step).map_err(refusal)?;
+        }
+        Ok(())
     }
 
     /// Returns all groups in ascending order, starting with group 0.
@@ -215,7 +243,7 @@ impl Survivors {
         allow_empty: bool,
         progress: &Progress,
     ) -> Result<Recovery, RecoveryError> {
-        let Self { directory, first, mut others, layout, groups } = self;
+        let Self { directory, first, mut others, layout, groups, .. } = self;
         let mut lost = groups.iter().filter(|group| group.survivors.is_empty());
         if !allow_empty && let Some(SurvivingGroup { group, .. }) = lost.next() {
             return Err(refusal(format!(
@@ -226,8 +254,10 @@ impl Survivors {
         }
 
         let home = &directory.path().join(REPLICA);
+        let old = first.facts().cluster;
+        let old_plan = read_plan(&directory, old);
         first.recover_with(options, |first, wal, format| {
-            let log = FirstLog { wal, format, home, old: first.facts().cluster };
+            let log = FirstLog { wal, format, home, old, old_plan };
             log.fill(layout, progress, |group, sink| {
                 // The id of an empty successor may be that of an unfinished one (rule B5).
                 let is_listed = groups.binary_search_by_key(&group, |listed| listed.group).is_ok();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use paxos::archive::{Download, Upload};
 use paxos::service::{Dump, DumpError};
 use paxos::{GroupError, GroupId, HostService, Kinds, Settings, async_trait};
@@ -217,6 +217,43 @@ async fn survivors_are_combined_and_a_group_without_one_needs_consent() {
     let hosts = start(&settings).await;
     assert_eq!(values(&hosts[2], &[1, 2, 4]).await, kept);
     assert_eq!(values(&hosts[2], &[3]).await, [0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_that_loses_its_quorum_before_it_ends_is_recovered_again() {
+    let _turn = RUNNING.acquire().await;
+    let dir = tempfile::tempdir().unwrap();
+    let operator = Operator(dir.path());
+    let settings = settings(dir.path(), 3, 3);
+    let hosts = start(&settings).await;
+    create(&hosts[0], 1..=2, "counter").await;
+    let kept = join_all([1, 2].map(|group| add(&hosts[0], group, group * 10))).await;
+    stop(&hosts).await;
+    operator.prints(&format!("recover 1 --with 2 --with 3 {YES}"), "new cluster").await;
+    wipe(&settings[1..]);
+
+    // The first host lists no group while it waits for the third.
+    let open = |settings: &Settings| paxos::Opener::new(settings.clone()).kinds(kinds()).host();
+    let hosts = try_join_all(settings[..2].iter().map(open)).await.unwrap();
+    let has_two_voters =
+        |host: &HostService| host.hosts().is_some_and(|all| all.voters().len() == 2);
+    eventually("a second voter", async || hosts.iter().all(has_two_voters).then_some(())).await;
+    let cluster = hosts[0].cluster().unwrap();
+    stop(&hosts).await;
+
+    operator.refuses(&format!("recover 2 {YES}"), "only its first host").await;
+    operator.prints(&format!("recover 2 --with 1 {YES}"), "new cluster").await;
+    wipe(&settings[1..]);
+    operator.prints(&format!("recover 1 {YES}"), "new cluster").await;
+
+    // As if the command had been interrupted before it replaced the log.
+    let log = dir.path().join("1/replica/data");
+    fs::remove_dir_all(&log).unwrap();
+    fs::rename(log.with_extension(format!("of-cluster-{cluster}")), log).unwrap();
+    operator.prints(&format!("recover 1 {YES}"), "new cluster").await;
+
+    let hosts = start(&settings).await;
+    assert_eq!(values(&hosts[2], &[1, 2]).await, kept);
 }
 
 /// **B10** A group is replaced only on an operator's request, and only if its reachable voters are no

@@ -144,7 +144,7 @@ impl Catalog {
         Ok(self.current_id(group))
     }
 
-    pub(super) fn apply_restore(&mut self, step: RestoreStep) -> Result<(), GroupError> {
+    pub(crate) fn apply_restore(&mut self, step: RestoreStep) -> Result<(), GroupError> {
         match step {
             RestoreStep::Enter(stage) => self.restores.stage = self.restores.stage.max(Some(stage)),
             RestoreStep::Retired(groups) => {

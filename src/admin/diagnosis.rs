@@ -174,7 +174,8 @@ fn delay(
         Some(Problem::unready(
             "behind",
             format!("the state, at {applied}, is more than `request_timeout` behind the log"),
-            "if it does not catch up, check this node's disk, network and CPU",
+            "if it does not catch up, check this node's disk, network and CPU, and that a peer has \
+             an intact state to copy",
         ))
     } else {
         None

@@ -281,6 +281,13 @@ mod tests {
         assert!(outcome.steps.is_empty());
     }
 
+    fn assert_passes(seed: u64, steps: &[usize], on_disk: bool) {
+        let steps = Some(steps.to_vec());
+        let arguments = ClusterArguments { on_disk, steps, ..ClusterArguments::default() };
+        let outcome = arguments.simulation().run_seed(seed, &arguments.options());
+        assert!(outcome.broken.is_none(), "{outcome}");
+    }
+
     fn assert_lost_disks_need(remedy: &str, seed: u64) {
         let mut options = Options::default();
         options.actions = vec![Action::LoseDisk];
@@ -301,6 +308,26 @@ mod tests {
     fn hosts_without_a_main_group_are_recovered() {
         // Two of three such hosts lose their disks.
         assert_lost_disks_need("quorum_lost: Recover", 61);
+    }
+
+    #[test]
+    fn unfinished_recovery_that_loses_its_quorum_is_recovered() {
+        assert_passes(1_000_128, &[1, 2], false);
+    }
+
+    #[test]
+    fn snapshot_on_request_ends_the_warning_of_a_full_disk() {
+        assert_passes(2_000_041, &[2], false);
+    }
+
+    #[test]
+    fn founders_are_not_restarted_while_their_contact_runs() {
+        assert_passes(2_000_204, &[4, 6], false);
+    }
+
+    #[test]
+    fn backup_is_restored_if_the_only_state_is_damaged_before_joiners_have_it() {
+        assert_passes(3_000_104, &[1, 2, 5, 8], true);
     }
 
     #[test]

@@ -7,8 +7,9 @@ use paxos_core::ids::ClusterId;
 
 use self::Remedy::{
     AbandonOthers, AcceptReplay, ClearAlarm, CorrectSettings, JoinChosen, KeepState, ListMembers,
-    Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing, RepeatRecovery,
-    RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact, StartOver, Supersede, Upgrade,
+    MakeSnapshot, Recover, RecoverGroups, Rejoin, RejoinIfOthersServe, RemoveMissing,
+    RepeatRecovery, RepeatRestore, Restart, RestartFounders, RestoreIfNoneIntact, StartOver,
+    Supersede, Upgrade,
 };
 use crate::sim::cluster::plan::Action;
 
@@ -38,8 +39,9 @@ pub(super) enum Remedy {
     RecoverGroups,
     /// Restore a backup, because the host of an unfinished restore is lost.
     StartOver,
-    /// Restore a backup, if the state of every running member is damaged or incomplete.
+    /// Restore a backup, if the state of every running member is damaged, incomplete or still empty.
     RestoreIfNoneIntact,
+    MakeSnapshot,
     ClearAlarm,
     KeepState,
     AcceptReplay,
@@ -105,8 +107,8 @@ pub(super) fn for_problem(name: &str, text: &str) -> Option<Remedies> {
         | "memory_low"
         | "state_not_recorded"
         | "state_not_compared"
-        | "state_pauses"
-        | "snapshot_failed" => &[],
+        | "state_pauses" => &[],
+        "snapshot_failed" => &[(MakeSnapshot, 12)],
         "stopped" if text.contains("cannot be downgraded") => &[(Upgrade, 0)],
         "stopped" | "settings_not_stored" | "replay_not_checked" => &[(Restart, 3)],
         "address" | "secret_change" => &[(CorrectSettings, 2)],

@@ -24,7 +24,11 @@ pub(super) struct Repairs<'a> {
 
 fn lacks_state(node: &Node) -> bool {
     let mut problems = node.health().into_iter().flat_map(|health| health.problems);
-    problems.any(|problem| matches!(problem.name.as_str(), "state_damaged" | "state_incomplete"))
+    problems.any(|problem| match problem.name.as_str() {
+        "state_damaged" | "state_incomplete" => true,
+        "behind" => problem.cause.contains("at slot 0,"),
+        _ => false,
+    })
 }
 
 impl<'a> Repairs<'a> {
@@ -48,9 +52,7 @@ impl<'a> Repairs<'a> {
                 }
                 self.correct_settings().await
             }
-            Remedy::RestartFounders => {
-                self.restart(|other| text.contains(&format!("restart {} ", other.address()))).await
-            }
+            Remedy::RestartFounders => self.restart_founders(text).await,
             Remedy::Upgrade => {
                 site.is_upgraded.set(true);
                 self.restart(|node| !node.config.borrow().is_upgraded).await
@@ -88,6 +90,7 @@ impl<'a> Repairs<'a> {
             Remedy::RestoreIfNoneIntact => {
                 running_members(site, node).into_iter().all(lacks_state) && self.start_over().await
             }
+            Remedy::MakeSnapshot => self.ask_each_group(node, Request::Snapshot).await,
             Remedy::ClearAlarm => site.ask(node, Request::ClearAlarm).await.is_ok(),
             Remedy::KeepState => self.ask_each_group(node, Request::KeepState).await,
             Remedy::AcceptReplay => {
@@ -116,6 +119,15 @@ impl<'a> Repairs<'a> {
                 || config.is_observer
         })
         .await
+    }
+
+    /// Restarts the nodes that `text` names, unless the member that contacted them still runs.
+    async fn restart_founders(&self, text: &str) -> bool {
+        let is_running_contact = |other: &Node| {
+            other.seen().is_some() && text.contains(&format!("it from {}.", other.address()))
+        };
+        !self.site.wanted().into_iter().any(is_running_contact)
+            && self.restart(|other| text.contains(&format!("restart {} ", other.address()))).await
     }
 
     async fn ask_each_group(&self, node: &Node, request: Request) -> bool {

@@ -27,7 +27,7 @@ impl<M: StateMachine> Node<M> {
     ///
     /// Returns once the file is complete and durable. Only its owner can read it. The node keeps
     /// serving meanwhile. A lagging node's backup lacks the latest writes, so prefer the leader.
-    /// Restore it with [`super::Backup::found`].
+    /// A leader without a quorum may lag too. Restore the file with [`super::Backup::found`].
     ///
     /// # Errors
     ///

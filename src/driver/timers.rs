@@ -20,7 +20,9 @@ impl<W: Waiter> Driver<W> {
                 let close_by = now.after(self.options.shutdown_timeout);
                 let close_by = *self.timer.close_by.get_or_insert(close_by);
                 let is_idle = self.shared.waiting() == 0 && self.queue.is_empty();
-                let is_drained = is_idle && !self.is_handoff_pending(now);
+                // A follower may have answered a write in a slot that is still open here (rule L7).
+                let knows_answered = self.replica.shared_through() <= self.replica.committed();
+                let is_drained = is_idle && knows_answered && !self.is_handoff_pending(now);
                 if (is_drained && self.persist_committed_slot(now)) || now >= close_by {
                     self.stop.get_or_insert(StopReason::Shutdown);
                 }

@@ -2,7 +2,7 @@
 //!
 //! It sends nothing and waits for nothing, so it works on a stuck replica and wakes no idle one.
 
-use paxos_core::ids::{ReplicaId, Time};
+use paxos_core::ids::{Epoch, ReplicaId, Time};
 use paxos_core::membership::Membership;
 use paxos_core::port::DiskSpace;
 
@@ -32,6 +32,9 @@ pub(crate) struct Diagnosis {
     pub(crate) missing: Vec<ReplicaId>,
     /// Whether the replica votes, and the other live voters are no quorum.
     pub(crate) is_needed: bool,
+    /// The epoch of the newest membership that a replica without a leader knows, and its voters' hosts.
+    #[cfg_attr(not(feature = "service"), expect(dead_code, reason = "only hosts have a catalog"))]
+    pub(crate) last_voters: Option<(Epoch, Vec<ReplicaId>)>,
 }
 
 impl Diagnosis {
@@ -69,6 +72,8 @@ impl Diagnosis {
             let own = published.status.replica;
             let is_live = |id| progress.live_peers.contains(&id);
             let members = published.membership.members();
+            let newest =
+                published.memberships.last().filter(|_| leader != LeaderContact::Connected);
             Self {
                 problems,
                 leader,
@@ -82,6 +87,9 @@ impl Diagnosis {
                     .collect(),
                 is_needed: published.memberships.iter().any(|(_, membership)| {
                     membership.voter_index(own).is_some() && !has_quorum(membership, is_live)
+                }),
+                last_voters: newest.map(|(_, membership)| {
+                    (membership.epoch(), membership.voters().iter().map(host_of).collect())
                 }),
             }
         })
@@ -100,6 +108,7 @@ impl Diagnosis {
             is_stopped: true,
             missing: Vec::new(),
             is_needed: false,
+            last_voters: None,
         }
     }
 }

@@ -316,6 +316,11 @@ mod tests {
     }
 
     #[test]
+    fn group_that_loses_a_voter_unknown_to_the_catalog_is_recovered() {
+        assert_passes(4_000_198, &[1, 2, 3, 4, 5, 6, 7, 9], false);
+    }
+
+    #[test]
     fn snapshot_on_request_ends_the_warning_of_a_full_disk() {
         assert_passes(2_000_041, &[2], false);
     }

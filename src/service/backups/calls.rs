@@ -35,6 +35,8 @@ pub(super) enum Call {
     Damaged,
     /// Returns the prefixes of the backups that the host is writing.
     Writing,
+    /// Returns the groups whose replica on the host has no leader, with the last voters that it knows.
+    LastVoters,
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
@@ -44,7 +46,9 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 pub(super) async fn ask(groups: &Groups, host: ReplicaId, call: Call) -> Result<Bytes, String> {
     let limit = match call {
         Call::Open { .. } | Call::Recover(_) => COPY_TIMEOUT,
-        Call::Read { .. } | Call::Probe(_) | Call::Damaged | Call::Writing => SHORT_TIMEOUT,
+        Call::Read { .. } | Call::Probe(_) | Call::Damaged | Call::Writing | Call::LastVoters => {
+            SHORT_TIMEOUT
+        }
     };
     let switch = &groups.host.resources().switch;
     let reply = calls::call(switch, host, BACKUPS, encode(&call), limit).await.map_err(text)?;
@@ -74,6 +78,7 @@ pub(crate) async fn answer_call(backups: Arc<Backups>, call: Incoming) {
         Ok(Call::Probe(group)) => Ok(encode(&lost_groups::probe(groups, group))),
         Ok(Call::Damaged) => Ok(encode(&lost_groups::unusable_here(groups))),
         Ok(Call::Writing) => Ok(encode(&backups.writing().prefixes)),
+        Ok(Call::LastVoters) => Ok(encode(&lost_groups::last_voters_here(groups))),
         Ok(Call::Recover(group)) => {
             lost_groups::replace_with_survivor(&backups, group).await.map(|new| encode(&new))
         }

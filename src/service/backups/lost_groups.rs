@@ -1,6 +1,6 @@
 //! Replaces the groups that have lost their quorum, while group 0 still has one. Rules B9 and B10.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use paxos_core::ids::{Epoch, GroupId, ReplicaId, Slot};
@@ -52,8 +52,17 @@ pub(super) fn probe(groups: &Groups, group: GroupId) -> Option<ReplicaState> {
     (state.has_leader || !is_empty_joiner).then_some(state)
 }
 
-/// The replicas whose on-disk state is unusable, by group and host. They count as lost.
-type Damaged = BTreeSet<(GroupId, ReplicaId)>;
+/// The epoch of a membership, and the hosts of its voters.
+type Voters = (Epoch, Vec<ReplicaId>);
+
+/// What the reachable hosts know of their replicas.
+#[derive(Default)]
+struct HostReports {
+    /// The replicas whose on-disk state is unusable, by group and host. They count as lost.
+    damaged: BTreeSet<(GroupId, ReplicaId)>,
+    /// The newest voters that a replica without a leader knows.
+    last_voters: BTreeMap<GroupId, Voters>,
+}
 
 /// Returns the groups whose state on this host is damaged or incomplete.
 pub(super) fn unusable_here(groups: &Groups) -> BTreeSet<GroupId> {
@@ -62,35 +71,78 @@ pub(super) fn unusable_here(groups: &Groups) -> BTreeSet<GroupId> {
     &all | &groups.damaged_groups()
 }
 
-async fn find_damaged(state: &State, groups: &Groups) -> Damaged {
-    let mut damaged = Damaged::new();
-    for host in state.up_members() {
-        // A host that does not answer, as one of an earlier release, counts as intact.
-        let reply = ask(groups, host, Call::Damaged).await.unwrap_or_default();
-        let listed: Vec<GroupId> = postcard::from_bytes(&reply).unwrap_or_default();
-        damaged.extend(listed.into_iter().map(|group| (group, host)));
+/// Returns the last voters of each group whose replica on this host has no leader.
+pub(super) fn last_voters_here(groups: &Groups) -> Vec<(GroupId, Voters)> {
+    let all: Vec<_> = groups.catalog().entries().map(|(group, _)| group).collect();
+    let last_voters = |group| Diagnosis::of(&groups.running(group)?.shared()).last_voters;
+    all.into_iter().filter_map(|group| Some((group, last_voters(group)?))).collect()
+}
+
+impl HostReports {
+    /// A host that does not answer, as one of an earlier release, reports nothing.
+    async fn collect(state: &State, groups: &Groups) -> Self {
+        let mut reports = Self::default();
+        for host in state.up_members() {
+            let reply = ask(groups, host, Call::Damaged).await.unwrap_or_default();
+            let damaged: Vec<GroupId> = postcard::from_bytes(&reply).unwrap_or_default();
+            reports.damaged.extend(damaged.into_iter().map(|group| (group, host)));
+
+            let reply = ask(groups, host, Call::LastVoters).await.unwrap_or_default();
+            let known: Vec<(GroupId, Voters)> = postcard::from_bytes(&reply).unwrap_or_default();
+            for (group, voters) in known {
+                if reports.last_voters.get(&group).is_none_or(|newest| newest.0 < voters.0) {
+                    reports.last_voters.insert(group, voters);
+                }
+            }
+        }
+        reports
     }
-    damaged
+
+    /// Returns whether a host is up, and its files of `group` are not known to be damaged.
+    fn is_live(&self, state: &State, group: GroupId, host: ReplicaId) -> bool {
+        state.up_members().contains(&host) && !self.damaged.contains(&(group, host))
+    }
+
+    /// Returns a group's live voters and its lost ones. These are the catalog's, unless those have a
+    /// majority and the group has lost its leader before that could report a change.
+    fn split_voters(
+        &self,
+        state: &State,
+        group: GroupId,
+    ) -> Result<(Vec<ReplicaId>, Vec<ReplicaId>), String> {
+        let entry = running_groups(state)?.catalog().entry(group).map_err(text)?.clone();
+        let split = |voters: &[ReplicaId]| -> (Vec<_>, Vec<_>) {
+            voters.iter().partition(|host| self.is_live(state, group, **host))
+        };
+
+        let (live, lost) = split(&entry.placement(group).voters);
+        Ok(match self.last_voters.get(&group) {
+            Some((epoch, voters)) if *epoch > entry.epoch() && live.len() > lost.len() => {
+                split(voters)
+            }
+            Some(_) | None => (live, lost),
+        })
+    }
 }
 
 /// Describes a group if it has lost its quorum.
 async fn examine(
     state: &State,
     group: GroupId,
-    damaged: &Damaged,
+    host_reports: &HostReports,
 ) -> Result<Option<LostGroupReport>, String> {
     let groups = running_groups(state)?;
     let placement = groups.catalog().entry(group).map_err(text)?.placement(group);
-    let mut up = state.up_members();
-    up.retain(|host| !damaged.contains(&(group, *host)));
-    let lost: Vec<_> = placement.voters.iter().copied().filter(|host| !up.contains(host)).collect();
-    if lost.len() * 2 < placement.voters.len() {
+    let (live, lost) = host_reports.split_voters(state, group)?;
+    if live.len() > lost.len() {
         return Ok(None);
     }
 
+    let hosts: BTreeSet<_> =
+        groups.hosts_of(group).await.map_err(text)?.into_iter().chain(live).collect();
     let mut best: Option<(ReplicaState, ReplicaId)> = None;
-    for host in groups.hosts_of(group).await.map_err(text)? {
-        if up.contains(&host) {
+    for host in hosts {
+        if host_reports.is_live(state, group, host) {
             let reply = ask(groups, host, Call::Probe(group)).await?;
             let replica: Option<ReplicaState> = postcard::from_bytes(&reply).map_err(text)?;
             best = best.max(replica.map(|replica| (replica, host)));
@@ -101,7 +153,11 @@ async fn examine(
     Ok((!has_leader).then(|| LostGroupReport {
         group,
         kind: placement.kind,
-        damaged: lost.iter().copied().filter(|host| damaged.contains(&(group, *host))).collect(),
+        damaged: lost
+            .iter()
+            .copied()
+            .filter(|host| host_reports.damaged.contains(&(group, *host)))
+            .collect(),
         lost,
         survivor: best.map(|(_, host)| host),
         committed: best.map_or(Slot::ZERO, |(replica, _)| replica.committed),
@@ -126,10 +182,10 @@ pub(super) async fn recover(
     })?;
 
     let all = || groups.catalog().entries().map(|(group, _)| group).collect();
-    let damaged = find_damaged(state, groups).await;
+    let host_reports = HostReports::collect(state, groups).await;
     let mut reports = Vec::new();
     for group in request.only.map_or_else(all, |group| vec![groups.current_id(group)]) {
-        reports.extend(examine(state, group, &damaged).await?);
+        reports.extend(examine(state, group, &host_reports).await?);
     }
     if !reports.is_empty() && groups.hosts.level().library < catalog::LEVEL {
         return Err("this cluster's level was not raised after its upgrade, so its groups cannot \
@@ -140,7 +196,7 @@ pub(super) async fn recover(
     let total = reports.len();
     for (done, report) in reports.iter_mut().enumerate().filter(|_| request.confirmed) {
         progress.set_step(format!("recovering {}, {} of {total}", report.group, done + 1));
-        match recover_one(backups, request, report, &damaged).await {
+        match recover_one(backups, request, report, &host_reports).await {
             Ok(successor) => report.successor = Some(successor),
             Err(error) => report.error = Some(error),
         }
@@ -152,7 +208,7 @@ async fn recover_one(
     backups: &Backups,
     request: &RecoveryRequest,
     report: &LostGroupReport,
-    damaged: &Damaged,
+    host_reports: &HostReports,
 ) -> Result<GroupId, String> {
     let state = &backups.state;
     let groups = running_groups(state)?;
@@ -164,14 +220,15 @@ async fn recover_one(
     let seed = match (&request.file, report.survivor) {
         (Some(file), _) => Seed::File(open_file(groups, group, file.clone()).await?),
         (None, Some(host)) => {
-            check_live_voters_run(groups, group, live_voters(state, group, damaged)?).await?;
+            check_live_voters_run(groups, group, host_reports.split_voters(state, group)?.0)
+                .await?;
             let reply = ask(groups, host, Call::Recover(group)).await?;
             groups.refresh().await.map_err(text)?;
             return postcard::from_bytes(&reply).map_err(text);
         }
         (None, None) if request.allow_empty => {
             // A replica that is starting, or has stopped, may still have the data.
-            if let Some(host) = live_voters(state, group, damaged)?.pop() {
+            if let Some(host) = host_reports.split_voters(state, group)?.0.pop() {
                 return Err(not_running(host));
             }
             Seed::Empty
@@ -179,15 +236,6 @@ async fn recover_one(
         (None, None) => return Err("no replica of it runs; use --from or --allow-empty".to_owned()),
     };
     replace(backups, group, seed).await
-}
-
-/// Returns the voters whose host is up, and whose files are not known to be damaged.
-fn live_voters(state: &State, group: GroupId, damaged: &Damaged) -> Result<Vec<ReplicaId>, String> {
-    let up = state.up_members();
-    let mut voters =
-        running_groups(state)?.catalog().entry(group).map_err(text)?.placement(group).voters;
-    voters.retain(|host| up.contains(host) && !damaged.contains(&(group, *host)));
-    Ok(voters)
 }
 
 /// Protects a voter that is starting or has stopped, and may have more than the chosen survivor.
@@ -261,8 +309,8 @@ async fn bootstrap(
     seed: Seed,
 ) -> Result<(), String> {
     let committed = async || {
-        let damaged = find_damaged(state, groups).await;
-        let report = examine(state, old, &damaged).await?.ok_or("it has a quorum again")?;
+        let host_reports = HostReports::collect(state, groups).await;
+        let report = examine(state, old, &host_reports).await?.ok_or("it has a quorum again")?;
         Ok::<_, String>(report.committed)
     };
     let before = committed().await?;

@@ -163,6 +163,10 @@ impl Entry {
         !voters.eq(&self.target) || !self.membership.joining().is_empty()
     }
 
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.membership.epoch()
+    }
+
     pub(crate) fn placement(&self, group: GroupId) -> Placement {
         let voters = self.voters();
         let target = self.target.iter().copied().collect();

@@ -146,7 +146,15 @@ impl Survey {
         if membership.voters_where(is_live) != membership.all_voters() {
             self.under_replicated.push(group);
         }
-        if !has_quorum(membership, is_live) {
+        // Only a leader reports a change to the catalog, so the last one may be missing there.
+        let lacks_later_majority = local
+            .filter(|local| local.leader == LeaderContact::Lost)
+            .and_then(|local| local.last_voters.as_ref())
+            .is_some_and(|(epoch, voters)| {
+                let live = voters.iter().filter(|id| is_live(**id)).count();
+                *epoch > membership.epoch() && live * 2 <= voters.len()
+            });
+        if !has_quorum(membership, is_live) || lacks_later_majority {
             self.unavailable.push(group);
         }
 

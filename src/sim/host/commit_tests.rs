@@ -5,6 +5,7 @@
 use core::time::Duration;
 
 use paxos_core::output::Role;
+use paxos_core::port::Storage as _;
 
 use super::world::{CALM_DELAY, World};
 use super::*;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use paxos::archive::{Download, Upload};
 use paxos::service::{Dump, DumpError};
+use paxos::storage::Wal;
 use paxos::{GroupError, GroupId, HostService, Kinds, Settings, async_trait};
 use testkit::eventually;
 use tokio::sync::Semaphore;
@@ -238,16 +239,16 @@ async fn recovery_that_loses_its_quorum_before_it_ends_is_recovered_again() {
     let has_two_voters =
         |host: &HostService| host.hosts().is_some_and(|all| all.voters().len() == 2);
     eventually("a second voter", async || hosts.iter().all(has_two_voters).then_some(())).await;
-    let cluster = hosts[0].cluster().unwrap();
     stop(&hosts).await;
 
     operator.refuses(&format!("recover 2 {YES}"), "only its first host").await;
     operator.prints(&format!("recover 2 --with 1 {YES}"), "new cluster").await;
-    wipe(&settings[1..]);
+    wipe(&settings[1..2]);
+    let log = dir.path().join("1/replica/data");
+    let cluster = Wal::format_of(&log).unwrap().cluster;
     operator.prints(&format!("recover 1 {YES}"), "new cluster").await;
 
     // As if the command had been interrupted before it replaced the log.
-    let log = dir.path().join("1/replica/data");
     fs::remove_dir_all(&log).unwrap();
     fs::rename(log.with_extension(format!("of-cluster-{cluster}")), log).unwrap();
     operator.prints(&format!("recover 1 {YES}"), "new cluster").await;

@@ -321,6 +321,11 @@ mod tests {
     }
 
     #[test]
+    fn state_that_is_deleted_by_the_last_step_is_repaired() {
+        assert_passes(4_000_818, &[1, 2, 3, 4, 5, 6, 7, 8, 9], false);
+    }
+
+    #[test]
     fn snapshot_on_request_ends_the_warning_of_a_full_disk() {
         assert_passes(2_000_041, &[2], false);
     }

@@ -1,15 +1,16 @@
 //! Runs one seed: founds a cluster, takes the steps under load, ends the faults, and checks the result.
 
+use core::time::Duration;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::app::Program;
 use super::operator::settle;
 use super::outcome::{Check, Outcome};
-use super::plan::{self, Step};
+use super::plan::{self, Action, Step};
 use super::site::Site;
 use super::world::{World, WorldOptions};
 use super::{Options, clients, monitor, steps};
@@ -17,6 +18,9 @@ use crate::sim::Rng;
 
 /// The same as for the threads on which a real node encodes its state.
 const STACK_BYTES: usize = 256 << 20;
+
+/// The longest that a running node takes to notice a deleted file. Until then its health is good.
+const DELETION_NOTICED_AFTER: Duration = Duration::from_secs(3);
 
 /// The thread keeps the run apart from the caller's runtime, and from the records of other runs.
 #[expect(clippy::disallowed_methods, reason = "this thread runs the simulated processes")]
@@ -107,5 +111,9 @@ async fn operate(site: &Site, steps: &[Step], mut rng: Rng) {
     while running.next().await.is_some() {}
 
     settle::settle(site, &mut rng).await;
+    if site.has_begun(Action::DeleteState) {
+        sleep(DELETION_NOTICED_AFTER).await;
+        settle::settle(site, &mut rng).await;
+    }
     settle::check_backups(site).await;
 }

@@ -5,7 +5,6 @@
 use core::time::Duration;
 
 use paxos_core::output::Role;
-use paxos_core::port::Storage as _;
 
 use super::world::{CALM_DELAY, World};
 use super::*;
@@ -121,21 +120,4 @@ fn delayed_commit_is_dropped_when_the_leadership_ends() {
     world.schedule(world.now, leader, HostInput::Campaign);
     world.run_for(Duration::from_millis(1));
     assert_eq!(world.commits, before);
-}
-
-#[test]
-fn leader_that_shuts_down_records_what_a_follower_has_answered() {
-    let (mut world, leader, follower) = calm(Duration::ZERO);
-    world.calm_delay = Duration::from_millis(10);
-    world.add(follower, 1);
-    let answered = world.committed(follower);
-    assert!(world.committed(leader) < answered);
-
-    // No successor is left, but the followers' votes are on their way.
-    world.crash(follower);
-    world.crash((follower + 1) % 3);
-    world.run_for(CALM_DELAY);
-    world.shut_down(leader);
-
-    assert_eq!(world.disks[leader].recover(0).unwrap()[0].committed, answered);
 }

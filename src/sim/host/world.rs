@@ -160,17 +160,6 @@ impl World {
         (0..3).for_each(|peer| self.schedule(self.now, peer, HostInput::Down(id(node))));
     }
 
-    pub(super) fn shut_down(&mut self, node: usize) {
-        self.nodes[node].as_ref().unwrap().host.close(true);
-        self.schedule(self.now, node, HostInput::Asked);
-
-        let deadline = self.now.after(Duration::from_secs(120));
-        while self.nodes[node].is_some() {
-            assert!(self.now < deadline, "{} never stops", id(node));
-            self.step();
-        }
-    }
-
     fn step(&mut self) {
         let ((at, _), (node, stimulus)) = self.agenda.pop_first().unwrap();
         self.now = self.now.max(at);

@@ -223,6 +223,9 @@ struct Timer {
     close_by: Option<Time>,
     /// The deadline for warning that there is still no leader.
     warn_leaderless: Option<Time>,
+    /// The highest slot that followers may have answered from this node's votes, as seen during
+    /// shutdown.
+    shared_through: Slot,
     /// The committed slot that must be durable before shutdown completes.
     final_committed: Option<Slot>,
 }
@@ -253,6 +256,7 @@ impl Timer {
             published: None,
             close_by: None,
             warn_leaderless: None,
+            shared_through: Slot::ZERO,
             final_committed: None,
         }
     }

@@ -21,7 +21,10 @@ impl<W: Waiter> Driver<W> {
                 let close_by = *self.timer.close_by.get_or_insert(close_by);
                 let is_idle = self.shared.waiting() == 0 && self.queue.is_empty();
                 // A follower may have answered a write in a slot that is still open here (rule L7).
-                let knows_answered = self.replica.shared_through() <= self.replica.committed();
+                // The replica forgets those slots when its leadership ends.
+                let shared_through = self.timer.shared_through.max(self.replica.shared_through());
+                self.timer.shared_through = shared_through;
+                let knows_answered = shared_through <= self.replica.committed();
                 let is_drained = is_idle && knows_answered && !self.is_handoff_pending(now);
                 if (is_drained && self.persist_committed_slot(now)) || now >= close_by {
                     self.stop.get_or_insert(StopReason::Shutdown);

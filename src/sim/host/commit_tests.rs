@@ -5,6 +5,7 @@
 use core::time::Duration;
 
 use paxos_core::output::Role;
+use paxos_core::port::Storage as _;
 
 use super::world::{CALM_DELAY, World};
 use super::*;
@@ -120,4 +121,23 @@ fn delayed_commit_is_dropped_when_the_leadership_ends() {
     world.schedule(world.now, leader, HostInput::Campaign);
     world.run_for(Duration::from_millis(1));
     assert_eq!(world.commits, before);
+}
+
+#[test]
+fn leader_that_shuts_down_records_what_a_follower_has_answered() {
+    let (mut world, leader, follower) = calm(Duration::ZERO);
+    world.calm_delay = Duration::from_millis(10);
+    world.add(follower, 1);
+    let answered = world.committed(follower);
+    assert!(world.committed(leader) < answered);
+
+    // The votes are lost, and the link stays down for longer than the wait for a successor.
+    world.unreachable = Some(leader);
+    world.begin_shutdown(leader);
+    world.run_for(Duration::from_secs(2));
+    world.unreachable = None;
+    world.run_for(Duration::from_secs(1));
+
+    assert!(world.nodes[leader].is_none(), "it must stop before `shutdown_timeout`");
+    assert!(world.disks[leader].recover(0).unwrap()[0].committed >= answered);
 }

@@ -72,6 +72,8 @@ pub(super) struct World {
     /// Whether every frame arrives after `calm_delay`, instead of late or never.
     pub(super) is_calm: bool,
     pub(super) calm_delay: Duration,
+    /// A node that receives no frames.
+    pub(super) unreachable: Option<usize>,
     /// The `Commit` frames sent so far.
     pub(super) commits: usize,
 }
@@ -104,6 +106,7 @@ impl World {
             failures: BTreeMap::new(),
             is_calm: false,
             calm_delay: CALM_DELAY,
+            unreachable: None,
             commits: 0,
         };
 
@@ -160,9 +163,17 @@ impl World {
         (0..3).for_each(|peer| self.schedule(self.now, peer, HostInput::Down(id(node))));
     }
 
+    pub(super) fn begin_shutdown(&mut self, node: usize) {
+        self.nodes[node].as_ref().unwrap().host.close(true);
+        self.schedule(self.now, node, HostInput::Asked);
+    }
+
     fn step(&mut self) {
         let ((at, _), (node, stimulus)) = self.agenda.pop_first().unwrap();
         self.now = self.now.max(at);
+        if self.unreachable == Some(node) && matches!(stimulus, HostInput::Frame { .. }) {
+            return;
+        }
 
         let moment = self.moment();
         let mut effects = Vec::new();

@@ -72,14 +72,16 @@ struct Cli {
     /// Number of in-process nodes
     #[arg(long, value_name = "N", default_value = "3", value_parser = within(1..=9_u16))]
     replicas: u16,
-    /// Run hosts of this many groups instead of plain nodes; a list is run in turn. The clients are
-    /// spread over the groups' leaders
+    /// Run hosts of this many groups instead of plain nodes; a list is run in turn.
+    /// The clients are spread over the groups' leaders
+    #[arg(verbatim_doc_comment)]
     #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
     #[arg(value_parser = within(1..=65_536_usize))]
     #[arg(conflicts_with_all = ["kv", "remote", "lease", "spread", "at", "scenario", "metrics"])]
     groups: Vec<usize>,
-    /// Transport between nodes: memory, quic, tcp (both with mutual TLS) or tcp-plain; a list is
-    /// run in turn [default: memory; with --app, quic]
+    /// Transport between nodes: memory, quic, tcp (both with mutual TLS) or tcp-plain;
+    /// a list is run in turn [default: memory; with --app, quic]
+    #[arg(verbatim_doc_comment)]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', action = ArgAction::Set)]
     #[arg(value_parser = transport)]
     transport: Vec<Transport>,
@@ -97,6 +99,7 @@ struct Cli {
     lease: Option<u64>,
     /// Connect clients over QUIC, as if they ran in another process; with --app, through
     /// `paxos::connect` over the nodes' transport
+    #[arg(verbatim_doc_comment)]
     #[arg(long, conflicts_with_all = ["spread", "at", "flood_at"])]
     remote: bool,
     /// Measure running `kv` servers instead of in-process nodes
@@ -139,8 +142,9 @@ struct Cli {
     #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
     #[arg(value_parser = within(1..=65_536_usize), help_heading = "Load")]
     clients: Vec<usize>,
-    /// Open loop: requests per second, sent by 64 clients or --clients. Latency counts from the
-    /// scheduled send time
+    /// Open loop: requests per second, sent by 64 clients or --clients.
+    /// Latency counts from the scheduled send time
+    #[arg(verbatim_doc_comment)]
     #[arg(long, value_name = "N,...", value_delimiter = ',', action = ArgAction::Set)]
     #[arg(value_parser = within(1..=10_000_000_usize), help_heading = "Load")]
     rate: Vec<usize>,
@@ -195,9 +199,10 @@ struct Cli {
     #[arg(long, help_heading = "Load")]
     smoke: bool,
 
-    /// Inject a fault after a third of the run: kill-leader (clients use the followers), slow-disk
-    /// (the leader's, at 1 % of its speed) or loss (1 % of frames). The last two end after another
-    /// third
+    /// Inject a fault after a third of the run: kill-leader (clients use the followers),
+    /// slow-disk (the leader's, at 1 % of its speed) or loss (1 % of frames).
+    /// The last two end after another third
+    #[arg(verbatim_doc_comment)]
     #[arg(long, value_name = "NAME", group = "scenario", help_heading = "Scenarios")]
     fault: Option<Fault>,
     /// Measure with and without an extra client that keeps N commands in flight
@@ -473,6 +478,13 @@ mod tests {
             assert!(parsed(line).is_ok(), "{line}: {:?}", parsed(line).err());
         }
         assert!(parse(["--help".to_owned()]).is_err_and(|help| help.exit_code() == 0));
+    }
+
+    #[test]
+    fn help_fits_in_100_columns() {
+        for line in Cli::command().render_long_help().to_string().lines() {
+            assert!(line.chars().count() <= 100, "{line}");
+        }
     }
 
     #[test]

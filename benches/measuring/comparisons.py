@@ -28,6 +28,7 @@ def store_rates(build: Build, store: str) -> dict[str, int]:
         CORE=build.program("consistent-core"),
         PEERS=find(build.peers),
         DIR=str(build.dir.resolve()),
+        PORT=str(build.first_port),
         ROUNDS="1",
         SECONDS_EACH=str(build.seconds),
         CASES="leader|256",

@@ -77,6 +77,8 @@ class Build:
         self.hiqlite: Path = options.hiqlite
         self.dir: Path = options.dir
         self.seconds: int = options.seconds
+        # The servers of both builds can run at once.
+        self.first_port = 24900 if is_baseline else 24700
 
     def program(self, name: str) -> str:
         return find(self.programs / name, self.programs / "examples" / name)

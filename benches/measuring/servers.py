@@ -17,7 +17,10 @@ from .programs import Build, run
 from .tables import Row, Table
 
 T = TypeVar("T")
-CLIENT_PORTS = (24701, 24702, 24703)
+
+
+def client_ports(build: Build) -> list[int]:
+    return [build.first_port + number for number in (1, 2, 3)]
 
 
 def ask(port: int, command: str) -> str:
@@ -42,14 +45,15 @@ def until(what: str, condition: Callable[[], T]) -> T:
 @contextlib.contextmanager
 def cluster(build: Build, name: str, *arguments: str) -> Iterator[dict[int, str]]:
     """Runs a cluster of three processes, and yields each one's directory by process id."""
-    if any(ask(port, "PING") for port in CLIENT_PORTS):
-        raise RuntimeError(f"another server uses one of the ports {CLIENT_PORTS}")
-    peers = [f"127.0.0.1:{port + 10}" for port in CLIENT_PORTS]
+    ports = client_ports(build)
+    if any(ask(port, "PING") for port in ports):
+        raise RuntimeError(f"another server uses one of the ports {ports}")
+    peers = [f"127.0.0.1:{port + 10}" for port in ports]
     environment = os.environ | {"PAXOS_SECRET": secrets.token_hex(32)}
 
     with tempfile.TemporaryDirectory(dir=build.dir) as scratch, contextlib.ExitStack() as stack:
         dirs = {}
-        for port, peer in zip(CLIENT_PORTS, peers):
+        for port, peer in zip(ports, peers):
             directory = f"{scratch}/{port}"
             process = stack.enter_context(
                 subprocess.Popen(
@@ -75,7 +79,7 @@ def cluster(build: Build, name: str, *arguments: str) -> Iterator[dict[int, str]
             dirs[process.pid] = directory
 
         every_shard = "MSET " + " ".join(f"k{key} 1" for key in range(99))
-        until(name, lambda: all(ask(port, every_shard).startswith("+OK") for port in CLIENT_PORTS))
+        until(name, lambda: all(ask(port, every_shard).startswith("+OK") for port in ports))
         time.sleep(1)
         yield dirs
 
@@ -115,8 +119,9 @@ def context_switches(processes: Iterable[int]) -> dict[Path, int]:
 
 
 def store(build: Build) -> Iterator[Table]:
-    table: Table = {}
     with cluster(build, "shard-store", "--clock-bound", "1ms") as dirs:
+        yield {}
+
         for name, requests, arguments in [
             ("`SET`, 1 client", 150, "-c 1 -r 100000 -t set"),
             ("`GET`, 1 client", 500, "-c 1 -r 100000 -t get"),
@@ -130,14 +135,12 @@ def store(build: Build) -> Iterator[Table]:
         ]:
             requests *= build.seconds
             before = counters(build, dirs)
-            row = redis_benchmark(CLIENT_PORTS[0], requests, arguments)
-            table[name] = row | {
+            row = redis_benchmark(client_ports(build)[0], requests, arguments)
+            costs = {
                 key: (after - before[key]) / requests
                 for key, after in counters(build, dirs).items()
             }
-
-    # Only now are the ports free for the other build.
-    yield table
+            yield {name: row | costs}
 
 
 def lone(build: Build) -> Iterator[Table]:
@@ -146,13 +149,16 @@ def lone(build: Build) -> Iterator[Table]:
     with cluster(build, "kv") as dirs, tempfile.NamedTemporaryFile("r") as counts:
         leader = until(
             "a leader",
-            lambda: [port for port in CLIENT_PORTS if "role:leader" in ask(port, "INFO")],
+            lambda: [port for port in client_ports(build) if "role:leader" in ask(port, "INFO")],
         )[0]
+        yield {}
+
         before = context_switches(dirs)
         row = redis_benchmark(leader, requests, arguments)
         switches = sum(
             after - before.get(thread, 0) for thread, after in context_switches(dirs).items()
         )
+        yield {}
 
         # A second run, because tracing slows the servers.
         perf = [

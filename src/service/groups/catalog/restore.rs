@@ -122,7 +122,10 @@ impl Catalog {
 
     /// Returns the ids that a successor can get, in ascending order.
     pub(crate) fn unused_ids(&self) -> impl Iterator<Item = GroupId> {
-        (SUCCESSOR_BASE + 1..u64::MAX).map(GroupId::new).filter(|group| self.is_unused(*group))
+        // A restore records the successors of its backup before it lists them.
+        let successors: BTreeSet<_> = self.restores.successors.values().collect();
+        let ids = (SUCCESSOR_BASE + 1..u64::MAX).map(GroupId::new);
+        ids.filter(move |group| self.is_unused(*group) && !successors.contains(group))
     }
 
     fn is_unused(&self, group: GroupId) -> bool {
@@ -277,5 +280,18 @@ mod tests {
         }
         assert_eq!(catalog.entries().map(|(group, _)| group).collect::<Vec<_>>(), [second]);
         assert_eq!(catalog.retired_ids(), [(old, Some(second)), (first, None)]);
+    }
+
+    /// Regression: the recovery of another group took that id, and deleted the restored data.
+    #[test]
+    fn id_of_a_successor_that_a_restore_has_yet_to_list_is_not_given_out() {
+        let mut catalog = Catalog::default();
+        let restored = catalog.unused_ids().next().unwrap();
+
+        catalog.apply_restore(RestoreStep::Enter(RestoreStage::Listing)).unwrap();
+        let retired = vec![(GroupId::new(1), Some(restored))];
+        catalog.apply_restore(RestoreStep::Retired(retired)).unwrap();
+
+        assert_ne!(catalog.unused_ids().next(), Some(restored));
     }
 }

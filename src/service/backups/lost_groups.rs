@@ -62,6 +62,8 @@ struct HostReports {
     damaged: BTreeSet<(GroupId, ReplicaId)>,
     /// The newest voters that a replica without a leader knows.
     last_voters: BTreeMap<GroupId, Voters>,
+    /// The hosts that did not report their last voters, and may know only the catalog's.
+    outdated: BTreeSet<ReplicaId>,
 }
 
 /// Returns the groups whose state on this host is damaged or incomplete.
@@ -87,7 +89,10 @@ impl HostReports {
             let damaged: Vec<GroupId> = postcard::from_bytes(&reply).unwrap_or_default();
             reports.damaged.extend(damaged.into_iter().map(|group| (group, host)));
 
-            let reply = ask(groups, host, Call::LastVoters).await.unwrap_or_default();
+            let Ok(reply) = ask(groups, host, Call::LastVoters).await else {
+                reports.outdated.insert(host);
+                continue;
+            };
             let known: Vec<(GroupId, Voters)> = postcard::from_bytes(&reply).unwrap_or_default();
             for (group, voters) in known {
                 if reports.last_voters.get(&group).is_none_or(|newest| newest.0 < voters.0) {
@@ -222,7 +227,15 @@ async fn recover_one(
         (None, Some(host)) => {
             check_live_voters_run(groups, group, host_reports.split_voters(state, group)?.0)
                 .await?;
-            let reply = ask(groups, host, Call::Recover(group)).await?;
+            let reply = ask(groups, host, Call::Recover(group)).await.map_err(|error| {
+                if host_reports.outdated.contains(&host) {
+                    format!(
+                        "{error}; if that repeats and {host} runs an earlier release, upgrade it"
+                    )
+                } else {
+                    error
+                }
+            })?;
             groups.refresh().await.map_err(text)?;
             return postcard::from_bytes(&reply).map_err(text);
         }

@@ -308,7 +308,7 @@ impl<M: StateMachine> Node<M> {
     ///
     /// The node rejects new requests. A leader first tries to transfer leadership, for at most an
     /// election timeout. Pending requests get up to [`crate::NodeOptions::shutdown_timeout`] to
-    /// finish, as do the writes that followers have answered ahead of this leader.
+    /// finish, as do the writes that followers have answered ahead of a node that still leads.
     ///
     /// When it returns, the ports of the transport and of [`Node::serve`] can be bound again, the
     /// storage and the state machine are dropped, and the process can exit. A snapshot or backup in

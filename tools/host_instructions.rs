@@ -27,9 +27,10 @@ use paxos::{
 use serde::{Deserialize, Serialize};
 
 /// Clients, commands per client, and the instruction limit per command over all three nodes. Each
-/// limit is 5 % above the count on x86-64 in the gate's build. That build does not optimise
-/// tokio, so a release build counts far less. Lower a limit after an optimisation.
-const LOADS: [(u64, u64, u64); 2] = [(1, 1000, 111_500), (1024, 20, 7750)];
+/// limit is 5 % above the count of release 0.3 on x86-64 in the gate's build. That build does not
+/// optimise tokio and sets `tokio_unstable`, so a release build counts far less. Lower a limit
+/// after an optimisation.
+const LOADS: [(u64, u64, u64); 2] = [(1, 1000, 114_800), (1024, 20, 8040)];
 
 /// The instruction limit for encoding and decoding the command of `vector`.
 const VECTOR_LIMIT: u64 = 400_000;

@@ -326,6 +326,11 @@ mod tests {
     }
 
     #[test]
+    fn node_that_moves_while_it_is_far_behind_catches_up() {
+        assert_passes(6_000_291, &[1, 2, 3, 4], false);
+    }
+
+    #[test]
     fn snapshot_on_request_ends_the_warning_of_a_full_disk() {
         assert_passes(2_000_041, &[2], false);
     }

@@ -1,7 +1,9 @@
 //! Checks at each start that the members can dial this node, and records a new address (rule J13).
 
+use core::future::pending;
 use core::time::Duration;
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 
 use futures::future::join_all;
 use paxos_core::membership::{Change, Member};
@@ -49,10 +51,55 @@ pub(crate) async fn confirm(
     settings: &Settings,
 ) -> String {
     let state = &members.state;
+    let listed = OnceLock::new();
+    // A node that needs a snapshot passes no barrier until the members can dial it.
+    let announce_listed = async {
+        let address = wait_for_listed_move(state, settings).await;
+        state.discovery.known().new_address = Some(listed.get_or_init(|| address).clone());
+        pending().await
+    };
+
+    tokio::select! {
+        biased;
+        address = wait_until_recorded(members, running, settings, &listed) => address,
+        never = announce_listed => never,
+    }
+}
+
+/// Waits until a listed peer leads to this node and no recorded address does, and returns that peer.
+async fn wait_for_listed_move(state: &State, settings: &Settings) -> String {
+    loop {
+        sleep(QUIET_FOR).await;
+        let Some(view) = state.view() else { continue };
+        let Some(own) = view.own() else { continue };
+        let is_listed = settings.peers.iter().any(|peer| has_address(own, peer));
+        if is_listed || settings.advertise.is_some() || moved_to(settings, own).is_some() {
+            continue;
+        }
+
+        let probes: Vec<_> =
+            own.addresses.iter().map(|address| is_own_address(state, address)).collect();
+        if !join_all(probes).await.contains(&true)
+            && let Some(address) = listed_address(state).await
+        {
+            return address;
+        }
+    }
+}
+
+/// `listed` gets this node's new address if only `peers` names it.
+async fn wait_until_recorded(
+    members: &Members,
+    running: &AnyReplica,
+    settings: &Settings,
+    listed: &OnceLock<String>,
+) -> String {
+    let state = &members.state;
     let mut failing_since = None;
     loop {
         if let Some(own) = state.view().as_ref().and_then(View::own) {
-            state.discovery.known().new_address = moved_to(settings, own);
+            let listed = listed.get().filter(|address| !has_address(own, address));
+            state.discovery.known().new_address = moved_to(settings, own).or(listed.cloned());
         }
 
         // Until the barrier, the membership may be outdated.

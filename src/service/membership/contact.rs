@@ -97,14 +97,17 @@ async fn probe_missing(members: &Members, directory: &Directory) {
         let mut missing = missing_addresses(state, &view);
         missing.extend(rivals.keys().cloned());
         let is_contested = view.is_leader() && state.discovery.known().contest.is_some();
+        // A node that is far behind cannot record its new address until the members dial it there.
+        let is_moving = state.discovery.known().new_address.is_some();
+        let informs_again = is_contested || is_moving;
         if lineage.borrow_and_update().has_changed() {
             informed.clear();
             due.clear();
         }
-        if is_running && (is_contested || lineage.borrow().is_worth_sharing()) {
+        if is_running && (informs_again || lineage.borrow().is_worth_sharing()) {
             let others = view.addresses().filter(|address| view.own_address() != Some(address));
             let others = others.map(|address| canonical(address));
-            missing.extend(others.filter(|address| is_contested || !informed.contains(address)));
+            missing.extend(others.filter(|address| informs_again || !informed.contains(address)));
         }
 
         round.retain(|address, _| missing.contains(address));

@@ -160,7 +160,8 @@ async fn quorum_read_on_every_node_sees_acknowledged_writes() {
 }
 
 /// Concurrent quorum reads share a round, as read index requests do.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+// One thread, so that the clients are not descheduled while the rounds go on.
+#[tokio::test]
 async fn quorum_reads_that_wait_together_share_a_round() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;

@@ -2,7 +2,7 @@
 //!
 //! They tell an empty node at such an address that a cluster exists (rule J6), find members that
 //! have moved, and reveal a second cluster (rule J10). Connected members are probed only to tell
-//! them of orders and refusals.
+//! them of orders, refusals and this node's new address.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +59,7 @@ async fn probe_missing(members: &Members, directory: &Directory) {
     let mut lineage = state.discovery.lineage.subscribe();
     // The addresses that have answered since this node's orders last changed.
     let mut informed = BTreeSet::new();
+    let mut up_members = state.up_members();
     let has_tcp = state.endpoint.has_carrier(Carrier::Tcp);
     let retry_interval = if has_tcp { REFUSED_INTERVAL } else { SILENT_INTERVAL };
     let probe = async |address: String| {
@@ -114,6 +115,12 @@ async fn probe_missing(members: &Members, directory: &Directory) {
         // Until the replica runs, the view has the membership that the directory was created with.
         if is_running {
             report_need(state, plan::needs_operator(&view, &round, directory.path()).as_ref());
+        }
+
+        // A pause that began while a member was connected must not delay its probe (rule J6).
+        let were_up = core::mem::replace(&mut up_members, state.up_members());
+        if were_up.iter().any(|id| !up_members.contains(id)) {
+            due.clear();
         }
 
         // Each probe has a time limit, so only a few per address are pending.

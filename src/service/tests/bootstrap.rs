@@ -120,6 +120,26 @@ fn j6_wiped_founders_do_not_found_again_while_a_later_member_runs() {
 }
 
 #[test]
+fn wiped_seed_does_not_found_again_while_the_only_running_member_moves() {
+    simulate(async {
+        let site = Site::new().await;
+        let nodes = site.founded().await;
+        nodes[2].shutdown().await.unwrap();
+        nodes[1].shutdown().await.unwrap();
+
+        // Nobody reaches it there, so it keeps announcing that address to the seed.
+        let moving = site.settings(1).advertise(&site.addresses[4]);
+        let _moving = open(moving, Words::default()).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+
+        site.wipe(0, &nodes[0]).await;
+        let wiped = open(site.listing(0, &[0]), Words::default()).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(wiped.id(), None);
+    });
+}
+
+#[test]
 fn node_with_a_running_members_address_does_not_displace_it() {
     simulate(async {
         let site = Site::new().await;

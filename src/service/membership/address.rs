@@ -66,21 +66,15 @@ pub(crate) async fn confirm(
     }
 }
 
-/// Waits until a listed peer leads to this node and no recorded address does, and returns that peer.
+/// Waits until only `peers` names this node's new address, and returns it.
 async fn wait_for_listed_move(state: &State, settings: &Settings) -> String {
     loop {
         sleep(QUIET_FOR).await;
-        let Some(view) = state.view() else { continue };
+        let Some(view) = state.view().filter(|_| settings.advertise.is_none()) else { continue };
         let Some(own) = view.own() else { continue };
-        let is_listed = settings.peers.iter().any(|peer| has_address(own, peer));
-        if is_listed || settings.advertise.is_some() || moved_to(settings, own).is_some() {
-            continue;
-        }
 
-        let probes: Vec<_> =
-            own.addresses.iter().map(|address| is_own_address(state, address)).collect();
-        if !join_all(probes).await.contains(&true)
-            && let Some(address) = listed_address(state).await
+        if let Location::New(address) = locate(state, settings, own).await
+            && moved_to(settings, own).as_ref() != Some(&address)
         {
             return address;
         }
@@ -99,7 +93,8 @@ async fn wait_until_recorded(
     loop {
         if let Some(own) = state.view().as_ref().and_then(View::own) {
             let listed = listed.get().filter(|address| !has_address(own, address));
-            state.discovery.known().new_address = moved_to(settings, own).or(listed.cloned());
+            let new_address = listed.cloned().or_else(|| moved_to(settings, own));
+            state.discovery.known().new_address = new_address;
         }
 
         // Until the barrier, the membership may be outdated.
@@ -135,37 +130,18 @@ async fn attempt(
     let Some(own) = view.own() else { return Ok(None) };
     let Some(recorded) = own.addresses.first() else { return Ok(None) };
 
-    let mut new_address = moved_to(settings, own);
-    let mut is_obsolete = !settings.peers.iter().any(|peer| has_address(own, peer));
-    if new_address.is_none() || settings.advertise.is_none() {
-        let bound = state.endpoint.local_addr().map(|bound| bound.to_string());
-        for address in &own.addresses {
-            if bound.as_ref() == Some(address) {
-                return Ok(Some(address.clone()));
-            }
-
-            match exchange::describe(&state.endpoint, address, None).await {
-                Ok(description) if description.process == state.process => {
-                    return Ok(Some(address.clone()));
-                }
-                // A name may lead to another node only because its DNS record is out of date.
-                Ok(_) => is_obsolete |= address.parse::<SocketAddr>().is_ok(),
-                Err(_) => {}
-            }
-        }
-    }
-    if settings.advertise.is_none() && is_obsolete {
-        new_address = listed_address(state).await.or(new_address);
-    }
-
-    let Some(address) = new_address else {
+    let address = match locate(state, settings, own).await {
+        Location::Recorded(address) => return Ok(Some(address)),
+        Location::New(address) => address,
         // Behind NAT, only others may be able to reach this node.
-        return match ask_members(members, &view, recorded).await {
-            Err(error) if !message::is_unknown_request(&error) => {
-                Err(format!("the cluster knows this node as {recorded}, but {error}"))
-            }
-            Ok(()) | Err(_) => Ok(Some(recorded.clone())),
-        };
+        Location::Unknown => {
+            return match ask_members(members, &view, recorded).await {
+                Err(error) if !message::is_unknown_request(&error) => {
+                    Err(format!("the cluster knows this node as {recorded}, but {error}"))
+                }
+                Ok(()) | Err(_) => Ok(Some(recorded.clone())),
+            };
+        }
     };
 
     let outcome = match ask_members(members, &view, &address).await {
@@ -180,6 +156,42 @@ async fn attempt(
     outcome
         .map(|()| None)
         .map_err(|error| format!("cannot move from {recorded} to {address}: {error}"))
+}
+
+/// Where this node is, compared with its entry in the membership.
+enum Location {
+    /// This recorded address leads here.
+    Recorded(String),
+    New(String),
+    Unknown,
+}
+
+/// Probes this node's recorded addresses and, if those are obsolete, the listed peers.
+async fn locate(state: &State, settings: &Settings, own: &Member) -> Location {
+    let mut new_address = moved_to(settings, own);
+    let mut is_obsolete = !settings.peers.iter().any(|peer| has_address(own, peer));
+    if new_address.is_none() || settings.advertise.is_none() {
+        let bound = state.endpoint.local_addr().map(|bound| bound.to_string());
+        for address in &own.addresses {
+            if bound.as_ref() == Some(address) {
+                return Location::Recorded(address.clone());
+            }
+
+            match exchange::describe(&state.endpoint, address, None).await {
+                Ok(description) if description.process == state.process => {
+                    return Location::Recorded(address.clone());
+                }
+                // A name may lead to another node only because its DNS record is out of date.
+                Ok(_) => is_obsolete |= address.parse::<SocketAddr>().is_ok(),
+                Err(_) => {}
+            }
+        }
+    }
+
+    if settings.advertise.is_none() && is_obsolete {
+        new_address = listed_address(state).await.or(new_address);
+    }
+    new_address.map_or(Location::Unknown, Location::New)
 }
 
 async fn is_own_address(state: &State, address: &str) -> bool {

@@ -41,6 +41,13 @@ impl Item {
             Self::Packed(bytes, count) => (*count, bytes.len()),
         }
     }
+
+    /// Returns the number of bytes that [`Taken::into_chunks`] copies.
+    fn gathered_len(&self) -> usize {
+        let Self::One(frame) = self else { return 0 };
+        let lengths = frame.chunks.iter().map(Bytes::len);
+        HEADER_LEN + lengths.filter(|length| *length < GATHER_BELOW).sum::<usize>()
+    }
 }
 
 /// The size limit of a packed entry.
@@ -291,8 +298,7 @@ impl Taken {
     /// Returns the batch's wire bytes, with small chunks merged and large ones passed by reference.
     pub(crate) fn into_chunks(self) -> Vec<Bytes> {
         let mut chunks = Vec::new();
-        // Start small, as a batch of one large frame needs only its header here.
-        let mut gathered = BytesMut::with_capacity(self.bytes.min(GATHER_BELOW));
+        let mut gathered = BytesMut::with_capacity(self.items.iter().map(Item::gathered_len).sum());
         for item in self.items {
             let frame = match item {
                 Item::One(frame) => frame,

@@ -34,6 +34,7 @@ mod reads;
 mod reconfigure;
 mod records;
 mod repair;
+mod returning_clients;
 mod send;
 #[cfg(feature = "sim")]
 mod sim_access;
@@ -295,7 +296,7 @@ impl<W: Waiter> Driver<W> {
                     self.shared.meters.wakes.add(1);
                     self.stage = Stage::Act;
 
-                    if self.more_requests_pending() {
+                    if self.awaits_returning_clients() || self.more_requests_pending() {
                         // Clients that were answered together tend to send again together. Yielding
                         // lets their tasks run first, so their commands share one batch.
                         self.stage = Stage::ListenAgain;
@@ -306,7 +307,11 @@ impl<W: Waiter> Driver<W> {
                 }
                 Stage::ListenAgain => {
                     let _ = self.poll_intake(cx);
-                    self.stage = Stage::Act;
+                    if !self.awaits_returning_clients() {
+                        self.stage = Stage::Act;
+                    } else if pin!(tokio::task::yield_now()).poll(cx).is_pending() {
+                        return Poll::Pending;
+                    }
                 }
             }
         }

@@ -15,6 +15,7 @@ use paxos_core::port::DiskSpace;
 
 use crate::cluster::replica_ids::{host_in, host_of};
 use crate::driver::Driver;
+use crate::driver::returning_clients::ReturningClients;
 use crate::driver::slowdown::Slowdown;
 use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
@@ -42,6 +43,7 @@ pub(crate) struct Hosted {
     /// The time at which the driver last read its host's state.
     synced_at: Time,
     pub(super) slowdown: Slowdown,
+    pub(super) returning_clients: ReturningClients,
     /// The group's share of the host's memory, half for cached values and half for proposals.
     memory_bytes: usize,
 }
@@ -126,6 +128,7 @@ impl<W: Waiter> Driver<W> {
             sent_heartbeat: false,
             synced_at: Time::ZERO,
             slowdown: Slowdown::default(),
+            returning_clients: ReturningClients::default(),
             memory_bytes: 0,
         }));
     }

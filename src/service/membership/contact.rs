@@ -88,11 +88,7 @@ async fn probe_missing(members: &Members, directory: &Directory) {
             examine(members, address, node, &round, &mut rivals).await;
         }
         let now = Instant::now();
-        rivals.retain(|_, until| *until > now);
-        if rivals.is_empty() {
-            members.disputes.forget_rivals();
-            state.problems.clear(OTHER_CLUSTER);
-        }
+        expire_rivals(members, &mut rivals, now);
         rivals::enforce_contest(&members.disputes, view.cluster).await;
 
         let mut missing = missing_addresses(state, &view);
@@ -131,6 +127,14 @@ async fn probe_missing(members: &Members, directory: &Directory) {
                 probes.push(probe(address));
             }
         }
+    }
+}
+
+fn expire_rivals(members: &Members, rivals: &mut Rivals, now: Instant) {
+    rivals.retain(|_, until| *until > now);
+    if rivals.is_empty() {
+        members.disputes.forget_rivals();
+        members.state.problems.clear(OTHER_CLUSTER);
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! # Invariants
 //!
+//! - Only a loaded host waits. Elsewhere, several small batches in flight are faster than one large one.
 //! - The wait ends after [`YIELDS_MAX`] yields, and no yield begins after a tenth of a heartbeat
 //!   interval. It uses no timer, so it is short on an idle runtime.
 //! - Clients that have left are waited for once.
@@ -54,7 +55,8 @@ impl<W: Waiter> Driver<W> {
     /// Returns whether to yield before the collected requests are handled.
     pub(super) fn awaits_returning_clients(&mut self) -> bool {
         let Some(hosted) = &mut self.hosted else { return false };
-        if self.intake.requests.is_empty() {
+        let is_host_loaded = hosted.slowdown.stretch > 1;
+        if !is_host_loaded || self.intake.requests.is_empty() {
             return false;
         }
 

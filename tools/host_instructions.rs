@@ -27,7 +27,7 @@ use paxos::{
 use serde::{Deserialize, Serialize};
 
 /// Clients, commands per client, and the instruction limit per command over all three nodes. Each
-/// limit is 5 % above the count of release 0.3 on x86-64 in the gate's build. That build does not
+/// limit is 5 % above the count of release 0.1.3 on x86-64 in the gate's build. That build does not
 /// optimise tokio and sets `tokio_unstable`, so a release build counts far less. Lower a limit
 /// after an optimisation.
 const LOADS: [(u64, u64, u64); 2] = [(1, 1000, 114_800), (1024, 20, 8040)];

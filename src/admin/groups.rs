@@ -27,7 +27,7 @@ pub struct GroupsReport {
     /// The main group, if the cluster has one. `total` does not count it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub main: Option<Box<GroupReport>>,
-    /// All hosts in ascending order. Release 0.2 lists none.
+    /// All hosts in ascending order. Release 0.1.2 lists none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<HostReport>,
 }

@@ -1,7 +1,7 @@
 //! Orders a destination's backups, and chooses the one to restore, without I/O.
 //!
 //! Backups of one cluster are ordered by their [`Position`]. Clocks place only those that have none:
-//! some of release 0.3, and those whose manifest cannot be read.
+//! some of release 0.1.3, and those whose manifest cannot be read.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

@@ -35,13 +35,13 @@ pub struct Manifest {
     pub files: Vec<FileEntry>,
     /// The groups that a restore creates from those files.
     pub layout: serde_json::Value,
-    /// The groups whose state machine has a state directory. Release 0.3 listed none.
+    /// The groups whose state machine has a state directory. Release 0.1.3 listed none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub on_disk: Vec<GroupId>,
     /// The clusters that this one has replaced, which a restored one replaces too.
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub lineage: serde_json::Value,
-    /// Its place in its cluster's history. Release 0.3 wrote none.
+    /// Its place in its cluster's history. Release 0.1.3 wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
     /// When its last file was written, in milliseconds since 1970 by the clock of the node.
@@ -93,7 +93,7 @@ impl Manifest {
         hex(digest(&SHA256, digests.as_bytes()))
     }
 
-    /// Returns its position. For a main group alone, release 0.3 has the slot in the layout.
+    /// Returns its position. For a main group alone, release 0.1.3 has the slot in the layout.
     pub(super) fn known_position(&self) -> Option<Position> {
         let layout = &self.layout;
         let is_only_main = layout["has_main"] == true

@@ -29,7 +29,7 @@ pub trait Merges: Shards {
 /// Does this host's share of merging. A shard's leader plans and runs its merge, and the metadata
 /// group's leader then retires it. Cancel safe.
 ///
-/// Release 0.2 cannot read these changes of the map. Call this only at a
+/// Release 0.1.2 cannot read these changes of the map. Call this only at a
 /// [level](crate::HostService::level) that excludes it.
 ///
 /// # Errors

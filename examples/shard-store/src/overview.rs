@@ -16,7 +16,7 @@ use crate::vitals::Vitals;
 /// The most shards in one load report, which keeps it within gossip's limit.
 const REPORTED_MAX: usize = 2000;
 
-/// A host's load report. Its [`Vitals`] follow it, where release 0.2 ignores them.
+/// A host's load report. Its [`Vitals`] follow it, where release 0.1.2 ignores them.
 #[derive(Debug, Default, Deserialize, Serialize)]
 struct Load {
     clock_fault: Option<String>,
@@ -155,7 +155,7 @@ impl Overview {
                 group: group.number(),
                 start: key::describe(&span.start),
                 end: span.end.as_deref().map(key::describe),
-                // Release 0.2 names its shards only in its load report.
+                // Release 0.1.2 names its shards only in its load report.
                 leader: leader.or(reported.map(|(host, _)| *host)),
                 voters: placement.as_ref().map(|of| numbers(&of.voters)).unwrap_or_default(),
                 replicas: placement.as_ref().map_or(0, |of| of.replicas),

@@ -1,4 +1,4 @@
-//! The Kafka wire protocol in the versions of release 0.3. The broker serves those of [`kafka`].
+//! The Kafka wire protocol in the versions of release 0.1.3. The broker serves those of [`kafka`].
 //!
 //! Programs name every field and variant of these types, so none may be added. A message is declared
 //! here only if its namesake has changed since.

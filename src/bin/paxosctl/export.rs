@@ -94,7 +94,7 @@ fn export_running(target: &OneNode, socket: &Path, file: &str) -> Result<ExportR
     Ok(ExportReport::of(&file, &info, snapshot.took))
 }
 
-/// Has a node of release 0.3 or earlier write the file.
+/// Has a node of release 0.1.3 or earlier write the file.
 fn export_by_node(target: &OneNode, socket: &Path, file: &str) -> Result<ExportReport, Failure> {
     let request = in_group(target.group, Request::Export { file: file.to_owned() });
     let Answer::Exported(report) = ask::one(socket, request, target.timeout)? else {

@@ -174,7 +174,7 @@ impl RestoreOrder {
 
     /// Like [`RestoreOrder::replaces`], for the cluster of `backup` and those that it had replaced.
     pub fn replaces_source_of(&mut self, backup: &StoredBackup) {
-        // Backups of release 0.3 have no lineage.
+        // Backups of release 0.1.3 have no lineage.
         let stored: Lineage =
             serde_json::from_value(backup.manifest().lineage.clone()).unwrap_or_default();
         self.lineage.merge(&stored.inherited_by(self.format.cluster));

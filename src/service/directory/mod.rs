@@ -64,7 +64,7 @@ const LOG: &str = "data";
 const ADAPTER_RECORD: &str = "storage.json";
 const ADAPTER_DIR: &str = "storage";
 const VERSION: u32 = 1;
-/// The record's version during a restore of many groups. Release 0.2 would create them empty.
+/// The record's version during a restore of many groups. Release 0.1.2 would create them empty.
 const RESTORING_VERSION: u32 = 2;
 /// Exists until that restore has ended.
 const RESTORE_PLAN: &str = "restore/plan.json";

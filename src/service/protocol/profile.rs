@@ -95,7 +95,7 @@ pub(crate) struct Rival {
     pub(crate) address: String,
 }
 
-/// The part of a node's description that nodes of release 0.2 do not send.
+/// The part of a node's description that nodes of release 0.1.2 do not send.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub(crate) struct Profile {
@@ -108,7 +108,7 @@ pub(crate) struct Profile {
     pub(crate) started_at: Millis,
     /// `None` if it is empty, or an earlier release founded its cluster.
     pub(crate) origin: Option<Origin>,
-    /// `None` if it runs release 0.3.
+    /// `None` if it runs release 0.1.3.
     pub(crate) lineage: Option<Lineage>,
     /// The cluster because of which it refuses requests.
     pub(crate) contested_by: Option<Rival>,

@@ -159,7 +159,7 @@ fn j10_lost_majority_that_returns_after_a_recovery_stops_and_can_be_recovered() 
         let recovered = site.open_ready(0).await;
         assert_eq!(say(&recovered, "later").await, 1);
 
-        // Release 0.3 leaves only the old log as a trace of the order.
+        // Release 0.1.3 leaves only the old log as a trace of the order.
         recovered.shutdown().await.unwrap();
         fs::remove_file(site.dir(0).join("replica/lineage.json")).unwrap();
         let recovered = site.open_ready(0).await;

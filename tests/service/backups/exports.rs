@@ -47,7 +47,7 @@ async fn export_is_written_by_paxosctl_and_what_a_node_writes_must_be_visible() 
         vec![
             [head.as_bytes(), &bytes].concat(),
             [head.as_bytes(), &bytes[..bytes.len() - 1]].concat(),
-            br#"{"v":1,"error":{"code":"unknown_verb","reason":"release 0.3"}}"#.to_vec(),
+            br#"{"v":1,"error":{"code":"unknown_verb","reason":"release 0.1.3"}}"#.to_vec(),
             Answer::Exported(report).to_line().into_bytes(),
             elsewhere.to_string().into_bytes(),
         ],

@@ -74,7 +74,7 @@ fn wipe(settings: &[Settings]) {
     }
 }
 
-/// Requires a version of the first host's record that release 0.2 refuses.
+/// Requires a version of the first host's record that release 0.1.2 refuses.
 fn assert_marked_as_restoring(dir: &Path) {
     let record = fs::read_to_string(dir.join("1/replica/node.json")).unwrap();
     assert!(record.contains("\"version\": 2"), "{record}");

@@ -48,7 +48,7 @@ impl Provider {
         dir: &Path,
     ) -> Result<Self, String> {
         let help = must(&program.to_string_lossy(), &["run", "--help"])?;
-        // Release 0.2 has neither this verb nor the newer settings, and refuses unknown ones.
+        // Release 0.1.2 has neither this verb nor the newer settings, and refuses unknown ones.
         let has_newer_settings = must(&paxosctl.to_string_lossy(), &["health", "--help"]).is_ok();
         let mut rng = Rng::new(std::process::id().into(), 0);
 

@@ -60,7 +60,7 @@ impl Probe {
         }
     }
 
-    /// Readiness in release 0.2, which has no `/readyz`. Its shard-store shows its health in
+    /// Readiness in release 0.1.2, which has no `/readyz`. Its shard-store shows its health in
     /// `INFO`. Its kv is ready if it has logged so and knows a leader.
     fn reported_readiness(&self) -> Result<(), String> {
         let info = Info::fetch("all", self.clients, PROBE_TIMEOUT).ok_or("no answer to INFO")?;

@@ -1,4 +1,4 @@
-//! Requests to and from hosts of release 0.2, which lack the library's routing. Only a rolling
+//! Requests to and from hosts of release 0.1.2, which lack the library's routing. Only a rolling
 //! upgrade uses them.
 
 use core::time::Duration;

@@ -65,7 +65,8 @@ impl fmt::Display for Address {
     }
 }
 
-/// A broker's load report. [`Lagging`] follows it, except in release 0.3. Later releases may append more.
+/// A broker's load report. [`Lagging`] follows it, except in release 0.1.3. Later releases may
+/// append more.
 #[derive(Debug, Deserialize, Serialize)]
 struct Report {
     format: Format,

@@ -23,7 +23,7 @@ use super::membership::{Join, Membership, Stage};
 use crate::kafka::ErrorCode;
 use crate::timeline::Timeline;
 
-/// The level of the commands that release 0.3 lacks.
+/// The level of the commands that release 0.1.3 lacks.
 const ADMINISTRATION_LEVEL: u32 = 1;
 /// The estimated memory of a group with its names, and of an offset without its metadata.
 const GROUP_BYTES: usize = 1024;

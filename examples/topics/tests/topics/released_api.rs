@@ -1,4 +1,4 @@
-//! The library as a program of release 0.3 uses it. If this fails to compile, fix the library.
+//! The library as a program of release 0.1.3 uses it. If this fails to compile, fix the library.
 
 use bytes::Bytes;
 use topics::coordinator::{Caller, Membership};

@@ -75,7 +75,7 @@ impl Roster {
 
 impl Catalog {
     /// Returns whether the rules of library level 1 apply. Until then, the catalog places groups and
-    /// serializes itself exactly as release 0.2 does.
+    /// serializes itself exactly as release 0.1.2 does.
     pub(crate) fn is_elastic(&self) -> bool {
         self.roster.is_some()
     }

@@ -1,4 +1,4 @@
-//! A program written against release 0.3 of `multi-paxos`.
+//! A program written against release 0.1.3 of `multi-paxos`.
 //!
 //! Frozen: if this crate stops compiling or passing, fix the library. `surface` names the items that
 //! this release added, and the other modules use the main ones as an application would. They run

@@ -58,7 +58,7 @@ fn digest_of_a_random_run() -> u64 {
 /// after it has applied the slot that raised the log to library level 1.
 #[test]
 fn g3_catalog_places_and_serializes_as_released_until_its_upgrade() {
-    // Computed with the catalog of release 0.2.
+    // Computed with the catalog of release 0.1.2.
     assert_eq!(digest_of_a_random_run(), 17_930_461_490_358_602_213);
 }
 

@@ -111,7 +111,7 @@ pub(super) fn summarize_restored<T: Serialize + DeserializeOwned>(
 }
 
 /// Identifies the type `T` in this executable, if that can be read.
-pub(super) fn program<T: 'static>() -> Option<u64> {
+pub(crate) fn program<T: 'static>() -> Option<u64> {
     static EXECUTABLE: LazyLock<Option<u64>> = LazyLock::new(|| hash_executable().ok());
     let mut digest = Digest::new();
     // A seed must give the same run in every build.

@@ -8,11 +8,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::codec::{CodecError, DEFAULT_NESTING_MAX, cbor};
 
+/// Begins the reason for a refusal. No CBOR begins with it.
+const REFUSED: u8 = 0xff;
+
 /// The reply of an [`crate::App`]. It serializes as a byte string of CBOR, so the types that work
 /// in commands also work in cached and remote replies.
+///
+/// For tables, it may instead hold the reason why a command's rows could not be stored.
 #[derive(Clone)]
 pub struct Reply<T> {
-    value: T,
+    value: Result<T, String>,
     /// The node serializes a reply more than once.
     encoded: OnceLock<Result<Vec<u8>, CodecError>>,
 }
@@ -20,24 +25,46 @@ pub struct Reply<T> {
 impl<T> Reply<T> {
     /// Wraps a reply.
     pub fn new(value: T) -> Self {
+        Self::of(Ok(value))
+    }
+
+    pub(crate) fn of(value: Result<T, String>) -> Self {
         Self { value, encoded: OnceLock::new() }
     }
 
     /// Returns the app's reply.
+    ///
+    /// # Panics
+    ///
+    /// Panics if tables have refused the command. [`Reply::into_result`] does not.
     pub fn into_inner(self) -> T {
+        self.value.unwrap_or_else(|reason| refused(&reason))
+    }
+
+    /// Returns the app's reply, or the reason why tables have refused the command, which then
+    /// changed nothing.
+    pub fn into_result(self) -> Result<T, String> {
         self.value
     }
 }
 
+fn refused(reason: &str) -> ! {
+    panic!("the command was refused: {reason}")
+}
+
+/// Panics as [`Reply::into_inner`] does.
 impl<T> AsRef<T> for Reply<T> {
     fn as_ref(&self) -> &T {
-        &self.value
+        self.value.as_ref().unwrap_or_else(|reason| refused(reason))
     }
 }
 
 impl<T: fmt::Debug> fmt::Debug for Reply<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.value.fmt(f)
+        match &self.value {
+            Ok(value) => value.fmt(f),
+            Err(reason) => f.debug_tuple("Refused").field(reason).finish(),
+        }
     }
 }
 
@@ -51,7 +78,10 @@ impl<T: Eq> Eq for Reply<T> {}
 
 impl<T: Serialize> Serialize for Reply<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let encoded = self.encoded.get_or_init(|| cbor::encode_one_way(&self.value));
+        let encoded = self.encoded.get_or_init(|| match &self.value {
+            Ok(value) => cbor::encode_one_way(value),
+            Err(reason) => Ok([&[REFUSED], reason.as_bytes()].concat()),
+        });
         serializer.serialize_bytes(encoded.as_ref().map_err(ser::Error::custom)?)
     }
 }
@@ -59,6 +89,9 @@ impl<T: Serialize> Serialize for Reply<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Reply<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let ByteString(bytes) = ByteString::deserialize(deserializer)?;
+        if let Some(reason) = bytes.strip_prefix(&[REFUSED]) {
+            return Ok(Self::of(Err(String::from_utf8_lossy(reason).into_owned())));
+        }
         cbor::decode(&bytes, DEFAULT_NESTING_MAX).map(Self::new).map_err(de::Error::custom)
     }
 }

@@ -43,6 +43,13 @@ pub enum ClientError {
         /// Every state that has applied this slot includes the command.
         slot: Slot,
     },
+    /// Tables could not store the rows of some commands of an `execute_all`. Those changed nothing,
+    /// and all the others were applied.
+    #[error("all commands were applied except those at these positions: {refused:?}")]
+    PartlyApplied {
+        /// The position of each refused command, and the reason.
+        refused: Box<[(usize, String)]>,
+    },
 }
 
 /// The reason why a request was certainly not applied.
@@ -85,7 +92,8 @@ pub enum Rejection {
     /// The node is stopped or stopping.
     #[error("the node is stopped")]
     Stopped,
-    /// The request could not be encoded or decoded. Holds the codec's message.
+    /// The request, or a row that it would write to tables, could not be encoded or decoded. Holds
+    /// the codec's message.
     #[error("the codec refused the request: {0}")]
     Codec(String),
     /// A remote client could not connect to any node in time.
@@ -169,6 +177,7 @@ impl From<QueryFailure> for Rejection {
         match failure {
             QueryFailure::Answer(reason) => Self::Answer(reason),
             QueryFailure::Damaged => Self::Diverged,
+            QueryFailure::Busy => Self::Busy,
             QueryFailure::Stopped => Self::Stopped,
         }
     }

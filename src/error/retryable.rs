@@ -15,7 +15,7 @@ impl ClientError {
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Rejected(rejection) => rejection.is_retryable(),
-            Self::Unknown(_) | Self::ReplyNotKept { .. } => false,
+            Self::Unknown(_) | Self::ReplyNotKept { .. } | Self::PartlyApplied { .. } => false,
         }
     }
 }

@@ -354,6 +354,8 @@ pub enum QueryFailure {
     Damaged,
     /// The runtime is stopping.
     Stopped,
+    /// Too many slow queries are in progress.
+    Busy,
 }
 
 /// Making or restoring a snapshot failed.

@@ -116,7 +116,7 @@ impl Ticket {
                 Uncertainty::LeaderChanged | Uncertainty::LinkLost | Uncertainty::Skipped
             ),
             ClientError::Rejected(reason) => *reason == Rejection::SessionUnknown,
-            ClientError::ReplyNotKept { .. } => false,
+            ClientError::ReplyNotKept { .. } | ClientError::PartlyApplied { .. } => false,
         }
     }
 

@@ -655,7 +655,9 @@ fn c4_uncertain_command_is_never_reported_as_rejected() {
         let outcome = answered.try_recv().unwrap();
         let honest = match &error {
             ClientError::Rejected(_) => matches!(outcome, Err(ClientError::Unknown(_))),
-            ClientError::Unknown(_) | ClientError::ReplyNotKept { .. } => outcome == Err(error),
+            ClientError::Unknown(_)
+            | ClientError::ReplyNotKept { .. }
+            | ClientError::PartlyApplied { .. } => outcome == Err(error),
         };
         assert!(honest, "{outcome:?}");
     }

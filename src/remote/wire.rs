@@ -342,7 +342,8 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         ClientError::Rejected(Rejection::GroupRefused(_)) => 19,
         ClientError::Rejected(Rejection::NotRouted) => 20,
         ClientError::ReplyNotKept { .. } => 0x40,
-        ClientError::Unknown(Uncertainty::Timeout) => 0x81,
+        // The caller's own handle makes the second from the replies, so no node sends it.
+        ClientError::Unknown(Uncertainty::Timeout) | ClientError::PartlyApplied { .. } => 0x81,
         ClientError::Unknown(Uncertainty::Stopped) => 0x82,
         ClientError::Unknown(Uncertainty::LeaderChanged) => 0x83,
         ClientError::Unknown(Uncertainty::LinkLost) => 0x84,
@@ -375,7 +376,7 @@ fn put_error(out: &mut BytesMut, number: u64, error: &ClientError) {
         }
         ClientError::Rejected(Rejection::Unsettled { slot })
         | ClientError::ReplyNotKept { slot } => out.put_u64_le(slot.number()),
-        ClientError::Rejected(_) | ClientError::Unknown(_) => {}
+        ClientError::Rejected(_) | ClientError::Unknown(_) | ClientError::PartlyApplied { .. } => {}
     }
 }
 

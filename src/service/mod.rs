@@ -53,6 +53,8 @@ pub use self::backups::{
 #[cfg(feature = "sim")]
 pub(crate) use self::control::network::SIMULATED_CARRIER;
 pub use self::directory::state_dir::StateDir;
+#[cfg(feature = "tables")]
+pub(crate) use self::directory::{LOG, REPLICA};
 pub use self::error::{OperationError, ServiceError};
 pub use self::gossip::HostInfo;
 pub use self::groups::{GroupError, Kinds, Placement};

@@ -19,8 +19,9 @@ pub trait GroupType: sealed::Sealed + 'static {
     /// The reply of the app or the state machine.
     type Response: Send + 'static;
 
+    /// Fails with the reason why the machine has refused the command.
     #[doc(hidden)]
-    fn response(reply: <Self::Machine as StateMachine>::Reply) -> Self::Response;
+    fn response(reply: <Self::Machine as StateMachine>::Reply) -> Result<Self::Response, String>;
 }
 
 /// A [`GroupType`] that is read with closures and [queries](app::Query): any [`App`], or the `Tables`
@@ -47,8 +48,8 @@ impl<A: App> GroupType for A {
     type Request = A::Command;
     type Response = A::Reply;
 
-    fn response(reply: app::Reply<A::Reply>) -> A::Reply {
-        reply.into_inner()
+    fn response(reply: app::Reply<A::Reply>) -> Result<A::Reply, String> {
+        reply.into_result()
     }
 }
 
@@ -59,8 +60,8 @@ impl<M: StateMachine> GroupType for Machine<M> {
     type Request = M::Command;
     type Response = M::Reply;
 
-    fn response(reply: M::Reply) -> M::Reply {
-        reply
+    fn response(reply: M::Reply) -> Result<M::Reply, String> {
+        Ok(reply)
     }
 }
 

@@ -237,6 +237,7 @@ fn ending<T>(told: &Result<T, ClientError>) -> &'static str {
             Rejection::Token(_) => "token",
         },
         Err(ClientError::ReplyNotKept { .. }) => "reply not kept",
+        Err(ClientError::PartlyApplied { .. }) => "partly applied",
         Err(ClientError::Unknown(uncertainty)) => match uncertainty {
             Uncertainty::Timeout => "timeout",
             Uncertainty::Stopped => "node stopped",

@@ -128,7 +128,9 @@ impl<C> SessionClient<C> {
     pub(super) fn on_outcome<T>(&mut self, told: &Result<T, ClientError>) -> Verdict {
         let Some(held) = &mut self.held else { return Verdict::Done };
         let verdict = match told {
-            Ok(_) | Err(ClientError::ReplyNotKept { .. }) => Verdict::Done,
+            Ok(_) | Err(ClientError::ReplyNotKept { .. } | ClientError::PartlyApplied { .. }) => {
+                Verdict::Done
+            }
             Err(ClientError::Unknown(_)) => {
                 held.doubt = true;
                 Verdict::Again

@@ -21,7 +21,8 @@ use paxos_storage::private;
 use redb::{Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
 use super::file::{Backend, PAGE_BYTES, PageFile, damaged, read_header};
-use super::rows::{Bounds, Change, Head, ROW, Row, Summary, Totals};
+use super::overlay::Overlay;
+use super::rows::{Bounds, Change, Fingerprints, Head, ROW, Row, Summary, Totals};
 use crate::backup::state_files::TABLES;
 use crate::error::panic_message;
 
@@ -30,7 +31,7 @@ type Table<'a> = redb::Table<'a, Slice, Slice>;
 
 const ENTRIES: TableDefinition<Slice, Slice> = TableDefinition::new("entries");
 const UNFINISHED: &str = "tables.new";
-/// The key of the slot and the summary.
+/// The key of the slot, the summary and the fingerprints.
 const PROGRESS: Slice = &[ROW - 1];
 /// The first byte of the keys of the parts of long values.
 const PART: u8 = ROW + 1;
@@ -42,6 +43,8 @@ const PART_OVERHEAD: usize = 12 + 4;
 /// What a page holds for a row beside its key and value: redb's lengths, and the head.
 const ROW_OVERHEAD: usize = 8 + 12;
 const PART_PAGE_BYTES_MAX: usize = 64 << 10;
+/// A long key is also in the pages above its row, which a write replaces. About this many hold one.
+const KEY_COPIES: usize = 8;
 /// redb reuses a replaced page only after a durable commit. One is made when such pages may take
 /// this share of the state, within these limits.
 const REPLACED_SHARE: u64 = 32;
@@ -55,12 +58,12 @@ fn call<T>(file: &PageFile, work: impl FnOnce() -> Result<T, redb::Error>) -> io
         Ok(Err(redb::Error::Io(error))) => error,
         Ok(Err(error @ redb::Error::Corrupted(_))) => damaged(error.to_string()),
         Ok(Err(error)) => io::Error::other(error),
-        Err(panic) => damaged(format!("redb panicked: {}", panic_message(panic.as_ref()))),
+        Err(panic) => damaged(format!("the database panicked: {}", panic_message(panic.as_ref()))),
     };
     Err(file.fail(error))
 }
 
-fn remove_if_present(path: &Path) -> io::Result<()> {
+pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
@@ -76,13 +79,19 @@ pub(super) struct Database {
     unfinished: Option<PathBuf>,
     /// An upper bound on the pages that were replaced since the last durable commit.
     replaced_bytes: u64,
+    /// Each commit stores them. Release 0.1.4 leaves them out, so they never outlast its writes.
+    fingerprints: Fingerprints,
 }
 
 impl Database {
-    /// Opens the database in `dir`, or creates an empty one.
-    pub(super) fn open(dir: &Path, cache_bytes: usize) -> io::Result<Self> {
+    /// Opens the database in `dir`, or creates an empty one with these fingerprints.
+    pub(super) fn open(
+        dir: &Path,
+        cache_bytes: usize,
+        fingerprints: Fingerprints,
+    ) -> io::Result<Self> {
         if !fs::exists(dir.join(TABLES))? {
-            let mut database = Self::create(dir, cache_bytes)?;
+            let mut database = Self::create(dir, cache_bytes, fingerprints)?;
             database.install(Slot::ZERO, &Summary::default())?;
             return Ok(database);
         }
@@ -92,14 +101,35 @@ impl Database {
         read_header(&file, &mut [])?;
         // The last run may have ended between a rename and its fsync.
         fs::sync_dir(dir)?;
-        Self::on(file, None, cache_bytes)
+
+        let file = PageFile::new(file)?;
+        Self::on(Backend(Arc::clone(&file)), file, cache_bytes)?.with_stored_fingerprints()
+    }
+
+    /// Opens the database in `dir` without changing any file.
+    pub(super) fn open_read_only(dir: &Path, cache_bytes: usize) -> io::Result<Self> {
+        let file = File::open(dir.join(TABLES))?;
+        read_header(&file, &mut [])?;
+
+        let file = PageFile::new(file)?;
+        let overlay = Overlay::new(Backend(Arc::clone(&file)))?;
+        Self::on(overlay, file, cache_bytes)?.with_stored_fingerprints()
     }
 
     /// Begins a database that is deleted again unless it is installed.
-    pub(super) fn create(dir: &Path, cache_bytes: usize) -> io::Result<Self> {
+    pub(super) fn create(
+        dir: &Path,
+        cache_bytes: usize,
+        fingerprints: Fingerprints,
+    ) -> io::Result<Self> {
         let path = dir.join(UNFINISHED);
         remove_if_present(&path)?;
-        Self::on(private::create_env_file(&path)?, Some(path), cache_bytes)
+
+        let file = PageFile::new(private::create_env_file(&path)?)?;
+        let mut database = Self::on(Backend(Arc::clone(&file)), file, cache_bytes)?;
+        database.unfinished = Some(path);
+        database.fingerprints = fingerprints;
+        Ok(database)
     }
 
     /// Deletes the installed database of `dir`.
@@ -108,13 +138,43 @@ impl Database {
         fs::sync_dir(dir)
     }
 
-    fn on(file: File, unfinished: Option<PathBuf>, cache_bytes: usize) -> io::Result<Self> {
-        let file = PageFile::new(file)?;
-        let backend = Backend(Arc::clone(&file));
+    fn on(
+        backend: impl redb::StorageBackend,
+        file: Arc<PageFile>,
+        cache_bytes: usize,
+    ) -> io::Result<Self> {
         let redb = call(&file, || {
             Ok(redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend)?)
         })?;
-        Ok(Self { redb: Some(redb), file, unfinished, replaced_bytes: 0 })
+        let fingerprints = Fingerprints::new();
+        Ok(Self { redb: Some(redb), file, unfinished: None, replaced_bytes: 0, fingerprints })
+    }
+
+    fn with_stored_fingerprints(mut self) -> io::Result<Self> {
+        self.fingerprints = self.reader()?.fingerprints()?;
+        Ok(self)
+    }
+
+    pub(super) fn fingerprints(&self) -> &Fingerprints {
+        &self.fingerprints
+    }
+
+    /// Durably records the types that have read all rows. The database must have no reader.
+    pub(super) fn set_fingerprints(&mut self, fingerprints: Fingerprints) -> io::Result<()> {
+        if fingerprints == self.fingerprints {
+            return Ok(());
+        }
+        self.fingerprints = fingerprints;
+
+        // Each commit returns part of the free space at the end of the file. After a long key,
+        // release 0.1.4 may have left the rest of the disk there.
+        let (slot, summary) = self.reader()?.progress()?;
+        let mut len = u64::MAX;
+        while self.file.len()? < len {
+            len = self.file.len()?;
+            self.write(&[], slot, &summary, Durability::Immediate)?;
+        }
+        Ok(())
     }
 
     /// Makes a new database durable, and lets it replace the directory's atomically.
@@ -144,7 +204,8 @@ impl Database {
         summary: &Summary,
         durability: Durability,
     ) -> io::Result<()> {
-        let progress = postcard::to_stdvec(&(slot.number(), summary)).map_err(io::Error::other)?;
+        let progress = (slot.number(), summary, &self.fingerprints);
+        let progress = postcard::to_stdvec(&progress).map_err(io::Error::other)?;
         let limit =
             (summary.totals().bytes / REPLACED_SHARE).clamp(REPLACED_BYTES_MIN, REPLACED_BYTES_MAX);
 
@@ -161,8 +222,8 @@ impl Database {
             let first = changes.chunks(3).flat_map(|three| three.iter().step_by(2));
             let mut replaced_bytes = self.replaced_bytes;
             for (key, change) in first.chain(changes.iter().skip(1).step_by(3)) {
-                replaced_bytes +=
-                    (PAGE_BYTES + write_row(&mut entries, key, change.as_ref())?) as u64;
+                let previous_len = write_row(&mut entries, key, change.as_ref())?;
+                replaced_bytes += (PAGE_BYTES.max(KEY_COPIES * key.len()) + previous_len) as u64;
             }
             drop(entries);
 
@@ -196,10 +257,16 @@ impl Drop for Database {
 
 /// Returns the lengths of the parts that are cut from the start of a value. The rest stays in its
 /// row. redb rounds each entry up to a power of two, so a whole value could take twice its length.
+///
+/// Each part repeats the key, so a value with a long key is not cut.
 fn part_lengths(key: &[u8], len: usize) -> impl Iterator<Item = usize> + use<> {
     let overhead = key.len() + PART_OVERHEAD;
-    let mut rest = if overhead < PAGE_BYTES / 4 { len } else { 0 };
+    let mut rest = len;
     core::iter::from_fn(move || {
+        if overhead >= PAGE_BYTES / 4 {
+            return None;
+        }
+
         let needed = rest + overhead;
         let rounded = needed.next_power_of_two();
         // A row of over half a page would make its neighbours split their page early.
@@ -304,6 +371,12 @@ impl Reader {
             self.entry(PROGRESS)?.and_then(|entry| postcard::from_bytes(entry.0.value()).ok());
         let (slot, summary) = progress.ok_or_else(|| damaged("the tables have no summary"))?;
         Ok((Slot::new(slot), summary))
+    }
+
+    fn fingerprints(&self) -> io::Result<Fingerprints> {
+        let progress: Option<(u64, Summary, Fingerprints)> =
+            self.entry(PROGRESS)?.and_then(|entry| postcard::from_bytes(entry.0.value()).ok());
+        Ok(progress.map(|(_, _, fingerprints)| fingerprints).unwrap_or_default())
     }
 
     pub(super) fn entry(&self, key: &[u8]) -> io::Result<Option<Entry>> {

@@ -71,6 +71,10 @@ impl PageFile {
         copy_of(self.failure.get_or_init(|| error))
     }
 
+    pub(super) fn len(&self) -> io::Result<u64> {
+        Ok(self.with(File::metadata)?.len())
+    }
+
     pub(super) fn sync(&self) -> io::Result<()> {
         self.with(File::sync_data)
     }
@@ -202,7 +206,7 @@ pub(super) struct Backend(pub(super) Arc<PageFile>);
 
 impl redb::StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
-        let pages = self.0.with(File::metadata)?.len().div_ceil(PAGE);
+        let pages = self.0.len()?.div_ceil(PAGE);
         Ok((pages - pages.saturating_sub(1).div_ceil(RUN_PAGES + 1)) * PAGE)
     }
 

@@ -3,16 +3,22 @@
 //! Rows are copied as bytes, so a release passes on the fields and tables that it does not know.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use futures::future::ready;
+use futures::{StreamExt as _, stream};
 use paxos_core::ids::Slot;
 use redb::Durability;
 
-use super::database::{Database, End};
+use super::copy::OpenCopy;
+use super::database::Database;
 use super::file::damaged;
-use super::rows::{self, PREFIX_BYTES, ROW, Row, Summary, Totals};
-use super::schema::unsupported;
-use super::state::State;
+use super::rows::{PREFIX_BYTES, ROW, Row, Summary, Totals};
+use super::schema::{Schema, unsupported};
+use super::store::Store;
+use crate::machine::SnapshotStream;
+use crate::service::StateDir;
 
 /// The magic and version 1.
 const FORMAT: &[u8] = b"PAXOSTAB\x01\x00";
@@ -42,47 +48,59 @@ fn take_record(bytes: &mut BytesMut) -> Option<(Bytes, Row)> {
     })
 }
 
-/// Reads an image from a state, chunk by chunk.
-pub(super) struct Exporter {
-    pub(super) state: State,
+/// Returns the image of the current state. Polling it blocks on the disk.
+pub(super) fn export(store: &Store) -> SnapshotStream {
+    let (copy, summary) = store.open_copy();
+    let dir = store.dir.clone();
+    let exporter = Exporter { copy, summary, dir, has_begun: false, totals: Totals::default() };
+
+    let next = |mut exporter: Exporter| {
+        let chunk = exporter.next_chunk();
+        ready(chunk.map(|chunk| chunk.map(|chunk| (chunk, exporter))))
+    };
+    stream::try_unfold(exporter, next).boxed()
+}
+
+struct Exporter {
+    copy: Arc<OpenCopy>,
+    summary: Arc<Summary>,
+    dir: StateDir,
     has_begun: bool,
-    last_key: Option<Bytes>,
+    /// The sums over the rows so far.
     totals: Totals,
 }
 
 impl Exporter {
-    pub(super) fn new(state: State) -> Self {
-        Self { state, has_begun: false, last_key: None, totals: Totals::default() }
-    }
-
-    /// Blocks on the disk.
-    pub(super) fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
+    fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
         let mut chunk = Vec::new();
         if !core::mem::replace(&mut self.has_begun, true) {
-            let summary = postcard::to_stdvec(&*self.state.summary).map_err(io::Error::other)?;
+            let summary = postcard::to_stdvec(&*self.summary).map_err(io::Error::other)?;
             chunk.extend_from_slice(FORMAT);
             put_record(&mut chunk, &[], &Row { value: summary.into(), hash: 0 });
         }
 
-        let mut scan = self.state.scan(rows::after(self.last_key.clone()));
-        while chunk.len() < CHUNK_BYTES
-            && let Some((key, row)) = scan.next(End::Front)?
-        {
-            put_record(&mut chunk, &key, &row);
-            self.totals = self.totals.plus(Totals::of(&key, row.head()));
-            self.last_key = Some(key);
+        let mut has_more = true;
+        while has_more && chunk.len() < CHUNK_BYTES {
+            has_more = self.copy.read(&mut |key, row| {
+                put_record(&mut chunk, key, row);
+                self.totals = self.totals.plus(Totals::of(key, row.head()));
+                chunk.len() < CHUNK_BYTES
+            })?;
         }
 
-        if chunk.is_empty() && self.totals != self.state.summary.totals() {
-            return Err(damaged("the tables' rows do not add up to their digest"));
+        if chunk.is_empty() && self.totals != self.summary.totals() {
+            let error = damaged("the tables' rows do not add up to their digest");
+            self.dir.report(&error);
+            return Err(error);
         }
         Ok((!chunk.is_empty()).then(|| chunk.into()))
     }
 }
 
-/// Fills a new database from an image. Its methods block on the disk.
+/// Fills a new database from an image, if this release can read every row. Its methods block on the disk.
 pub(super) struct Importer {
     database: Database,
+    schema: Arc<Schema>,
     /// The start of a record whose end has not arrived.
     rest: BytesMut,
     summary: Option<Summary>,
@@ -102,8 +120,8 @@ impl Importer {
         Ok(())
     }
 
-    pub(super) fn new(database: Database) -> Self {
-        Self { database, rest: BytesMut::new(), summary: None, totals: Totals::default() }
+    pub(super) fn new(database: Database, schema: Arc<Schema>) -> Self {
+        Self { database, schema, rest: BytesMut::new(), summary: None, totals: Totals::default() }
     }
 
     pub(super) fn write(&mut self, chunks: Vec<Bytes>) -> io::Result<()> {
@@ -113,8 +131,11 @@ impl Importer {
         let mut changes = Vec::new();
         while let Some((key, row)) = take_record(&mut self.rest) {
             if self.summary.is_none() {
-                self.summary = Some(postcard::from_bytes(&row.value).map_err(|_| invalid())?);
+                let summary = postcard::from_bytes(&row.value).map_err(|_| invalid())?;
+                self.schema.check_summary(&summary)?;
+                self.summary = Some(summary);
             } else if key.len() >= PREFIX_BYTES && key[0] == ROW {
+                self.schema.check_row(&key, &row)?;
                 self.totals = self.totals.plus(Totals::of(&key, row.head()));
                 changes.push((key, Some(row)));
             } else {

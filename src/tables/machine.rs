@@ -3,40 +3,37 @@
 //! # Invariants
 //!
 //! - A read takes its view between two batches, where any query would run, so it is as consistent.
-//! - No reply or answer leaves after a failure in the code that computed it.
+//! - No reply leaves after a failure in the code that computed it.
 
 use core::fmt;
 use core::marker::PhantomData;
-use std::io::{self, ErrorKind};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::io;
+use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::future::{BoxFuture, ready};
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use paxos_core::ids::Slot;
-use tokio::sync::Semaphore;
 
-use super::TableApp;
 use super::database::file_bytes;
-use super::image::Exporter;
+use super::image::export;
+use super::reads::Readers;
 use super::restore::restore;
 use super::schema::Schema;
 use super::scrub::Scrubber;
 use super::store::Store;
 use super::view::View;
+use super::{TableApp, inspect};
 use crate::app::{Answer, Context, QueryHandler, Read, Reply};
 use crate::blocking::spawn_blocking;
 use crate::codec::CodecError;
-use crate::error::{Rejection, panic_message};
+use crate::error::Rejection;
 use crate::machine::files::StateFiles;
 use crate::machine::{
     Batch, QueryFailure, SnapshotError, SnapshotStream, StateDigest, StateMachine,
 };
 use crate::service::StateDir;
-
-/// The most reads that run at once. Each takes a thread.
-const READERS_MAX: usize = 16;
 
 pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot change to tables in \
     place or one node at a time; start the `App` again, take a backup while it runs, and restore that \
@@ -48,7 +45,7 @@ pub struct Tables<A> {
     store: Arc<Store>,
     level: u32,
     queries: QueryHandler<View>,
-    readers: Arc<Semaphore>,
+    readers: Readers,
     app: PhantomData<fn() -> A>,
 }
 
@@ -59,13 +56,17 @@ impl<A> fmt::Debug for Tables<A> {
 }
 
 impl<A: TableApp> Tables<A> {
-    /// Opens or creates the tables in `dir`, for the low-level API or to inspect a stopped replica.
-    /// Blocks on the disk, as does dropping them.
+    /// Opens or creates the tables in `dir`, for the low-level API. Blocks on the disk, as does
+    /// dropping them. To read a stopped node's tables, use [`super::StoppedTables`].
     ///
     /// # Errors
     ///
-    /// Fails if the file is in use or damaged, or holds tables or rows that `A` cannot read.
+    /// Fails if the file is in use or damaged, or holds tables or rows that `A` cannot read. In the
+    /// directories of a stopped node, it also fails instead of showing missing or outdated rows.
     pub fn open(dir: &StateDir) -> io::Result<Self> {
+        if !dir.is_managed() {
+            inspect::check_shows_current_rows(dir, A::CACHE_BYTES)?;
+        }
         Self::open_with(dir, &[], QueryHandler::new())
     }
 
@@ -74,10 +75,8 @@ impl<A: TableApp> Tables<A> {
         drop_fields: &[String],
         queries: QueryHandler<View>,
     ) -> io::Result<Self> {
-        let schema = Schema::new(&A::tables(), A::REMOVED_FIELDS, drop_fields)?;
-        let store = Arc::new(Store::open(dir, schema, A::CACHE_BYTES)?);
-        let readers = Arc::new(Semaphore::new(READERS_MAX));
-        Ok(Self { store, level: 0, queries, readers, app: PhantomData })
+        let store = Arc::new(Store::open(dir, Schema::of::<A>(drop_fields)?, A::CACHE_BYTES)?);
+        Ok(Self { store, level: 0, queries, readers: Readers::new(), app: PhantomData })
     }
 
     /// Returns the current state. It can be read until these tables are dropped or restored.
@@ -86,55 +85,8 @@ impl<A: TableApp> Tables<A> {
     }
 
     fn read(&self, read: Read<View>) -> BoxFuture<'static, Result<Answer, QueryFailure>> {
-        answer(self.view(), read, self.queries.clone(), Arc::clone(&self.readers)).boxed()
+        self.readers.clone().answer(self.view(), read, self.queries.clone()).boxed()
     }
-}
-
-async fn answer(
-    mut view: View,
-    read: Read<View>,
-    queries: QueryHandler<View>,
-    readers: Arc<Semaphore>,
-) -> Result<Answer, QueryFailure> {
-    // Dropping this future ends the read, because its view keeps replaced pages on the disk.
-    let caller = Arc::new(());
-    view.caller = cfg!(panic = "unwind").then(|| Arc::downgrade(&caller));
-
-    let permit = readers.acquire_owned().await;
-    let reading = spawn_blocking(move || {
-        let answer = catch_unwind(AssertUnwindSafe(|| read.answer(&view, &queries)));
-        drop(permit);
-
-        match view.failure.get() {
-            Some(error) if error.kind() == ErrorKind::Unsupported => {
-                Err(QueryFailure::Answer(error.to_string()))
-            }
-            // Another replica can answer, or this one once it has a new copy.
-            Some(_) => Err(QueryFailure::Damaged),
-            None => answer.map_err(|panic| {
-                QueryFailure::Answer(format!(
-                    "the read panicked: {}",
-                    panic_message(panic.as_ref())
-                ))
-            }),
-        }
-    });
-    reading.await.unwrap_or(Err(QueryFailure::Stopped))
-}
-
-fn export(store: &Store) -> SnapshotStream {
-    let dir = store.dir.clone();
-    // The node polls the stream on a thread that may block.
-    let next = move |mut exporter: Exporter| {
-        let chunk = exporter.next_chunk();
-        if let Err(error) = &chunk
-            && !exporter.state.is_closed()
-        {
-            dir.report(error);
-        }
-        ready(chunk.map(|chunk| chunk.map(|chunk| (chunk, exporter))))
-    };
-    stream::try_unfold(Exporter::new(store.state()), next).boxed()
 }
 
 impl<A> Drop for Tables<A> {
@@ -161,7 +113,8 @@ impl<A: TableApp> StateMachine for Tables<A> {
             let applied = store.apply(slot, clock.millis(), &mut |tx, millis| {
                 let cx = Context::at_millis(slot, millis).with_level(level);
                 for command in commands.drain(..) {
-                    replies.push(Reply::new(tx.attempt(|tx| A::apply(tx, &cx, command))));
+                    let outcome = tx.run_command(|tx| A::apply(tx, &cx, command));
+                    replies.push(Reply::of(outcome));
                 }
             });
             store.dir.or_stop(applied);

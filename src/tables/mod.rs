@@ -4,15 +4,22 @@
 //! [`open_tables`] runs one. The library stores the applied slot, syncs, makes images, keeps a
 //! digest, and verifies every page that it reads.
 
+mod checks;
+mod copy;
 mod database;
-mod dropped;
 mod file;
+mod fingerprint;
 mod image;
+mod inspect;
 mod key;
 mod machine;
 mod open;
+mod order;
+mod overlay;
+mod reads;
 mod restore;
 mod rows;
+mod saved;
 mod schema;
 mod scrub;
 mod state;
@@ -24,7 +31,8 @@ use std::io;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::key::{AsKey, Key, Prefix};
+pub use self::inspect::StoppedTables;
+pub use self::key::{Amount, AsKey, Key, ParseAmountError, Prefix, Timestamp};
 pub use self::machine::Tables;
 pub use self::open::open_tables;
 pub use self::restore::AppState;
@@ -81,7 +89,7 @@ pub trait TableApp: 'static {
     const TABLES: &'static [&'static dyn AnyTable];
 
     /// The serialized names of the fields that were removed from values on purpose, at any depth. A
-    /// command that reads a row with data in any other unknown field stops the node.
+    /// node does not start if a row has data in any other unknown field.
     ///
     /// A table's name exempts that table from the checks at startup. Its rows are kept. A node
     /// still refuses to drop a table with rows in the start that adds another, as a rename would.
@@ -130,6 +138,12 @@ pub trait TableApp: 'static {
     #[doc(hidden)]
     fn level() -> u32 {
         Self::LEVEL
+    }
+
+    /// Makes a range panic if its result differs from what `Ord` gives, for the simulators.
+    #[doc(hidden)]
+    fn is_under_test() -> bool {
+        false
     }
 
     /// Lets a generic wrapper add tables to those of another app.

@@ -20,8 +20,8 @@ impl<A: TableApp> GroupType for Tables<A> {
     type Request = A::Command;
     type Response = Result<A::Reply, A::Error>;
 
-    fn response(reply: Reply<Self::Response>) -> Self::Response {
-        reply.into_inner()
+    fn response(reply: Reply<Self::Response>) -> Result<Self::Response, String> {
+        reply.into_result()
     }
 }
 

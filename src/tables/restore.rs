@@ -85,7 +85,8 @@ pub(super) async fn restore(
     let mut start = Bytes::from(start);
     Importer::strip_format(&mut start)?;
     let creator = Arc::clone(&store);
-    let mut importer = Importer::new(spawn_blocking(move || creator.create()).await??);
+    let database = spawn_blocking(move || creator.create()).await??;
+    let mut importer = Importer::new(database, Arc::clone(&store.schema));
 
     // The next chunks arrive while the last ones are written.
     let mut chunks = vec![start];
@@ -124,7 +125,7 @@ fn import_app(
     transaction.spill = Some(Box::new(move |state| {
         if state.weight() > buffer_bytes {
             let mut database = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            *state = state.write(&mut database, Durability::None)?;
+            *state = state.write(&state.changes(), &mut database, Durability::None)?;
             state.layers.push(Arc::default());
         }
         Ok(())
@@ -135,6 +136,6 @@ fn import_app(
 
     let database = Arc::into_inner(database).expect("the transaction has ended");
     let mut database = database.into_inner().unwrap_or_else(PoisonError::into_inner);
-    state.write(&mut database, Durability::None)?;
+    state.write(&state.changes(), &mut database, Durability::None)?;
     store.install(database, slot)
 }

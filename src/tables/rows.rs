@@ -125,6 +125,9 @@ pub(super) struct TableSummary {
     pub(super) sample_keys: BTreeMap<u32, Vec<u8>>,
 }
 
+/// For each table, the fingerprint of the types that have read or written all of its rows.
+pub(super) type Fingerprints = BTreeMap<String, u64>;
+
 /// The part of the state that is not in rows.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Summary {

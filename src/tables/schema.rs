@@ -2,22 +2,28 @@
 
 use core::any::TypeId;
 use core::fmt;
+use core::hash::{Hash as _, Hasher as _};
 use core::marker::PhantomData;
 use core::ops::Bound;
 use std::io::{self, ErrorKind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, PoisonError};
 
+use bytes::Bytes;
+use paxos_core::trace::Digest;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::database::End;
 use super::key::{self, Key, PAST};
-use super::rows::{Bounds, PREFIX_BYTES, ROW, Row};
-use super::state::State;
+use super::order::KeyOrder;
+use super::rows::{Bounds, Fingerprints, PREFIX_BYTES, ROW, Row, Summary};
+use super::{TableApp, fingerprint};
+use crate::app::inspect::program;
 use crate::codec::cbor::loss::Loss;
 use crate::codec::cbor::stored::{self, Defaults};
+use crate::error::panic_message;
 
-/// The number of rows at the ends of a table that a release must be able to read before it starts.
-pub(super) const SAMPLE_ROWS: usize = 16;
+/// The most bytes of a key and its value together. redb takes three times as many.
+const ROW_BYTES_MAX: usize = 1 << 30;
 
 /// The value of a [`Table`]: anything that [`crate::Cbor`] can encode.
 pub trait Value: Serialize + DeserializeOwned + 'static {}
@@ -75,21 +81,43 @@ impl<K: Key, V: Value> AnyTable for Table<K, V> {
             types: TypeId::of::<Self>(),
             droppable: droppable.to_vec(),
             defaults: Mutex::default(),
-            check: Declared::check::<K, V>,
+            fingerprint: fingerprint_of::<K, V>(droppable),
+            order: KeyOrder::of::<K>(),
+            verify_key: key::verify::<K>,
+            check_row: Declared::check_typed_row::<K, V>,
         }
     }
+}
+
+/// Identifies how a table's rows are read: by its types if they tell, or else by the executable.
+fn fingerprint_of<K: Key, V: Value>(droppable: &[String]) -> Option<u64> {
+    let mut digest = Digest::new();
+    (fingerprint::of::<(K, V)>().or_else(program::<Table<K, V>>)?, droppable).hash(&mut digest);
+    Some(digest.finish())
 }
 
 /// Encodes and decodes the rows of one table.
 #[derive(Debug)]
 pub struct Declared {
     pub(super) name: &'static str,
-    prefix: [u8; PREFIX_BYTES],
+    pub(super) prefix: [u8; PREFIX_BYTES],
     types: TypeId,
     /// The fields whose data may be dropped.
     droppable: Vec<String>,
     defaults: Mutex<Defaults>,
-    check: fn(&Self, &State, usize) -> io::Result<()>,
+    /// `None` if a change of the types could go unnoticed.
+    pub(super) fingerprint: Option<u64>,
+    pub(super) order: Option<KeyOrder>,
+    verify_key: fn(&[u8], u32) -> Result<(), serde::de::value::Error>,
+    check_row: fn(&Self, &[u8], &Row) -> io::Result<()>,
+}
+
+/// A row that has been encoded, and read back.
+pub(super) struct NewRow {
+    pub(super) key: Bytes,
+    /// The hash of the names in its key.
+    pub(super) names: u32,
+    pub(super) row: Row,
 }
 
 /// An error of the program. It is not damage, because a copy from a peer would not help.
@@ -131,12 +159,45 @@ impl Declared {
         key::decode(&bytes[PREFIX_BYTES..]).map_err(|error| self.key_error(error))
     }
 
-    /// Checks a key that has no prefix.
-    pub(super) fn verify_key<K: Key>(&self, sample: &[u8], names: u32) -> io::Result<()> {
-        key::verify::<K>(sample, names).map_err(|error| self.key_error(error))
+    /// Encodes a row, unless it could not be read again.
+    pub(super) fn encode_row<V: Value>(
+        &self,
+        key: &(impl Serialize + ?Sized),
+        value: &V,
+    ) -> io::Result<NewRow> {
+        let encode = || {
+            let (key, names) = self.encode_key(key)?;
+            self.verify_new_row(NewRow { key: key.into(), names, row: self.encode(value)? })
+        };
+        self.catching("cannot store a row", encode)
     }
 
-    pub(super) fn encode<V: Value>(&self, value: &V) -> io::Result<Row> {
+    fn verify_new_row(&self, new: NewRow) -> io::Result<NewRow> {
+        let bytes = new.key.len() + new.row.value.len();
+        if bytes > ROW_BYTES_MAX {
+            return Err(self.error(format_args!(
+                "a row takes {bytes} bytes, more than {ROW_BYTES_MAX}; split it into several"
+            )));
+        }
+
+        (self.verify_key)(&new.key[PREFIX_BYTES..], new.names).map_err(|why| {
+            self.error(format_args!(
+                "a key could not be decoded again: {why}; make its `Deserialize` read what its \
+                 `Serialize` writes"
+            ))
+        })?;
+        Ok(new)
+    }
+
+    /// Turns a panic in a type's own code into an error.
+    fn catching<T>(&self, what: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+            let message = panic_message(panic.as_ref());
+            Err(self.error(format_args!("{what}, because its type panicked: {message}")))
+        })
+    }
+
+    fn encode<V: Value>(&self, value: &V) -> io::Result<Row> {
         let mut defaults = self.defaults.lock().unwrap_or_else(PoisonError::into_inner);
         let (bytes, hash) =
             stored::encode(value, &mut defaults).map_err(|error| self.error(error))?;
@@ -192,35 +253,34 @@ impl Declared {
         ))
     }
 
-    fn check<K: Key, V: Value>(&self, state: &State, rows: usize) -> io::Result<()> {
-        for (names, sample) in &state.summary.tables[self.name].sample_keys {
-            self.verify_key::<K>(sample, *names)?;
-        }
+    /// Checks that this release reads a stored row, and would write it back unchanged.
+    pub(super) fn check_row(&self, key: &[u8], row: &Row) -> io::Result<()> {
+        self.catching("cannot read a row", || (self.check_row)(self, key, row))
+    }
 
-        let mut scan = state.scan(self.bounds());
-        for end in [End::Front, End::Back].into_iter().cycle().take(rows) {
-            let Some((key, row)) = scan.next(end)? else { break };
-            self.decode_key::<K>(&key)?;
-            self.check_kept::<V>(&row, &self.decode(&row, false)?)?;
-        }
-        Ok(())
+    fn check_typed_row<K: Key, V: Value>(&self, key: &[u8], row: &Row) -> io::Result<()> {
+        self.decode_key::<K>(key)?;
+        self.check_kept::<V>(row, &self.decode(row, false)?)
     }
 }
 
 /// All that a release declares.
 #[derive(Debug)]
 pub(super) struct Schema {
-    tables: Vec<Declared>,
+    pub(super) tables: Vec<Declared>,
     /// The fields whose data may be dropped, and the tables that are not checked.
     pub(super) droppable: Vec<String>,
+    /// Whether a range that differs from `Ord` panics.
+    pub(super) is_under_test: bool,
 }
 
 impl Schema {
-    pub(super) fn new(
-        tables: &[&dyn AnyTable],
-        removed: &[&str],
-        drop_fields: &[String],
-    ) -> io::Result<Self> {
+    pub(super) fn of<A: TableApp>(drop_fields: &[String]) -> io::Result<Self> {
+        let schema = Self::new(&A::tables(), A::REMOVED_FIELDS, drop_fields)?;
+        Ok(Self { is_under_test: A::is_under_test(), ..schema })
+    }
+
+    fn new(tables: &[&dyn AnyTable], removed: &[&str], drop_fields: &[String]) -> io::Result<Self> {
         let mut droppable = drop_fields.to_vec();
         droppable.extend(removed.iter().map(|name| (*name).to_owned()));
 
@@ -233,7 +293,7 @@ impl Schema {
                 )));
             }
         }
-        Ok(Self { tables, droppable })
+        Ok(Self { tables, droppable, is_under_test: false })
     }
 
     pub(super) fn find<K: Key, V: Value>(&self, table: Table<K, V>) -> io::Result<&Declared> {
@@ -254,9 +314,24 @@ impl Schema {
         self.tables.iter().find(|table| table.name == name)
     }
 
-    /// Checks that this release knows every stored table, and reads up to `rows` of each correctly.
-    pub(super) fn check(&self, state: &State, rows: usize) -> io::Result<()> {
-        for name in state.summary.tables.keys().filter(|name| !self.droppable.contains(name)) {
+    pub(super) fn fingerprints(&self) -> Fingerprints {
+        let tables = self.tables.iter();
+        tables.filter_map(|table| Some((table.name.to_owned(), table.fingerprint?))).collect()
+    }
+
+    /// Checks a stored row, unless its table is exempt or unknown.
+    pub(super) fn check_row(&self, key: &[u8], row: &Row) -> io::Result<()> {
+        let table = self.tables.iter().find(|table| key.starts_with(&table.prefix));
+        let table = table.filter(|table| !self.droppable.iter().any(|name| name == table.name));
+        table.map_or(Ok(()), |table| table.check_row(key, row))
+    }
+
+    /// Checks that this release knows every stored table and its kinds of keys. Returns those whose
+    /// rows it must be able to read.
+    pub(super) fn check_summary(&self, summary: &Summary) -> io::Result<Vec<&Declared>> {
+        let mut tables = Vec::new();
+        let listed = summary.tables.iter().filter(|(name, _)| !self.droppable.contains(name));
+        for (name, stored) in listed {
             let table = self.named(name).ok_or_else(|| {
                 unsupported(format!(
                     "the table {name:?} has rows, but `TableApp::TABLES` does not list it; if it \
@@ -265,8 +340,12 @@ impl Schema {
                      the setting `drop_fields` (PAXOS_DROP_FIELDS)"
                 ))
             })?;
-            (table.check)(table, state, rows)?;
+
+            for (names, sample) in &stored.sample_keys {
+                (table.verify_key)(sample, *names).map_err(|error| table.key_error(error))?;
+            }
+            tables.push(table);
         }
-        Ok(())
+        Ok(tables)
     }
 }

@@ -36,7 +36,7 @@ impl State {
         self.reader.as_ref().is_some_and(|reader| reader.file.is_closed())
     }
 
-    fn change(&self, key: &[u8]) -> Option<&Change> {
+    pub(super) fn change(&self, key: &[u8]) -> Option<&Change> {
         self.layers.iter().rev().find_map(|layer| layer.changes().get(key))
     }
 
@@ -77,19 +77,24 @@ impl State {
         }
     }
 
-    /// Writes the layers, and returns an equal state that has none.
-    pub(super) fn write(
-        &self,
-        database: &mut Database,
-        durability: Durability,
-    ) -> io::Result<Self> {
+    /// Returns the newest change of each key in the layers, in order.
+    pub(super) fn changes(&self) -> Vec<(Bytes, Change)> {
         let newest_first = self.layers.iter().rev().flat_map(|layer| layer.changes());
         let mut changes: Vec<_> =
             newest_first.map(|(key, change)| (key.clone(), change.clone())).collect();
         changes.sort_by(|a, b| a.0.cmp(&b.0));
         changes.dedup_by(|a, b| a.0 == b.0);
+        changes
+    }
 
-        database.write(&changes, self.slot, &self.summary, durability)?;
+    /// Writes this state's [`changes`](Self::changes), and returns an equal state without layers.
+    pub(super) fn write(
+        &self,
+        changes: &[(Bytes, Change)],
+        database: &mut Database,
+        durability: Durability,
+    ) -> io::Result<Self> {
+        database.write(changes, self.slot, &self.summary, durability)?;
         Self::of(database)
     }
 }
@@ -108,8 +113,28 @@ struct Stored {
     next: Option<(Bytes, Entry)>,
 }
 
-impl Scan<'_> {
+/// Where a key's row is.
+enum Source<'a> {
+    Layer(&'a Row),
+    Database(&'a Reader, Entry),
+}
+
+impl<'a> Scan<'a> {
     pub(super) fn next(&mut self, end: End) -> io::Result<Option<(Bytes, Row)>> {
+        let Some((key, source)) = self.advance(end)? else { return Ok(None) };
+        let row = match source {
+            Source::Layer(row) => row.clone(),
+            Source::Database(reader, entry) => reader.row(&key, &entry)?,
+        };
+        Ok(Some((key, row)))
+    }
+
+    /// Like [`Scan::next`], without reading the value.
+    pub(super) fn next_key(&mut self, end: End) -> io::Result<Option<Bytes>> {
+        Ok(self.advance(end)?.map(|(key, _)| key))
+    }
+
+    fn advance(&mut self, end: End) -> io::Result<Option<(Bytes, Source<'a>)>> {
         while !self.is_empty() {
             let Some((key, change)) = self.next_change(end)? else { break };
             match end {
@@ -117,8 +142,8 @@ impl Scan<'_> {
                 End::Back => self.bounds.1 = Bound::Excluded(key.clone()),
             }
 
-            if let Some(row) = change {
-                return Ok(Some((key, row)));
+            if let Some(source) = change {
+                return Ok(Some((key, source)));
             }
         }
         Ok(None)
@@ -136,7 +161,7 @@ impl Scan<'_> {
     }
 
     /// Returns the outermost key that a layer or the database has, with its newest content.
-    fn next_change(&mut self, end: End) -> io::Result<Option<(Bytes, Change)>> {
+    fn next_change(&mut self, end: End) -> io::Result<Option<(Bytes, Option<Source<'a>>)>> {
         let order = |a: &Bytes, b: &Bytes| if end == End::Front { a.cmp(b) } else { b.cmp(a) };
         let bounds = (self.bounds.0.as_ref(), self.bounds.1.as_ref());
         let layers = self.state.layers.iter().rev();
@@ -162,10 +187,9 @@ impl Scan<'_> {
             if let Some((key, entry)) = stored.next.take_if(|(key, _)| is_due(key))
                 && changed.is_none_or(|(other, _)| *other != key)
             {
-                let row = reader.row(&key, &entry)?;
-                return Ok(Some((key, Some(row))));
+                return Ok(Some((key, Some(Source::Database(reader, entry)))));
             }
         }
-        Ok(changed.map(|(key, change)| (key.clone(), change.clone())))
+        Ok(changed.map(|(key, change)| (key.clone(), change.as_ref().map(Source::Layer))))
     }
 }

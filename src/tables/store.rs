@@ -6,14 +6,16 @@
 //! - It changes only under the database's lock. Reading it never waits for the disk.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use paxos_core::ids::Slot;
 use redb::Durability;
 
+use super::checks::check_at_startup;
+use super::copy::OpenCopy;
 use super::database::Database;
-use super::dropped::check_at_startup;
-use super::schema::{SAMPLE_ROWS, Schema};
+use super::rows::Summary;
+use super::schema::Schema;
 use super::state::State;
 use super::transaction::Transaction;
 use super::view::View;
@@ -28,9 +30,22 @@ pub(super) struct Store {
     pub(super) schema: Arc<Schema>,
     pub(super) buffer_bytes: usize,
     cache_bytes: usize,
-    current: Mutex<State>,
+    current: Mutex<Current>,
     /// `None` after [`Store::close`], and from [`Store::discard`] until a copy is installed.
     writer: Mutex<Option<Writer>>,
+}
+
+#[derive(Default)]
+struct Current {
+    state: State,
+    /// The open copies of this or an earlier state of the same database.
+    copies: Vec<Weak<OpenCopy>>,
+}
+
+impl Current {
+    fn of(state: State) -> Self {
+        Self { state, copies: Vec::new() }
+    }
 }
 
 struct Writer {
@@ -43,14 +58,14 @@ fn absent() -> io::Error {
     io::Error::other("the tables are closed, or wait for a copy")
 }
 
-/// All methods but `state` and `view` block on the disk.
+/// All methods but `state`, `view` and `open_copy` block on the disk.
 impl Store {
     pub(super) fn open(dir: &StateDir, schema: Schema, memory_bytes: usize) -> io::Result<Self> {
         let buffer_bytes = memory_bytes / BUFFER_SHARE;
         let cache_bytes = memory_bytes - buffer_bytes;
-        let database = Database::open(dir, cache_bytes)?;
+        let mut database = Database::open(dir, cache_bytes, schema.fingerprints())?;
+        check_at_startup(dir, &schema, &mut database)?;
         let state = State::of(&database)?;
-        check_at_startup(dir, &schema, &state)?;
         dir.require(&dir.join(TABLES));
 
         Ok(Self {
@@ -60,11 +75,11 @@ impl Store {
             cache_bytes,
             // redb syncs the file when it opens it.
             writer: Mutex::new(Some(Writer { database, synced: state.slot })),
-            current: Mutex::new(state),
+            current: Mutex::new(Current::of(state)),
         })
     }
 
-    fn current(&self) -> MutexGuard<'_, State> {
+    fn current(&self) -> MutexGuard<'_, Current> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -74,13 +89,20 @@ impl Store {
     }
 
     pub(super) fn state(&self) -> State {
-        self.current().clone()
+        self.current().state.clone()
     }
 
     pub(super) fn view(&self) -> View {
-        let dir = self.dir.clone();
-        let report = move |error: &io::Error| dir.report(error);
-        View::new(self.state(), Arc::clone(&self.schema), Some(Arc::new(report)))
+        View::new(self.state(), Arc::clone(&self.schema), Some(self.dir.clone()))
+    }
+
+    /// Begins a copy of the current state, and returns it with that state's summary.
+    pub(super) fn open_copy(&self) -> (Arc<OpenCopy>, Arc<Summary>) {
+        let mut current = self.current();
+        let copy = Arc::new(OpenCopy::new(&self.dir, current.state.clone()));
+        current.copies.retain(|copy| copy.strong_count() > 0);
+        current.copies.push(Arc::downgrade(&copy));
+        (copy, Arc::clone(&current.state.summary))
     }
 
     /// Lets `apply` change the state as of `slot`, with the highest clock so far.
@@ -97,18 +119,36 @@ impl Store {
         let clock = clock.max(view.state.summary.clock);
         view.state.slot = slot;
         Arc::make_mut(&mut view.state.summary).clock = clock;
+        view.refusal = Some(OnceLock::new());
 
         let mut transaction = Transaction::on(view);
         apply(&mut transaction, clock);
-        let mut state = transaction.finish()?;
+        let state = transaction.finish()?;
         if state.weight() > self.buffer_bytes {
-            state = state.write(&mut writer.database, Durability::None)?;
+            return self.write(&state, writer, Durability::None);
         }
 
         // The old state goes first, so that it shares no layer.
         let mut current = self.current();
-        *current = state;
-        current.merge_layers();
+        current.state = state;
+        current.state.merge_layers();
+        Ok(())
+    }
+
+    /// Commits `state`, and makes it the current one.
+    fn write(&self, state: &State, writer: &mut Writer, durability: Durability) -> io::Result<()> {
+        let changes = state.changes();
+        let written = state.write(&changes, &mut writer.database, durability)?;
+
+        // One lock covers both, so these are exactly the copies that read the previous commit.
+        let mut current = self.current();
+        current.state = written.clone();
+        let copies: Vec<_> = current.copies.iter().filter_map(Weak::upgrade).collect();
+        drop(current);
+
+        for copy in copies {
+            copy.follow(&changes, &written);
+        }
         Ok(())
     }
 
@@ -125,9 +165,8 @@ impl Store {
         let mut state = self.state();
         state.slot = state.slot.max(slot);
         if state.slot > writer.synced {
-            let written = state.write(&mut writer.database, Durability::Immediate)?;
-            writer.synced = written.slot;
-            *self.current() = written;
+            self.write(&state, writer, Durability::Immediate)?;
+            writer.synced = state.slot;
         }
         Ok(())
     }
@@ -141,7 +180,7 @@ impl Store {
     pub(super) fn discard(&self) -> io::Result<()> {
         let mut writer = self.writer();
         *writer = None;
-        *self.current() = State::default();
+        *self.current() = Current::default();
 
         self.dir.release(&self.dir.join(TABLES));
         Database::delete(&self.dir)
@@ -149,19 +188,18 @@ impl Store {
 
     /// Begins the database for a copy.
     pub(super) fn create(&self) -> io::Result<Database> {
-        Database::create(&self.dir, self.cache_bytes)
+        Database::create(&self.dir, self.cache_bytes, self.schema.fingerprints())
     }
 
-    /// Replaces the state atomically with a complete copy, if this release can read that.
+    /// Replaces the state atomically with a complete copy, whose rows this release has read or written.
     pub(super) fn install(&self, mut database: Database, slot: Slot) -> io::Result<()> {
         let copy = State::of(&database)?;
-        self.schema.check(&copy, SAMPLE_ROWS)?;
 
         let mut writer = self.writer();
         database.install(slot, &copy.summary)?;
         self.dir.require(&self.dir.join(TABLES));
 
-        *self.current() = State::of(&database)?;
+        *self.current() = Current::of(State::of(&database)?);
         *writer = Some(Writer { database, synced: slot });
         Ok(())
     }

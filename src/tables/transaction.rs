@@ -3,14 +3,15 @@
 use core::fmt;
 use core::ops::Deref;
 use std::io;
-use std::sync::Arc;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use super::TableApp;
 use super::key::{AsKey, Key};
 use super::rows::{Change, Layer, PREFIX_BYTES, Row, TableSummary, Totals};
-use super::schema::{Schema, Table, Value};
+use super::schema::{NewRow, Schema, Table, Value};
 use super::state::State;
 use super::view::View;
 
@@ -61,10 +62,11 @@ impl Transaction {
     ///
     /// # Panics
     ///
-    /// Panics if two tables have the same name.
+    /// Panics if two tables have the same name. The transaction's methods panic on a row that
+    /// cannot be read back, and on a range whose result differs from what `Ord` gives.
     pub fn new<A: TableApp>() -> Self {
-        let schema = Schema::new(&A::tables(), A::REMOVED_FIELDS, &[]);
-        let schema = schema.unwrap_or_else(|error| panic!("{error}"));
+        let schema = Schema::of::<A>(&[]).unwrap_or_else(|error| panic!("{error}"));
+        let schema = Schema { is_under_test: true, ..schema };
         Self::on(View::new(State::default(), schema.into(), None))
     }
 
@@ -75,6 +77,9 @@ impl Transaction {
     }
 
     /// Sets the value of a key.
+    ///
+    /// If the key or the value could not be read again, the command ends here and changes nothing.
+    /// Its caller gets [`crate::Rejection::Codec`] with the reason.
     pub fn insert<K: Key, V: Value>(
         &mut self,
         table: Table<K, V>,
@@ -82,21 +87,23 @@ impl Transaction {
         value: &V,
     ) {
         let table = self.declared(table);
-        let name = table.name;
-        let (key, names) = self.or_unwind(table.encode_key(key));
-        let row = self.or_unwind(table.encode(value));
-
-        let mut added_sample = None;
-        let samples = self.state.summary.tables.get(name).map(|table| &table.sample_keys);
-        if samples.is_none_or(|keys| keys.len() < SAMPLE_KEYS_MAX && !keys.contains_key(&names)) {
-            let sample = &key[PREFIX_BYTES..];
-            self.or_unwind(table.verify_key::<K>(sample, names));
-            if sample.len() <= SAMPLE_KEY_BYTES_MAX {
-                self.summary(name).sample_keys.insert(names, sample.to_vec());
-                added_sample = Some(names);
-            }
+        if let Some(new) = self.or_refuse(table.encode_row(key, value)) {
+            self.compare_new_key(table, &new.key);
+            self.insert_row(table.name, new);
         }
-        self.write(name, key.into(), Some(row), added_sample);
+    }
+
+    fn insert_row(&mut self, table: &'static str, NewRow { key, names, row }: NewRow) {
+        let sample = &key[PREFIX_BYTES..];
+        let samples = self.state.summary.tables.get(table).map(|table| &table.sample_keys);
+        let is_sample = sample.len() <= SAMPLE_KEY_BYTES_MAX
+            && samples
+                .is_none_or(|keys| keys.len() < SAMPLE_KEYS_MAX && !keys.contains_key(&names));
+
+        if is_sample {
+            self.summary(table).sample_keys.insert(names, sample.to_vec());
+        }
+        self.write(table, key, Some(row), is_sample.then_some(names));
     }
 
     /// Removes a key, and returns its value.
@@ -124,6 +131,30 @@ impl Transaction {
             self.roll_back(start);
         } else if !is_nested {
             self.undo.clear();
+        }
+        outcome
+    }
+
+    /// Runs a command as an [`attempt`](Self::attempt). Returns the reason if it was refused.
+    pub(super) fn run_command<T, E>(
+        &mut self,
+        command: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<Result<T, E>, String> {
+        self.is_in_attempt = true;
+        let outcome = catch_unwind(AssertUnwindSafe(|| command(self)));
+        self.is_in_attempt = false;
+
+        // The command may have caught the unwinding.
+        let outcome = match (self.view.refusal.as_mut().and_then(OnceLock::take), outcome) {
+            (Some(reason), _) => Err(reason),
+            (None, Ok(outcome)) => Ok(outcome),
+            (None, Err(panic)) => resume_unwind(panic),
+        };
+
+        if matches!(outcome, Ok(Ok(_))) {
+            self.undo.clear();
+        } else {
+            self.roll_back(0);
         }
         outcome
     }

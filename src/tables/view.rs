@@ -9,18 +9,23 @@ use core::marker::PhantomData;
 use core::ops::{Bound, RangeBounds};
 use std::io::{self, ErrorKind};
 use std::panic::resume_unwind;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use serde::Serialize;
 
 use super::database::End;
 use super::key::{AsKey, Key, Prefix};
 use super::rows::Bounds;
 use super::schema::{AnyTable, Declared, Schema, Table, Value, starting_with};
 use super::state::{Scan, State};
+use crate::service::StateDir;
 
-/// Is told of a failed read or write of the disk.
-pub(super) type Reporter = Arc<dyn Fn(&io::Error) + Send + Sync>;
+/// Whoever waits for a read.
+pub(super) trait Caller: Send + Sync {
+    /// Returns whether the read should go on. It may first wait for its turn.
+    fn allows_step(&self) -> bool;
+}
 
 /// All tables as they were after one command. Later commands do not affect it.
 ///
@@ -32,10 +37,12 @@ pub struct View {
     pub(super) state: State,
     pub(super) schema: Arc<Schema>,
     pub(super) is_for_command: bool,
-    /// Lives for as long as someone waits for this read.
-    pub(super) caller: Option<Weak<()>>,
-    reporter: Option<Reporter>,
+    pub(super) caller: Option<Arc<dyn Caller>>,
+    /// Is told of failures of the disk, and of problems.
+    pub(super) dir: Option<StateDir>,
     pub(super) failure: OnceLock<io::Error>,
+    /// Why the current command cannot be stored. `None` where that is a failure like any other.
+    pub(super) refusal: Option<OnceLock<String>>,
 }
 
 impl fmt::Debug for View {
@@ -46,14 +53,15 @@ impl fmt::Debug for View {
 }
 
 impl View {
-    pub(super) fn new(state: State, schema: Arc<Schema>, reporter: Option<Reporter>) -> Self {
+    pub(super) fn new(state: State, schema: Arc<Schema>, dir: Option<StateDir>) -> Self {
         Self {
             state,
             schema,
             is_for_command: false,
             caller: None,
-            reporter,
+            dir,
             failure: OnceLock::new(),
+            refusal: None,
         }
     }
 
@@ -64,7 +72,7 @@ impl View {
         key: &(impl AsKey<K> + ?Sized),
     ) -> Option<V> {
         let table = self.declared(table);
-        let (key, _) = self.or_unwind(table.encode_key(key));
+        let (key, _) = self.or_refuse(table.encode_key(key))?;
         let row = self.or_unwind(self.state.row(&key))?;
         Some(self.or_unwind(table.decode(&row, self.is_for_command)))
     }
@@ -75,8 +83,8 @@ impl View {
         table: Table<K, V>,
         key: &(impl AsKey<K> + ?Sized),
     ) -> bool {
-        let (key, _) = self.or_unwind(self.declared(table).encode_key(key));
-        self.or_unwind(self.state.head(&key)).is_some()
+        let key = self.or_refuse(self.declared(table).encode_key(key));
+        key.is_some_and(|(key, _)| self.or_unwind(self.state.head(&key)).is_some())
     }
 
     /// Returns the number of rows, without reading any.
@@ -86,21 +94,23 @@ impl View {
 
     /// Returns the rows with keys in `range`, in order. `..` gives all of them, and a range that
     /// ends before its start gives none.
+    ///
+    /// # Panics
+    ///
+    /// In a test, it panics if `Ord` would give other rows or another order. See [`Key`].
     pub fn range<K: Key, V: Value>(
         &self,
         table: Table<K, V>,
         range: impl RangeBounds<K>,
     ) -> Rows<'_, K, V> {
         let table = self.declared(table);
-        let encode = |bound: Bound<&K>, outermost| match bound {
-            Bound::Unbounded => outermost,
-            Bound::Included(_) | Bound::Excluded(_) => {
-                bound.map(|key| Bytes::from(self.or_unwind(table.encode_key(key)).0))
-            }
-        };
+        let encode = |bound: Bound<&K>| bound.map(|key| self.encode_bound(table, key).into());
+        let range = (encode(range.start_bound()), encode(range.end_bound()));
+        self.check_range(table, &range);
 
+        let or = |bound, outermost| if bound == Bound::Unbounded { outermost } else { bound };
         let (first, last) = table.bounds();
-        self.rows(table, (encode(range.start_bound(), first), encode(range.end_bound(), last)))
+        self.rows(table, (or(range.0, first), or(range.1, last)))
     }
 
     /// Returns the rows whose keys, which are tuples, start with the elements of `prefix`, in order.
@@ -110,7 +120,13 @@ impl View {
         prefix: &(impl Prefix<K> + ?Sized),
     ) -> Rows<'_, K, V> {
         let table = self.declared(table);
-        self.rows(table, starting_with(self.or_unwind(table.encode_key(prefix)).0))
+        let bounds = starting_with(self.encode_bound(table, prefix));
+        self.check_prefix(table, &bounds);
+        self.rows(table, bounds)
+    }
+
+    fn encode_bound(&self, table: &Declared, key: &(impl Serialize + ?Sized)) -> Vec<u8> {
+        self.or_refuse(table.encode_key(key)).map_or_else(|| table.prefix.to_vec(), |(key, _)| key)
     }
 
     /// Returns the digest of these tables' rows, which is the same on all replicas.
@@ -130,7 +146,13 @@ impl View {
     }
 
     fn rows<'a, K, V>(&'a self, table: &'a Declared, bounds: Bounds) -> Rows<'a, K, V> {
-        Rows { view: self, table, scan: self.state.scan(bounds), types: PhantomData }
+        Rows {
+            view: self,
+            table,
+            scan: self.state.scan(bounds),
+            passed: [None, None],
+            types: PhantomData,
+        }
     }
 
     pub(super) fn declared<K: Key, V: Value>(&self, table: Table<K, V>) -> &Declared {
@@ -138,10 +160,24 @@ impl View {
     }
 
     pub(super) fn or_unwind<T>(&self, result: io::Result<T>) -> T {
-        if self.caller.as_ref().is_some_and(|caller| caller.strong_count() == 0) {
+        if self.caller.as_ref().is_some_and(|caller| !caller.allows_step()) {
             resume_unwind(Box::new("the read was cancelled"));
         }
         result.unwrap_or_else(|error| self.unwind(error))
+    }
+
+    /// Ends only the current command, after an error that follows from that command alone. Returns
+    /// `None` in a program that cannot unwind, where the command runs on and is undone afterwards.
+    pub(super) fn or_refuse<T>(&self, result: io::Result<T>) -> Option<T> {
+        let (Some(refusal), Err(error)) = (&self.refusal, &result) else {
+            return Some(self.or_unwind(result));
+        };
+
+        let reason = refusal.get_or_init(|| error.to_string());
+        if cfg!(panic = "unwind") {
+            resume_unwind(Box::new(reason.clone()));
+        }
+        None
     }
 
     #[cold]
@@ -150,8 +186,8 @@ impl View {
         assert!(error.kind() != ErrorKind::Unsupported, "{error}");
 
         // Before unwinding, because the program may be built to abort instead.
-        if let Some(report) = self.reporter.as_ref().filter(|_| !self.state.is_closed()) {
-            report(error);
+        if let Some(dir) = self.dir.as_ref().filter(|_| !self.state.is_closed()) {
+            dir.report(error);
         }
         resume_unwind(Box::new(error.to_string()))
     }
@@ -163,6 +199,8 @@ pub struct Rows<'a, K, V> {
     view: &'a View,
     table: &'a Declared,
     scan: Scan<'a>,
+    /// The last key from each [`End`], if the order of the keys is checked.
+    passed: [Option<Bytes>; 2],
     types: PhantomData<fn() -> (K, V)>,
 }
 
@@ -176,6 +214,12 @@ impl<K: Key, V: Value> Rows<'_, K, V> {
     fn read(&mut self, end: End) -> Option<(K, V)> {
         let view = self.view;
         let (key, row) = view.or_unwind(self.scan.next(end))?;
+        if self.table.order.is_some()
+            && let Some(previous) = self.passed[end as usize].replace(key.clone())
+        {
+            view.check_successive(self.table, &previous, &key);
+        }
+
         let key = view.or_unwind(self.table.decode_key(&key));
         Some((key, view.or_unwind(self.table.decode(&row, view.is_for_command))))
     }

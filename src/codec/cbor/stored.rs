@@ -52,6 +52,7 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(
         append(value, NESTING_MAX, &mut bytes)?;
         verify::<T>(&bytes, NESTING_MAX)?;
         rewrite::<T>(&bytes, Form::Array)
+            .filter(|marked| reader::read::<T>(&marked.bytes, NESTING_MAX).is_ok())
             .ok_or_else(|| error::<T>("encode", "it does not always serialize alike"))?
     };
 

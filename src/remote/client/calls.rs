@@ -427,7 +427,8 @@ impl Calls {
             | Err(
                 ClientError::Rejected(Rejection::Superseded)
                 | ClientError::Unknown(_)
-                | ClientError::ReplyNotKept { .. },
+                | ClientError::ReplyNotKept { .. }
+                | ClientError::PartlyApplied { .. },
             ) => return,
             Err(ClientError::Rejected(why)) => why,
         };
@@ -520,6 +521,7 @@ impl Calls {
                 Ok(_)
                 | Err(
                     ClientError::ReplyNotKept { .. }
+                    | ClientError::PartlyApplied { .. }
                     | ClientError::Unknown(Uncertainty::SessionLost),
                 ),
                 _,

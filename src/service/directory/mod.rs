@@ -60,7 +60,7 @@ const RESTORE_ORDER: &str = "restore-ordered";
 const GROWN: &str = "has-groups";
 /// Holds the reason why the replica must not start.
 const CONFLICT: &str = "conflict";
-const LOG: &str = "data";
+pub(crate) const LOG: &str = "data";
 const ADAPTER_RECORD: &str = "storage.json";
 const ADAPTER_DIR: &str = "storage";
 const VERSION: u32 = 1;

@@ -34,6 +34,7 @@ use crate::host::{GroupBuilder, Host, HostError};
 use crate::machine::StateMachine;
 use crate::machine::files::StateFiles;
 use crate::node::{Node, NodeIdentity};
+use crate::problem::Problem;
 use crate::service::directory::{REPLICA, create_durably, write_atomically};
 use crate::settings::Settings;
 use crate::shared::{Closing, Shared};
@@ -75,6 +76,8 @@ struct Status {
     failure: Option<StopReason>,
     required: BTreeSet<Arc<Path>>,
     in_use: Option<InUse>,
+    /// What the state machine has reported before its node was known.
+    problems: Vec<Problem>,
 }
 
 impl Deref for StateDir {
@@ -94,6 +97,17 @@ impl AsRef<Path> for StateDir {
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound)
         || error.raw_os_error() == Some(EIO)
+}
+
+/// Returns whether release 0.1.4 recorded this damage when it failed on a long key of a table. Its
+/// subtraction overflowed before the commit, so the files are intact. Later releases word a panic
+/// differently.
+fn is_long_key_fault(cause: &str) -> bool {
+    let Some((_, panic)) = cause.split_once("redb panicked: ") else { return false };
+    let index = panic.strip_prefix("range end index ").and_then(|rest| rest.split(' ').next());
+    let has_wrapped =
+        index.and_then(|index| index.parse().ok()).is_some_and(|index: u64| index > u64::MAX / 2);
+    has_wrapped || panic.starts_with("attempt to subtract with overflow")
 }
 
 impl StateDir {
@@ -143,6 +157,22 @@ impl StateDir {
         self.status().required.remove(file);
     }
 
+    /// Shows a problem in the node's health.
+    #[cfg(feature = "tables")]
+    pub(crate) fn report_problem(&self, problem: Problem) {
+        let mut status = self.status();
+        match status.node.upgrade() {
+            Some(node) => node.problems.report(problem),
+            None if self.is_managed() => status.problems.push(problem),
+            None => tracing::warn!(problem = problem.name, "{problem}"),
+        }
+    }
+
+    /// Returns whether the library runs a replica on this directory.
+    pub(crate) fn is_managed(&self) -> bool {
+        self.0.owner.is_some()
+    }
+
     /// Reports a required file that is missing. Blocks on the disk.
     fn check_required(&self) {
         let is_missing = |file: &Path| fs::exists(file).is_ok_and(|exists| !exists);
@@ -172,7 +202,7 @@ impl StateDir {
     }
 
     fn fail(&self, cause: &dyn fmt::Display, is_damaged: bool) {
-        if self.0.owner.is_none() {
+        if !self.is_managed() {
             return tracing::error!(error = %cause, "cannot use the files in {}", self.display());
         }
 
@@ -351,6 +381,7 @@ impl StateDir {
         if let Some(failure) = status.failure.clone() {
             node.fail(failure);
         }
+        status.problems.drain(..).for_each(|problem| node.problems.report(problem));
 
         let dir = self.clone();
         let mut stopped = node.stopped.subscribe();
@@ -401,6 +432,11 @@ impl StateDir {
         create_durably(self)?;
         mark_as_managed(self)?;
         delete(&self.join(STAND_INS));
+        if read(DAMAGED)?.is_some_and(|cause| is_long_key_fault(&cause)) {
+            tracing::info!("the tables in {} were wrongly marked as damaged", self.display());
+            fs::remove_file(self.join(DAMAGED))?;
+            fs::sync_dir(self)?;
+        }
         if let Some(cause) = read(DAMAGED)? {
             return invalid(format!(
                 "they were reported as damaged ({:?}); if that was wrong, delete the file {DAMAGED} \

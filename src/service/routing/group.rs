@@ -4,13 +4,13 @@ use core::fmt;
 use core::time::Duration;
 use std::sync::Arc;
 
-use futures::TryFutureExt as _;
+use futures::FutureExt as _;
 use futures::future::Either;
 use paxos_core::ids::{GroupId, ReplicaId, SessionId};
 
 use super::target::{Hosted, Pinned, Target};
 use super::{GroupType, MAIN_GROUP, Routing};
-use crate::error::ClientError;
+use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
 use crate::node::Node;
 use crate::remote::client::session::random_id;
@@ -112,7 +112,7 @@ impl<T: GroupType> Group<T> {
         // Each `async fn` around the target's future would hold another copy of the command.
         self.target
             .execute(Delivery::ExactlyOnce, command)
-            .map_ok(|applied| T::response(applied.reply))
+            .map(|applied| Ok(Self::response(applied?)?.reply))
     }
 
     /// Like [`Group::execute`], but also returns the command's slot.
@@ -129,7 +129,7 @@ impl<T: GroupType> Group<T> {
         delivery: Delivery,
         command: T::Request,
     ) -> impl Future<Output = Result<Applied<T::Response>, ClientError>> + Send {
-        self.target.execute(delivery, command).map_ok(Self::response)
+        self.target.execute(delivery, command).map(|applied| Self::response(applied?))
     }
 
     /// Applies several commands in order, with no other command between them, for about the cost of
@@ -137,12 +137,12 @@ impl<T: GroupType> Group<T> {
     ///
     /// # Errors
     ///
-    /// As [`Group::execute`], for all commands together.
+    /// As [`Group::execute`], for all commands together, or [`ClientError::PartlyApplied`].
     pub async fn execute_all(
         &self,
         commands: Vec<T::Request>,
     ) -> Result<Vec<T::Response>, ClientError> {
-        Ok(self.target.execute_all(commands).await?.reply.into_iter().map(T::response).collect())
+        Self::responses(self.target.execute_all(commands).await?.reply)
     }
 
     /// Opens a session of this group that lasts until it is closed or idle for `ttl`.
@@ -178,7 +178,7 @@ impl<T: GroupType> Group<T> {
             Either::Left(local) => local.execute_in_session(request, command).await,
             Either::Right(routed) => routed.execute_in_session(request, command).await,
         };
-        applied.map(Self::response)
+        Self::response(applied?)
     }
 
     /// Closes a session, which frees its records.
@@ -236,7 +236,29 @@ impl<T: GroupType> Group<T> {
         self.target.replica().map(|replica| Arc::clone(&replica.node))
     }
 
-    fn response(applied: Applied<<T::Machine as StateMachine>::Reply>) -> Applied<T::Response> {
-        Applied { slot: applied.slot, reply: T::response(applied.reply) }
+    fn response(
+        applied: Applied<<T::Machine as StateMachine>::Reply>,
+    ) -> Result<Applied<T::Response>, ClientError> {
+        let refused = |reason| ClientError::Rejected(Rejection::Codec(reason));
+        Ok(Applied { slot: applied.slot, reply: T::response(applied.reply).map_err(refused)? })
+    }
+
+    pub(super) fn responses(
+        replies: Vec<<T::Machine as StateMachine>::Reply>,
+    ) -> Result<Vec<T::Response>, ClientError> {
+        let mut responses = Vec::with_capacity(replies.len());
+        let mut refused = Vec::new();
+        for (position, reply) in replies.into_iter().enumerate() {
+            match T::response(reply) {
+                Ok(response) => responses.push(response),
+                Err(reason) => refused.push((position, reason)),
+            }
+        }
+
+        if refused.is_empty() {
+            Ok(responses)
+        } else {
+            Err(ClientError::PartlyApplied { refused: refused.into() })
+        }
     }
 }

@@ -61,7 +61,10 @@ impl Route for Router {
                 }
                 Err(ClientError::Rejected(rejection)) => rejection.is_unavailable(),
                 Err(ClientError::Unknown(_)) => true,
-                Ok(_) | Err(ClientError::ReplyNotKept { .. }) => false,
+                Ok(_)
+                | Err(ClientError::ReplyNotKept { .. } | ClientError::PartlyApplied { .. }) => {
+                    false
+                }
             };
 
             let next = if has_failed {

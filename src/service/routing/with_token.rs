@@ -60,7 +60,7 @@ impl<T: GroupType> Group<T> {
         commands: Vec<T::Request>,
     ) -> Result<Vec<T::Response>, ClientError> {
         let replies = self.record_write(token, self.target.execute_all(commands)).await?;
-        Ok(replies.into_iter().map(T::response).collect())
+        Self::responses(replies)
     }
 
     /// Like [`Group::execute_in_session`], and adds the command to `token`.

@@ -7,13 +7,17 @@
 
 #![expect(clippy::big_endian_bytes, reason = "only big-endian numbers sort as their bytes do")]
 
+mod amount;
 mod reader;
+mod timestamp;
 mod writer;
 
 use serde::de::value::Error;
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::amount::{Amount, ParseAmountError};
 pub(super) use self::reader::decode;
+pub use self::timestamp::Timestamp;
 pub(super) use self::writer::append;
 
 const END: u8 = 0;
@@ -37,7 +41,9 @@ const SIGN: u64 = 1 << 63;
 /// struct or enum. It must not hold a map, or use `flatten`, `tag` or `skip_serializing_if`.
 ///
 /// Rows are in the order that `#[derive(Ord)]` gives to what the key serializes. Any other `Ord`,
-/// such as that of `Reverse` or of a decimal that serializes as text, is not used.
+/// such as that of `Reverse`, or of a time or a decimal that serializes as text, is not used: take
+/// a [`Timestamp`] or an [`Amount`] instead. A range over keys that sort otherwise than their `Ord`
+/// panics in a test, and raises the warning `key_order` on a running node.
 pub trait Key: Ord + Serialize + DeserializeOwned + 'static {}
 
 impl<K: Ord + Serialize + DeserializeOwned + 'static> Key for K {}

@@ -15,6 +15,7 @@ use paxos::{
     SessionRequest, StateDir, StateMachine, TestCluster,
 };
 use paxos_env::fs::{self, File};
+use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use testkit::{PATIENCE, eventually, until_within};
 use tokio::sync::oneshot;
@@ -24,36 +25,55 @@ use super::map::{FILE, apply};
 use crate::support::nodes::Words;
 use crate::support::simulation::{Scratch, simulate};
 
-const COUNTS: Table<String, Count> = Table::new("counts");
+pub(super) const COUNTS: Table<String, Count> = Table::new("counts");
+/// Its keys are stored as text.
+pub(super) const PRICES: Table<Decimal, ()> = Table::new("prices");
+const LOGINS: Table<Option<Login>, Option<Login>> = Table::new("logins");
 
 #[derive(Deserialize, Serialize)]
-struct Count {
+pub(super) struct Count {
     times: u64,
 }
 
+/// It cannot read what it writes.
+#[derive(Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+struct Login {
+    #[serde(skip_serializing)]
+    password: String,
+}
+
 /// Counts words, and refuses the empty one.
-struct Tally;
+pub(super) struct Tally;
 
 #[derive(Deserialize, Serialize)]
-enum Command {
+pub(super) enum Command {
     Say(String),
+    Price(Decimal),
+    HideKey,
+    HideValue,
 }
 
 impl TableApp for Tally {
     type Command = Command;
     type Reply = u64;
     type Error = String;
-    const TABLES: &[&dyn AnyTable] = &[&COUNTS];
+    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &PRICES, &LOGINS];
     const CACHE_BYTES: usize = 64 << 10;
 
-    fn apply(
-        tx: &mut Transaction,
-        _: &Context,
-        Command::Say(word): Command,
-    ) -> Result<u64, String> {
-        let times = Times(word.clone()).answer(tx) + 1;
-        tx.insert(COUNTS, &word, &Count { times });
-        if word.is_empty() { Err("no word".into()) } else { Ok(times) }
+    fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<u64, String> {
+        let (key, value) = match command {
+            Command::Say(word) => return count(tx, &word),
+            Command::Price(price) => {
+                tx.insert(PRICES, &price, &());
+                return Ok(0);
+            }
+            Command::HideKey => (Some(Login::default()), None),
+            Command::HideValue => (None, Some(Login::default())),
+        };
+
+        let times = count(tx, "hidden");
+        tx.insert(LOGINS, &key, &value);
+        times
     }
 
     #[expect(clippy::iter_over_hash_type, reason = "the order of insertions does not matter")]
@@ -63,6 +83,12 @@ impl TableApp for Tally {
         }
         Ok(())
     }
+}
+
+fn count(tx: &mut Transaction, word: &str) -> Result<u64, String> {
+    let times = Times(word.to_owned()).answer(tx) + 1;
+    tx.insert(COUNTS, word, &Count { times });
+    if word.is_empty() { Err("no word".into()) } else { Ok(times) }
 }
 
 #[derive(Deserialize, Serialize)]
@@ -123,13 +149,13 @@ impl TableApp for NextTally {
     }
 }
 
-type TallyNode = AppNode<Tables<Tally>>;
+pub(super) type TallyNode = AppNode<Tables<Tally>>;
 
-fn say(word: &str) -> Command {
+pub(super) fn say(word: &str) -> Command {
     Command::Say(word.to_owned())
 }
 
-fn cluster() -> TestCluster {
+pub(super) fn cluster() -> TestCluster {
     let mut cluster = TestCluster::new(3).unwrap();
     cluster.settings_mut().node.digest_slots = 4;
     cluster.settings_mut().scrub_interval = Some(Duration::from_secs(2));
@@ -143,17 +169,20 @@ async fn say_many(node: &TallyNode) {
     }
 }
 
-async fn times(node: &TallyNode, word: &'static str) -> u64 {
-    eventually("a read", async || node.read(|view| Times(word.to_owned()).answer(view)).await.ok())
-        .await
+pub(super) async fn times(node: &TallyNode, word: &str) -> u64 {
+    let read = async || {
+        let query = Times(word.to_owned());
+        node.read(|view| query.answer(view)).await.ok()
+    };
+    eventually("a read", read).await
 }
 
-fn state_dir(cluster: &TestCluster, index: usize) -> PathBuf {
+pub(super) fn state_dir(cluster: &TestCluster, index: usize) -> PathBuf {
     let only_child = |dir| fs::read_dir(dir).unwrap().next().unwrap().unwrap().path();
     only_child(only_child(cluster.dir(index).join("replica/state")))
 }
 
-async fn wipe(cluster: &TestCluster, index: usize) {
+pub(super) async fn wipe(cluster: &TestCluster, index: usize) {
     cluster.stop(index).await;
     fs::remove_dir_all(cluster.dir(index)).unwrap();
 }
@@ -172,7 +201,7 @@ async fn restore(cluster: &TestCluster, node: &Node<impl StateMachine>) {
 }
 
 #[track_caller]
-fn assert_mentions(error: &impl ToString, expected: &str) {
+pub(super) fn assert_mentions(error: &impl ToString, expected: &str) {
     assert!(error.to_string().contains(expected), "{}", error.to_string());
 }
 

@@ -1,12 +1,17 @@
 //! The order of keys, and ranges of them.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::net::IpAddr;
-use std::time::{Duration, UNIX_EPOCH};
+use std::ops::{Bound, RangeBounds as _};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use paxos::tables::{Key, Table, Transaction};
+use paxos::tables::{Amount, Key, Table, Timestamp, Transaction};
+use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
+use testkit::Rng;
 
 use super::map::{Map, rows};
 
@@ -58,6 +63,133 @@ fn keys_sort_as_their_derived_order_does() {
         Owner::User(Id(-300)),
         Owner::Nobody,
     ]);
+}
+
+/// Has every kind of value that a key may hold.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+enum Tree {
+    Leaf,
+    Signed(i128),
+    Unsigned(u128),
+    Text(String, char),
+    Bytes(bytes::Bytes),
+    Optional(Option<Box<Tree>>),
+    List(Vec<Tree>),
+    Struct { flag: bool, unit: (), rest: Box<Tree> },
+}
+
+/// Is within two of a power of two, where the length of an encoding may change.
+fn number(rng: &mut Rng) -> u128 {
+    (1_u128 << rng.below(128)).wrapping_add(rng.below(5).into()).wrapping_sub(2)
+}
+
+fn tree(rng: &mut Rng, depth: u64) -> Tree {
+    let letter = |rng: &mut Rng| rng.pick(&['\0', '\u{1}', 'a', '\u{ff}', '\u{10ffff}']);
+    match rng.below(if depth == 0 { 5 } else { 9 }) {
+        0 => Tree::Leaf,
+        1 => Tree::Signed(number(rng).cast_signed().wrapping_mul(rng.pick(&[1, -1]))),
+        2 => Tree::Unsigned(number(rng)),
+        3 => Tree::Text((0..rng.below(4)).map(|_| letter(rng)).collect(), letter(rng)),
+        4 => Tree::Bytes((0..rng.below(4)).map(|_| rng.pick(&[0, 1, 0xfe, 0xff])).collect()),
+        5 => Tree::Optional(rng.permille(700).then(|| tree(rng, depth - 1).into())),
+        6 => Tree::Struct { flag: rng.permille(500), unit: (), rest: tree(rng, depth - 1).into() },
+        _ => Tree::List((0..rng.below(4)).map(|_| tree(rng, depth - 1)).collect()),
+    }
+}
+
+fn bound<K>(rng: &mut Rng, key: K) -> Bound<K> {
+    match rng.below(5) {
+        0 => Bound::Unbounded,
+        1 | 2 => Bound::Included(key),
+        _ => Bound::Excluded(key),
+    }
+}
+
+/// Returns whether a random range of `count` random keys was refused. If not, it was right.
+fn is_range_refused<K: Key + Send + Clone + Debug>(
+    rng: &mut Rng,
+    count: u64,
+    mut draw: impl FnMut(&mut Rng) -> K,
+) -> bool {
+    let keys: BTreeSet<_> = (0..count).map(|_| draw(rng)).collect();
+    let keys = Vec::from_iter(keys);
+    let [start, end] = [draw(rng), draw(rng)].map(|key| bound(rng, key));
+    let range = (start, end);
+
+    let tx = holding(&keys);
+    let read = || tx.range(rows::<K, ()>(), range.clone()).map(|(key, ())| key).collect::<Vec<_>>();
+    let Ok(found) = catch_unwind(AssertUnwindSafe(read)) else { return true };
+
+    let expected: Vec<_> = keys.into_iter().filter(|key| range.contains(key)).collect();
+    assert_eq!(found, expected, "{range:?}");
+    false
+}
+
+#[test]
+fn random_keys_and_their_ranges_match_their_order() {
+    let mut rng = Rng::new(1, 1);
+    assert_sorts((0..3000).map(|_| tree(&mut rng, 3)));
+    for _ in 0..100 {
+        assert!(!is_range_refused(&mut rng, 20, |rng| tree(rng, 2)));
+    }
+}
+
+fn decimal(rng: &mut Rng) -> Decimal {
+    let magnitude = (number(rng) >> rng.pick(&[33, 100, 120])).cast_signed();
+    Decimal::from_i128_with_scale(magnitude * rng.pick(&[1, -1]), rng.below(29) as u32)
+}
+
+#[test]
+fn range_of_keys_with_another_order_is_right_or_fails_the_test() {
+    let mut rng = Rng::new(1, 2);
+    let mut refused = [0, 0];
+    for _ in 0..200 {
+        let count = rng.below(6);
+        let price = |rng: &mut Rng| Decimal::from(rng.below(120));
+        refused[0] += u64::from(is_range_refused(&mut rng, count, price));
+        refused[1] += u64::from(is_range_refused(&mut rng, count, |rng| Reverse(rng.below(9))));
+    }
+    assert!(refused.iter().all(|count| (20..180).contains(count)), "{refused:?}");
+}
+
+#[test]
+#[should_panic(expected = "ranges of the tables [\"rows\"] can miss rows")]
+fn first_row_of_a_prefix_in_another_order_fails_the_test() {
+    let tx = holding(&[(1_u8, Reverse(1_u8)), (1, Reverse(2))]);
+    tx.prefix(rows::<(u8, Reverse<u8>), ()>(), &1).next();
+}
+
+#[test]
+fn amounts_and_timestamps_sort_and_convert_as_their_sources_do() {
+    let mut rng = Rng::new(1, 3);
+    let mut decimals: Vec<_> = (0..1000).map(|_| decimal(&mut rng)).collect();
+    decimals.sort();
+    decimals.dedup();
+    let amount = |decimal: &Decimal| Amount::new(decimal.mantissa(), decimal.scale()).unwrap();
+    let amounts: Vec<_> = decimals.iter().map(amount).collect();
+
+    assert!(amounts.is_sorted_by(|a, b| a < b));
+    for (decimal, amount) in decimals.iter().zip(&amounts) {
+        assert_eq!(amount.to_string(), decimal.normalize().to_string());
+        assert_eq!(decimal.to_string().parse(), Ok(*amount));
+    }
+    for extreme in [Amount::MIN, Amount::MAX] {
+        assert_eq!(extreme.to_string().parse(), Ok(extreme));
+    }
+    for text in ["", "-", "1.", ".5", "--1", "1.+5", "1e3", &"9".repeat(39)] {
+        text.parse::<Amount>().unwrap_err();
+    }
+    assert_sorts(amounts.into_iter().chain([Amount::MIN, Amount::MAX]));
+
+    let time = |_| {
+        let offset = Duration::from_nanos(rng.next_u64() >> rng.below(64));
+        if rng.permille(500) { UNIX_EPOCH + offset } else { UNIX_EPOCH - offset }
+    };
+    let times: BTreeSet<_> = (0..1000).map(time).collect();
+    let timestamps: Vec<_> = times.iter().copied().map(Timestamp::new).collect();
+    assert!(timestamps.is_sorted_by(|a, b| a < b));
+    assert!(timestamps.iter().copied().map(SystemTime::from).eq(times));
+    assert_sorts(timestamps.into_iter().chain([Timestamp::MIN, Timestamp::MAX]));
 }
 
 #[test]

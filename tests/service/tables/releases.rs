@@ -148,15 +148,12 @@ async fn old_release_drops_only_defaults_and_listed_fields() {
     };
     store::<u64, New>(&dir, (0..20).map(|key| (key, account(&changes(key))))).await;
 
-    let mut old = open::<u64, Old>(&dir).unwrap();
-    assert_eq!(old.view().get(rows::<u64, Old>(), &10).unwrap().balance, 5);
-    apply(&mut old, vec![(0..10).map(Step::Remove).collect()]).await;
-    let applying = AssertUnwindSafe(apply(&mut old, vec![vec![Step::Remove(10)]]));
-    let panic = applying.catch_unwind().await.unwrap_err();
-    assert!(panic.downcast_ref::<String>().unwrap().contains("note"));
-
-    drop(old);
     assert_refused::<u64, Old>(&dir, "that this release would drop");
+
+    apply(&mut open::<u64, New>(&dir).unwrap(), vec![vec![Step::Remove(10)]]).await;
+    let mut old = open::<u64, Old>(&dir).unwrap();
+    assert_eq!(old.view().get(rows::<u64, Old>(), &11).unwrap().balance, 5);
+    apply(&mut old, vec![(0..10).map(Step::Remove).collect()]).await;
 
     let listed = tempdir().unwrap();
     store(&listed, [(1_u64, json!({"limit": 1, "retired": 2}))]).await;
@@ -165,6 +162,30 @@ async fn old_release_drops_only_defaults_and_listed_fields() {
     // An empty value is data where the default is another.
     store(&listed, [(1_u64, NewCard { old: OldCard { limit: 1 }, is_active: false })]).await;
     assert_refused::<u64, OldCard>(&listed, "would change a stored row");
+}
+
+#[tokio::test]
+async fn command_stops_at_a_row_of_an_unchecked_table_that_it_would_change() {
+    struct Exempt;
+
+    impl TableApp for Exempt {
+        type Command = ();
+        type Reply = ();
+        type Error = ();
+        const TABLES: &[&dyn AnyTable] = &[&rows::<u64, Old>()];
+        const REMOVED_FIELDS: &[&str] = &["rows"];
+
+        fn apply(tx: &mut Transaction, _: &Context, (): ()) -> Result<(), ()> {
+            tx.remove(rows::<u64, Old>(), &1).map(drop).ok_or(())
+        }
+    }
+
+    let dir = tempdir().unwrap();
+    store::<u64, New>(&dir, [(1, account(&json!({"note": "n"})))]).await;
+    let mut tables = Tables::<Exempt>::open(&StateDir::unmanaged(dir.path())).unwrap();
+
+    let panic = AssertUnwindSafe(apply(&mut tables, vec![()])).catch_unwind().await.unwrap_err();
+    assert!(panic.downcast_ref::<String>().unwrap().contains("note"));
 }
 
 #[tokio::test]

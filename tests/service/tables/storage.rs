@@ -1,4 +1,4 @@
-//! The tables and their file: rollback, views, images, space and damage.
+//! The tables and their file: syncs, images, space and damage.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,15 +9,13 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use paxos::tables::{Table, Tables, View};
+use paxos::tables::{Table, Tables};
 use paxos::{Slot, SnapshotStream, StateMachine as _};
 use tempfile::tempdir;
-use testkit::Rng;
 
 use super::map::{self, FILE, Map, Step, apply, rows, store};
 
 const ROWS: Table<u64, Bytes> = rows();
-const KEYS: u64 = 150;
 const PAGE_BYTES: usize = 4096;
 
 type Blobs = Tables<Map<u64, Bytes>>;
@@ -47,74 +45,6 @@ async fn image(tables: &Blobs) -> Vec<u8> {
 fn in_chunks(image: &[u8]) -> SnapshotStream {
     let chunks: Vec<_> = image.chunks(7001).map(Bytes::copy_from_slice).collect();
     stream::iter(chunks).map(Ok).boxed()
-}
-
-/// One command in four fails after its writes.
-fn random_command(rng: &mut Rng, model: &mut Model) -> Vec<Step<u64, Bytes>> {
-    let mut changed = model.clone();
-    let mut steps = Vec::new();
-    for _ in 0..4 {
-        let key = rng.below(KEYS);
-        if rng.permille(300) {
-            changed.remove(&key);
-            steps.push(Step::Remove(key));
-        } else {
-            let limit = if rng.permille(20) { 150_000 } else { rng.pick(&[4, 200, 200, 9000]) };
-            changed.insert(key, blob(rng.below(1000), rng.below(limit)));
-            steps.push(Step::Insert(key, changed[&key].clone()));
-        }
-    }
-
-    if rng.permille(250) {
-        steps.push(Step::Fail);
-    } else {
-        *model = changed;
-    }
-    steps
-}
-
-fn assert_matches(view: &View, model: &Model, rng: &mut Rng) {
-    let start = rng.below(KEYS);
-    assert_eq!(view.len(ROWS), model.len() as u64);
-    assert_eq!(view.get(ROWS, &start).as_ref(), model.get(&start));
-    assert_eq!(view.contains(ROWS, &start), model.contains_key(&start));
-
-    let range = start..=(start + rng.below(40)).saturating_sub(4);
-    let mut expected = model.clone().into_iter().filter(|(key, _)| range.contains(key));
-    let mut found = view.range(ROWS, range.clone());
-    for _ in 0..40 {
-        if rng.permille(500) {
-            assert_eq!(found.next(), expected.next());
-        } else {
-            assert_eq!(found.next_back(), expected.next_back());
-        }
-    }
-}
-
-#[tokio::test]
-async fn tables_and_their_old_views_match_a_map_and_the_digest_depends_only_on_the_rows() {
-    let dir = tempdir().unwrap();
-    let mut rng = Rng::new(1, 1);
-    let mut model = Model::new();
-    for _ in 0..3 {
-        let mut tables = open(&dir).unwrap();
-        let mut views = Vec::new();
-        for _ in 0..30 {
-            apply(&mut tables, (0..3).map(|_| random_command(&mut rng, &mut model)).collect())
-                .await;
-            assert_matches(&tables.view(), &model, &mut rng);
-            views.extend(rng.permille(500).then(|| (tables.view(), model.clone())));
-        }
-        for (view, model) in &views {
-            assert_matches(view, model, &mut rng);
-        }
-    }
-
-    let other = tempdir().unwrap();
-    store(&other, model.clone()).await;
-    let tables = open(&dir).unwrap();
-    assert_eq!(contents(&tables), model);
-    assert_eq!(tables.digest(), open(&other).unwrap().digest());
 }
 
 #[tokio::test]

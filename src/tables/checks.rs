@@ -1,0 +1,117 @@
+//! The checks at startup that a release reads the stored rows as they were meant.
+//!
+//! A command on a row that it cannot read would stop every replica, and a renamed table is empty, so
+//! a node that dropped the old name would give wrong answers.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+use paxos_env::fs;
+use paxos_storage::atomic::{Access, Fsync, write_atomically};
+
+use super::database::{Database, End};
+use super::rows::Fingerprints;
+use super::schema::{Declared, Schema, unsupported};
+use super::state::State;
+use crate::backup::state_files::{DROPPED_FIELDS, TABLE_NAMES};
+use crate::service::StateDir;
+
+/// The number of rows at the ends of a table that every start reads.
+const SAMPLE_ROWS: u64 = 16;
+/// A check of more rows than this is logged, because it delays the start.
+const SILENT_ROWS_MAX: u64 = 10_000;
+
+/// Checks the tables, and records what this release declares.
+pub(super) fn check_at_startup(
+    dir: &StateDir,
+    schema: &Schema,
+    database: &mut Database,
+) -> io::Result<()> {
+    let dropped = Record::read(dir.join(DROPPED_FIELDS))?;
+    let declared = Record::read(dir.join(TABLE_NAMES))?;
+
+    let state = State::of(database)?;
+    check_rows(schema, &state, database.fingerprints())?;
+
+    let names = schema.table_names();
+    let earlier: Vec<_> = declared.text.lines().collect();
+    check_not_renamed(&earlier, &names, &state)?;
+
+    // Only release 0.1.4 reads the dropped fields, after a rollback.
+    dropped.update(&schema.droppable.join("\n"))?;
+    declared.update(&names.join("\n"))?;
+    drop(state);
+    database.set_fingerprints(schema.fingerprints())
+}
+
+/// Reads all rows of each table whose types are not those that were `checked`, and a few of the
+/// others.
+pub(super) fn check_rows(schema: &Schema, state: &State, checked: &Fingerprints) -> io::Result<()> {
+    for table in schema.check_summary(&state.summary)? {
+        let is_unchanged =
+            table.fingerprint.is_some_and(|own| checked.get(table.name) == Some(&own));
+        let rows = state.summary.totals_of(table.name).rows;
+        let rows = if is_unchanged { rows.min(SAMPLE_ROWS) } else { rows };
+        if rows > SILENT_ROWS_MAX {
+            tracing::info!(table = table.name, rows, "checking that this release reads every row");
+        }
+        check_table(table, state, rows)?;
+    }
+    Ok(())
+}
+
+/// Reads that many rows, half from each end.
+fn check_table(table: &Declared, state: &State, rows: u64) -> io::Result<()> {
+    let mut scan = state.scan(table.bounds());
+    for index in 0..rows {
+        let end = if index < rows / 2 { End::Front } else { End::Back };
+        let Some((key, row)) = scan.next(end)? else { break };
+        table.check_row(&key, &row)?;
+    }
+    Ok(())
+}
+
+/// Refuses a start that both gives up a table with rows and adds an empty one.
+fn check_not_renamed(earlier: &[&str], names: &[&str], state: &State) -> io::Result<()> {
+    let has_rows = |name: &str| state.summary.tables.contains_key(name);
+    let removed = earlier.iter().copied().find(|name| !names.contains(name) && has_rows(name));
+    let added = names.iter().copied().find(|name| !earlier.contains(name) && !has_rows(name));
+    let Some((removed, added)) = removed.zip(added) else { return Ok(()) };
+
+    Err(unsupported(format!(
+        "this release drops the table {removed:?}, which has rows, and adds the empty table \
+         {added:?}; if it was renamed, restore its name, because the rows do not move; otherwise \
+         keep {removed:?} in `TableApp::TABLES`, and drop it in a later release"
+    )))
+}
+
+/// A file with one name per line. A missing one is empty.
+struct Record {
+    path: PathBuf,
+    text: String,
+}
+
+impl Record {
+    fn read(path: PathBuf) -> io::Result<Self> {
+        let text = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            read => String::from_utf8_lossy(&read?).into_owned(),
+        };
+        Ok(Self { path, text })
+    }
+
+    fn update(self, text: &str) -> io::Result<()> {
+        if text == self.text {
+            return Ok(());
+        }
+
+        let temporary = self.path.with_extension("tmp");
+        write_atomically(
+            &self.path,
+            &temporary,
+            &[text.as_bytes()],
+            Access::Mode(0o600),
+            Fsync::FileAndDirectory,
+        )
+    }
+}

@@ -1,4 +1,5 @@
-//! Replays the fuzz corpora without a fuzzer, on any toolchain.
+//! Replays the fuzz corpora without a fuzzer, on any toolchain, and tests the CBOR codec on generated
+//! values.
 //!
 //! To pin a fuzzer finding, add its input to fuzz/corpus under a descriptive name. To run a subset,
 //! use `CORPUS=<target>/<file> cargo test --test corpora`; a prefix also works.
@@ -16,5 +17,6 @@ pub mod kafka;
 #[path = "../../examples/topics/src/records/mod.rs"]
 pub mod records;
 
+mod cbor;
 mod replay;
 mod seeds;

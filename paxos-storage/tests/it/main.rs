@@ -32,6 +32,7 @@ mod same_round;
 mod scripts;
 mod shallow;
 mod simulated;
+mod sizes;
 mod snapshot_crashes;
 mod snapshot_damage;
 mod snapshot_faults;

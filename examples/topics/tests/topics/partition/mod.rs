@@ -6,6 +6,7 @@ mod reads;
 mod recovery;
 mod repair;
 mod retention;
+mod sizes;
 
 use std::path::PathBuf;
 use std::{fs, io};

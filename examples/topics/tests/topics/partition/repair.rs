@@ -17,18 +17,18 @@ async fn filled(batches: i32) -> Fixture {
     fixture
 }
 
-fn contents(fixture: &Fixture) -> Vec<Vec<u8>> {
+pub(super) fn contents(fixture: &Fixture) -> Vec<Vec<u8>> {
     fixture.files().iter().map(|name| fs::read(fixture.path(name)).unwrap()).collect()
 }
 
-fn alter(fixture: &Fixture, name: &str, change: impl Fn(&mut Vec<u8>)) {
+pub(super) fn alter(fixture: &Fixture, name: &str, change: impl Fn(&mut Vec<u8>)) {
     let mut bytes = fs::read(fixture.path(name)).unwrap();
     change(&mut bytes);
     fs::write(fixture.path(name), bytes).unwrap();
 }
 
 /// Makes a pass, and returns the number of damaged files.
-fn scrub(files: &dyn StateFiles) -> usize {
+pub(super) fn scrub(files: &dyn StateFiles) -> usize {
     let mut next = Some(Vec::new());
     while let Some(cursor) = next {
         next = files.scrub(&cursor).unwrap().next;
@@ -37,10 +37,10 @@ fn scrub(files: &dyn StateFiles) -> usize {
 }
 
 /// Returns whether these answers repair all known damage.
-fn repair(files: &dyn StateFiles, answer: impl Fn(&[u8]) -> Bytes) -> bool {
+pub(super) fn repair(files: &dyn StateFiles, answer: impl Fn(&[u8]) -> Bytes) -> bool {
     for part in files.damaged() {
         let mut reply = Bytes::new();
-        for _ in 0..10 {
+        for _ in 0..20 {
             let step = files.repair(part.id, &reply).unwrap();
             reply =
                 if let RepairStep::Fetch(request) = step { answer(&request) } else { Bytes::new() };
@@ -113,12 +113,12 @@ async fn replica_that_starts_without_its_segments_appends_before_their_repair() 
     assert_eq!(contents(&fixture), contents(&peer));
 }
 
-async fn image_for(source: &Fixture, target: &Fixture) -> Vec<u8> {
+pub(super) async fn image_for(source: &Fixture, target: &Fixture) -> Vec<u8> {
     let holdings = target.partition.holdings().await;
     collect(source.partition.snapshot_for(holdings).await.unwrap()).await.unwrap()
 }
 
-async fn overwrite(target: &mut Fixture, image: &[u8]) -> Result<(), SnapshotError> {
+pub(super) async fn overwrite(target: &mut Fixture, image: &[u8]) -> Result<(), SnapshotError> {
     let chunks = stream::iter([Ok(Bytes::copy_from_slice(image))]);
     target.partition.restore_in_place(Slot::new(9), chunks.boxed()).await
 }

@@ -151,3 +151,16 @@ fn keep(data: &Path, name: &str, initial: &str) -> Result<String, String> {
     create().map_err(|error| format!("cannot create {}: {error}", file.display()))?;
     Ok(initial.to_owned())
 }
+
+/// Returns two lines of a hint, which build `paxosctl` and show the status of the nodes in `dir`.
+///
+/// They name the server's `package` and profile, so cargo reuses the library that it has built.
+pub fn status_hint(package: &str, dir: &Path) -> String {
+    let (flag, profile) =
+        if cfg!(debug_assertions) { ("", "debug") } else { (" --release", "release") };
+    format!(
+        "cargo build{flag} -p {package} -p multi-paxos --bin paxosctl\n  \
+         target/{profile}/paxosctl status {}",
+        dir.display()
+    )
+}

@@ -152,9 +152,9 @@ fn banner(replicas: &[Replica], homes: &[PathBuf]) {
              etcdctl --endpoints {last} watch --prefix '' --rev 1\n  \
              etcdctl --endpoints {all} lock my-lock sleep 10\n  \
              etcdctl --endpoints {all} endpoint status -w table\n  \
-             paxosctl status {}\n\
+             {}\n\
              Ctrl-C stops the cluster. Its data is kept for the next start.",
-            home.display()
+            server_kit::demo::status_hint("consistent-core", home)
         ));
     }
 }

@@ -287,11 +287,11 @@ fn banner(replicas: &[Replica], bound: usize) {
              redis-cli -p {1} get greeting\n  \
              redis-cli -p {0} info paxos\n  \
              redis-benchmark -p {0} -t set,get,incr -n 100000 -c 50 -P 16\n  \
-             cargo run --release --features ctl --bin paxosctl -- status {2}\n\
+             {2}\n\
              Ctrl-C stops the cluster. Its data is kept for the next start.",
             port(first),
             port(last),
-            home(first).display()
+            server_kit::demo::status_hint("kv-server", &home(first))
         ));
     }
 }

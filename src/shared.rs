@@ -32,7 +32,7 @@ use crate::pipeline::read_pass::ReadPass;
 use crate::pipeline::run::Callers;
 use crate::pipeline::session::Numbering;
 use crate::pipeline::unapplied::Unapplied;
-use crate::pipeline::waiters::{Waiter, Waiting};
+use crate::pipeline::waiters::Waiting;
 use crate::problem::{Problem, Problems};
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus, Published};
 
@@ -219,13 +219,13 @@ impl Shared {
     }
 
     /// Fails a request that is not in flight, and releases its admission.
-    pub(crate) fn reject<W: Waiter>(&self, waiting: Waiting<W>, error: ClientError) {
+    pub(crate) fn reject(&self, waiting: Waiting, error: ClientError) {
         self.admission.release(waiting.load.bucket, 1);
         waiting.fail(error, &self.numbering);
     }
 
     /// Fails a request that is in flight, and releases its bytes and its admission.
-    pub(crate) fn reject_in_flight<W: Waiter>(&self, callers: Callers<W>, error: &ClientError) {
+    pub(crate) fn reject_in_flight(&self, callers: Callers, error: &ClientError) {
         for Waiting { load, .. } in callers.iter() {
             self.admission.complete_bytes(load.bucket, u64::from(load.bytes));
             self.admission.release(load.bucket, 1);

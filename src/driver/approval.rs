@@ -20,7 +20,6 @@ use crate::driver::upgrade::COMMAND_CHECKS;
 use crate::error::{ClientError, Incompatibility, Rejection};
 use crate::machine::catalog;
 use crate::pipeline::queue::{Request, RequestKind, SessionTag};
-use crate::pipeline::waiters::Waiter;
 use crate::wire::compat_frame::CompatFrame;
 use crate::wire::frame::HostFrame;
 use crate::wire::payload::Payload;
@@ -44,8 +43,8 @@ struct Question {
     responses: BTreeMap<ReplicaId, Response>,
 }
 
-struct Held<W> {
-    request: Request<W>,
+struct Held {
+    request: Request,
     question: Option<Question>,
 }
 
@@ -56,8 +55,8 @@ enum Verdict {
 }
 
 /// The commands that wait for approval, and the members whose approvals are remembered.
-pub(super) struct Approvals<W> {
-    held: VecDeque<Held<W>>,
+pub(super) struct Approvals {
+    held: VecDeque<Held>,
     /// The members that approved all remembered shapes. `None` if none are remembered.
     approvers: Option<Vec<ReplicaId>>,
     generation: NonZeroU32,
@@ -68,7 +67,7 @@ pub(super) struct Approvals<W> {
     connected_at: Time,
 }
 
-impl<W> Approvals<W> {
+impl Approvals {
     pub(super) fn new(incarnation: Incarnation, now: Time) -> Self {
         Self {
             held: VecDeque::new(),
@@ -86,7 +85,7 @@ impl<W> Approvals<W> {
         self.held.is_empty()
     }
 
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = Request<W>> {
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = Request> {
         self.held.drain(..).map(|held| held.request)
     }
 
@@ -106,7 +105,7 @@ impl<W> Approvals<W> {
 }
 
 /// Returns the state machine's commands in a request. A retried run was approved before.
-fn commands<W>(request: &mut Request<W>) -> Option<&mut Payload> {
+fn commands(request: &mut Request) -> Option<&mut Payload> {
     match &mut request.kind {
         RequestKind::Command(SessionTag::Run(_), _) | RequestKind::Read(_) => None,
         RequestKind::Command(SessionTag::Explicit(tag), _) if tag.0 == catalog::ENTRY => None,
@@ -116,7 +115,7 @@ fn commands<W>(request: &mut Request<W>) -> Option<&mut Payload> {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Takes the commands that need approval out of the intake, and puts back those that have it.
     pub(super) fn screen_requests(&mut self, now: Time) {
         let Some(checker) = self.shared.checker.get() else { return };
@@ -181,7 +180,7 @@ impl<W: Waiter> Driver<W> {
         self.approvals.held = queue;
     }
 
-    fn reject_held(&self, held: Held<W>, rejection: Rejection) {
+    fn reject_held(&self, held: Held, rejection: Rejection) {
         self.shared.reject(held.request.into_waiting().1, ClientError::Rejected(rejection));
     }
 

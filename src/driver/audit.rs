@@ -20,7 +20,6 @@ use crate::audit::{
 use crate::driver::upgrade::{AUDITS, EVIDENCE};
 use crate::driver::{Driver, client_id};
 use crate::mailbox::{AuditEvent, OpenRequest, SnapshotJob};
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 use crate::wire::frame::HostFrame;
 
@@ -147,7 +146,7 @@ impl Auditor {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Makes the node take part in audits. Call it before the first poll.
     pub(crate) fn enable_audits(&mut self, cpu: Budget, may_guess: bool) {
         self.auditor = Some(Box::new(Auditor { cpu, may_guess, ..Auditor::default() }));

@@ -15,7 +15,6 @@ use paxos_core::replica::Replica;
 use crate::driver::Driver;
 use crate::driver::log_time::{LogTime, Sample, Stamp};
 use crate::driver::upgrade::CLOCKS;
-use crate::pipeline::waiters::Waiter;
 use crate::status::ClockStatus;
 use crate::wire::frame::{HostFrame, Reading};
 
@@ -64,7 +63,7 @@ impl ClockWatch {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Brings log time up to date with the log, and reads the wall clock.
     fn read_clocks(&mut self) -> Sample {
         // In this order, a pause between the two cannot make the wall clock look ahead.

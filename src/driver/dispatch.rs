@@ -25,7 +25,7 @@ use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::mailbox::{ApplyMsg, SlotDigest};
 use crate::pipeline::queue::{Forwarded, PendingBatch};
 use crate::pipeline::reads::PeerRead;
-use crate::pipeline::waiters::{Numbers, Waiter};
+use crate::pipeline::waiters::Numbers;
 use crate::wire::frame::{self, HostFrame, Refusal};
 use crate::wire::payload;
 
@@ -38,7 +38,7 @@ pub(crate) struct ForwardedBatch {
     attempts: u32,
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Proposes or forwards all commands that are ready.
     pub(super) fn dispatch(&mut self, now: Time) {
         if self.queue.is_empty() || self.awaits_reads(now) {
@@ -141,7 +141,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Handles a batch that the replica did not propose. Returns whether to try the next one.
-    fn on_not_proposed(&mut self, mut proposal: PendingBatch<W>, reason: NotProposed) -> bool {
+    fn on_not_proposed(&mut self, mut proposal: PendingBatch, reason: NotProposed) -> bool {
         match reason {
             NotProposed::TooLarge { bytes, bytes_max } => {
                 self.refuse_forwards(&mut proposal, Refusal::TooLarge);
@@ -167,12 +167,12 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Requeues a batch whose commands are already numbered.
-    fn requeue(&mut self, mut proposal: PendingBatch<W>) {
+    fn requeue(&mut self, mut proposal: PendingBatch) {
         self.register(&mut proposal);
         self.queue.put_back(proposal);
     }
 
-    fn register(&mut self, proposal: &mut PendingBatch<W>) {
+    fn register(&mut self, proposal: &mut PendingBatch) {
         if !proposal.waiting.is_empty() {
             let waiting = core::mem::take(&mut proposal.waiting);
             self.apply_tx.send(ApplyMsg::Register(proposal.numbers.first, waiting));
@@ -234,7 +234,7 @@ impl<W: Waiter> Driver<W> {
         ballot: Ballot,
         target: Incarnation,
         batch: &Batch,
-        proposal: &PendingBatch<W>,
+        proposal: &PendingBatch,
     ) -> Sent {
         let sequence = self.forwarder.next_sequence();
         let frame =
@@ -418,7 +418,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Refuses the forwarded commands in a batch.
-    fn refuse_forwards(&mut self, proposal: &mut PendingBatch<W>, reason: Refusal) {
+    fn refuse_forwards(&mut self, proposal: &mut PendingBatch, reason: Refusal) {
         let forwards = proposal.without_forwards();
         for forwarded in &forwards {
             self.queue.complete_bytes(forwarded.from, forwarded.bytes);
@@ -439,7 +439,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Rejects the local commands in a batch.
-    fn fail(&mut self, proposal: PendingBatch<W>, reason: Rejection) {
+    fn fail(&mut self, proposal: PendingBatch, reason: Rejection) {
         if self.queue.is_opening(&proposal) {
             return self.fail_opening(&reason);
         }

@@ -18,7 +18,6 @@ use crate::error::StopReason;
 use crate::history::HistoryConflict;
 use crate::machine::StateDigest;
 use crate::mailbox::SlotDigest;
-use crate::pipeline::waiters::Waiter;
 use crate::problem::Problem;
 use crate::status::{ComparisonStatus, Difference};
 use crate::wire::frame::HostFrame;
@@ -132,7 +131,7 @@ impl Comparison {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Sends a new digest to all peers, and asks for theirs where missing. A lagging peer sends its
     /// own when it reaches the slot.
     pub(super) fn on_own_digest(&mut self, slot_digest: SlotDigest) {

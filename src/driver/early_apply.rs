@@ -12,7 +12,6 @@ use crate::audit::Marker;
 use crate::driver::Driver;
 use crate::machine::catalog;
 use crate::mailbox::{ImageResult, PageRequest};
-use crate::pipeline::waiters::Waiter;
 
 /// The slots that were applied early, and the work that waits for their delivery.
 #[derive(Default)]
@@ -39,7 +38,7 @@ fn is_ordinary(value: &Value) -> bool {
     !Marker::fills(batch) && !batch.commands().iter().any(|command| is_special(command.kind))
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Declares that a crash erases all effects of applying a command.
     pub(crate) fn enable_early_apply(&mut self) {
         self.early.is_enabled = true;

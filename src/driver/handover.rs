@@ -15,7 +15,6 @@ use paxos_core::port::{DiskSpace, Lane};
 
 use crate::driver::Driver;
 use crate::driver::upgrade::FITNESS;
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 use crate::wire::fitness::{Fitness, FitnessReport};
 use crate::wire::frame::HostFrame;
@@ -165,7 +164,7 @@ fn fitness_with(impairment: Option<Impairment>) -> Fitness {
     impairment.map_or(Fitness::Fit, Impairment::fitness)
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     fn impairment(&self, now: Time) -> Option<Impairment> {
         let is_overdue = |since| now.since(since) > self.options.request_timeout;
         if self.disk_space == DiskSpace::Full {

@@ -9,7 +9,6 @@ use paxos_core::ids::{ReplicaId, Time};
 use paxos_core::message::{Body, Message};
 
 use crate::driver::Driver;
-use crate::pipeline::waiters::Waiter;
 
 /// The arrival time of each connected peer's last heartbeat.
 #[derive(Debug, Default)]
@@ -43,7 +42,7 @@ impl Heartbeats {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Measures the delay of a heartbeat, and answers it with a clock reading if one is due.
     pub(super) fn record_heartbeat(&mut self, from: ReplicaId, message: &Message, now: Time) {
         let Body::Heartbeat(heartbeat) = &message.body else { return };

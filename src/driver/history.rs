@@ -10,10 +10,9 @@ use crate::driver::upgrade::HISTORY;
 use crate::error::StopReason;
 use crate::history::{HistoryConflict, HistoryFrame};
 use crate::mailbox::SnapshotJob;
-use crate::pipeline::waiters::Waiter;
 use crate::wire::frame::HostFrame;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Sends the reports that are due and acts on the comparisons. Returns whether this call
     /// verified the history, which releases the requests that were held.
     pub(super) fn check_history(&mut self, now: Time) -> bool {

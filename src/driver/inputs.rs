@@ -11,7 +11,6 @@ use tokio::sync::mpsc;
 use crate::driver::{Driver, packet};
 use crate::error::StopReason;
 use crate::mailbox::{Control, Source, WorkerEvent};
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 
 /// A channel that is polled only after it has woken the driver.
@@ -35,7 +34,7 @@ impl<T> Inbox<T> {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// A host also closes its transport when it is dropped or its storage fails. The main group
     /// reports that cause.
     #[cold]

@@ -8,10 +8,9 @@ use paxos_core::ballot::Ballot;
 use paxos_core::ids::Time;
 
 use crate::driver::Driver;
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Logs the new leader. Call it before `self.leader` is updated.
     pub(super) fn log_leader(&mut self, leader: Option<Ballot>, leads: bool, now: Time) {
         let replica = self.id;

@@ -6,7 +6,6 @@
 use paxos_core::ids::{Slot, Time};
 
 use crate::driver::Driver;
-use crate::pipeline::waiters::Waiter;
 
 /// Connected peers get this many election timeouts to fetch the slots that will be trimmed.
 pub(super) const GRACE_TIMEOUTS: u32 = 2;
@@ -19,7 +18,7 @@ pub(super) struct PendingTrim {
     grace_until: Time,
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Handles the journal's request to trim. The journal repeats it while the group pins the log.
     pub(super) fn on_trim_wanted(&mut self, excess_bytes: u64, now: Time) {
         let snapshots = &mut self.snapshots;

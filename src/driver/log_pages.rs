@@ -11,14 +11,13 @@ use paxos_core::trace::Event;
 use crate::driver::Driver;
 use crate::error::StreamEnd;
 use crate::mailbox::PageRequest;
-use crate::pipeline::waiters::Waiter;
 use crate::worker::journal::Job;
 
 /// Page requests that wait for a read from storage.
 #[derive(Debug, Default)]
 pub(crate) struct Pages(BTreeMap<LoadTicket, PageRequest>);
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Answers a page request from memory, or starts a read from storage.
     pub(super) fn serve_page(&mut self, request: PageRequest, now: Time) {
         if self.early.is_ahead(request.from) {

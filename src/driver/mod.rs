@@ -96,14 +96,13 @@ use crate::pipeline::forward::{Forwarder, ReplayWindow};
 use crate::pipeline::queue::{PendingBatch, Queue, Request};
 use crate::pipeline::quorum_reads::QuorumReads;
 use crate::pipeline::reads::Reads;
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Shared;
 use crate::switch::GroupLink;
 use crate::wire::backlog::Backlog;
 use crate::worker::journal::{Job, Journal, WriteTracker};
 
 /// The state of the driver task. The submodules implement its methods, one topic each.
-pub(crate) struct Driver<W> {
+pub(crate) struct Driver {
     replica: Replica,
     /// Included in log lines, since a process may run several nodes.
     id: ReplicaId,
@@ -122,13 +121,13 @@ pub(crate) struct Driver<W> {
     commit_delay: CommitDelay,
     snapshot_requests: Vec<snapshot_requests::HeldSnapshotRequest>,
     journal: Journal,
-    requests: Inbox<Request<W>>,
+    requests: Inbox<Request>,
     worker_events: Inbox<WorkerEvent>,
-    apply_tx: ApplySender<W>,
-    approvals: Approvals<W>,
-    queue: Queue<W>,
-    reads: Reads<W>,
-    quorum_reads: QuorumReads<W>,
+    apply_tx: ApplySender,
+    approvals: Approvals,
+    queue: Queue,
+    reads: Reads,
+    quorum_reads: QuorumReads,
     forwarder: Forwarder<ForwardedBatch>,
     replay_window: ReplayWindow,
     /// The incarnation of each connected peer.
@@ -158,7 +157,7 @@ pub(crate) struct Driver<W> {
     stop: Option<StopReason>,
     /// Slots proposed here and not yet committed.
     rounds: VecDeque<Round>,
-    intake: Intake<W>,
+    intake: Intake,
     timer: Timer,
     stage: Stage,
     /// Present if this is one of the groups of a host.
@@ -190,16 +189,16 @@ struct Round {
 }
 
 impl Round {
-    pub(crate) fn of<W>(proposal: &PendingBatch<W>, slot: Slot, begin: Time) -> Self {
+    pub(crate) fn of(proposal: &PendingBatch, slot: Slot, begin: Time) -> Self {
         let forwards = proposal.forwards.iter().map(|forwarded| (forwarded.from, forwarded.bytes));
         Self { slot, begin, bytes: proposal.bytes, forwards: forwards.collect() }
     }
 }
 
 /// Inputs collected and not yet handled.
-struct Intake<W> {
+struct Intake {
     events: Vec<TransportEvent>,
-    requests: Vec<Request<W>>,
+    requests: Vec<Request>,
     controls: Vec<Control>,
     worker_events: Vec<WorkerEvent>,
     jobs: Vec<Job>,
@@ -231,7 +230,7 @@ struct Timer {
     final_committed: Option<Slot>,
 }
 
-impl<W> Intake<W> {
+impl Intake {
     pub(crate) fn new(applied: Slot) -> Self {
         Self {
             events: Vec::new(),
@@ -263,7 +262,7 @@ impl Timer {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Runs the driver until it has to wait, and returns `Ready` when the node stops. Polled by a
     /// tokio task or by the simulator.
     pub(crate) fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<StopReason> {

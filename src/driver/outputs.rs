@@ -9,10 +9,9 @@ use paxos_core::value::Value;
 use crate::driver::Driver;
 use crate::error::StopReason;
 use crate::mailbox::ApplyMsg;
-use crate::pipeline::waiters::Waiter;
 use crate::worker::journal::Job;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Carries out all pending outputs. Returns whether a slot was committed or the leader changed.
     pub(super) fn drain(&mut self, now: Time) -> bool {
         let mut values = Vec::new();

@@ -12,7 +12,6 @@ use paxos_core::port::Lane;
 use crate::driver::Driver;
 use crate::driver::upgrade::PEER_CONFIG;
 use crate::options::NodeOptions;
-use crate::pipeline::waiters::Waiter;
 use crate::status::Mismatch;
 use crate::wire::frame::{HostFrame, PeerConfig};
 
@@ -98,7 +97,7 @@ impl PeerConfigs {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Sends this node's settings to a peer that supports the frame. If it is lost, it is sent
     /// again on the next connection.
     pub(super) fn send_config(&mut self, to: ReplicaId, features: u64) {

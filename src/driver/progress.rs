@@ -12,7 +12,6 @@ use paxos_core::message::Heartbeat;
 use paxos_core::output::Status;
 
 use crate::driver::Driver;
-use crate::pipeline::waiters::Waiter;
 use crate::status::{Pace, Progress};
 
 /// Times how long a replica takes to reach one committed slot after another.
@@ -100,7 +99,7 @@ impl ProgressTracker {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     pub(super) fn measure_progress(&mut self, status: &Status, now: Time) -> Progress {
         let limit = self.options.request_timeout;
         let tracker = &mut self.progress;

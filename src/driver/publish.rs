@@ -3,10 +3,9 @@
 use paxos_core::ids::Time;
 
 use crate::driver::Driver;
-use crate::pipeline::waiters::Waiter;
 use crate::status::{Leadership, log_repair};
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Publishes the gauges on every call, and the status once per heartbeat, since that takes a
     /// lock and copies.
     pub(super) fn publish(&mut self, now: Time) {

@@ -17,7 +17,6 @@ use crate::cluster::replica_ids::{host_in, host_of};
 use crate::driver::Driver;
 use crate::driver::returning_clients::ReturningClients;
 use crate::driver::slowdown::Slowdown;
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 use crate::switch::GroupLink;
 use crate::wire::quiescence::{Agreement, Due, Newest};
@@ -99,7 +98,7 @@ fn balanced_priority(
     Priority::new(base.number().min(RANKS - 1) * RANKS + rank)
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Makes this the driver of a host's main group, which keeps its own heartbeats and timers.
     pub(crate) fn attach_as_main(&mut self, link: GroupLink) {
         self.main_link = Some(link);

@@ -20,7 +20,7 @@ use crate::machine::catalog;
 use crate::mailbox::ApplyMsg;
 use crate::pipeline::queue::{RequestKind, SessionTag};
 use crate::pipeline::reads::{PeerRead, Settled};
-use crate::pipeline::waiters::{Waiter, Waiting};
+use crate::pipeline::waiters::Waiting;
 use crate::request::Consistency;
 use crate::wire::frame::HostFrame;
 
@@ -28,7 +28,7 @@ fn is_catalog_entry(tag: &SessionTag) -> bool {
     matches!(tag, SessionTag::Explicit(tag) if tag.0 == catalog::ENTRY)
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Queues the collected client requests.
     pub(super) fn take_requests(&mut self, now: Time) {
         if let Some(number) = self.shared.take_opened() {
@@ -75,7 +75,7 @@ impl<W: Waiter> Driver<W> {
         }
     }
 
-    fn take_read(&mut self, consistency: Consistency, waiting: Waiting<W>, now: Time) {
+    fn take_read(&mut self, consistency: Consistency, waiting: Waiting, now: Time) {
         self.shared.meters.reads.add(1);
         let known_point = match consistency {
             Consistency::Quorum => return self.quorum_reads.push(waiting),
@@ -161,7 +161,7 @@ impl<W: Waiter> Driver<W> {
         self.deliver_reads(point, waiting);
     }
 
-    fn deliver_reads(&mut self, point: Slot, waiting: Vec<Waiting<W>>) {
+    fn deliver_reads(&mut self, point: Slot, waiting: Vec<Waiting>) {
         if !waiting.is_empty() {
             self.apply_tx.send(ApplyMsg::Read(point, waiting));
         }

@@ -18,7 +18,6 @@ use crate::driver::Driver;
 use crate::driver::lockout::{Reachability, Verdict};
 use crate::error::ReconfigureError;
 use crate::mailbox::{ChangeReply, ReconfigureRequest};
-use crate::pipeline::waiters::Waiter;
 use crate::status::Changed;
 use crate::wire::router;
 
@@ -73,7 +72,7 @@ impl Changes {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Queues a requested change behind those that wait.
     pub(super) fn queue_change(&mut self, request: ReconfigureRequest, now: Time) {
         self.changes.queued.push((request, now.after(self.config.election_timeout * BUSY_MAX)));

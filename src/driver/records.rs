@@ -13,7 +13,6 @@ use paxos_core::ids::{Slot, Time};
 use crate::audit::Budget;
 use crate::driver::Driver;
 use crate::mailbox::ApplyMsg;
-use crate::pipeline::waiters::Waiter;
 use crate::worker::recorder::Recorder;
 
 /// The shortest time between two records of one replica.
@@ -47,7 +46,7 @@ impl RecordSchedule {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Makes the node record its state. Call it before the first poll.
     pub(crate) fn enable_records(&mut self, recorder: Arc<Recorder>, budget: Budget) {
         let step = Step::Idle { not_before: Time::ZERO };

@@ -15,7 +15,6 @@ use paxos_core::snapshot::SnapshotMeta;
 use crate::audit::Action;
 use crate::driver::Driver;
 use crate::mailbox::{Image, ImageResult, RepairSender};
-use crate::pipeline::waiters::Waiter;
 
 /// The interval between requests while the source makes its snapshot.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
@@ -87,7 +86,7 @@ impl Repair {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Starts fetching a snapshot of `slot` or later, unless another one is being installed.
     pub(super) fn begin_repair(
         &mut self,

@@ -16,7 +16,6 @@ use core::time::Duration;
 use paxos_core::ids::Time;
 
 use crate::driver::Driver;
-use crate::pipeline::waiters::Waiter;
 
 /// More yields did not raise the throughput of 256 groups.
 const YIELDS_MAX: u32 = 4;
@@ -51,7 +50,7 @@ impl ReturningClients {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Returns whether to yield before the collected requests are handled.
     pub(super) fn awaits_returning_clients(&mut self) -> bool {
         let Some(hosted) = &mut self.hosted else { return false };

@@ -17,12 +17,11 @@ use paxos_core::port::{Frame, Sent};
 use paxos_core::trace::{Delivery, Event};
 
 use crate::driver::{Driver, packet};
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 use crate::wire::backlog::Outgoing;
 use crate::wire::router;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Sends one of the replica's messages.
     pub(super) fn send(&mut self, to: Recipients, message: &Message, now: Time) {
         match to {

@@ -5,9 +5,8 @@ use paxos_core::replica::Replica;
 
 use crate::driver::Driver;
 use crate::mailbox::ApplySender;
-use crate::pipeline::waiters::Waiter;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     pub(crate) fn replica(&self) -> &Replica {
         &self.replica
     }
@@ -17,7 +16,7 @@ impl<W: Waiter> Driver<W> {
     }
 
     /// Redirects the messages for the apply task to `tap`, and returns the original sender.
-    pub(crate) fn tap_applier(&mut self, tap: ApplySender<W>) -> ApplySender<W> {
+    pub(crate) fn tap_applier(&mut self, tap: ApplySender) -> ApplySender {
         core::mem::replace(&mut self.apply_tx, tap)
     }
 

@@ -17,7 +17,6 @@ use paxos_core::port::DiskSpace;
 
 use crate::driver::Driver;
 use crate::driver::quiescence::Hosted;
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 use crate::wire::stretch::{Extension, SLOWDOWN_MAX};
 use crate::wire::switch_frame::STRETCHES;
@@ -62,7 +61,7 @@ impl Slowdown {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Returns the time at which the replica's timers run next.
     pub(super) fn timers_due(&self) -> Option<Time> {
         let until = self.hosted.as_ref().and_then(|hosted| hosted.slowdown.until);

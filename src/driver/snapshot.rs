@@ -19,7 +19,6 @@ use crate::mailbox::permits::Permit;
 use crate::mailbox::{
     ApplyMsg, Image, ImageResult, OpenRequest, SnapshotEvent, SnapshotJob, SnapshotRequest,
 };
-use crate::pipeline::waiters::Waiter;
 use crate::problem::Problem;
 use crate::snapshot::frame::{self, Name, SnapshotFrame};
 use crate::snapshot::image::Head;
@@ -51,7 +50,7 @@ fn install_plan(image: Option<Image>, is_needed: bool) -> Install {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     pub(super) fn on_snapshot_frame(&mut self, from: ReplicaId, bytes: Bytes, now: Time) {
         let Some(frame) = frame::decode(self.group, bytes) else {
             self.shared.meters.dropped_undecodable.add(1);

@@ -7,7 +7,6 @@ use paxos_core::ids::{Slot, Time};
 
 use crate::driver::Driver;
 use crate::mailbox::SnapshotRequest;
-use crate::pipeline::waiters::Waiter;
 
 /// A request that waits until `slot` is committed, or for its deadline.
 pub(super) struct HeldSnapshotRequest {
@@ -16,7 +15,7 @@ pub(super) struct HeldSnapshotRequest {
     deadline: Time,
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     pub(super) fn on_snapshot_request(&mut self, request: SnapshotRequest, now: Time) {
         let slot = self.replica.shared_through();
         let deadline = now.after(self.config.election_timeout);

@@ -11,7 +11,6 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 use crate::audit::{AuditFrame, TurnFrame};
 use crate::driver::Driver;
 use crate::driver::upgrade::AUDITS;
-use crate::pipeline::waiters::Waiter;
 
 /// The longest wait for a turn. The log grows meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -45,7 +44,7 @@ impl Turns {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Returns the leader, if both it and this replica take turns.
     fn turn_keeper(&self) -> Option<ReplicaId> {
         self.auditor.as_ref()?;

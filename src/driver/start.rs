@@ -38,14 +38,13 @@ use crate::pipeline::queue::Request;
 use crate::pipeline::quorum_reads::QuorumReads;
 use crate::pipeline::reads::Reads;
 use crate::pipeline::session::OwnSession;
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Shared;
 use crate::wire::backlog::Backlog;
 use crate::wire::frame::PeerConfig;
 use crate::worker::journal::{Journal, WriteTracker};
 
 /// Everything that a driver takes ownership of.
-pub(crate) struct DriverParts<W> {
+pub(crate) struct DriverParts {
     pub(crate) format: Format,
     pub(crate) replica: Replica,
     pub(crate) history: HistoryCheck,
@@ -58,14 +57,14 @@ pub(crate) struct DriverParts<W> {
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) journal: Journal,
     pub(crate) snapshots: SnapshotInit,
-    pub(crate) requests: mpsc::UnboundedReceiver<Request<W>>,
+    pub(crate) requests: mpsc::UnboundedReceiver<Request>,
     pub(crate) worker_events: mpsc::UnboundedReceiver<WorkerEvent>,
-    pub(crate) apply_tx: ApplySender<W>,
+    pub(crate) apply_tx: ApplySender,
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Builds the driver and starts its transport.
-    pub(crate) fn new(parts: DriverParts<W>, now: Time) -> Self {
+    pub(crate) fn new(parts: DriverParts, now: Time) -> Self {
         let DriverParts { format, replica, history, snapshot_slot, config, options, clock, .. } =
             parts;
         let DriverParts { shared, mut transport, journal, mut snapshots, .. } = parts;

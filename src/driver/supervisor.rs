@@ -26,7 +26,6 @@ use tokio::time::timeout;
 
 use crate::driver::Driver;
 use crate::error::{StopReason, panic_message};
-use crate::pipeline::waiters::Waiter;
 use crate::shared::{Closing, Shared};
 use crate::status::Leadership;
 use crate::worker::recorder::Recorder;
@@ -46,7 +45,7 @@ type Thread = (&'static str, oneshot::Receiver<()>);
 /// The reason why a driver ended, and the release of its transport unless it panicked.
 type Ended = (StopReason, Option<Released>);
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Runs the driver to its end, and catches its panics.
     pub(crate) fn run(self) -> impl Future<Output = Ended> {
         // A future would reserve room for the driver once for each move.
@@ -90,11 +89,7 @@ impl Supervisor {
     }
 
     /// Runs the driver to its end, then waits for the transport, the apply task and the threads.
-    pub(crate) fn run<W: Waiter>(
-        self,
-        driver: Driver<W>,
-        applier: JoinHandle<()>,
-    ) -> impl Future<Output = ()> {
+    pub(crate) fn run(self, driver: Driver, applier: JoinHandle<()>) -> impl Future<Output = ()> {
         self.supervise(driver.run(), applier)
     }
 

@@ -6,12 +6,11 @@ use paxos_core::port::DiskSpace;
 use crate::driver::Driver;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::mailbox::ApplyMsg;
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 use crate::worker::apply::SWEEP_INTERVAL;
 use crate::worker::journal::Job;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Advances a shutdown and, periodically, expires requests and checks the disk.
     pub(super) fn tend(&mut self, now: Time) {
         match self.shared.closing() {

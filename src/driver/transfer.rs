@@ -15,7 +15,6 @@ use tokio::sync::oneshot;
 use crate::driver::Driver;
 use crate::error::TransferError;
 use crate::mailbox::TransferRequest;
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Closing;
 
 type ReplySender = oneshot::Sender<Result<Ballot, TransferError>>;
@@ -48,7 +47,7 @@ impl Transfers {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Starts a transfer if a shutdown or a full disk needs one.
     pub(super) fn start_transfers(&mut self, now: Time) {
         if self.shared.closing() == Closing::Graceful && self.transfers.close_by.is_none() {

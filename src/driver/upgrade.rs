@@ -15,7 +15,6 @@ use paxos_core::port::Lane;
 use paxos_core::value::Level;
 
 use crate::driver::Driver;
-use crate::pipeline::waiters::Waiter;
 use crate::wire::frame::HostFrame;
 use crate::wire::switch_frame::{MULTI_GROUP, STRETCHES};
 
@@ -139,7 +138,7 @@ impl Releases {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Starts the negotiation with a newly connected peer.
     pub(super) fn begin_negotiation(&mut self, peer: ReplicaId, now: Time) {
         let timeout = self.config.election_timeout;

@@ -209,9 +209,9 @@ impl<M: StateMachine> GroupBuilder<M> {
             supervisor.recorder = Some(recorder);
         }
         host.register(node.identity, shared);
-        let applying = isolated(applier.run().in_current_span(), host.slow_threads());
+        let applying = isolated(Box::pin(applier.run().in_current_span()), host.slow_threads());
         let scheduler = &host.resources().scheduler;
-        let applying = scheduler.spawn_applier(Box::pin(applying));
+        let applying = scheduler.spawn_applier(applying);
 
         // Removal from group 0 is removal from the cluster.
         supervisor.set_hosted(group != GroupId::default());

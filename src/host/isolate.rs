@@ -3,12 +3,12 @@
 //! Apply tasks share the runtime's threads. One that keeps its thread for too long, repeatedly, is
 //! moved to one of tokio's blocking threads until it has been quick for a while.
 
-use core::future::{Future, poll_fn};
-use core::pin::Pin;
+use core::future::poll_fn;
 use core::task::Poll;
 use core::time::Duration;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use paxos_env::time;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
@@ -26,11 +26,11 @@ const QUICK_POLLS_MAX: u32 = 8;
 /// The time slice on a blocking thread. A task with no slow poll in it returns to the runtime.
 const TURN: Duration = Duration::from_secs(1);
 
+/// An apply task. It is boxed, so that this module is compiled once.
+type Task = BoxFuture<'static, ()>;
+
 /// Polls `task` until it ends, which gives `true`, or `is_over` after the duration of a poll.
-async fn poll_until<F: Future<Output = ()>>(
-    task: &mut Pin<Box<F>>,
-    mut is_over: impl FnMut(Duration) -> bool,
-) -> bool {
+async fn poll_until(task: &mut Task, mut is_over: impl FnMut(Duration) -> bool) -> bool {
     poll_fn(|cx| {
         let begin = time::now();
         match task.as_mut().poll(cx) {
@@ -43,12 +43,8 @@ async fn poll_until<F: Future<Output = ()>>(
 }
 
 /// Runs `task` on the runtime while it is quick, and on one of `threads` while it is slow.
-pub(super) fn isolated<F>(task: F, threads: Arc<Semaphore>) -> impl Future<Output = ()>
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let mut task = Box::pin(task);
-    async move {
+pub(super) fn isolated(mut task: Task, threads: Arc<Semaphore>) -> Task {
+    Box::pin(async move {
         let mut slow_polls = 0_u32;
         loop {
             let mut quick_polls = 0_u32;
@@ -72,14 +68,11 @@ where
             task = quick;
             slow_polls = SLOW_POLLS_MAX - 1;
         }
-    }
+    })
 }
 
 /// Runs `task` on blocking threads until a whole turn had no slow poll. Returns it unless it ended.
-async fn run_aside<F>(mut task: Pin<Box<F>>, threads: &Arc<Semaphore>) -> Option<Pin<Box<F>>>
-where
-    F: Future<Output = ()> + Send + 'static,
-{
+async fn run_aside(mut task: Task, threads: &Arc<Semaphore>) -> Option<Task> {
     tracing::debug!("the state machine blocks its thread: moved it to a separate one");
     loop {
         let permit = Arc::clone(threads).acquire_owned().await.ok()?;

@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::mailbox::ApplyMsg;
 
-struct State<W> {
-    messages: Vec<ApplyMsg<W>>,
+struct State {
+    messages: Vec<ApplyMsg>,
     waker: Option<Waker>,
     /// The task has no sweep scheduled, so any message must wake it.
     wakes_for_all: bool,
@@ -24,12 +24,12 @@ struct State<W> {
 }
 
 /// The driver's end.
-pub(crate) struct ApplySender<W>(Arc<Mutex<State<W>>>);
+pub(crate) struct ApplySender(Arc<Mutex<State>>);
 
 /// The apply task's end.
-pub(crate) struct ApplyReceiver<W>(Arc<Mutex<State<W>>>);
+pub(crate) struct ApplyReceiver(Arc<Mutex<State>>);
 
-pub(crate) fn apply_queue<W>() -> (ApplySender<W>, ApplyReceiver<W>) {
+pub(crate) fn apply_queue() -> (ApplySender, ApplyReceiver) {
     let state = Arc::new(Mutex::new(State {
         messages: Vec::new(),
         waker: None,
@@ -39,13 +39,13 @@ pub(crate) fn apply_queue<W>() -> (ApplySender<W>, ApplyReceiver<W>) {
     (ApplySender(Arc::clone(&state)), ApplyReceiver(state))
 }
 
-fn lock<W>(state: &Mutex<State<W>>) -> MutexGuard<'_, State<W>> {
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<W> ApplySender<W> {
+impl ApplySender {
     /// Queues a message, or drops it if the apply task has ended. The task reports why itself.
-    pub(crate) fn send(&self, message: ApplyMsg<W>) {
+    pub(crate) fn send(&self, message: ApplyMsg) {
         let mut state = lock(&self.0);
         if state.closed {
             return;
@@ -62,7 +62,7 @@ impl<W> ApplySender<W> {
     }
 }
 
-impl<W> Drop for ApplySender<W> {
+impl Drop for ApplySender {
     fn drop(&mut self) {
         let mut state = lock(&self.0);
         state.closed = true;
@@ -74,7 +74,7 @@ impl<W> Drop for ApplySender<W> {
     }
 }
 
-impl<W> ApplyReceiver<W> {
+impl ApplyReceiver {
     /// Makes the next message wake the task, whatever its kind.
     pub(crate) fn wake_for_next(&self) {
         lock(&self.0).wakes_for_all = true;
@@ -82,7 +82,7 @@ impl<W> ApplyReceiver<W> {
 
     /// Appends all queued messages to `into`. Ready with `false` once none is left and the sender
     /// is gone.
-    pub(crate) fn poll_take(&self, cx: &Context<'_>, into: &mut Vec<ApplyMsg<W>>) -> Poll<bool> {
+    pub(crate) fn poll_take(&self, cx: &Context<'_>, into: &mut Vec<ApplyMsg>) -> Poll<bool> {
         let mut state = lock(&self.0);
         if !state.messages.is_empty() {
             into.append(&mut state.messages);
@@ -97,7 +97,7 @@ impl<W> ApplyReceiver<W> {
     }
 }
 
-impl<W> Drop for ApplyReceiver<W> {
+impl Drop for ApplyReceiver {
     fn drop(&mut self) {
         let mut state = lock(&self.0);
         state.closed = true;

@@ -44,9 +44,9 @@ use crate::status::Changed;
 
 /// A message from the driver to the apply task.
 #[derive(Debug)]
-pub(crate) enum ApplyMsg<W> {
+pub(crate) enum ApplyMsg {
     /// Registers the callers of consecutive request numbers, starting with this one.
-    Register(u64, Vec<Callers<W>>),
+    Register(u64, Vec<Callers>),
     /// The leader of this ballot may propose these requests; `None` if it certainly did not.
     SentTo(Numbers, Option<Ballot>),
     /// Leaders below this ballot will no longer answer.
@@ -56,7 +56,7 @@ pub(crate) enum ApplyMsg<W> {
     /// Fails these requests.
     Fail(Numbers, ClientError),
     /// These reads can be answered once this slot is applied.
-    Read(Slot, Vec<Waiting<W>>),
+    Read(Slot, Vec<Waiting>),
     /// Chosen values in order.
     Values {
         values: Vec<(Slot, Value)>,
@@ -83,7 +83,7 @@ pub(crate) enum ApplyMsg<W> {
     Stop,
 }
 
-impl<W> ApplyMsg<W> {
+impl ApplyMsg {
     /// Returns whether the message only records where requests are, and so can wait for a sweep.
     fn is_bookkeeping(&self) -> bool {
         matches!(self, Self::Register(..) | Self::SentTo(..) | Self::Proposed(..))

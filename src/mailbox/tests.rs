@@ -1,37 +1,22 @@
 //! Tests of when tasks are woken.
 
-use core::sync::atomic::{AtomicUsize, Ordering};
-use core::task::{Context, Poll, Waker};
+use core::task::{Context, Poll};
 use std::sync::Arc;
-use std::task::Wake;
 
 use futures::task::AtomicWaker;
 use paxos_core::ids::{Slot, Time};
-use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{ApplyMsg, Source, apply_queue};
+use crate::error::{ClientError, Uncertainty};
 use crate::pipeline::admission::Load;
+use crate::pipeline::reply::tests::{counting_waker, try_recv};
+use crate::pipeline::reply::{self, Waiter};
 use crate::pipeline::run::Callers;
 use crate::pipeline::waiters::{Numbers, Waiting};
 
-#[derive(Default)]
-struct Wakes(AtomicUsize);
-
-impl Wake for Wakes {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-/// Returns a waker, and a function that returns how often it was woken.
-fn counting_waker() -> (Waker, impl Fn() -> usize) {
-    let count = Arc::new(Wakes::default());
-    (Arc::clone(&count).into(), move || count.0.load(Ordering::Relaxed))
-}
-
 #[test]
 fn bookkeeping_does_not_wake_the_apply_task_but_precedes_the_values_that_do() {
-    let (sender, receiver) = apply_queue::<()>();
+    let (sender, receiver) = apply_queue();
     let (waker, count) = counting_waker();
     let cx = Context::from_waker(&waker);
     let mut taken = Vec::new();
@@ -58,7 +43,8 @@ fn bookkeeping_does_not_wake_the_apply_task_but_precedes_the_values_that_do() {
 fn callers_are_released_when_the_apply_task_has_ended() {
     let (sender, receiver) = apply_queue();
     let register = || {
-        let (waiter, outcome) = oneshot::channel::<()>();
+        let (reply_tx, outcome) = reply::channel::<()>();
+        let waiter = Waiter::Command(reply_tx);
         let waiting =
             Waiting { waiter, deadline: Time::ZERO, load: Load::default(), position: None };
         sender.send(ApplyMsg::Register(1, vec![Callers::One(waiting)]));
@@ -67,8 +53,9 @@ fn callers_are_released_when_the_apply_task_has_ended() {
 
     let mut before = register();
     drop(receiver);
-    assert_eq!(before.try_recv(), Err(TryRecvError::Closed));
-    assert_eq!(register().try_recv(), Err(TryRecvError::Closed));
+    let stopped = Some(Err(ClientError::Unknown(Uncertainty::Stopped)));
+    assert_eq!(try_recv(&mut before), stopped);
+    assert_eq!(try_recv(&mut register()), stopped);
 }
 
 #[test]

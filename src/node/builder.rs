@@ -7,6 +7,7 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use paxos_core::config::Config;
 use paxos_core::ids::{GroupId, Incarnation, ReplicaId, Slot, Time};
@@ -44,7 +45,7 @@ use crate::snapshot::image::{self, ReadMode};
 use crate::snapshot::mark::Mark;
 use crate::snapshot::rate_limit::RateLimiter;
 use crate::status::Published;
-use crate::worker::apply::{Applier, ReplyTo, restore_image};
+use crate::worker::apply::{Applier, restore_image};
 use crate::worker::dedup::SessionState;
 use crate::worker::journal::{Journal, Recovery};
 use crate::worker::{log_codec, snapshot};
@@ -203,10 +204,15 @@ impl<M: StateMachine> Builder<M> {
             assemble(environment, machine, self.codec, self.config, self.options)?;
         driver.set_commit_delay(self.commit_delay);
         shared.admission.limit_delay(self.queue_delay_max, &shared.clock);
-        let applier = tokio::spawn(applier.run());
-        tokio::spawn(prioritized(Supervisor::new(replica, shared, workers).run(driver, applier)));
+        spawn_tasks(Supervisor::new(replica, shared, workers), driver, Box::pin(applier.run()));
         Ok(node)
     }
+}
+
+/// Not generic, so that tokio's task code is compiled once.
+fn spawn_tasks(supervisor: Supervisor, driver: Driver, applying: BoxFuture<'static, ()>) {
+    let applier = tokio::spawn(applying);
+    tokio::spawn(prioritized(supervisor.run(driver, applier)));
 }
 
 /// Checks that a transport belongs to the storage's replica and can carry its messages.
@@ -501,7 +507,7 @@ async fn restore<M: StateMachine>(
 /// An assembled node. The caller must poll the driver and the applier.
 pub(crate) struct Parts<M: StateMachine> {
     pub(crate) node: Node<M>,
-    pub(crate) driver: Driver<ReplyTo<M>>,
+    pub(crate) driver: Driver,
     pub(crate) applier: Applier<M>,
     pub(crate) shared: Arc<Shared>,
 }

@@ -7,12 +7,13 @@
 //! - A command is reported as rejected only if no attempt can have applied it.
 
 use core::fmt;
+use core::marker::PhantomData;
 use core::num::NonZeroU32;
 use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{Either, FutureExt, ready};
+use futures::future::{Either, ready};
 use paxos_core::ids::{RequestNumber, SessionId, SessionTtl, Slot, Time};
 use paxos_core::value::{CommandKind, Level};
 use tokio::sync::{mpsc, oneshot};
@@ -24,11 +25,11 @@ use crate::machine::catalog;
 use crate::node::raise::target_level;
 use crate::pipeline::admission::ClientBucket;
 use crate::pipeline::queue::{Request, RequestKind, SessionTag};
+use crate::pipeline::reply::{self, Outcome, Query, ReplySender, Waiter};
 use crate::pipeline::run::Retry;
 use crate::request::{Applied, Consistency, Delivery, SessionRequest};
 use crate::shared::{Closing, Shared};
 use crate::wire::payload::{self, Payload};
-use crate::worker::apply::{Failed, ReplySender, ReplyTo};
 
 /// Sends commands and queries to a local [`crate::Node`]. Cheap to clone and safe to share.
 ///
@@ -61,7 +62,7 @@ use crate::worker::apply::{Failed, ReplySender, ReplyTo};
 pub struct Client<M: StateMachine> {
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
-    requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
+    requests: mpsc::UnboundedSender<Request>,
     timeout: Duration,
     /// Shared by clones, which therefore share one fair share.
     bucket: ClientBucket,
@@ -89,7 +90,7 @@ impl<M: StateMachine> Client<M> {
     pub(crate) fn new(
         shared: Arc<Shared>,
         codec: Arc<dyn CommandCodec<M::Command>>,
-        requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
+        requests: mpsc::UnboundedSender<Request>,
         timeout: Duration,
     ) -> Self {
         let bucket = shared.next_bucket();
@@ -121,7 +122,7 @@ impl<M: StateMachine> Client<M> {
         let payload = self.encode(&command)?;
         let deadline = self.deadline();
         drop(command);
-        let applied = self.execute_once(payload, deadline, ReplyTo::Command).await?;
+        let applied = self.execute_once(payload, deadline, ReplyTo::COMMAND).await?;
         Ok(applied.reply)
     }
 
@@ -161,7 +162,7 @@ impl<M: StateMachine> Client<M> {
 
         let payload = self.encode_all(&commands)?;
         drop(commands);
-        self.execute_once(payload, self.deadline(), ReplyTo::Group).await
+        self.execute_once(payload, self.deadline(), ReplyTo::GROUP).await
     }
 
     /// Like [`Client::execute`], but also returns the command's slot.
@@ -194,9 +195,9 @@ impl<M: StateMachine> Client<M> {
 
         let deadline = self.deadline();
         match delivery {
-            Delivery::ExactlyOnce => self.execute_once(payload, deadline, ReplyTo::Command).await,
+            Delivery::ExactlyOnce => self.execute_once(payload, deadline, ReplyTo::COMMAND).await,
             Delivery::AtMostOnce => {
-                self.send_once(SessionTag::Single, payload, deadline, ReplyTo::Command).await
+                self.send_once(SessionTag::Single, payload, deadline, ReplyTo::COMMAND).await
             }
         }
     }
@@ -244,7 +245,7 @@ impl<M: StateMachine> Client<M> {
         self.check_admission()?;
         let payload = self.encode(&command)?;
         drop(command);
-        self.attempt_encoded(Some(name), payload, ReplyTo::Command).await
+        self.attempt_encoded(Some(name), payload, ReplyTo::COMMAND).await
     }
 
     /// Like [`Client::execute_in_session`], for a group of commands as in
@@ -262,16 +263,16 @@ impl<M: StateMachine> Client<M> {
         self.check_admission()?;
         let payload = self.encode_all(&commands)?;
         drop(commands);
-        self.attempt_encoded(Some(name), payload, ReplyTo::Group).await
+        self.attempt_encoded(Some(name), payload, ReplyTo::GROUP).await
     }
 
     /// Like [`Client::execute_with`], for a caller that has encoded its commands.
     #[cfg(feature = "service")]
-    pub(crate) async fn execute_encoded<T>(
+    pub(crate) async fn execute_encoded<T: Send + 'static>(
         &self,
         delivery: Delivery,
         payload: Payload,
-        reply_to: fn(ReplySender<T>) -> ReplyTo<M>,
+        reply_to: ReplyTo<M, T>,
     ) -> Result<Applied<T>, ClientError> {
         match delivery {
             Delivery::ExactlyOnce => self.execute_once(payload, self.deadline(), reply_to).await,
@@ -280,11 +281,11 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Sends one attempt of an encoded command, outside any session if `name` is `None`.
-    pub(crate) async fn attempt_encoded<T>(
+    pub(crate) async fn attempt_encoded<T: Send + 'static>(
         &self,
         name: Option<SessionRequest>,
         payload: Payload,
-        make_waiter: fn(ReplySender<T>) -> ReplyTo<M>,
+        reply_to: ReplyTo<M, T>,
     ) -> Result<Applied<T>, ClientError> {
         let tag = match name {
             None => SessionTag::Single,
@@ -296,7 +297,7 @@ impl<M: StateMachine> Client<M> {
                 SessionTag::Explicit(Box::new((kind, acknowledged_below)))
             }
         };
-        self.send_once(tag, payload, self.deadline(), make_waiter).await
+        self.send_once(tag, payload, self.deadline(), reply_to).await
     }
 
     /// Replicates a control command, which the state machine does not see.
@@ -304,7 +305,7 @@ impl<M: StateMachine> Client<M> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let tag = SessionTag::Explicit(Box::new((kind, RequestNumber::default())));
         let request_kind = RequestKind::Command(tag, Payload::default());
-        self.enqueue(request_kind, self.deadline(), ReplyTo::Session(reply_tx), Attempt::First)?;
+        self.enqueue(request_kind, self.deadline(), Waiter::Session(reply_tx), Attempt::First)?;
         // The node stopped while it held the request.
         reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
     }
@@ -314,7 +315,7 @@ impl<M: StateMachine> Client<M> {
     pub(crate) async fn change_catalog(&self, entry: Bytes) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let tag = SessionTag::Explicit(Box::new((catalog::ENTRY, RequestNumber::default())));
-        let waiter = ReplyTo::Session(reply_tx);
+        let waiter = Waiter::Session(reply_tx);
         self.submit(tag, Payload::one(entry), self.deadline(), Attempt::First, waiter)?;
         // The node stopped while it held the request.
         reply_rx.await.unwrap_or(Err(ClientError::Unknown(Uncertainty::Stopped)))
@@ -386,11 +387,11 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Sends a command in the node's session, retrying until its outcome is known or it times out.
-    async fn execute_once<T>(
+    async fn execute_once<T: Send + 'static>(
         &self,
         payload: Payload,
         deadline: Time,
-        make_waiter: fn(ReplySender<T>) -> ReplyTo<M>,
+        reply_to: ReplyTo<M, T>,
     ) -> Result<Applied<T>, ClientError> {
         let retry_payload = RetryPayload::of(&payload);
         let mut payload = Some(payload);
@@ -408,7 +409,7 @@ impl<M: StateMachine> Client<M> {
             };
 
             let payload = payload.take().unwrap_or_else(|| retry_payload.payload());
-            let failed = match self.send(tag, payload, deadline, attempt, make_waiter).await {
+            let failed = match self.send(tag, payload, deadline, attempt, reply_to).await {
                 Ok(applied) => return Ok(applied),
                 Err(failed) => failed,
             };
@@ -434,32 +435,30 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Sends a command once, outside the node's session.
-    async fn send_once<T>(
+    async fn send_once<T: Send + 'static>(
         &self,
         tag: SessionTag,
         payload: Payload,
         deadline: Time,
-        make_waiter: fn(ReplySender<T>) -> ReplyTo<M>,
+        reply_to: ReplyTo<M, T>,
     ) -> Result<Applied<T>, ClientError> {
-        let outcome = self.send(tag, payload, deadline, Attempt::First, make_waiter).await;
+        let outcome = self.send(tag, payload, deadline, Attempt::First, reply_to).await;
         outcome.map_err(|failed| failed.error)
     }
 
     /// Sends one attempt at once, and returns its outcome. The future holds only the reply channel,
     /// which keeps those of all callers small.
-    fn send<T>(
+    fn send<T: Send + 'static>(
         &self,
         tag: SessionTag,
         payload: Payload,
         deadline: Time,
         attempt: Attempt,
-        make_waiter: fn(ReplySender<T>) -> ReplyTo<M>,
-    ) -> impl Future<Output = Result<Applied<T>, Failed>> + use<M, T> {
-        let (reply_tx, reply) = oneshot::channel();
-        // The node stopped while it held the request.
-        let stopped = |_| Err(ClientError::Unknown(Uncertainty::Stopped).into());
-        match self.submit(tag, payload, deadline, attempt, make_waiter(reply_tx)) {
-            Ok(()) => Either::Left(reply.map(move |reply| reply.unwrap_or_else(stopped))),
+        reply_to: ReplyTo<M, T>,
+    ) -> impl Future<Output = Outcome<T>> + use<M, T> {
+        let (reply_tx, reply_rx) = reply::channel();
+        match self.submit(tag, payload, deadline, attempt, (reply_to.0)(reply_tx)) {
+            Ok(()) => Either::Left(reply_rx),
             Err(error) => Either::Right(ready(Err(error.into()))),
         }
     }
@@ -470,7 +469,7 @@ impl<M: StateMachine> Client<M> {
         payload: Payload,
         deadline: Time,
         attempt: Attempt,
-        waiter: ReplyTo<M>,
+        waiter: Waiter,
     ) -> Result<(), ClientError> {
         let bytes = payload::weight(&payload) + tag.encoded_len();
         let bytes_max = self.shared.command_bytes_max;
@@ -502,7 +501,7 @@ impl<M: StateMachine> Client<M> {
         query: M::Query,
     ) -> Result<M::Answer, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
-        let waiter = ReplyTo::Query(Box::new((query, reply_tx)));
+        let waiter = Waiter::Query(Box::new(Query { query, reply_tx }));
         self.enqueue(RequestKind::Read(consistency), self.deadline(), waiter, Attempt::First)?;
         // The node stopped while it held the request.
         reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
@@ -513,7 +512,7 @@ impl<M: StateMachine> Client<M> {
     pub(crate) async fn barrier(&self) -> Result<Slot, ClientError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let request_kind = RequestKind::Read(Consistency::Linearizable);
-        self.enqueue(request_kind, self.deadline(), ReplyTo::Session(reply_tx), Attempt::First)?;
+        self.enqueue(request_kind, self.deadline(), Waiter::Session(reply_tx), Attempt::First)?;
         reply_rx.await.unwrap_or(Err(ClientError::Rejected(Rejection::Stopped)))
     }
 
@@ -530,7 +529,7 @@ impl<M: StateMachine> Client<M> {
         &self,
         kind: RequestKind,
         deadline: Time,
-        waiter: ReplyTo<M>,
+        waiter: Waiter,
         attempt: Attempt,
     ) -> Result<(), ClientError> {
         let stopped = ClientError::Rejected(Rejection::Stopped);
@@ -552,6 +551,25 @@ impl<M: StateMachine> Client<M> {
         self.requests.send(request).map_err(|_| stopped)
     }
 }
+
+/// Pairs a kind of waiter with the type `T` that the apply task of an `M` sends to it.
+pub(crate) struct ReplyTo<M, T>(fn(ReplySender) -> Waiter, PhantomData<fn(M) -> T>);
+
+impl<M: StateMachine> ReplyTo<M, M::Reply> {
+    pub(crate) const COMMAND: Self = Self(Waiter::Command, PhantomData);
+}
+
+impl<M: StateMachine> ReplyTo<M, Vec<M::Reply>> {
+    pub(crate) const GROUP: Self = Self(Waiter::Group, PhantomData);
+}
+
+impl<M, T> Clone for ReplyTo<M, T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<M, T> Copy for ReplyTo<M, T> {}
 
 /// Payloads up to this size are copied for retries. Sharing them would make every task on the path
 /// write to the same reference count.

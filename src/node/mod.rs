@@ -38,7 +38,6 @@ use crate::problem::Problems;
 use crate::shared::{Closing, Shared};
 use crate::snapshot::status::SnapshotInfo;
 use crate::status::{Changed, Leadership, NodeEventState, NodeStatus};
-use crate::worker::apply::ReplyTo;
 
 pub use crate::node::applied_stream::{AppliedSlot, AppliedStream};
 pub use crate::node::builder::Builder;
@@ -85,7 +84,7 @@ pub struct Node<M: StateMachine> {
     pub(crate) identity: NodeIdentity,
     shared: Arc<Shared>,
     codec: Arc<dyn CommandCodec<M::Command>>,
-    requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
+    requests: mpsc::UnboundedSender<Request>,
     timeout: Duration,
 }
 
@@ -106,7 +105,7 @@ impl<M: StateMachine> Node<M> {
         shared: Arc<Shared>,
         timeout: Duration,
         codec: Arc<dyn CommandCodec<M::Command>>,
-        requests: mpsc::UnboundedSender<Request<ReplyTo<M>>>,
+        requests: mpsc::UnboundedSender<Request>,
     ) -> Self {
         Self { identity, shared, codec, requests, timeout }
     }

@@ -10,6 +10,7 @@ pub(crate) mod queue;
 pub(crate) mod quorum_reads;
 pub(crate) mod read_pass;
 pub(crate) mod reads;
+pub(crate) mod reply;
 pub(crate) mod run;
 pub(crate) mod session;
 pub(crate) mod unapplied;

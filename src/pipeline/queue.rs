@@ -17,6 +17,7 @@ use paxos_core::value::{Batch, Command, CommandKind};
 
 use crate::pipeline::admission::{Admission, ClientBucket, Load};
 use crate::pipeline::fair_queue::FairQueue;
+use crate::pipeline::reply::Waiter;
 use crate::pipeline::run::{Callers, MEMBER_BYTES_MAX, Member, RUN_COMMANDS_MAX, Run};
 use crate::pipeline::session::{OwnSession, RequestPosition, opens};
 use crate::pipeline::waiters::{Numbers, Waiting};
@@ -74,17 +75,17 @@ pub(crate) enum RequestKind {
 
 /// A client's request.
 #[derive(Debug)]
-pub(crate) struct Request<W> {
+pub(crate) struct Request {
     pub(crate) kind: RequestKind,
     pub(crate) deadline: Time,
-    pub(crate) waiter: W,
+    pub(crate) waiter: Waiter,
     /// The client's bucket, for fair queueing.
     pub(crate) bucket: ClientBucket,
 }
 
-impl<W> Request<W> {
+impl Request {
     /// Splits the request into its operation and its waiter.
-    pub(crate) fn into_waiting(self) -> (RequestKind, Waiting<W>) {
+    pub(crate) fn into_waiting(self) -> (RequestKind, Waiting) {
         let bytes = match &self.kind {
             RequestKind::Command(tag, payload) => {
                 COMMAND_HEADER_LEN + tag.encoded_len() + payload.bytes.len()
@@ -100,13 +101,13 @@ impl<W> Request<W> {
 }
 
 #[derive(Debug)]
-struct Pending<W> {
+struct Pending {
     tag: SessionTag,
     payload: Payload,
-    waiting: Waiting<W>,
+    waiting: Waiting,
 }
 
-impl<W> Pending<W> {
+impl Pending {
     /// Returns the size of a log command that carries this request and no new one besides.
     fn encoded_len(&self) -> usize {
         let payload = if let SessionTag::Run(member) = &self.tag {
@@ -149,12 +150,12 @@ pub(crate) struct Forwarded {
 
 /// Commands that will share a slot.
 #[derive(Debug)]
-pub(crate) struct PendingBatch<W> {
+pub(crate) struct PendingBatch {
     pub(crate) commands: Vec<Command>,
     /// The request numbers of the local commands.
     pub(crate) numbers: Numbers,
     /// Their callers; empty once they are registered with the apply task.
-    pub(crate) waiting: Vec<Callers<W>>,
+    pub(crate) waiting: Vec<Callers>,
     /// The latest deadline of the local commands.
     pub(crate) deadline: Time,
     pub(crate) forwards: Vec<Forwarded>,
@@ -164,7 +165,7 @@ pub(crate) struct PendingBatch<W> {
     pub(crate) retry_at: Time,
 }
 
-impl<W> PendingBatch<W> {
+impl PendingBatch {
     /// Rebuilds a batch of local commands that the leader refused.
     pub(crate) fn returned(batch: &Batch, numbers: Numbers, deadline: Time, attempts: u32) -> Self {
         Self {
@@ -192,17 +193,17 @@ impl<W> PendingBatch<W> {
 
 /// Commands waiting to be proposed here or forwarded to the leader.
 #[derive(Debug)]
-pub(crate) struct Queue<W> {
+pub(crate) struct Queue {
     client: ClientId,
     bytes_max: usize,
     /// The lowest batch limit of any peer, since a retry may take a run to any leader.
     peers_bytes_max: usize,
     next_number: u64,
     session: OwnSession,
-    pending: FairQueue<Pending<W>>,
+    pending: FairQueue<Pending>,
     /// Retries whose session has been lost.
-    orphaned: Vec<Waiting<W>>,
-    returned: VecDeque<PendingBatch<W>>,
+    orphaned: Vec<Waiting>,
+    returned: VecDeque<PendingBatch>,
     forwarded: FairQueue<(Forwarded, Batch)>,
     forwarded_bytes: usize,
     /// The last batch had no room for forwarded commands, so the next one must.
@@ -210,7 +211,7 @@ pub(crate) struct Queue<W> {
     window: InflightWindow,
 }
 
-impl<W> Queue<W> {
+impl Queue {
     pub(crate) fn new(
         client: ClientId,
         bytes_max: usize,
@@ -259,13 +260,7 @@ impl<W> Queue<W> {
     }
 
     /// Queues a local command.
-    pub(crate) fn push(
-        &mut self,
-        tag: SessionTag,
-        payload: Payload,
-        waiting: Waiting<W>,
-        now: Time,
-    ) {
+    pub(crate) fn push(&mut self, tag: SessionTag, payload: Payload, waiting: Waiting, now: Time) {
         let bucket = waiting.load.bucket.index();
         self.window.on_request(Owner::client(bucket), now);
 
@@ -284,7 +279,7 @@ impl<W> Queue<W> {
     }
 
     /// Removes the retries whose session has been lost.
-    pub(crate) fn take_orphaned(&mut self) -> Vec<Waiting<W>> {
+    pub(crate) fn take_orphaned(&mut self) -> Vec<Waiting> {
         core::mem::take(&mut self.orphaned)
     }
 
@@ -299,12 +294,12 @@ impl<W> Queue<W> {
     }
 
     /// Returns whether a batch opens this node's session.
-    pub(crate) fn is_opening(&self, proposal: &PendingBatch<W>) -> bool {
+    pub(crate) fn is_opening(&self, proposal: &PendingBatch) -> bool {
         proposal.commands.first().is_some_and(|first| opens(first, self.client).is_some())
     }
 
     /// Removes the commands that wait for the session to open.
-    pub(crate) fn drain_unopened(&mut self) -> Vec<Waiting<W>> {
+    pub(crate) fn drain_unopened(&mut self) -> Vec<Waiting> {
         if self.session.id().is_some() {
             return Vec::new();
         }
@@ -312,7 +307,7 @@ impl<W> Queue<W> {
         self.take_if(|tag| matches!(tag, SessionTag::Next { .. }) || tag.retried().is_some())
     }
 
-    fn take_if(&mut self, is_selected: impl Fn(&SessionTag) -> bool) -> Vec<Waiting<W>> {
+    fn take_if(&mut self, is_selected: impl Fn(&SessionTag) -> bool) -> Vec<Waiting> {
         let taken = self.pending.take_if(|pending| is_selected(&pending.tag));
         taken.into_iter().map(|pending| pending.waiting).collect()
     }
@@ -324,7 +319,7 @@ impl<W> Queue<W> {
     }
 
     /// Requeues a batch that was not proposed. Its waiters must already be registered.
-    pub(crate) fn put_back(&mut self, proposal: PendingBatch<W>) {
+    pub(crate) fn put_back(&mut self, proposal: PendingBatch) {
         assert!(proposal.waiting.is_empty(), "the waiters of a requeued batch are registered");
         self.returned.push_front(proposal);
     }
@@ -343,11 +338,11 @@ impl<W> Queue<W> {
     }
 
     /// Returns the next batch of local commands.
-    fn next_own(&mut self, now: Time) -> Option<PendingBatch<W>> {
+    fn next_own(&mut self, now: Time) -> Option<PendingBatch> {
         self.next_up_to(self.bytes_max, now)
     }
 
-    fn next_up_to(&mut self, bytes_max: usize, now: Time) -> Option<PendingBatch<W>> {
+    fn next_up_to(&mut self, bytes_max: usize, now: Time) -> Option<PendingBatch> {
         let due = self.returned.iter().position(|proposal| proposal.retry_at <= now);
         if let Some(due) = due {
             return self.returned.remove(due);
@@ -366,7 +361,7 @@ impl<W> Queue<W> {
         eighths: usize,
         bytes_max: usize,
         now: Time,
-    ) -> Option<PendingBatch<W>> {
+    ) -> Option<PendingBatch> {
         let doublings = 2 * eighths.clamp(4, 8) - 8;
         let clients = self.pending.owners().max(1);
         let bytes = (clients * FORWARD_BYTES) << doublings;
@@ -390,7 +385,7 @@ impl<W> Queue<W> {
 
     /// Returns the next batch to propose: everything that is ready and fits. At least every second
     /// batch has room for forwarded commands, however busy the local clients are.
-    pub(crate) fn next(&mut self, now: Time) -> Option<PendingBatch<W>> {
+    pub(crate) fn next(&mut self, now: Time) -> Option<PendingBatch> {
         let reserved = self.forwarded.front().filter(|_| self.owes_forwarded);
         let reserved = reserved.map(|(_, batch)| batch.encoded_len() - BATCH_HEADER_LEN);
         let mut proposal = match reserved {
@@ -428,7 +423,7 @@ impl<W> Queue<W> {
     /// Numbers pending requests and moves them into a batch, round-robin by client, within the
     /// windows and `bytes_max`. With `allows_oversized`, the first command is taken whatever its
     /// size.
-    fn assemble(&mut self, now: Time, bytes_max: usize, allows_oversized: bool) -> PendingBatch<W> {
+    fn assemble(&mut self, now: Time, bytes_max: usize, allows_oversized: bool) -> PendingBatch {
         let bytes_left = bytes_max.saturating_sub(BATCH_HEADER_LEN);
         let mut assembly = Assembly {
             now,
@@ -440,7 +435,7 @@ impl<W> Queue<W> {
 
         // The log keeps `commands`, so a lone command should leave no spare capacity.
         let mut commands = Vec::with_capacity(self.pending.len().min(1));
-        let mut waiting: Vec<Callers<W>> = Vec::new();
+        let mut waiting: Vec<Callers> = Vec::new();
         let first = self.next_number;
 
         while self.has_turn(&mut assembly) {
@@ -491,7 +486,7 @@ impl<W> Queue<W> {
     }
 
     /// Removes the next request, and charges it to its client's window and `len` to the batch.
-    fn pop(&mut self, assembly: &mut Assembly, len: usize) -> Pending<W> {
+    fn pop(&mut self, assembly: &mut Assembly, len: usize) -> Pending {
         let pending = self.pending.pop().expect("the front was just seen");
         let Load { bucket, bytes } = pending.waiting.load;
         self.window.take(Owner::client(bucket.index()), bytes as usize, assembly.now);
@@ -502,11 +497,7 @@ impl<W> Queue<W> {
     }
 
     /// Returns the payload and the callers of the log command that begins with `first`.
-    fn fill_command(
-        &mut self,
-        first: Pending<W>,
-        assembly: &mut Assembly,
-    ) -> (Payload, Callers<W>) {
+    fn fill_command(&mut self, first: Pending, assembly: &mut Assembly) -> (Payload, Callers) {
         if first.may_join_run()
             && let Some(second) = self.pop_member(assembly)
         {
@@ -528,11 +519,7 @@ impl<W> Queue<W> {
     }
 
     /// Makes a run of two requests and those that follow them. Rule S10.
-    fn fill_run(
-        &mut self,
-        first_two: [Pending<W>; 2],
-        assembly: &mut Assembly,
-    ) -> (Payload, Callers<W>) {
+    fn fill_run(&mut self, first_two: [Pending; 2], assembly: &mut Assembly) -> (Payload, Callers) {
         let count_max = RUN_COMMANDS_MAX.min(first_two.len() + self.pending.len());
         let mut parts = Vec::with_capacity(count_max);
         let mut members = Vec::with_capacity(count_max);
@@ -548,7 +535,7 @@ impl<W> Queue<W> {
     }
 
     /// Removes the next request if it may join a run and fits in it and in the batch.
-    fn pop_member(&mut self, assembly: &mut Assembly) -> Option<Pending<W>> {
+    fn pop_member(&mut self, assembly: &mut Assembly) -> Option<Pending> {
         if !self.has_turn(assembly) {
             return None;
         }
@@ -623,7 +610,7 @@ impl<W> Queue<W> {
     }
 
     /// Removes timed-out requests: unnumbered waiters, and requeued batches.
-    pub(crate) fn expire(&mut self, now: Time) -> (Vec<Waiting<W>>, Vec<PendingBatch<W>>) {
+    pub(crate) fn expire(&mut self, now: Time) -> (Vec<Waiting>, Vec<PendingBatch>) {
         // Timeouts differ by client, so arrival order is not deadline order.
         let expired = self.pending.take_if(|pending| pending.waiting.deadline <= now);
         let waiters = expired.into_iter().map(|pending| pending.waiting).collect();
@@ -640,7 +627,7 @@ impl<W> Queue<W> {
     }
 
     /// Removes all unnumbered requests.
-    pub(crate) fn drain_pending(&mut self) -> Vec<Waiting<W>> {
+    pub(crate) fn drain_pending(&mut self) -> Vec<Waiting> {
         let pending = self.pending.take_all();
         pending.into_iter().map(|pending| pending.waiting).collect()
     }

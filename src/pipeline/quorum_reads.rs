@@ -10,12 +10,12 @@ use paxos_core::output::ReadTicket;
 use crate::pipeline::waiters::Waiting;
 
 #[derive(Debug)]
-pub(crate) struct QuorumReads<W> {
-    pending: Vec<Waiting<W>>,
-    tickets: VecDeque<(ReadTicket, Vec<Waiting<W>>)>,
+pub(crate) struct QuorumReads {
+    pending: Vec<Waiting>,
+    tickets: VecDeque<(ReadTicket, Vec<Waiting>)>,
 }
 
-impl<W> QuorumReads<W> {
+impl QuorumReads {
     pub(crate) fn new() -> Self {
         Self { pending: Vec::new(), tickets: VecDeque::new() }
     }
@@ -24,7 +24,7 @@ impl<W> QuorumReads<W> {
         self.pending.is_empty() && self.tickets.is_empty()
     }
 
-    pub(crate) fn push(&mut self, waiting: Waiting<W>) {
+    pub(crate) fn push(&mut self, waiting: Waiting) {
         self.pending.push(waiting);
     }
 
@@ -40,7 +40,7 @@ impl<W> QuorumReads<W> {
     }
 
     /// Removes the reads of the tickets up to `through`.
-    pub(crate) fn settle(&mut self, through: ReadTicket) -> Vec<Waiting<W>> {
+    pub(crate) fn settle(&mut self, through: ReadTicket) -> Vec<Waiting> {
         let mut settled = Vec::new();
         while self.tickets.front().is_some_and(|(ticket, _)| *ticket <= through)
             && let Some((_, waiting)) = self.tickets.pop_front()
@@ -51,9 +51,9 @@ impl<W> QuorumReads<W> {
     }
 
     /// Removes the reads that have timed out.
-    pub(crate) fn expire(&mut self, now: Time) -> Vec<Waiting<W>> {
+    pub(crate) fn expire(&mut self, now: Time) -> Vec<Waiting> {
         let mut expired = Vec::new();
-        let mut take_expired = |waiting: &mut Vec<Waiting<W>>| {
+        let mut take_expired = |waiting: &mut Vec<Waiting>| {
             expired.extend(waiting.extract_if(.., |waiting| waiting.deadline <= now));
         };
         take_expired(&mut self.pending);
@@ -65,7 +65,7 @@ impl<W> QuorumReads<W> {
     }
 
     /// Removes all reads.
-    pub(crate) fn drain(&mut self) -> Vec<Waiting<W>> {
+    pub(crate) fn drain(&mut self) -> Vec<Waiting> {
         let ticketed = self.settle(ReadTicket::MAX);
         self.pending.drain(..).chain(ticketed).collect()
     }
@@ -75,17 +75,19 @@ impl<W> QuorumReads<W> {
 mod tests {
     use super::*;
     use crate::pipeline::admission::Load;
+    use crate::pipeline::reply::Waiter;
 
     fn at(nanos: u64) -> Time {
         Time::from_nanos(nanos)
     }
 
-    fn waiting(waiter: u32, deadline: u64) -> Waiting<u32> {
+    fn waiting(name: u32, deadline: u64) -> Waiting {
+        let waiter = Waiter::named(name);
         Waiting { waiter, deadline: at(deadline), load: Load::default(), position: None }
     }
 
-    fn names(waiting: Vec<Waiting<u32>>) -> Vec<u32> {
-        waiting.into_iter().map(|waiting| waiting.waiter).collect()
+    fn names(waiting: Vec<Waiting>) -> Vec<u32> {
+        waiting.into_iter().map(|waiting| waiting.waiter.name()).collect()
     }
 
     #[test]

@@ -26,34 +26,34 @@ pub(crate) struct PeerRead {
 
 /// This node's outstanding request to the leader.
 #[derive(Debug)]
-struct IndexRequest<W> {
+struct IndexRequest {
     leader: ReplicaId,
     sequence: u64,
     asked_at: Time,
-    waiting: Vec<Waiting<W>>,
+    waiting: Vec<Waiting>,
 }
 
 /// The reads that a ticket of the local replica covers.
 #[derive(Debug)]
-enum Ticketed<W> {
-    Own { asked_at: Time, waiting: Vec<Waiting<W>> },
+enum Ticketed {
+    Own { asked_at: Time, waiting: Vec<Waiting> },
     Peer(PeerRead),
 }
 
 /// The reads that got a read index.
 #[derive(Debug)]
-pub(crate) struct Settled<W> {
+pub(crate) struct Settled {
     /// Local reads.
-    pub(crate) waiting: Vec<Waiting<W>>,
+    pub(crate) waiting: Vec<Waiting>,
     /// Followers that need the index.
     pub(crate) peer_reads: Vec<PeerRead>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Reads<W> {
-    pending: Vec<Waiting<W>>,
-    tickets: VecDeque<(ReadTicket, Ticketed<W>)>,
-    request: Option<IndexRequest<W>>,
+pub(crate) struct Reads {
+    pending: Vec<Waiting>,
+    tickets: VecDeque<(ReadTicket, Ticketed)>,
+    request: Option<IndexRequest>,
     sequence: u64,
     /// The timeout of a request to the leader.
     timeout: Duration,
@@ -65,7 +65,7 @@ pub(crate) struct Reads<W> {
     newest: Option<(Time, Slot)>,
 }
 
-impl<W> Reads<W> {
+impl Reads {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             pending: Vec::new(),
@@ -83,7 +83,7 @@ impl<W> Reads<W> {
         self.pending.is_empty() && self.tickets.is_empty() && self.request.is_none()
     }
 
-    pub(crate) fn push(&mut self, waiting: Waiting<W>) {
+    pub(crate) fn push(&mut self, waiting: Waiting) {
         self.pending.push(waiting);
     }
 
@@ -105,7 +105,7 @@ impl<W> Reads<W> {
 
     /// Assigns a follower's request to a ticket. Only its newest request is kept.
     pub(crate) fn assign_peer_ticket(&mut self, ticket: ReadTicket, peer_read: PeerRead) {
-        let of_peer = |ticketed: &Ticketed<W>| match ticketed {
+        let of_peer = |ticketed: &Ticketed| match ticketed {
             Ticketed::Own { .. } => None,
             Ticketed::Peer(earlier) => {
                 Some(*earlier).filter(|earlier| earlier.peer == peer_read.peer)
@@ -140,14 +140,9 @@ impl<W> Reads<W> {
 
     /// Returns the reads that the leader's reply covers: none if it does not match the outstanding
     /// request.
-    pub(crate) fn answered(
-        &mut self,
-        from: ReplicaId,
-        sequence: u64,
-        point: Slot,
-    ) -> Vec<Waiting<W>> {
+    pub(crate) fn answered(&mut self, from: ReplicaId, sequence: u64, point: Slot) -> Vec<Waiting> {
         let is_match =
-            |request: &mut IndexRequest<W>| request.leader == from && request.sequence == sequence;
+            |request: &mut IndexRequest| request.leader == from && request.sequence == sequence;
         let Some(request) = self.request.take_if(is_match) else {
             return Vec::new();
         };
@@ -196,14 +191,14 @@ impl<W> Reads<W> {
 
     /// Abandons the outstanding request if it has timed out.
     pub(crate) fn tend(&mut self, now: Time) {
-        let is_expired = |request: &IndexRequest<W>| now.since(request.asked_at) >= self.timeout;
+        let is_expired = |request: &IndexRequest| now.since(request.asked_at) >= self.timeout;
         if self.request.as_ref().is_some_and(is_expired) {
             self.abandon_request();
         }
     }
 
     /// Returns the reads of the tickets up to `through`, which now have a read index.
-    pub(crate) fn ready(&mut self, through: ReadTicket, point: Slot) -> Settled<W> {
+    pub(crate) fn ready(&mut self, through: ReadTicket, point: Slot) -> Settled {
         let mut settled = Settled { waiting: Vec::new(), peer_reads: Vec::new() };
         while let Some((_, ticketed)) = self.pop_through(through) {
             match ticketed {
@@ -229,7 +224,7 @@ impl<W> Reads<W> {
         peer_reads
     }
 
-    fn pop_through(&mut self, through: ReadTicket) -> Option<(ReadTicket, Ticketed<W>)> {
+    fn pop_through(&mut self, through: ReadTicket) -> Option<(ReadTicket, Ticketed)> {
         let is_due = self.tickets.front().is_some_and(|(ticket, _)| *ticket <= through);
         if is_due { self.tickets.pop_front() } else { None }
     }
@@ -239,9 +234,9 @@ impl<W> Reads<W> {
     }
 
     /// Removes the reads that have timed out.
-    pub(crate) fn expire(&mut self, now: Time) -> Vec<Waiting<W>> {
+    pub(crate) fn expire(&mut self, now: Time) -> Vec<Waiting> {
         let mut expired = Vec::new();
-        let mut take_expired = |waiting: &mut Vec<Waiting<W>>| {
+        let mut take_expired = |waiting: &mut Vec<Waiting>| {
             expired.extend(waiting.extract_if(.., |waiting| waiting.deadline <= now));
         };
         take_expired(&mut self.pending);
@@ -261,7 +256,7 @@ impl<W> Reads<W> {
     }
 
     /// Removes all local reads and followers' requests.
-    pub(crate) fn drain(&mut self) -> (Vec<Waiting<W>>, Vec<PeerRead>) {
+    pub(crate) fn drain(&mut self) -> (Vec<Waiting>, Vec<PeerRead>) {
         self.abandon_request();
         let peer_reads = self.lost(ReadTicket::MAX);
         (core::mem::take(&mut self.pending), peer_reads)
@@ -274,6 +269,7 @@ mod tests {
 
     use super::*;
     use crate::pipeline::admission::Load;
+    use crate::pipeline::reply::Waiter;
 
     const LEADER: ReplicaId = ReplicaId::new(2);
     const PATIENCE: Duration = Duration::from_nanos(100);
@@ -282,7 +278,7 @@ mod tests {
         Time::from_nanos(nanos)
     }
 
-    fn reads(names: &[u32]) -> Reads<u32> {
+    fn reads(names: &[u32]) -> Reads {
         let mut reads = Reads::new(PATIENCE);
         for name in names {
             reads.push(waiting(*name, 1000));
@@ -290,12 +286,17 @@ mod tests {
         reads
     }
 
-    fn waiting(name: u32, deadline: u64) -> Waiting<u32> {
-        Waiting { waiter: name, deadline: at(deadline), load: Load::default(), position: None }
+    fn waiting(name: u32, deadline: u64) -> Waiting {
+        Waiting {
+            waiter: Waiter::named(name),
+            deadline: at(deadline),
+            load: Load::default(),
+            position: None,
+        }
     }
 
-    fn names(waiting: Vec<Waiting<u32>>) -> Vec<u32> {
-        waiting.into_iter().map(|waiting| waiting.waiter).collect()
+    fn names(waiting: Vec<Waiting>) -> Vec<u32> {
+        waiting.into_iter().map(|waiting| waiting.waiter.name()).collect()
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use crate::error::ClientError;
 use crate::pipeline::session::{Numbering, Ticket};
-use crate::pipeline::waiters::{Waiter, Waiting};
+use crate::pipeline::waiters::Waiting;
 use crate::wire::payload::Payload;
 
 /// The most commands in a run. Their replies are cached as one, so they are also evicted as one.
@@ -55,14 +55,14 @@ impl Retry {
 
 /// The callers that wait for one log command.
 #[derive(Debug)]
-pub(crate) enum Callers<W> {
-    One(Waiting<W>),
+pub(crate) enum Callers {
+    One(Waiting),
     /// By position in the run. A caller is absent if it has gone, or waits for another attempt.
-    Run(Arc<Run>, Vec<Option<Waiting<W>>>),
+    Run(Arc<Run>, Vec<Option<Waiting>>),
 }
 
-impl<W> Callers<W> {
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Waiting<W>> {
+impl Callers {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Waiting> {
         let (one, members) = match self {
             Self::One(waiting) => (Some(waiting), &[][..]),
             Self::Run(_, members) => (None, &members[..]),
@@ -76,7 +76,7 @@ impl<W> Callers<W> {
     }
 
     /// Adds a caller that retries the run's command at `index`.
-    pub(crate) fn rejoin(&mut self, index: usize, waiting: Waiting<W>) {
+    pub(crate) fn rejoin(&mut self, index: usize, waiting: Waiting) {
         let Self::Run(_, members) = self else { unreachable!("only a run has members") };
         if members.len() <= index {
             members.resize_with(index + 1, || None);
@@ -87,8 +87,8 @@ impl<W> Callers<W> {
     /// Removes the callers that match and passes them to `removed`. Returns the rest, if any.
     pub(crate) fn remove_if(
         self,
-        is_selected: impl Fn(&Waiting<W>) -> bool,
-        mut removed: impl FnMut(Waiting<W>),
+        is_selected: impl Fn(&Waiting) -> bool,
+        mut removed: impl FnMut(Waiting),
     ) -> Option<Self> {
         match self {
             Self::One(waiting) if is_selected(&waiting) => {
@@ -104,9 +104,7 @@ impl<W> Callers<W> {
             }
         }
     }
-}
 
-impl<W: Waiter> Callers<W> {
     /// Reports an error to all callers.
     pub(crate) fn fail(self, error: &ClientError, numbering: &Arc<Numbering>) {
         match self {

@@ -18,28 +18,21 @@ use paxos_core::ids::{Slot, Time};
 
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::pipeline::admission::{Admission, Load, Tally};
+use crate::pipeline::reply::Waiter;
 use crate::pipeline::run::{Callers, Retry};
 use crate::pipeline::session::{Numbering, RequestPosition};
 
-/// The reply channel of a request.
-pub(crate) trait Waiter: Send + 'static {
-    /// Reports an error, and whether the request can be retried.
-    fn fail(self, error: ClientError, retry: Option<Retry>);
-    /// Returns whether the caller has stopped waiting.
-    fn is_gone(&self) -> bool;
-}
-
 /// A waiter with its deadline.
 #[derive(Debug)]
-pub(crate) struct Waiting<W> {
-    pub(crate) waiter: W,
+pub(crate) struct Waiting {
+    pub(crate) waiter: Waiter,
     pub(crate) deadline: Time,
     pub(crate) load: Load,
     /// Its position in the node's session, on the first attempt of a command outside a run.
     pub(crate) position: Option<RequestPosition>,
 }
 
-impl<W: Waiter> Waiting<W> {
+impl Waiting {
     /// Reports an error.
     pub(crate) fn fail(self, error: ClientError, numbering: &Arc<Numbering>) {
         let ticket = self.position.and_then(|position| numbering.fail(position, &error));
@@ -61,9 +54,9 @@ impl Numbers {
 }
 
 #[derive(Debug)]
-struct Chunk<W> {
+struct Chunk {
     /// By request number.
-    waiting: Vec<Option<Callers<W>>>,
+    waiting: Vec<Option<Callers>>,
     remaining: usize,
     /// A lower bound on the waiters' deadlines.
     deadline_min: Time,
@@ -73,11 +66,11 @@ struct Chunk<W> {
 
 /// The waiting list.
 #[derive(Debug)]
-pub(crate) struct Waiters<W> {
+pub(crate) struct Waiters {
     /// By the number of the first waiter.
-    chunks: BTreeMap<u64, Chunk<W>>,
+    chunks: BTreeMap<u64, Chunk>,
     /// The chunk used last, taken out of `chunks`, since a batch's commands are adjacent.
-    current: Option<(u64, Chunk<W>)>,
+    current: Option<(u64, Chunk)>,
     /// The requests proposed in slots that are not yet applied, in slot order.
     by_slot: VecDeque<(Slot, Numbers)>,
     settled: Slot,
@@ -87,7 +80,7 @@ pub(crate) struct Waiters<W> {
     numbering: Arc<Numbering>,
 }
 
-impl<W: Waiter> Waiters<W> {
+impl Waiters {
     pub(crate) fn new(applied: Slot, numbering: Arc<Numbering>) -> Self {
         Self {
             chunks: BTreeMap::new(),
@@ -111,7 +104,7 @@ impl<W: Waiter> Waiters<W> {
     }
 
     /// Adds the callers of consecutive request numbers, above all earlier ones.
-    pub(crate) fn register(&mut self, first: u64, waiting: Vec<Callers<W>>) {
+    pub(crate) fn register(&mut self, first: u64, waiting: Vec<Callers>) {
         let deadlines = waiting.iter().flat_map(Callers::iter).map(|waiting| waiting.deadline);
         let Some(deadline_min) = deadlines.min() else {
             return;
@@ -154,7 +147,7 @@ impl<W: Waiter> Waiters<W> {
     }
 
     /// Removes and returns a request's callers.
-    pub(crate) fn take(&mut self, number: u64) -> Option<Callers<W>> {
+    pub(crate) fn take(&mut self, number: u64) -> Option<Callers> {
         let is_current = self.current.as_ref().is_some_and(|(first, chunk)| {
             number >= *first && number - first < chunk.waiting.len() as u64
         });
@@ -234,8 +227,8 @@ impl<W: Waiter> Waiters<W> {
     pub(crate) fn sweep(&mut self, now: Time, with_gone: bool) {
         self.put_back();
         let is_expired =
-            |waiting: &Waiting<W>| waiting.deadline <= now || with_gone && waiting.waiter.is_gone();
-        let mut time_out = |waiting: Waiting<W>| {
+            |waiting: &Waiting| waiting.deadline <= now || with_gone && waiting.waiter.is_gone();
+        let mut time_out = |waiting: Waiting| {
             self.answered.add(waiting.load);
             waiting.fail(ClientError::Unknown(Uncertainty::Timeout), &self.numbering);
         };
@@ -275,21 +268,17 @@ mod tests {
 
     type Log = Arc<Mutex<Vec<(u32, ClientError)>>>;
 
-    struct Test(u32, Log, bool);
+    fn waiting(names: core::ops::Range<u32>, log: &Log, deadline: u64) -> Vec<Callers> {
+        let waiter = |name| {
+            let log = Arc::clone(log);
+            Waiter::observed(name, move |failed| {
+                log.lock().expect("not poisoned").push((name, failed.error))
+            })
+        };
 
-    impl Waiter for Test {
-        fn fail(self, error: ClientError, _: Option<Retry>) {
-            self.1.lock().expect("not poisoned").push((self.0, error));
-        }
-        fn is_gone(&self) -> bool {
-            self.2
-        }
-    }
-
-    fn waiting(names: core::ops::Range<u32>, log: &Log, deadline: u64) -> Vec<Callers<Test>> {
         names
             .map(|name| Waiting {
-                waiter: Test(name, Arc::clone(log), false),
+                waiter: waiter(name),
                 deadline: Time::from_nanos(deadline),
                 load: Load::default(),
                 position: None,
@@ -311,7 +300,7 @@ mod tests {
 
         for number in [5, 1, 4, 3, 2] {
             let Some(Callers::One(taken)) = waiters.take(number) else { panic!("no {number}") };
-            assert_eq!(u64::from(taken.waiter.0), number);
+            assert_eq!(u64::from(taken.waiter.name()), number);
             assert!(waiters.take(number).is_none());
         }
 
@@ -413,7 +402,7 @@ mod tests {
 
         let mut gone = waiting(3..4, &log, 1000);
         let Callers::One(first) = &mut gone[0] else { unreachable!() };
-        first.waiter.2 = true;
+        first.waiter = Waiter::gone(3);
         waiters.register(3, gone);
         waiters.sweep(Time::from_nanos(9), false);
         assert_eq!(waiters.waiting(), 3);

@@ -54,7 +54,6 @@ use crate::sim::watched::Watched;
 use crate::sim::wire::Wire;
 use crate::snapshot::image;
 use crate::switch::GroupLink;
-use crate::worker::apply::ReplyTo;
 use crate::worker::journal::{Job, Journal};
 use crate::worker::snapshot::SnapshotWorker;
 
@@ -68,15 +67,13 @@ const SHELF: u32 = 2;
 /// More polls than this in one turn count as a livelock.
 const POLLS_MAX: usize = 10_000;
 
-type Request<M> = ReplyTo<Watched<M>>;
-
 /// A node and its simulated environment.
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct SimHost<M: StateMachine> {
     /// Kept because dropping it shuts the node down.
     _node: Node<Watched<M>>,
     shared: Arc<Shared>,
-    driver: Driver<Request<M>>,
+    driver: Driver,
     driver_flag: Arc<Flag>,
     applier: Pin<Box<dyn Future<Output = ()> + Send>>,
     applier_flag: Arc<Flag>,
@@ -84,8 +81,8 @@ pub(super) struct SimHost<M: StateMachine> {
     applier_waits: bool,
     applier_ended: bool,
     /// Intercepted messages from the driver to the apply task.
-    items: ApplyReceiver<Request<M>>,
-    to_applier: ApplySender<Request<M>>,
+    items: ApplyReceiver,
+    to_applier: ApplySender,
     jobs: std_mpsc::Receiver<Job>,
     done: mpsc::UnboundedSender<WorkerEvent>,
     /// Intercepted events from the apply task to the driver.

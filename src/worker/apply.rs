@@ -38,7 +38,6 @@ pub(crate) use self::images::restore_image;
 pub(crate) use self::inbox::SWEEP_INTERVAL;
 use self::inbox::{ApplyInbox, Sweeping, Work};
 use self::memory::StateMemory;
-pub(crate) use self::replies::{Failed, ReplySender, ReplyTo};
 use crate::audit::Marker;
 use crate::codec::CommandCodec;
 use crate::error::{StopReason, panic_message};
@@ -71,7 +70,7 @@ pub(crate) struct Applier<M: StateMachine> {
     applied: Slot,
     /// The last skipped slot that the state machine has not been told about.
     skipped: Option<Slot>,
-    inbox: ApplyInbox<ReplyTo<M>>,
+    inbox: ApplyInbox,
     events_tx: mpsc::UnboundedSender<WorkerEvent>,
     /// The session requests answered in the current batch.
     finished: Vec<RequestPosition>,
@@ -88,7 +87,7 @@ impl<M: StateMachine> Applier<M> {
         session_state: SessionState,
         codec: Arc<dyn CommandCodec<M::Command>>,
         client: ClientId,
-        apply_rx: ApplyReceiver<ReplyTo<M>>,
+        apply_rx: ApplyReceiver,
         events_tx: mpsc::UnboundedSender<WorkerEvent>,
         shared: Arc<Shared>,
     ) -> Self {

@@ -15,7 +15,6 @@ use crate::driver::Driver;
 use crate::driver::upgrade::PREPARING;
 use crate::error::MakeSnapshotError;
 use crate::mailbox::{ApplyMsg, Image, OpenRequest, SnapshotJob};
-use crate::pipeline::waiters::Waiter;
 use crate::problem::Problem;
 use crate::snapshot::frame::{Name, SnapshotFrame};
 use crate::snapshot::status::SnapshotInfo;
@@ -72,7 +71,7 @@ impl OnDisk {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Answers a peer's request for a snapshot above `above`.
     pub(in crate::driver) fn answer_ask(
         &mut self,

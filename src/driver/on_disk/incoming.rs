@@ -18,7 +18,6 @@ use crate::driver::upgrade::STREAMS;
 use crate::mailbox::copies::{CopyEvent, CopyFailure, CopyJob, Holdings, Piece};
 use crate::mailbox::permits::Permit;
 use crate::mailbox::{ApplyMsg, Image, SnapshotJob};
-use crate::pipeline::waiters::Waiter;
 use crate::snapshot::frame::{
     CHUNK_HEAD_LEN, CopyRequest, HOLDINGS_BYTES_MAX, Name, SnapshotFrame,
 };
@@ -107,7 +106,7 @@ impl Incoming {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Returns whether the state is incomplete, or is about to be.
     pub(in crate::driver) fn is_replacing_state(&self) -> bool {
         self.shared.is_incomplete() || self.snapshots.incoming.is_active()

@@ -6,7 +6,6 @@ use paxos_core::ids::{ReplicaId, Slot, Time};
 
 use crate::driver::Driver;
 use crate::driver::upgrade::STREAMS;
-use crate::pipeline::waiters::Waiter;
 use crate::problem::Problem;
 use crate::snapshot::frame::{CopyRequest, SnapshotFrame};
 use crate::snapshot::receive::COPY_SILENCES;
@@ -18,7 +17,7 @@ pub(super) const REPORT_TIMEOUTS: u32 = 3;
 /// The peers that wait for an intact quorum, with the times of their first and last requests.
 pub(super) type Unconfirmed = BTreeMap<ReplicaId, (Time, Time)>;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     pub(in crate::driver) fn answer_copy_request(
         &mut self,
         from: ReplicaId,

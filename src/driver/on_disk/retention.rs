@@ -7,7 +7,6 @@ use crate::driver::Driver;
 use crate::driver::log_budget::GRACE_TIMEOUTS;
 use crate::mailbox::SnapshotJob;
 use crate::options::NodeOptions;
-use crate::pipeline::waiters::Waiter;
 
 /// The log after an image may grow to this many times the state, or to [`PINNED_BYTES_MIN`].
 const PINNED_PER_STATE: u64 = 4;
@@ -32,7 +31,7 @@ impl OnDisk {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Records the peers' progress, and releases the pins that have reached a limit. The whole log
     /// is `excess_bytes` over its budget.
     fn refresh_pins(&mut self, excess_bytes: u64, now: Time) {

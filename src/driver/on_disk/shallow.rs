@@ -8,11 +8,10 @@ use crate::driver::Driver;
 use crate::error::MakeSnapshotError;
 use crate::mailbox::permits::Permit;
 use crate::mailbox::{ApplyMsg, SnapshotJob};
-use crate::pipeline::waiters::Waiter;
 use crate::snapshot::image::Head;
 use crate::snapshot::status::SnapshotInfo;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Begins a shallow snapshot if one was requested or is due.
     pub(in crate::driver) fn sync_if_due(&mut self, now: Time) {
         if self.is_replacing_state() {

@@ -7,10 +7,9 @@ use paxos_core::output::Role;
 use super::offers::REPORT_TIMEOUTS;
 use crate::driver::Driver;
 use crate::driver::upgrade::STREAMS;
-use crate::pipeline::waiters::Waiter;
 use crate::wire::fitness::FitnessReport;
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     /// Tells the peers while this replica's state is incomplete, and once more afterwards.
     pub(super) fn announce_if_stateless(&mut self, now: Time) {
         let is_incomplete = self.shared.is_incomplete();

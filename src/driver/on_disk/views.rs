@@ -19,7 +19,6 @@ use super::offers::Unconfirmed;
 use crate::driver::Driver;
 use crate::mailbox::copies::{CopyJob, OpenedViews};
 use crate::mailbox::{ApplyMsg, OpenRequest, OpenSnapshot, SnapshotJob};
-use crate::pipeline::waiters::Waiter;
 use crate::shared::Shared;
 use crate::snapshot::frame::{Name, SnapshotFrame};
 use crate::snapshot::receive::COPY_SILENCES;
@@ -195,7 +194,7 @@ impl Views {
     }
 }
 
-impl<W: Waiter> Driver<W> {
+impl Driver {
     fn open_views(&mut self, reader: Reader, count: usize, holdings: Bytes) {
         let views = &mut self.snapshots.views;
         views.last_id += 1;

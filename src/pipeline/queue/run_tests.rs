@@ -11,7 +11,7 @@ use super::*;
 use crate::error::{ClientError, Rejection, Uncertainty};
 use crate::pipeline::run::Retry;
 use crate::pipeline::session::Numbering;
-use crate::pipeline::waiters::{Waiter, Waiters};
+use crate::pipeline::waiters::Waiters;
 use crate::wire::payload::parts;
 
 const NOW: Time = Time::from_nanos(100);
@@ -19,21 +19,9 @@ const LINK_LOST: ClientError = ClientError::Unknown(Uncertainty::LinkLost);
 
 type Failure = (u8, ClientError, Option<Retry>);
 
-struct Caller(u8, mpsc::Sender<Failure>);
-
-impl Waiter for Caller {
-    fn fail(self, error: ClientError, retry: Option<Retry>) {
-        self.1.send((self.0, error, retry)).unwrap();
-    }
-
-    fn is_gone(&self) -> bool {
-        false
-    }
-}
-
 struct Bed {
-    queue: Queue<Caller>,
-    waiters: Waiters<Caller>,
+    queue: Queue,
+    waiters: Waiters,
     sender: mpsc::Sender<Failure>,
     failures: mpsc::Receiver<Failure>,
 }
@@ -57,7 +45,10 @@ impl Bed {
     fn push(&mut self, name: u8, tag: SessionTag, payload: Payload) {
         let load = Load { bucket: ClientBucket::of(name.into()), bytes: 1 };
         let deadline = NOW.after(Duration::from_nanos(name.into()));
-        let waiter = Caller(name, self.sender.clone());
+        let sender = self.sender.clone();
+        let waiter = Waiter::observed(name.into(), move |failed| {
+            sender.send((name, failed.error, failed.retry)).unwrap();
+        });
         self.queue.push(tag, payload, Waiting { waiter, deadline, load, position: None }, NOW);
     }
 
@@ -149,7 +140,7 @@ fn run_is_retried_whole_and_once_per_batch_although_callers_have_gone() {
     assert_eq!(second[0].kind, first[0].kind);
 
     let Some(Callers::Run(run, members)) = bed.waiters.take(numbers.first) else { panic!() };
-    let names: Vec<_> = members.iter().map(|member| Some(member.as_ref()?.waiter.0)).collect();
+    let names: Vec<_> = members.iter().map(|member| Some(member.as_ref()?.waiter.name())).collect();
     assert_eq!(names, [None, Some(2), None, Some(4)]);
     assert_eq!(bed.acknowledged_below(), 1);
     drop(run);
@@ -179,6 +170,6 @@ fn run_of_a_lost_session_is_not_sent_in_the_next() {
     bed.push(3, SessionTag::Next { lost: Some(0) }, Payload::default());
     bed.retry(two);
 
-    let orphaned: Vec<_> = bed.queue.take_orphaned().iter().map(|w| w.waiter.0).collect();
+    let orphaned: Vec<_> = bed.queue.take_orphaned().iter().map(|w| w.waiter.name()).collect();
     assert_eq!(orphaned, [1, 2]);
 }

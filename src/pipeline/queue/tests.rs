@@ -14,15 +14,20 @@ const NOW: Time = Time::from_nanos(100);
 const PATIENCE: Duration = Duration::from_nanos(50);
 const CLIENT: ClientId = ClientId::new(1);
 
-fn queue(bytes_max: usize) -> Queue<u32> {
+fn queue(bytes_max: usize) -> Queue {
     let session = OwnSession::new(CLIENT, Duration::from_secs(9), PATIENCE, &Numbering::new());
     Queue::new(CLIENT, bytes_max, session, Arc::new(Admission::new(10_000)))
 }
 
 /// Queues a command of `len` bytes from `client`.
-fn begin_open(queue: &mut Queue<u32>, client: u64, name: u32, len: usize, deadline: Time) {
+fn begin_open(queue: &mut Queue, client: u64, name: u32, len: usize, deadline: Time) {
     let asked = RequestKind::Command(SessionTag::Single, Payload::one(vec![0; len].into()));
-    let request = Request { kind: asked, deadline, waiter: name, bucket: ClientBucket::of(client) };
+    let request = Request {
+        kind: asked,
+        deadline,
+        waiter: Waiter::named(name),
+        bucket: ClientBucket::of(client),
+    };
     let (RequestKind::Command(tag, payload), waiting) = request.into_waiting() else {
         unreachable!("expected a command")
     };
@@ -30,24 +35,24 @@ fn begin_open(queue: &mut Queue<u32>, client: u64, name: u32, len: usize, deadli
 }
 
 /// Queues a request whose deadline is `name` nanoseconds away.
-fn push(queue: &mut Queue<u32>, name: u32, len: usize) {
+fn push(queue: &mut Queue, name: u32, len: usize) {
     let deadline = NOW.after(Duration::from_nanos(u64::from(name)));
     begin_open(queue, 1, name, len, deadline);
 }
 
-fn names(waiting: Vec<Waiting<u32>>) -> Vec<u32> {
-    waiting.into_iter().map(|waiting| waiting.waiter).collect()
+fn names(waiting: Vec<Waiting>) -> Vec<u32> {
+    waiting.into_iter().map(|waiting| waiting.waiter.name()).collect()
 }
 
-fn callers(proposal: &PendingBatch<u32>) -> Vec<u32> {
-    proposal.waiting.iter().flat_map(Callers::iter).map(|waiting| waiting.waiter).collect()
+fn callers(proposal: &PendingBatch) -> Vec<u32> {
+    proposal.waiting.iter().flat_map(Callers::iter).map(|waiting| waiting.waiter.name()).collect()
 }
 
 fn forwarded(sequence: u64) -> Forwarded {
     Forwarded { from: ReplicaId::new(2), origin: Incarnation::new(1, 1), sequence, bytes: 0 }
 }
 
-fn push_forwarded(queue: &mut Queue<u32>, mut forwarded: Forwarded, batch: Batch) {
+fn push_forwarded(queue: &mut Queue, mut forwarded: Forwarded, batch: Batch) {
     forwarded.bytes = batch.encoded_len() - BATCH_HEADER_LEN;
     queue.push_forwarded(forwarded, batch, NOW);
 }
@@ -83,14 +88,14 @@ fn batches_ready_commands_up_to_size_limit() {
 fn serves_clients_round_robin_regardless_of_backlog() {
     let room_for_four = BATCH_HEADER_LEN + 4 * (COMMAND_HEADER_LEN + 10);
     let mut queue = queue(room_for_four);
-    let begin_open = |queue: &mut Queue<u32>, client, name| {
+    let begin_open = |queue: &mut Queue, client, name| {
         begin_open(queue, client, name, 10, NOW.after(PATIENCE));
     };
     for name in 0..1000 {
         begin_open(&mut queue, 1, name);
     }
 
-    let names = |proposal: PendingBatch<u32>| callers(&proposal);
+    let names = |proposal: PendingBatch| callers(&proposal);
     assert_eq!(names(queue.next(NOW).unwrap()), [0, 1, 2, 3]);
     begin_open(&mut queue, 2, 2000);
     begin_open(&mut queue, 3, 3000);
@@ -186,8 +191,7 @@ fn forward_frames_are_limited_per_client_and_grow_with_latency() {
         begin_open(&mut queue, 1, name, 1000, deadline);
     }
 
-    let frame =
-        |queue: &mut Queue<u32>, eighths| queue.next_forward(eighths, usize::MAX, NOW).unwrap();
+    let frame = |queue: &mut Queue, eighths| queue.next_forward(eighths, usize::MAX, NOW).unwrap();
     for eighths in [0, 4] {
         let bytes = frame(&mut queue, eighths).bytes;
         assert!((FORWARD_BYTES - command..=FORWARD_BYTES).contains(&bytes), "{bytes}");
@@ -235,7 +239,7 @@ fn each_peer_has_separate_window() {
 
     push_forwarded(&mut queue, from(3, 1), foreign(1));
     let proposal = queue.next(NOW).unwrap();
-    let of = |proposal: &PendingBatch<u32>, peer| {
+    let of = |proposal: &PendingBatch, peer| {
         let forwards = proposal.forwards.iter().filter(|f| f.from == ReplicaId::new(peer));
         forwards.map(|forwarded| forwarded.bytes).sum::<usize>()
     };
@@ -311,26 +315,26 @@ fn expiry_removes_requests_past_their_deadline() {
     assert!(queue.is_empty());
 }
 
-fn push_stamped(queue: &mut Queue<u32>, client: u64, name: u32, tag: SessionTag) {
+fn push_stamped(queue: &mut Queue, client: u64, name: u32, tag: SessionTag) {
     let load = Load { bucket: ClientBucket::of(client), bytes: 1 };
     let deadline = Time::from_nanos(1000);
-    let waiting = Waiting { waiter: name, deadline, load, position: None };
+    let waiting = Waiting { waiter: Waiter::named(name), deadline, load, position: None };
     queue.push(tag, Payload::default(), waiting, NOW);
 }
 
 /// Queues the first attempt of a request in the node's session.
-fn push_own(queue: &mut Queue<u32>, name: u32, lost: Option<u32>) {
+fn push_own(queue: &mut Queue, name: u32, lost: Option<u32>) {
     push_stamped(queue, 1, name, SessionTag::Next { lost });
 }
 
 /// Queues a retry.
-fn push_again(queue: &mut Queue<u32>, name: u32, session: u32) {
+fn push_again(queue: &mut Queue, name: u32, session: u32) {
     let position = RequestPosition { session, number: u64::from(name) };
     push_stamped(queue, 1, name, SessionTag::Own(position, RequestNumber::new(1)));
 }
 
 /// Returns the id of the session that `proposal` opens.
-fn opened(proposal: &PendingBatch<u32>) -> u64 {
+fn opened(proposal: &PendingBatch) -> u64 {
     assert_eq!((proposal.commands.len(), proposal.numbers.count), (1, 1));
     assert!(proposal.waiting.is_empty(), "no client waits for the open command");
     opens(&proposal.commands[0], CLIENT).unwrap()

@@ -18,13 +18,12 @@ use crate::codec::{CodecError, CommandCodec, Limits, checked};
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
 use crate::node::Node;
-use crate::node::client::Client;
+use crate::node::client::{Client, ReplyTo};
 use crate::pipeline::admission::ClientBucket;
 use crate::remote::wire::{Done, Operation, Outcome, Request, SESSION_ID_MASK};
 use crate::request::{Consistency, SessionRequest};
 use crate::shared::Shared;
 use crate::wire::payload::Payload;
-use crate::worker::apply::ReplyTo;
 
 /// The reason why a query is refused if its type is not known to be serializable.
 pub(crate) const NO_QUERIES: &str = "the group's kind serves no queries; call \
@@ -136,10 +135,10 @@ impl<M: StateMachine> NodeExecutor<M> {
         let name =
             name.map(|name| SessionRequest { session: remote_session_id(name.session), ..name });
         let (slot, reply) = if payload.is_group {
-            let applied = client.attempt_encoded(name, payload, ReplyTo::Group).await?;
+            let applied = client.attempt_encoded(name, payload, ReplyTo::GROUP).await?;
             (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
         } else {
-            let applied = client.attempt_encoded(name, payload, ReplyTo::Command).await?;
+            let applied = client.attempt_encoded(name, payload, ReplyTo::COMMAND).await?;
             (applied.slot, checked::encode_to_bytes(&applied.reply, limits))
         };
 

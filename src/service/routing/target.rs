@@ -16,7 +16,7 @@ use super::lookup::running_node;
 use crate::error::{ClientError, Rejection};
 use crate::machine::StateMachine;
 use crate::node::Node;
-use crate::node::client::Client;
+use crate::node::client::{Client, ReplyTo};
 use crate::remote::client::RemoteClient;
 use crate::remote::client::routed::RoutedChannel;
 use crate::remote::server::executor::NO_QUERIES;
@@ -24,7 +24,6 @@ use crate::request::{Applied, Delivery};
 use crate::service::groups::GroupError;
 use crate::service::state::State;
 use crate::shared::{Closing, Shared, Transition};
-use crate::worker::apply::ReplyTo;
 
 pub(super) enum Target<M: StateMachine> {
     Pinned(Pinned<M>),
@@ -142,7 +141,7 @@ impl<M: StateMachine> Target<M> {
                     client.wait_for_level().await?;
                     client.check_admission()?;
                     let payload = client.encode(&command)?;
-                    let outcome = client.execute_encoded(delivery, payload, ReplyTo::Command).await;
+                    let outcome = client.execute_encoded(delivery, payload, ReplyTo::COMMAND).await;
                     if !needs_other_replica(&outcome) {
                         return outcome;
                     }
@@ -171,7 +170,7 @@ impl<M: StateMachine> Target<M> {
                     client.check_admission()?;
                     let payload = client.encode_all(&commands)?;
                     let outcome = client
-                        .execute_encoded(Delivery::ExactlyOnce, payload, ReplyTo::Group)
+                        .execute_encoded(Delivery::ExactlyOnce, payload, ReplyTo::GROUP)
                         .await;
                     if !needs_other_replica(&outcome) {
                         return outcome;

@@ -20,7 +20,7 @@ use crate::error::{ClientError, Rejection, Uncertainty, panic_message};
 use crate::mailbox::copies::CopyJob;
 use crate::mailbox::{ApplyMsg, ApplyReceiver, Image, Source};
 use crate::pipeline::read_pass::PASS_READS_MIN;
-use crate::pipeline::waiters::{Waiter, Waiters, Waiting};
+use crate::pipeline::waiters::{Waiters, Waiting};
 use crate::shared::Shared;
 
 /// The interval between sweeps for timed-out requests, and so the precision of timeouts.
@@ -62,16 +62,16 @@ pub(super) enum Sweeping {
 }
 
 /// The messages, waiters and timeouts that are handled while the state machine works.
-pub(super) struct ApplyInbox<W> {
-    apply_rx: ApplyReceiver<W>,
-    messages: Vec<ApplyMsg<W>>,
+pub(super) struct ApplyInbox {
+    apply_rx: ApplyReceiver,
+    messages: Vec<ApplyMsg>,
     pub(super) work: VecDeque<Work>,
     /// The state machine's sync in progress.
     pub(super) sync: Option<BoxFuture<'static, Work>>,
     pub(super) wake: bool,
-    pub(super) waiters: Waiters<W>,
+    pub(super) waiters: Waiters,
     /// Reads waiting for their read index to be applied.
-    pub(super) reads: BTreeMap<Slot, VecDeque<Waiting<W>>>,
+    pub(super) reads: BTreeMap<Slot, VecDeque<Waiting>>,
     /// The number of reads that the current pass has yet to answer.
     pass_reads: usize,
     pub(super) clock: Arc<dyn Clock>,
@@ -91,8 +91,8 @@ pub(super) struct ApplyInbox<W> {
     pub(super) shared: Arc<Shared>,
 }
 
-impl<W: Waiter> ApplyInbox<W> {
-    pub(super) fn new(apply_rx: ApplyReceiver<W>, shared: Arc<Shared>) -> Self {
+impl ApplyInbox {
+    pub(super) fn new(apply_rx: ApplyReceiver, shared: Arc<Shared>) -> Self {
         let clock = Arc::clone(&shared.clock);
         let now = clock.now();
         let mut alarm = clock.alarm();
@@ -310,7 +310,7 @@ impl<W: Waiter> ApplyInbox<W> {
     }
 
     /// Returns the next read that is due and has not timed out.
-    pub(super) fn next_read(&mut self, applied: Slot) -> Option<Waiting<W>> {
+    pub(super) fn next_read(&mut self, applied: Slot) -> Option<Waiting> {
         let now = self.clock.now();
         while let Some(mut entry) = self.reads.first_entry()
             && *entry.key() <= applied

@@ -9,66 +9,18 @@ use paxos_core::ids::Slot;
 use paxos_core::value::Command;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::error::{ClientError, Rejection, StopReason};
 use crate::machine::{QueryFailure, StateMachine};
 use crate::pipeline::admission::ClientBucket;
+use crate::pipeline::reply::{AnswerSender, Failed, Query, ReplySender, Waiter};
 use crate::pipeline::run::{Callers, Retry};
 use crate::pipeline::session::{RequestPosition, opens};
-use crate::pipeline::waiters::{Waiter, Waiting};
+use crate::pipeline::waiters::Waiting;
 use crate::request::Applied;
 use crate::shared::Shared;
 use crate::worker::dedup::Disposition;
-
-type AnswerSender<T> = oneshot::Sender<Result<T, ClientError>>;
-
-/// The reply channel of a command or a group of commands.
-pub(crate) type ReplySender<T> = oneshot::Sender<Result<Applied<T>, Failed>>;
-
-/// A command's error, and whether it can be retried.
-#[derive(Debug)]
-pub(crate) struct Failed {
-    pub(crate) error: ClientError,
-    pub(crate) retry: Option<Retry>,
-}
-
-impl From<ClientError> for Failed {
-    fn from(error: ClientError) -> Self {
-        Self { error, retry: None }
-    }
-}
-
-/// The reply channel of a request, by kind.
-pub(crate) enum ReplyTo<M: StateMachine> {
-    Command(ReplySender<M::Reply>),
-    Group(ReplySender<Vec<M::Reply>>),
-    /// Opening or closing a session, or a read without a query.
-    Session(AnswerSender<Slot>),
-    Query(Box<(M::Query, AnswerSender<M::Answer>)>),
-}
-
-impl<M: StateMachine> Waiter for ReplyTo<M> {
-    fn fail(self, error: ClientError, retry: Option<Retry>) {
-        // The caller may have stopped waiting.
-        match self {
-            Self::Command(reply_tx) => drop(reply_tx.send(Err(Failed { error, retry }))),
-            Self::Group(reply_tx) => drop(reply_tx.send(Err(Failed { error, retry }))),
-            Self::Session(reply_tx) => drop(reply_tx.send(Err(error))),
-            Self::Query(query) => drop(query.1.send(Err(error))),
-        }
-    }
-
-    fn is_gone(&self) -> bool {
-        match self {
-            Self::Command(reply_tx) => reply_tx.is_closed(),
-            Self::Group(reply_tx) => reply_tx.is_closed(),
-            Self::Session(reply_tx) => reply_tx.is_closed(),
-            Self::Query(query) => query.1.is_closed(),
-        }
-    }
-}
 
 impl<M: StateMachine> Applier<M> {
     /// Caches the replies for retries, and answers the local clients whose commands were in the
@@ -120,14 +72,14 @@ impl<M: StateMachine> Applier<M> {
 
             let position = waiting.position;
             match waiting.waiter {
-                ReplyTo::Command(reply_tx) => {
+                Waiter::Command(reply_tx) => {
                     self.reply(reply_tx, reply, command, disposition, slot, position);
                 }
-                ReplyTo::Group(reply_tx) => {
+                Waiter::Group(reply_tx) => {
                     self.reply(reply_tx, group, command, disposition, slot, position);
                 }
-                ReplyTo::Session(reply_tx) => drop(reply_tx.send(Ok(slot))),
-                ReplyTo::Query(_) => unreachable!("only commands are numbered"),
+                Waiter::Session(reply_tx) => drop(reply_tx.send(Ok(slot))),
+                Waiter::Query(_) => unreachable!("only commands are numbered"),
             }
         }
 
@@ -138,9 +90,9 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Sends a client the new reply, or else the cached outcome of an earlier attempt.
-    fn reply<T: Serialize + DeserializeOwned>(
+    fn reply<T: Serialize + DeserializeOwned + 'static>(
         &mut self,
-        reply_tx: ReplySender<T>,
+        reply_tx: ReplySender,
         reply: Option<T>,
         command: &Command,
         disposition: Disposition,
@@ -152,8 +104,7 @@ impl<M: StateMachine> Applier<M> {
             None => self.dedup.cached_reply(command, disposition, slot),
         };
 
-        // The caller may have stopped waiting.
-        let _ = reply_tx.send(match outcome {
+        reply_tx.send(match outcome {
             Ok(reply) => {
                 self.finished.extend(position);
                 Ok(Applied { slot, reply })
@@ -169,7 +120,7 @@ impl<M: StateMachine> Applier<M> {
     /// Sends each caller in a run its own reply, or all of them the error.
     fn reply_to_run(
         &self,
-        callers: Callers<ReplyTo<M>>,
+        callers: Callers,
         replies: Result<Vec<M::Reply>, ClientError>,
         slot: Slot,
     ) {
@@ -177,9 +128,8 @@ impl<M: StateMachine> Applier<M> {
             (callers, Err(error)) => callers.fail(&error, &self.inbox.shared.numbering),
             (Callers::Run(_, members), Ok(replies)) => {
                 for (member, reply) in members.into_iter().zip(replies) {
-                    if let Some(Waiting { waiter: ReplyTo::Command(reply_tx), .. }) = member {
-                        // The caller may have stopped waiting.
-                        let _ = reply_tx.send(Ok(Applied { slot, reply }));
+                    if let Some(Waiting { waiter: Waiter::Command(reply_tx), .. }) = member {
+                        reply_tx.send(Ok(Applied { slot, reply }));
                     }
                 }
             }
@@ -204,15 +154,15 @@ impl<M: StateMachine> Applier<M> {
             let Some(read) = self.inbox.next_read(slot) else { break };
             let permit = Permit(Arc::clone(&self.inbox.shared), read.load.bucket);
 
-            let (query, reply_tx) = match read.waiter {
-                ReplyTo::Query(query) => *query,
-                ReplyTo::Session(barrier) => {
+            let Query { query, reply_tx } = match read.waiter {
+                Waiter::Query(query) => Query::<M::Query, M::Answer>::downcast(query),
+                Waiter::Session(barrier) => {
                     drop(permit);
                     // The caller may have stopped waiting.
                     let _ = barrier.send(Ok(slot));
                     continue;
                 }
-                ReplyTo::Command(_) | ReplyTo::Group(_) => unreachable!("a command is not a read"),
+                Waiter::Command(_) | Waiter::Group(_) => unreachable!("a command is not a read"),
             };
             if reply_tx.is_closed() {
                 continue;

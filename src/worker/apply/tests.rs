@@ -21,7 +21,6 @@ use paxos_core::replica::Replica;
 use paxos_core::session::Bounds;
 use paxos_core::snapshot::SnapshotMeta;
 use paxos_core::value::{Command, CommandKind};
-use tokio::sync::oneshot;
 
 use super::inbox::TIME_SLICE;
 use super::*;
@@ -33,6 +32,7 @@ use crate::mailbox::{ApplySender, Image, ImageResult, apply_queue};
 use crate::metrics::Meters;
 use crate::options::NodeOptions;
 use crate::pipeline::admission::Load;
+use crate::pipeline::reply::{self, ReplyReceiver, Waiter};
 use crate::pipeline::run::{Callers, Run};
 use crate::pipeline::session::OwnSession;
 use crate::pipeline::waiters::{Numbers, Waiting};
@@ -98,7 +98,7 @@ const SESSION: SessionId = SessionId::new(5);
 /// Test fixture around an applier.
 struct Bed {
     applier: Applier<Scribe>,
-    items: ApplySender<ReplyTo<Scribe>>,
+    items: ApplySender,
     told: mpsc::UnboundedReceiver<WorkerEvent>,
     log: Log,
     slot: Slot,
@@ -180,9 +180,9 @@ impl Bed {
 
     /// Registers a waiter for request `number`.
     fn wait(&mut self, number: u64) -> Told {
-        let (answer, told) = oneshot::channel();
+        let (answer, told) = reply::channel();
         let deadline = Time::from_nanos(u64::MAX);
-        let waiter = ReplyTo::Command(answer);
+        let waiter = Waiter::Command(answer);
         let load = Load::default();
         let waiting = vec![Callers::One(Waiting { waiter, deadline, load, position: None })];
         self.applier.inbox.waiters.register(number, waiting);
@@ -191,12 +191,11 @@ impl Bed {
 }
 
 /// The receiver of a request's outcome.
-struct Told(oneshot::Receiver<Result<Applied<u64>, Failed>>);
+struct Told(ReplyReceiver<u64>);
 
 impl Told {
     fn try_recv(&mut self) -> Option<Result<Applied<u64>, ClientError>> {
-        let told = self.0.try_recv().ok()?;
-        Some(told.map_err(|failed| failed.error))
+        reply::tests::try_recv(&mut self.0)
     }
 }
 
@@ -323,8 +322,8 @@ async fn each_caller_in_a_run_gets_its_own_reply_also_on_a_retry() {
 
     // Each attempt has one caller left.
     for (number, index, reply) in [(1, 1, 2), (2, 2, 3), (3, 0, 1)] {
-        let (answer, told) = oneshot::channel();
-        let waiter = ReplyTo::Command(answer);
+        let (answer, told) = reply::channel();
+        let waiter = Waiter::Command(answer);
         let deadline = Time::from_nanos(u64::MAX);
         let mut callers = Callers::Run(Arc::clone(&run), Vec::new());
         callers.rejoin(index, Waiting { waiter, deadline, load: Load::default(), position: None });

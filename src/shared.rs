@@ -250,6 +250,11 @@ impl Shared {
         self.standing.get().is_some_and(|standing| standing.is_diverged())
     }
 
+    /// Returns whether the state has yet to be compared before it serves. Rule H18.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.standing.get().is_some_and(|standing| standing.is_unverified())
+    }
+
     /// Returns whether the state was given up for a peer's copy, which is not complete yet.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.is_damaged() || self.is_incomplete.load(Ordering::Acquire)

@@ -79,7 +79,8 @@ impl Diagnosis {
                 leader,
                 is_caught_up: progress.pace == Pace::Current
                     && published.snapshots.receiving.is_none()
-                    && !shared.is_incomplete(),
+                    && !shared.is_incomplete()
+                    && !shared.is_unverified(),
                 is_stopped: false,
                 missing: members
                     .filter(|member| member.id != own && !is_live(member.id))

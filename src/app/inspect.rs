@@ -55,7 +55,7 @@ impl<A: App> Inspect for Arc<RwLock<A>> {
     }
 }
 
-pub(super) fn encode<T: Serialize>(state: &T) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn encode<T: Serialize>(state: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = Vec::new();
     cbor::append(state, NESTING_MAX, &mut bytes).map(|()| bytes)
 }

@@ -19,7 +19,7 @@ use paxos_core::ids::{LogClock, Slot};
 use super::inspect::cpu_time;
 use super::record::LiveState;
 use super::{Answer, App, Context, QueryHandler, Read, Reply, image};
-use crate::audit::{Pauses, StateAccess};
+use crate::audit::{Pauses, StateAccess, Subject};
 use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 use crate::worker::thread::on_thread;
 
@@ -170,7 +170,8 @@ impl<A: App> StateMachine for Replicated<A> {
             drop_fields: self.drop_fields.clone(),
         });
         let pauses = Arc::clone(&self.pauses);
-        Some(StateAccess { inspector: Box::new(self.shared_state()), replayable, pauses })
+        let inspector = Box::new(self.shared_state());
+        Some(StateAccess { subject: Subject::App, inspector, replayable, pauses })
     }
 
     async fn snapshot(&self) -> Result<SnapshotStream, SnapshotError> {

@@ -7,12 +7,14 @@ use bytes::Bytes;
 use paxos_core::ids::{ClientId, ReplicaId, RequestNumber, SessionId, Slot};
 use paxos_core::value::{Batch, Command, CommandKind};
 
-use super::Depth;
+use super::{Depth, Subject};
 
 const CLIENT: ClientId = ClientId::new(u64::MAX);
 /// The upper bits of the session id, which no remote client may use.
 const PREFIX: u16 = u16::MAX;
 const NO_FIELD: u16 = u16::MAX;
+/// Set in the action's code for tables. Those of release 0.1.4 stop at a marker that they can read.
+const TABLES: u16 = 1 << 8;
 
 /// What a replica does at a marker's slot. A `field` is an index into the replica's report.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -61,6 +63,7 @@ impl Action {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Marker {
+    pub(crate) subject: Subject,
     /// The client id of the incarnation that it addresses.
     pub(crate) to: ClientId,
     /// The slot of the check that a verdict is about.
@@ -83,6 +86,7 @@ impl Marker {
             Action::Suspend { field } => (10, field, 0),
             Action::Refuse => (11, None, 0),
         };
+        let code = if self.subject == Subject::Tables { code | TABLES } else { code };
         let words = [PREFIX, code, field.unwrap_or(NO_FIELD), source];
         let high = words.into_iter().fold(0, |high, word| high << 16 | u128::from(word));
         let session = SessionId::new(high << 64 | u128::from(self.to.number()));
@@ -108,7 +112,8 @@ impl Marker {
         }
 
         let field = (field != NO_FIELD).then_some(field);
-        let action = match code {
+        let subject = if code & TABLES == 0 { Subject::App } else { Subject::Tables };
+        let action = match code & !TABLES {
             1 => Action::Check(Depth::Quick),
             2 => Action::Check(Depth::Thorough),
             3 => Action::Keep,
@@ -123,7 +128,7 @@ impl Marker {
             _ => return None,
         };
         let to = ClientId::new(session.bits() as u64);
-        Some(Self { to, check: Slot::new(command.request.number()), action })
+        Some(Self { subject, to, check: Slot::new(command.request.number()), action })
     }
 }
 
@@ -147,8 +152,10 @@ mod tests {
             (Action::Refuse, 0xffff_000b_ffff_0000),
         ];
 
-        for (action, high) in layouts {
-            let marker = Marker { to: ClientId::new(9), check: Slot::new(5), action };
+        let of_apps = layouts.map(|(action, high)| (Subject::App, action, high));
+        let of_tables = layouts.map(|(action, high)| (Subject::Tables, action, high | 1 << 40));
+        for (subject, action, high) in of_apps.into_iter().chain(of_tables) {
+            let marker = Marker { subject, to: ClientId::new(9), check: Slot::new(5), action };
             let command = marker.encode();
             let session = SessionId::new(high << 64 | 9);
             assert_eq!(command.kind, CommandKind::CloseSession { session });

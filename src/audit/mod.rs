@@ -43,6 +43,15 @@ pub(crate) struct AuditOptions {
     pub(crate) repair_without_evidence: bool,
 }
 
+/// The kind of state that a group's replicas compare.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Subject {
+    #[default]
+    App,
+    /// A state on disk with a running digest for each table.
+    Tables,
+}
+
 /// What a check hashes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Depth {
@@ -108,10 +117,13 @@ pub(crate) trait Replayable: Send + Sync {
     fn image(&self) -> io::Result<Vec<u8>>;
     /// Returns a second state machine, with the state of an image.
     fn machine(&self, image: &[u8]) -> io::Result<Box<dyn Any + Send>>;
+    /// Gives the standing to a state that stores itself when it is closed. Rule H20.
+    fn observe(&self, _standing: &Arc<Standing>) {}
 }
 
-/// An audit's access to the state of an app.
+/// An audit's access to the state of an app, or to its tables.
 pub struct StateAccess {
+    pub(crate) subject: Subject,
     pub(crate) inspector: Box<dyn Inspect>,
     pub(crate) replayable: Arc<dyn Replayable>,
     pub(crate) pauses: Arc<Pauses>,

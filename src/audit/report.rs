@@ -116,6 +116,20 @@ pub(crate) struct Report {
     /// Sent beside the report. `None` from a release that has none.
     #[serde(skip)]
     pub(crate) evidence: Option<Evidence>,
+    /// For tables, the slot up to which this is known to be the state that the replica served from.
+    /// It is sent beside the report too.
+    #[serde(skip)]
+    pub(crate) served_through: u64,
+}
+
+impl Report {
+    /// The value of `served_through` for a state that is being served.
+    pub(crate) const SERVING: u64 = u64::MAX;
+
+    /// Returns whether this is a report of tables that do not serve until a verdict keeps them.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.served_through != Self::SERVING
+    }
 }
 
 /// What speaks for or against a replica's state, apart from the states of the others.
@@ -144,8 +158,12 @@ pub(crate) enum AuditFrame {
     /// About no check: the replicas of an app take turns at snapshots.
     Turn(TurnFrame),
     ReportWithEvidence(Box<Report>, Box<Evidence>),
-    /// About no check: asks the leader for one.
+    /// About no check: asks the leader for one. Tables send their applied slot.
     Recheck,
+    /// With the report's `served_through`.
+    ReportOfTables(Box<Report>, Box<Evidence>, u64),
+    /// The receiver's tables may serve.
+    Verified,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -168,10 +186,12 @@ impl AuditFrame {
 
         let frame: Self = postcard::from_bytes(bytes).ok()?;
         let fields = match &frame {
-            Self::Report(report) | Self::ReportWithEvidence(report, _) => {
+            Self::Report(report)
+            | Self::ReportWithEvidence(report, _)
+            | Self::ReportOfTables(report, ..) => {
                 report.fingerprint.as_ref().map(|print| print.fields.len())
             }
-            Self::Confirmed | Self::Turn(_) | Self::Recheck => None,
+            Self::Confirmed | Self::Turn(_) | Self::Recheck | Self::Verified => None,
         };
         (fields <= Some(FIELDS_MAX) && frame.encode() == bytes).then_some(frame)
     }
@@ -194,6 +214,7 @@ mod tests {
             restored: 9,
             mixed_since: Some(4),
             evidence: None,
+            served_through: 0,
         }))
     }
 
@@ -214,6 +235,9 @@ mod tests {
         let bytes = AuditFrame::ReportWithEvidence(Box::default(), Box::new(evidence)).encode();
         assert_eq!(bytes, [3, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1]);
         assert_eq!(AuditFrame::Recheck.encode(), [4]);
+        let bytes = AuditFrame::ReportOfTables(Box::default(), Box::new(evidence), 9).encode();
+        assert_eq!(bytes, [5, 0, 0, 0, 0, 0, 0, 2, 1, 3, 1, 0, 1, 4, 1, 9]);
+        assert_eq!(AuditFrame::Verified.encode(), [6]);
 
         let largest = frame(u64::MAX, FIELDS_MAX);
         assert_eq!(AuditFrame::decode(&largest.encode()), Some(largest));

@@ -10,7 +10,7 @@ use paxos_core::ids::{GroupId, Slot};
 use paxos_env::fs::{self, File};
 use serde::{Deserialize, Serialize};
 
-use super::{AuditDir, Durability, Evidence, Provenance};
+use super::{AuditDir, Durability, Evidence, Provenance, Report, Subject};
 use crate::blocking::spawn_blocking;
 use crate::problem::{Problem, Problems};
 
@@ -21,7 +21,7 @@ const ALARM: &str = "divergence_alarm";
 
 const REPLAY_REMEDY: &str = "a member that still has the earlier state and the same fields repairs \
     this one; otherwise start the previous release, which still has that state, and put the change \
-    behind a level (`App::level`) or run `paxosctl snapshot` on every node before you upgrade; to \
+    behind a level (`App::level` or `TableApp::LEVEL`) or run `paxosctl snapshot` on every node before you upgrade; to \
     change the past instead, or until `apply` is made deterministic, start with the setting \
     `accept_changed_replay` (PAXOS_ACCEPT_CHANGED_REPLAY, if the program reads its environment)";
 
@@ -148,12 +148,16 @@ impl Record {
 
 #[derive(Debug)]
 pub(crate) struct Standing {
+    pub(crate) subject: Subject,
     dir: AuditDir,
     problems: Problems,
     record: Mutex<Record>,
     /// The record on disk. Locked while it is written, and before `record`.
     stored: Mutex<Record>,
     is_diverged: AtomicBool,
+    is_unverified: AtomicBool,
+    /// Whether an unverified state answers reads, because no leader is there to compare it.
+    is_leaderless: AtomicBool,
 }
 
 fn lock(record: &Mutex<Record>) -> MutexGuard<'_, Record> {
@@ -173,7 +177,12 @@ impl Standing {
     }
 
     /// Reads a group's record. If it is damaged, the replica serves only after the next audit.
-    pub(crate) fn load(data_dir: &Path, group: GroupId, problems: Problems) -> Arc<Self> {
+    pub(crate) fn load(
+        data_dir: &Path,
+        group: GroupId,
+        subject: Subject,
+        problems: Problems,
+    ) -> Arc<Self> {
         let dir = AuditDir::of(data_dir, group);
         let path = dir.path().join(RECORD_FILE);
         let record = match fs::read(&path) {
@@ -191,11 +200,14 @@ impl Standing {
         });
 
         let standing = Self {
+            subject,
             dir,
             problems,
             record: Mutex::new(record.clone()),
             stored: Mutex::new(record),
             is_diverged: AtomicBool::new(false),
+            is_unverified: AtomicBool::new(subject == Subject::Tables),
+            is_leaderless: AtomicBool::new(false),
         };
         standing.change(|_| {});
         Arc::new(standing)
@@ -203,6 +215,41 @@ impl Standing {
 
     pub(crate) fn is_diverged(&self) -> bool {
         self.is_diverged.load(Ordering::Acquire)
+    }
+
+    /// Returns whether these are tables that have not been compared since the start, or since they
+    /// were copied. Rule H18.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.is_unverified.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_verified(&self, is_verified: bool) {
+        let is_unverified = !is_verified && self.subject == Subject::Tables;
+        self.is_unverified.store(is_unverified, Ordering::Release);
+    }
+
+    /// Returns whether reads wait for a comparison. Those of a diverged state are rejected instead.
+    pub(crate) fn holds_reads(&self) -> bool {
+        self.is_unverified() && !self.is_leaderless.load(Ordering::Acquire) && !self.is_diverged()
+    }
+
+    /// Returns whether that is a change.
+    pub(crate) fn set_leaderless(&self, is_leaderless: bool) -> bool {
+        self.is_leaderless.swap(is_leaderless, Ordering::AcqRel) != is_leaderless
+    }
+
+    /// Returns the value for [`Report::served_through`]. Rule H19.
+    pub(crate) fn served_through(&self) -> u64 {
+        if self.subject == Subject::App || !self.may_be_kept() {
+            return 0;
+        }
+
+        let record = self.record();
+        if self.is_unverified() && !record.is_suspended {
+            record.evidence().unchanged_at
+        } else {
+            Report::SERVING
+        }
     }
 
     pub(crate) fn record(&self) -> Record {
@@ -303,7 +350,8 @@ mod tests {
     #[tokio::test]
     async fn record_survives_a_restart_and_damage_counts_as_divergence() -> io::Result<()> {
         let dir = tempfile::tempdir()?;
-        let load = || Standing::load(dir.path(), GroupId::new(7), Problems::default());
+        let load =
+            || Standing::load(dir.path(), GroupId::new(7), Subject::App, Problems::default());
         let record = Record {
             provenance: Provenance::Lossy,
             diverged: None,

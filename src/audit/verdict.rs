@@ -52,6 +52,8 @@ struct Candidate<'a> {
     state: &'a Fingerprint,
     /// The number of reports that do not differ from this one.
     support: usize,
+    /// The highest `served_through` of those reports. Rule H19.
+    served_through: u64,
     is_lossy: bool,
     evidence: Evidence,
     /// Whether it has lost an earlier verdict.
@@ -98,6 +100,7 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candida
             report,
             state,
             support: agreeing().count(),
+            served_through: agreeing().map(|(_, other, _)| other.served_through).max().unwrap_or(0),
             is_lossy,
             evidence,
             has_lost: report.is_diverged && !is_suspended,
@@ -106,13 +109,13 @@ fn rank(reports: &BTreeMap<ReplicaId, Report>, leader: ReplicaId) -> Vec<Candida
     }
     mark_unchecked_replays(&mut candidates);
 
-    candidates.sort_by_key(
-        |&Candidate { id, report, support, is_lossy, has_lost, is_changed, .. }| {
-            let may_be_lossy = report.provenance != Provenance::Complete;
-            let tie_break = (may_be_lossy, !report.was_confirmed, report.restored, id != leader);
-            (is_changed, has_lost, is_lossy, Reverse(support), report.is_diverged, tie_break)
-        },
-    );
+    candidates.sort_by_key(|candidate| {
+        let Candidate { id, report, is_lossy, has_lost, is_changed, .. } = *candidate;
+        let weight = Reverse((candidate.served_through, candidate.support));
+        let may_be_lossy = report.provenance != Provenance::Complete;
+        let tie_break = (may_be_lossy, !report.was_confirmed, report.restored, id != leader);
+        (is_changed, has_lost, is_lossy, weight, report.is_diverged, tie_break)
+    });
     candidates
 }
 
@@ -132,6 +135,7 @@ fn contenders<'a>(ranked: &[Candidate<'a>], absent: usize) -> Vec<Candidate<'a>>
     let absent = absent.max(usize::from(ranked.iter().all(|one| one.evidence.is_suspended)));
     let could_win = |other: &Candidate<'_>| {
         (other.has_lost, other.is_lossy) == (best.has_lost, best.is_lossy)
+            && other.served_through >= best.served_through
             && (!other.is_changed || other.evidence.is_suspended)
             && other.support + absent > best.support
     };
@@ -243,6 +247,7 @@ impl Candidate<'_> {
         let Some(slot) = other.evidence.changed_at else { return true };
         let is_independent = self.report.was_confirmed
             || self.report.restored.max(self.evidence.unchanged_at) >= slot
+            || self.report.served_through >= slot
             || self.state.program != other.state.program && !self.evidence.is_upgraded;
         is_independent && !self.has_lost && !self.is_changed
     }

@@ -118,10 +118,18 @@ fn commands(request: &mut Request) -> Option<&mut Payload> {
 impl Driver {
     /// Takes the commands that need approval out of the intake, and puts back those that have it.
     pub(super) fn screen_requests(&mut self, now: Time) {
-        let Some(checker) = self.shared.checker.get() else { return };
         if self.intake.requests.is_empty() && self.approvals.is_empty() {
             return;
         }
+        // Rule H18.
+        if self.shared.is_unverified() && !self.shared.refuses_requests() {
+            return self.hold_arrived();
+        }
+        let checker = self.shared.checker.get().filter(|_| !self.shared.is_unverified());
+        let Some(checker) = checker else {
+            self.intake.requests.splice(..0, self.approvals.drain());
+            return;
+        };
         if self.approvals.approvers.as_ref().is_some_and(|ids| !self.includes_reachable(ids, now)) {
             self.approvals.approvers = None;
             self.approvals.generation = checker.forget_approvals();
@@ -134,9 +142,13 @@ impl Driver {
         }
 
         let checker = Arc::clone(checker);
+        self.hold_arrived();
+        self.advance_held(&checker, now);
+    }
+
+    fn hold_arrived(&mut self) {
         let arrived = self.intake.requests.extract_if(.., |request| commands(request).is_some());
         self.approvals.held.extend(arrived.map(|request| Held { request, question: None }));
-        self.advance_held(&checker, now);
     }
 
     fn includes_reachable(&self, ids: &[ReplicaId], now: Time) -> bool {

@@ -9,15 +9,17 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Incarnation, ReplicaId, Slot, Time};
 use paxos_core::port::DiskSpace;
 use paxos_core::trace::Event;
 
 use crate::audit::{
     Action, AuditFrame, Budget, Depth, Electorate, Impasse, LONG_PAUSE, Loser, Marker, Report,
-    Verdict,
+    Subject, Verdict,
 };
-use crate::driver::upgrade::{AUDITS, EVIDENCE};
+use crate::driver::upgrade::{AUDITS, EVIDENCE, TABLE_AUDITS};
+use crate::driver::verification::Verification;
 use crate::driver::{Driver, client_id};
 use crate::mailbox::{AuditEvent, OpenRequest, SnapshotJob};
 use crate::shared::Closing;
@@ -65,6 +67,7 @@ pub(super) struct Auditor {
     seen: BTreeMap<ReplicaId, Incarnation>,
     /// Since when checks have lacked the report of a member.
     incomplete_since: Option<Time>,
+    pub(super) verification: Verification,
 }
 
 #[derive(Debug, Default)]
@@ -85,7 +88,21 @@ struct Check {
     began: Time,
     /// Whether a replica was left out on purpose.
     is_partial: bool,
+    /// Whether the tables that agree were verified without waiting for the other reports.
+    has_verified: bool,
     reports: BTreeMap<ReplicaId, Report>,
+}
+
+/// The frames that tell replicas the result of the check in a slot.
+type Notices = Vec<(ReplicaId, Slot, AuditFrame)>;
+
+impl Check {
+    /// Tells the kept tables that wait for a comparison to serve. Rule H18.
+    fn verify(&self, verdict: &Verdict, notices: &mut Notices) {
+        let kept = verdict.kept.iter().map(|(id, _)| *id);
+        let waiting = kept.filter(|id| self.reports[id].is_unverified());
+        notices.extend(waiting.map(|id| (id, self.slot, AuditFrame::Verified)));
+    }
 }
 
 impl Auditor {
@@ -101,7 +118,27 @@ impl Auditor {
 
     /// Returns whether the group should stay awake.
     pub(super) fn is_busy(&self, now: Time) -> bool {
-        !matches!(self.step, Step::Idle) && self.wake_at(now.after(CHECK_DELAY)).is_none()
+        self.verification.wake_at().is_some()
+            || !matches!(self.step, Step::Idle) && self.wake_at(now.after(CHECK_DELAY)).is_none()
+    }
+
+    /// Checks at once for a replica that has applied `applied`, unless it can answer the check in
+    /// progress. A replica of an app gives no slot.
+    fn hurry(&mut self, from: ReplicaId, origin: Incarnation, applied: Option<Slot>) {
+        let is_needed = match &self.step {
+            Step::Idle
+            | Step::Scheduled(Depth::Quick, _)
+            | Step::Collecting(Check { depth: Depth::Replay, .. }) => true,
+            // A copy may have taken it past the check.
+            Step::Collecting(check) => applied.is_some_and(|applied| {
+                self.asked.get(&from) != Some(&origin)
+                    || applied >= check.slot && !check.reports.contains_key(&from)
+            }),
+            Step::Scheduled(..) | Step::Deciding(..) => false,
+        };
+        if is_needed {
+            self.step = Step::Scheduled(Depth::Thorough, Time::ZERO);
+        }
     }
 
     /// Reserves the budget for a check, so that the groups of a host take turns.
@@ -168,22 +205,45 @@ impl Driver {
                     auditor.thorough_cost = cost;
                 }
 
+                let peer_timeout = auditor.peer_timeout(self.config.election_timeout);
+                auditor.verification.on_report(slot, now.after(peer_timeout * 2));
                 report.was_confirmed = auditor.was_confirmed;
                 auditor.unsent = Some((slot, Box::new(report)));
             }
             AuditEvent::Captured { pauses_long } => self.on_captured(pauses_long),
             AuditEvent::Recorded { pause } => self.on_recorded(pause, now),
             AuditEvent::Image(image) => self.repair.offer(image),
-            AuditEvent::Repair { slot, source, snapshot_tx } => {
+            AuditEvent::Repair { above, source, snapshot_tx } => {
                 let peer_timeout = auditor.peer_timeout(self.config.election_timeout);
-                self.begin_repair(slot, source, snapshot_tx, peer_timeout, now);
+                self.begin_repair(above, source, snapshot_tx, peer_timeout, now);
             }
         }
+    }
+
+    pub(super) fn audit_subject(&self) -> Option<Subject> {
+        self.shared.standing.get().map(|standing| standing.subject)
+    }
+
+    pub(super) fn audits_tables(&self) -> bool {
+        self.audit_subject() == Some(Subject::Tables)
+    }
+
+    /// Returns the feature that a peer announces if it takes part in this node's audits.
+    pub(super) fn audit_feature(&self) -> u64 {
+        if self.audits_tables() { TABLE_AUDITS } else { AUDITS }
+    }
+
+    /// Returns whether audits compare this node with all these peers.
+    pub(super) fn is_audited_with(&self, peers: &[ReplicaId]) -> bool {
+        let mut others = peers.iter().copied().chain(self.leader.map(Ballot::leader));
+        self.auditor.is_some()
+            && others.all(|id| id == self.id || self.releases.knows(id, self.audit_feature()))
     }
 
     /// Records the slot from which this node has run beside a release without audits.
     pub(super) fn note_unaudited_peer(&self, peer: ReplicaId) {
         if let Some(standing) = self.shared.standing.get()
+            && standing.subject == Subject::App
             && self.releases.lacks(peer, AUDITS)
             && standing.record().mixed_since.is_none()
         {
@@ -196,7 +256,7 @@ impl Driver {
     pub(super) fn send_audit(&mut self, to: ReplicaId, slot: Slot, frame: AuditFrame) {
         if to == self.id {
             self.on_audit_frame(to, self.incarnation, slot, frame);
-        } else if !self.releases.lacks(to, AUDITS) {
+        } else if !self.releases.lacks(to, self.audit_feature()) {
             self.reply(to, &HostFrame::Audit { origin: self.incarnation, slot, frame });
         }
     }
@@ -208,6 +268,8 @@ impl Driver {
         slot: Slot,
         frame: AuditFrame,
     ) {
+        let audits_tables = self.audits_tables();
+        let is_audited = from == self.id || self.audited_peers().any(|(peer, _)| peer == from);
         let Some(auditor) = &mut self.auditor else { return };
         match frame {
             AuditFrame::Report(report) => {
@@ -222,16 +284,14 @@ impl Driver {
                 report.evidence = Some(*evidence);
                 self.on_audit_frame(from, origin, slot, AuditFrame::Report(report));
             }
-            AuditFrame::Recheck => {
-                if matches!(
-                    auditor.step,
-                    Step::Idle
-                        | Step::Scheduled(Depth::Quick, _)
-                        | Step::Collecting(Check { depth: Depth::Replay, .. })
-                ) {
-                    auditor.step = Step::Scheduled(Depth::Thorough, Time::ZERO);
-                }
+            AuditFrame::ReportOfTables(mut report, evidence, served_through) => {
+                report.served_through = served_through;
+                let frame = AuditFrame::ReportWithEvidence(report, evidence);
+                self.on_audit_frame(from, origin, slot, frame);
             }
+            AuditFrame::Recheck if audits_tables && !is_audited => {}
+            AuditFrame::Recheck => auditor.hurry(from, origin, audits_tables.then_some(slot)),
+            AuditFrame::Verified => self.on_verified(slot),
             AuditFrame::Turn(frame) => self.on_turn_frame(from, frame),
             AuditFrame::Confirmed => {
                 auditor.was_confirmed = true;
@@ -242,16 +302,16 @@ impl Driver {
     }
 
     fn knows_evidence(&self, id: ReplicaId) -> bool {
-        id == self.id || self.releases.knows(id, EVIDENCE)
+        id == self.id || self.audits_tables() || self.releases.knows(id, EVIDENCE)
     }
 
-    /// Asks the leader for a check, so that it learns of an operator's choice.
-    #[cfg(all(unix, feature = "ctl"))]
+    /// Asks the leader for a check, so that it learns of an operator's choice or compares tables.
     pub(super) fn request_check(&mut self) {
         if let Some(ballot) = self.leader
             && self.knows_evidence(ballot.leader())
         {
-            self.send_audit(ballot.leader(), Slot::ZERO, AuditFrame::Recheck);
+            let applied = if self.audits_tables() { self.shared.applied() } else { Slot::ZERO };
+            self.send_audit(ballot.leader(), applied, AuditFrame::Recheck);
         }
     }
 
@@ -276,10 +336,11 @@ impl Driver {
     }
 
     /// Returns the peers that can answer a check.
-    fn audited_peers(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {
+    pub(super) fn audited_peers(&self) -> impl Iterator<Item = (ReplicaId, Incarnation)> {
         let peers = self.replica.peers().iter().copied();
+        let feature = self.audit_feature();
         peers
-            .filter(|peer| self.releases.knows(*peer, AUDITS) && self.replica.hears(*peer))
+            .filter(move |peer| self.releases.knows(*peer, feature) && self.replica.hears(*peer))
             .filter_map(|peer| Some((peer, *self.incarnations.get(&peer)?)))
     }
 
@@ -289,7 +350,11 @@ impl Driver {
             && let Some(ballot) = self.leader
             && let Some((slot, report)) = auditor.unsent.take()
         {
+            let served_through = report.served_through;
             let frame = match report.evidence {
+                Some(evidence) if self.audits_tables() => {
+                    AuditFrame::ReportOfTables(report, Box::new(evidence), served_through)
+                }
                 Some(evidence) if !self.releases.lacks(ballot.leader(), EVIDENCE) => {
                     AuditFrame::ReportWithEvidence(report, Box::new(evidence))
                 }
@@ -298,11 +363,12 @@ impl Driver {
             self.send_audit(ballot.leader(), slot, frame);
         }
 
+        self.tend_verification(now);
         let Some(mut auditor) = self.auditor.take() else { return };
-        let mut confirmed = Vec::new();
+        let mut notices = Notices::new();
         if self.leads {
             self.schedule_check(&mut auditor, now);
-            self.judge_check(&mut auditor, &mut confirmed, now);
+            self.judge_check(&mut auditor, &mut notices, now);
             self.propose_step(&mut auditor, now);
         } else {
             auditor.step = Step::Idle;
@@ -311,8 +377,8 @@ impl Driver {
         }
         self.auditor = Some(auditor);
 
-        for (id, slot) in confirmed {
-            self.send_audit(id, slot, AuditFrame::Confirmed);
+        for (id, slot, frame) in notices {
+            self.send_audit(id, slot, frame);
         }
         self.tend_repair(now);
         self.tend_records(now);
@@ -341,33 +407,46 @@ impl Driver {
         }
     }
 
-    /// Ends the check once no further report is expected, and lists those that a majority confirms.
-    fn judge_check(
-        &self,
-        auditor: &mut Auditor,
-        confirmed: &mut Vec<(ReplicaId, Slot)>,
-        now: Time,
-    ) {
-        let Step::Collecting(Check { slot, depth, began, is_partial, ref reports }) = auditor.step
-        else {
-            return;
-        };
+    fn verdict(&self, check: &Check, may_guess: bool) -> Verdict {
+        let members = self.replica.peers().len() + 1;
+        let absent = self.absent_voters(&check.reports);
+        Verdict::of(&check.reports, Electorate { members, absent, leader: self.id, may_guess })
+    }
+
+    /// Lets tables that agree serve while the check still waits for a slow replica.
+    fn verify_early(&self, auditor: &mut Auditor, notices: &mut Notices, now: Time) {
+        if let Step::Collecting(check) = &mut auditor.step
+            && self.audits_tables()
+            && !check.has_verified
+            && check.reports.len() > 1
+            && now.since(check.began) >= ABSENCE_GRACE
+        {
+            check.has_verified = true;
+            let verdict = self.verdict(check, false);
+            if verdict.losers.is_empty() {
+                check.verify(&verdict, notices);
+            }
+        }
+    }
+
+    /// Ends the check once no further report is expected, and lists the replicas to tell.
+    fn judge_check(&self, auditor: &mut Auditor, notices: &mut Notices, now: Time) {
+        let Step::Collecting(check) = &auditor.step else { return };
+        let Check { slot, depth, began, is_partial, ref reports, .. } = *check;
         let is_awaited = |(peer, incarnation)| {
             auditor.asked.get(&peer) == Some(&incarnation) && !reports.contains_key(&peer)
         };
-        if !reports.contains_key(&self.id) || self.audited_peers().any(is_awaited) {
+        let lacks_reports = !reports.contains_key(&self.id) || self.audited_peers().any(is_awaited);
+        if lacks_reports {
             let patience = if depth == Depth::Replay { REPLAY_PATIENCE } else { 1 };
             if now.since(began) < auditor.peer_timeout(self.config.election_timeout) * patience {
-                return;
+                return self.verify_early(auditor, notices, now);
             }
             auditor.covered = Slot::ZERO;
         }
 
         let members = self.replica.peers().len() + 1;
-        let absent = self.absent_voters(reports);
-        let may_guess = auditor.may_guess;
-        let verdict =
-            Verdict::of(reports, Electorate { members, absent, leader: self.id, may_guess });
+        let verdict = self.verdict(check, auditor.may_guess);
         auditor.asked.retain(|id, _| reports.contains_key(id));
         auditor.incomplete_since = (reports.len() + usize::from(is_partial) < members)
             .then(|| auditor.incomplete_since.unwrap_or(now));
@@ -384,8 +463,13 @@ impl Driver {
         }
 
         if verdict.has_majority {
-            confirmed.extend(verdict.kept.iter().map(|(id, _)| (*id, slot)));
+            notices.extend(verdict.kept.iter().map(|(id, _)| (*id, slot, AuditFrame::Confirmed)));
         }
+        // A leader whose peers have just gone has been compared with nothing.
+        if self.audits_tables() && (reports.len() > 1 || lacks_reports) {
+            check.verify(&verdict, notices);
+        }
+
         let actions = auditor.actions(&verdict, now);
         // A check that leads to a repair falls under the limit on repairs instead.
         if depth != Depth::Quick && actions.iter().all(|(_, action)| *action != Action::Snapshot) {
@@ -394,7 +478,9 @@ impl Driver {
             auditor.cpu.spend(auditor.thorough_cost * CPU_SHARE * leaders, now);
         }
 
-        let needs_replay = verdict.impasse == Some(Impasse::Dispute) && depth != Depth::Replay;
+        // Tables have no second copy to replay on.
+        let may_replay = depth != Depth::Replay && !self.audits_tables();
+        let needs_replay = verdict.impasse == Some(Impasse::Dispute) && may_replay;
         auditor.step = Step::Deciding(slot, actions, needs_replay.then_some(Depth::Replay));
     }
 
@@ -440,6 +526,7 @@ impl Driver {
                     depth,
                     began: now,
                     is_partial,
+                    has_verified: false,
                     reports: BTreeMap::new(),
                 });
             }
@@ -451,11 +538,27 @@ impl Driver {
                         auditor.covered = slot;
                     }
                     self.repair.note_verdict(&auditor.asked, actions);
+                    self.propose_slot_for_copies(&auditor.asked, check, actions, now);
                 }
                 auditor.step = next.map_or(Step::Idle, |depth| Step::Scheduled(depth, now));
                 self.schedule_check(auditor, now);
             }
             Step::Idle | Step::Scheduled(..) | Step::Collecting(_) => {}
+        }
+    }
+
+    /// Repeats a verdict's requests for snapshots of tables, because a copy must be of a later slot
+    /// than the tables that it replaces. If this fails, the next check provides that slot.
+    fn propose_slot_for_copies(
+        &mut self,
+        incarnations: &BTreeMap<ReplicaId, Incarnation>,
+        check: Slot,
+        actions: &[(ReplicaId, Action)],
+        now: Time,
+    ) {
+        let request = actions.iter().find(|(_, action)| *action == Action::Snapshot);
+        if let Some(request) = request.filter(|_| self.audits_tables()) {
+            self.propose_markers(incarnations, check, &[*request], now);
         }
     }
 
@@ -474,12 +577,13 @@ impl Driver {
         {
             return None;
         }
+        let subject = self.audit_subject()?;
         let markers: Vec<_> = actions
             .iter()
             .map(|&(id, action)| {
                 let action =
                     if self.knows_evidence(id) { action } else { action.without_evidence() };
-                Marker { to: client_id(id, incarnations[&id]), check, action }.encode()
+                Marker { subject, to: client_id(id, incarnations[&id]), check, action }.encode()
             })
             .collect();
 

@@ -13,7 +13,7 @@ use paxos_core::ids::{ReplicaId, Slot};
 use paxos_core::port::Lane;
 
 use crate::driver::Driver;
-use crate::driver::upgrade::{AUDITS, DIGESTS};
+use crate::driver::upgrade::DIGESTS;
 use crate::error::StopReason;
 use crate::history::HistoryConflict;
 use crate::machine::StateDigest;
@@ -182,11 +182,7 @@ impl Driver {
         let Some(peer) = self.comparison.preferred_peer(self.id, slot, self.replica.peers()) else {
             return;
         };
-        let audits = |id| id == self.id || self.releases.knows(id, AUDITS);
-        let is_audited = self.auditor.is_some()
-            && audits(peer)
-            && self.leader.is_none_or(|ballot| audits(ballot.leader()));
-        if is_audited || self.comparison.confirmed >= Some(slot) {
+        if self.is_audited_with(&[peer]) || self.comparison.confirmed >= Some(slot) {
             return;
         }
 
@@ -227,6 +223,14 @@ impl Driver {
                         replica = self.id.number(), slot = slot.number(), %peer,
                         "{peer} has diverged: a majority has this replica's state"
                     );
+                }
+            }
+            // Their audit rebuilds tables, and weighs more than the numbers. Rule H19.
+            Verdict::Diverged(_, holders)
+                if self.audits_tables() && self.is_audited_with(&holders) =>
+            {
+                if !self.shared.is_diverged() {
+                    self.request_check();
                 }
             }
             Verdict::Diverged(others, holders) => {

@@ -48,6 +48,7 @@ mod supervisor;
 mod timers;
 mod transfer;
 mod upgrade;
+mod verification;
 
 pub(crate) use self::snapshot_state::SnapshotInit;
 pub(crate) use self::start::{DriverParts, client_id};

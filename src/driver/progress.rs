@@ -70,6 +70,11 @@ impl ProgressTracker {
         peer.held = heartbeat.held;
     }
 
+    /// Returns a peer's committed prefix, as of its last heartbeat.
+    pub(super) fn committed_by(&self, peer: ReplicaId) -> Slot {
+        self.peers.get(&peer).map_or(Slot::ZERO, |peer| peer.committed)
+    }
+
     /// Returns the leader's committed prefix, if heartbeats flow to it and from it.
     fn leader_committed(&self, status: &Status) -> Option<Slot> {
         let leader = status.leader.map(Ballot::leader)?;

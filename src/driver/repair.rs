@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - During a repair, snapshots are fetched only from its source.
+//! - During a repair, snapshots are fetched only from its source, if it has one.
 //! - A repair is abandoned only before its snapshot is durable, or if that cannot be read.
 
 use core::time::Duration;
@@ -34,9 +34,10 @@ pub(super) struct Repair {
 /// The download that the apply task is waiting for.
 #[derive(Debug)]
 struct Fetch {
-    /// The slot before the verdict's.
     above: Slot,
-    source: ReplicaId,
+    /// `None` if the peers are asked in turn.
+    source: Option<ReplicaId>,
+    asks: usize,
     incarnation: Option<Incarnation>,
     snapshot_tx: RepairSender,
     began: Time,
@@ -87,24 +88,25 @@ impl Repair {
 }
 
 impl Driver {
-    /// Starts fetching a snapshot of `slot` or later, unless another one is being installed.
+    /// Starts fetching a snapshot above a slot, unless another one is being installed.
     pub(super) fn begin_repair(
         &mut self,
-        slot: Slot,
-        source: ReplicaId,
+        above: Slot,
+        source: Option<ReplicaId>,
         snapshot_tx: RepairSender,
         peer_timeout: Duration,
         now: Time,
     ) {
-        if !self.snapshots.receiver.cancel() {
+        if self.snapshots.incoming.is_active() || !self.snapshots.receiver.cancel() {
             return;
         }
 
         self.snapshots.deferred = None;
         self.repair.fetch = Some(Box::new(Fetch {
-            above: Slot::new(slot.number() - 1),
+            above,
             source,
-            incarnation: self.incarnations.get(&source).copied(),
+            asks: 0,
+            incarnation: source.and_then(|source| self.incarnations.get(&source).copied()),
             snapshot_tx,
             began: now,
             ask_at: now,
@@ -149,8 +151,18 @@ impl Driver {
     }
 
     fn fetch_repair_image(&mut self, now: Time) {
+        // The apply task has taken a streamed copy.
+        if self.repair.fetch.take_if(|fetch| fetch.snapshot_tx.is_closed()).is_some() {
+            self.repair.abandoned = 0;
+        }
         let Some(fetch) = &mut self.repair.fetch else { return };
-        let source = fetch.source;
+        // Such a copy has its own timeouts.
+        if self.snapshots.incoming.is_active() {
+            fetch.progressed_at = now;
+            fetch.ask_at = now.after(self.config.heartbeat_interval);
+            return;
+        }
+
         let held_bytes = self.snapshots.receiver.status().map_or(0, |status| status.held_bytes);
         if held_bytes > fetch.held_bytes {
             fetch.held_bytes = held_bytes;
@@ -158,13 +170,15 @@ impl Driver {
         }
 
         // A source that has restarted may run another release.
-        let is_gone = self.incarnations.get(&source).copied() != fetch.incarnation
-            || !self.replica.hears(source);
+        let is_gone = fetch.source.is_some_and(|source| {
+            self.incarnations.get(&source).copied() != fetch.incarnation
+                || !self.replica.hears(source)
+        });
         let is_stalled = now.since(fetch.progressed_at) >= fetch.peer_timeout;
         if (is_gone || is_stalled) && self.snapshots.receiver.cancel() {
             tracing::warn!(
                 replica = self.id.number(),
-                %source,
+                source = fetch.source.map(ReplicaId::number),
                 "cannot fetch the snapshot for a repair"
             );
             self.snapshots.deferred = None;
@@ -172,7 +186,11 @@ impl Driver {
             self.repair.abandoned = self.repair.abandoned.saturating_add(1);
         } else if fetch.ask_at <= now {
             fetch.ask_at = now.after(ASK_INTERVAL);
-            self.snapshots.fetch(source, fetch.above, now);
+            fetch.asks += 1;
+            let next_peer = || self.incarnations.keys().cycle().nth(fetch.asks).copied();
+            if let Some(source) = fetch.source.or_else(next_peer) {
+                self.snapshots.fetch(source, fetch.above, now);
+            }
         }
     }
 

@@ -118,6 +118,10 @@ impl Driver {
             at_latest(at);
         }
 
+        if let Some(at) = self.auditor.as_ref().and_then(|auditor| auditor.verification.wake_at()) {
+            at_latest(at);
+        }
+
         if let Some(at) = self.records.as_ref().and_then(|schedule| schedule.wake_at()) {
             at_latest(at);
         }

@@ -14,6 +14,7 @@ use paxos_core::pacing::Backoff;
 use paxos_core::port::Lane;
 use paxos_core::value::Level;
 
+use crate::audit::Subject;
 use crate::driver::Driver;
 use crate::wire::frame::HostFrame;
 use crate::wire::switch_frame::{MULTI_GROUP, STRETCHES};
@@ -40,6 +41,8 @@ pub(crate) const COMMAND_CHECKS: u64 = 16;
 pub(crate) const AUDITS: u64 = 1 << 6;
 /// The node sends and weighs the evidence beside the reports of audits.
 pub(crate) const EVIDENCE: u64 = 1 << 17;
+/// The node audits tables, with evidence. Only one that runs tables announces it.
+pub(crate) const TABLE_AUDITS: u64 = 1 << 26;
 /// The backoff between announcements grows to this many election timeouts.
 const BACKOFF_MAX: u32 = 64;
 
@@ -170,7 +173,12 @@ impl Driver {
         let known = self.shared.known;
         let features = FEATURES | if self.shares_transport() { MULTI_GROUP | STRETCHES } else { 0 };
         let features = features | self.shared.checker.get().map_or(0, |_| COMMAND_CHECKS);
-        let features = features | if self.auditor.is_some() { AUDITS | EVIDENCE } else { 0 };
+        let features = features
+            | match self.audit_subject() {
+                Some(Subject::App) => AUDITS | EVIDENCE,
+                Some(Subject::Tables) => TABLE_AUDITS,
+                None => 0,
+            };
         let frame = HostFrame::Announce { origin: self.incarnation, features, known, asks };
         // A lost request is retried.
         let _ = self.send_frame(to, Lane::Control, &frame);

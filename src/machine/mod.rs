@@ -227,7 +227,7 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// Gives audits access to the state of an `App`.
+    /// Gives audits access to the state of an `App` or a `TableApp`.
     #[doc(hidden)]
     fn state_access(&self) -> Option<crate::audit::StateAccess> {
         None

@@ -166,8 +166,8 @@ pub(crate) enum AuditEvent {
     Recorded { pause: Duration },
     /// It made an image for the repair of other replicas.
     Image(ImageResult),
-    /// It waits for a snapshot of `source` that includes `slot`.
-    Repair { slot: Slot, source: ReplicaId, snapshot_tx: RepairSender },
+    /// It waits for a snapshot above a slot, from `source` or else from any peer.
+    Repair { above: Slot, source: Option<ReplicaId>, snapshot_tx: RepairSender },
 }
 
 /// Takes the snapshot that repairs the state. Dropping it abandons the repair.

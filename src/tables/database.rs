@@ -79,6 +79,8 @@ pub(super) struct Database {
     unfinished: Option<PathBuf>,
     /// An upper bound on the pages that were replaced since the last durable commit.
     replaced_bytes: u64,
+    /// Whether a commit stays volatile however many pages it keeps from reuse. Rule H20.
+    pub(super) defers_durability: bool,
     /// Each commit stores them. Release 0.1.4 leaves them out, so they never outlast its writes.
     fingerprints: Fingerprints,
 }
@@ -147,7 +149,14 @@ impl Database {
             Ok(redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend)?)
         })?;
         let fingerprints = Fingerprints::new();
-        Ok(Self { redb: Some(redb), file, unfinished: None, replaced_bytes: 0, fingerprints })
+        Ok(Self {
+            redb: Some(redb),
+            file,
+            unfinished: None,
+            replaced_bytes: 0,
+            defers_durability: false,
+            fingerprints,
+        })
     }
 
     fn with_stored_fingerprints(mut self) -> io::Result<Self> {
@@ -227,7 +236,8 @@ impl Database {
             }
             drop(entries);
 
-            if matches!(durability, Durability::Immediate) || replaced_bytes > limit {
+            let is_due = replaced_bytes > limit && !self.defers_durability;
+            if matches!(durability, Durability::Immediate) || is_due {
                 // This commits in two phases. Without it, redb reads the whole file after a crash.
                 transaction.set_quick_repair(true);
                 replaced_bytes = 0;

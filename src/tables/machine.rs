@@ -16,6 +16,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use paxos_core::ids::Slot;
 
+use super::audit::Audited;
 use super::database::file_bytes;
 use super::image::export;
 use super::reads::Readers;
@@ -25,7 +26,9 @@ use super::scrub::Scrubber;
 use super::store::Store;
 use super::view::View;
 use super::{TableApp, inspect};
+use crate::app::inspect::program;
 use crate::app::{Answer, Context, QueryHandler, Read, Reply};
+use crate::audit::StateAccess;
 use crate::blocking::spawn_blocking;
 use crate::codec::CodecError;
 use crate::error::Rejection;
@@ -43,6 +46,7 @@ pub(super) const BELONGS_TO_APP: &str = "this group runs an `App`, which cannot 
 /// `AppNode<Tables<Ledger>>`, `connect::<Tables<Ledger>>` and `host.group::<Tables<Ledger>>`.
 pub struct Tables<A> {
     store: Arc<Store>,
+    audited: Arc<Audited>,
     level: u32,
     queries: QueryHandler<View>,
     readers: Readers,
@@ -76,7 +80,15 @@ impl<A: TableApp> Tables<A> {
         queries: QueryHandler<View>,
     ) -> io::Result<Self> {
         let store = Arc::new(Store::open(dir, Schema::of::<A>(drop_fields)?, A::CACHE_BYTES)?);
-        Ok(Self { store, level: 0, queries, readers: Readers::new(), app: PhantomData })
+        let audited = Audited::new(program::<A>(), store.schema.table_names(), store.state());
+        Ok(Self {
+            store,
+            audited: audited.into(),
+            level: 0,
+            queries,
+            readers: Readers::new(),
+            app: PhantomData,
+        })
     }
 
     /// Returns the current state. It can be read until these tables are dropped or restored.
@@ -91,7 +103,9 @@ impl<A: TableApp> Tables<A> {
 
 impl<A> Drop for Tables<A> {
     fn drop(&mut self) {
-        if let Err(error) = self.store.close() {
+        if !self.audited.may_be_stored() {
+            self.store.close_unsynced();
+        } else if let Err(error) = self.store.close() {
             tracing::warn!(%error, "cannot sync the tables; the next start replays the log");
         }
     }
@@ -107,10 +121,12 @@ impl<A: TableApp> StateMachine for Tables<A> {
     async fn apply(&mut self, batch: Batch<A::Command>) -> Vec<Self::Reply> {
         let Batch { slot, clock, mut commands } = batch;
         let store = Arc::clone(&self.store);
+        let audited = Arc::clone(&self.audited);
         let level = self.level;
         let applying = spawn_blocking(move || {
             let mut replies = Vec::with_capacity(commands.len());
-            let applied = store.apply(slot, clock.millis(), &mut |tx, millis| {
+            let may_be_stored = audited.may_be_stored();
+            let applied = store.apply(slot, clock.millis(), may_be_stored, &mut |tx, millis| {
                 let cx = Context::at_millis(slot, millis).with_level(level);
                 for command in commands.drain(..) {
                     let outcome = tx.run_command(|tx| A::apply(tx, &cx, command));
@@ -118,6 +134,7 @@ impl<A: TableApp> StateMachine for Tables<A> {
                 }
             });
             store.dir.or_stop(applied);
+            audited.update(store.state());
             replies
         });
 
@@ -138,6 +155,10 @@ impl<A: TableApp> StateMachine for Tables<A> {
         read: &Read<View>,
     ) -> Option<BoxFuture<'static, Result<Answer, QueryFailure>>> {
         Some(self.read(read.clone()))
+    }
+
+    fn state_access(&self) -> Option<StateAccess> {
+        Some(self.audited.access())
     }
 
     fn objection_to_apps(&self) -> Option<&'static str> {
@@ -191,7 +212,9 @@ impl<A: TableApp> StateMachine for Tables<A> {
     }
 
     async fn restore(&mut self, slot: Slot, from: SnapshotStream) -> Result<(), SnapshotError> {
-        restore(Arc::clone(&self.store), slot, from, A::import).await.map_err(SnapshotError::Io)
+        restore(Arc::clone(&self.store), slot, from, A::import).await.map_err(SnapshotError::Io)?;
+        self.audited.update(self.store.state());
+        Ok(())
     }
 
     async fn restore_in_place(

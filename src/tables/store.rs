@@ -110,10 +110,12 @@ impl Store {
         &self,
         slot: Slot,
         clock: u64,
+        may_be_stored: bool,
         apply: &mut dyn FnMut(&mut Transaction, u64),
     ) -> io::Result<()> {
         let mut writer = self.writer();
         let writer = writer.as_mut().ok_or_else(absent)?;
+        writer.database.defers_durability = !may_be_stored;
 
         let mut view = self.view();
         let clock = clock.max(view.state.summary.clock);
@@ -174,6 +176,11 @@ impl Store {
     /// Makes the state durable, so that the next release replays nothing, and frees the file.
     pub(super) fn close(&self) -> io::Result<()> {
         self.writer().take().map_or(Ok(()), |mut writer| self.commit(&mut writer, Slot::ZERO))
+    }
+
+    /// Frees the file, and leaves it as a crash would.
+    pub(super) fn close_unsynced(&self) {
+        *self.writer() = None;
     }
 
     /// Deletes the database, to make room for a copy. Reads in progress fail.

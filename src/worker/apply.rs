@@ -7,7 +7,7 @@
 //! - Slots are applied in order, once per incarnation. Slots that the state machine already
 //!   includes are skipped, and a snapshot is restored at its place in that order.
 //! - An undecodable command or a panic of the state machine, except in a query, stops the node
-//!   before anything else is applied.
+//!   before anything else is applied, unless new tables get a peer's copy of a later slot.
 //! - A client gets its reply only after the state machine has returned.
 //! - Requests time out even while the state machine is working, as long as it yields.
 
@@ -18,6 +18,7 @@ mod images;
 mod inbox;
 mod memory;
 mod records;
+mod repair;
 mod replies;
 mod rerun;
 mod sync;
@@ -180,17 +181,15 @@ impl<M: StateMachine> Applier<M> {
                 }
                 Work::Value(slot, value) => {
                     let outcome = self.apply_value(slot, &value).await;
-                    self.unless_damaged(outcome)?;
+                    if let Err(reason) = self.unless_damaged(outcome) {
+                        Box::pin(self.replace_failed_replay(reason)).await?;
+                    }
                 }
                 Work::Image { above } => self.send_image(above).await?,
                 Work::Record { is_idle } => Box::pin(self.record_state(is_idle)).await,
                 Work::Measure => Box::pin(self.measure_state()).await,
                 Work::Sync => self.begin_sync()?,
-                Work::Synced(slot, result) => {
-                    if let Err(reason) = self.end_sync(slot, result) {
-                        Box::pin(self.after_failed_sync(reason)).await?;
-                    }
-                }
+                Work::Synced(slot, result) => Box::pin(self.on_synced(slot, result)).await?,
                 Work::Restore(meta, image) => self.restore(meta, image).await?,
                 Work::Copy(job) => Box::pin(self.work_on_copy(*job)).await?,
             }

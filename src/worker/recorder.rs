@@ -1,22 +1,22 @@
-//! Keeps a recent state of an app in a file, so that the next start can check its replay. See
-//! docs/formats/app.md for the layout.
+//! Keeps a recent state of an app, or the digests of its tables, in a file, so that the next start
+//! can check its replay. See docs/formats/app.md for the layout.
 //!
 //! # Invariants
 //!
-//! - A state that has lost a verdict, or whose replay has changed, is not recorded.
+//! - A state that is unverified, has lost a verdict, or whose replay has changed, is not recorded.
 //! - A record is replaced only by one of a later slot, or after an operator has accepted a change.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use paxos_core::ids::{ClusterId, ReplicaId, Slot};
 use paxos_env::fs;
 use tokio::sync::Semaphore;
 
-use crate::audit::{AuditDir, Capture, Durability, Replayable};
+use crate::audit::{AuditDir, Capture, Durability, Replayable, Subject};
 #[cfg(feature = "service")]
 use crate::blocking::spawn_blocking;
 use crate::problem::Problem;
@@ -24,7 +24,8 @@ use crate::shared::Shared;
 use crate::worker::thread::{on_thread, on_thread_blocking};
 
 const VERSION: u8 = 1;
-const FILE: &str = "recorded";
+const APP_FILE: &str = "recorded";
+const TABLES_FILE: &str = "digests";
 const NOT_RECORDED: &str = "state_not_recorded";
 /// Records take one part in this many of one core's time.
 const CPU_SHARE: u32 = 200;
@@ -38,14 +39,15 @@ static FINISHING: Semaphore = Semaphore::const_new(16);
 /// A record that an earlier incarnation wrote.
 pub(super) struct Stored {
     pub(super) slot: Slot,
-    /// Whether a majority had agreed with that incarnation.
+    /// Whether a majority had agreed with that incarnation, or its tables were verified.
     pub(super) was_confirmed: bool,
     pub(super) is_of_other_program: bool,
     pub(super) record: Bytes,
 }
 
 pub(crate) struct Recorder {
-    pub(super) state: Arc<dyn Replayable>,
+    state: Mutex<Arc<dyn Replayable>>,
+    subject: Subject,
     shared: Arc<Shared>,
     dir: AuditDir,
     /// The start of this replica's records.
@@ -58,6 +60,7 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn new(
         state: Arc<dyn Replayable>,
+        subject: Subject,
         shared: Arc<Shared>,
         dir: AuditDir,
         cluster: ClusterId,
@@ -68,20 +71,43 @@ impl Recorder {
         owner.extend(replica.number().to_le_bytes());
 
         let recorded = AtomicU64::new(0);
-        Arc::new(Self { state, shared, dir, owner, recorded, is_finished: Mutex::new(false) })
+        let state = Mutex::new(state);
+        let is_finished = Mutex::new(false);
+        Arc::new(Self { state, subject, shared, dir, owner, recorded, is_finished })
+    }
+
+    fn lock_state(&self) -> MutexGuard<'_, Arc<dyn Replayable>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn state(&self) -> Arc<dyn Replayable> {
+        Arc::clone(&self.lock_state())
+    }
+
+    /// Follows the state machine that has replaced a damaged one.
+    pub(super) fn set_state(&self, state: Arc<dyn Replayable>) {
+        *self.lock_state() = state;
+    }
+
+    fn file(&self) -> &'static str {
+        match self.subject {
+            Subject::App => APP_FILE,
+            Subject::Tables => TABLES_FILE,
+        }
     }
 
     /// Returns whether an app has run as this group. Blocks on the disk.
     #[cfg(feature = "tables")]
     pub(crate) fn has_record(dir: &AuditDir) -> bool {
-        fs::is_present(dir.path().join(FILE))
+        fs::is_present(dir.path().join(APP_FILE))
     }
 
     /// Deletes the record of a retired replica.
     #[cfg(feature = "service")]
     pub(crate) async fn remove(dir: AuditDir) {
         let remove = move || {
-            fs::remove_file(dir.path().join(FILE))?;
+            let remove_file = |name| fs::remove_file(dir.path().join(name));
+            remove_file(APP_FILE).or_else(|_| remove_file(TABLES_FILE))?;
             fs::remove_dir(dir.path())
         };
         // There may be no record, or other files. No later replica reads a record that is left.
@@ -90,7 +116,7 @@ impl Recorder {
 
     /// Reads the record, unless there is none or it belongs to an earlier replica or cluster.
     pub(super) fn load(&self) -> io::Result<Option<Stored>> {
-        let path = self.dir.path().join(FILE);
+        let path = self.dir.path().join(self.file());
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => Bytes::from(read?),
@@ -111,7 +137,7 @@ impl Recorder {
         Ok(Some(Stored {
             slot: Slot::new(slot),
             was_confirmed: *was_confirmed == 1,
-            is_of_other_program: u64::from_le_bytes(*program) != self.state.program(),
+            is_of_other_program: u64::from_le_bytes(*program) != self.state().program(),
             record: bytes.slice_ref(record),
         }))
     }
@@ -123,12 +149,14 @@ impl Recorder {
 
     fn is_new(&self, slot: Slot) -> bool {
         slot.number() > self.recorded.load(Ordering::Relaxed)
+            && !self.shared.is_unverified()
             && self.shared.standing.get().is_some_and(|standing| standing.may_be_kept())
     }
 
     /// Returns whether there is a state to record.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.is_new(self.state.slot())
+        let slot = self.lock_state().slot();
+        self.is_new(slot)
     }
 
     /// Writes a record of a running node. Returns the time over which that stays within
@@ -161,10 +189,11 @@ impl Recorder {
 
         let mut head = self.owner.clone();
         head.extend(slot.number().to_le_bytes());
-        head.extend(self.state.program().to_le_bytes());
-        head.push(self.shared.status().comparison.confirmed.is_some().into());
+        head.extend(self.state().program().to_le_bytes());
+        let was_confirmed = self.shared.status().comparison.confirmed.is_some();
+        head.push((was_confirmed || self.subject == Subject::Tables).into());
         let check = crc32c::crc32c_append(crc32c::crc32c(&head), record).to_le_bytes();
-        self.dir.write(FILE, &[&head, record, &check], durability)?;
+        self.dir.write(self.file(), &[&head, record, &check], durability)?;
         self.recorded.store(slot.number(), Ordering::Relaxed);
         Ok(())
     }
@@ -188,7 +217,7 @@ impl Recorder {
     }
 
     fn store_last(&self, durability: Durability) -> io::Result<()> {
-        let stored = self.state.capture().and_then(|capture| self.store(&capture, durability));
+        let stored = self.state().capture().and_then(|capture| self.store(&capture, durability));
         *self.is_finished.lock().unwrap_or_else(PoisonError::into_inner) = true;
         stored
     }

@@ -120,7 +120,7 @@ impl Driver {
             self.replica.commit_reproposed(self.snapshots.included, now);
             return false;
         }
-        self.intake.reported > above && !self.is_replacing_state()
+        self.intake.reported > above && !self.is_replacing_state() && !self.shared.is_diverged()
     }
 
     /// Gives each backup its views, if the state machine streams.

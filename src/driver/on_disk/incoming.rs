@@ -208,7 +208,7 @@ impl Driver {
         }
 
         let is_wanted = match self.replica.accepts_snapshot(&meta) {
-            Err(InstallError::Old { .. }) => self.shared.is_incomplete(),
+            Err(InstallError::Old { .. }) => self.state_wanted_above().is_some(),
             accepted => accepted.is_ok(),
         };
         let snapshots = &mut self.snapshots;

@@ -14,7 +14,8 @@ use crate::snapshot::status::SnapshotInfo;
 impl Driver {
     /// Begins a shallow snapshot if one was requested or is due.
     pub(in crate::driver) fn sync_if_due(&mut self, now: Time) {
-        if self.is_replacing_state() {
+        // Rule H20.
+        if self.is_replacing_state() || self.shared.replay_objection().is_some() {
             return;
         }
 

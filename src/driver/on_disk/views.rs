@@ -347,6 +347,8 @@ impl Driver {
         self.expire_unconfirmed(now);
         if self.shared.is_incomplete() {
             self.close_views("this replica's state is incomplete");
+        } else if self.shared.is_diverged() {
+            self.close_views("this replica's state differs from the cluster's");
         }
         let silence = self.snapshots.views.timeout * COPY_SILENCES;
         for id in self.snapshots.views.ids_where(|entry| entry.is_unused(silence, now)) {

@@ -2,6 +2,7 @@
 
 use tokio::time::{sleep, timeout};
 
+use crate::audit::Subject;
 use crate::service::backups;
 use crate::service::groups::any_replica::AnyReplica;
 use crate::service::state::{POLL_PAUSE, Phase, State};
@@ -34,11 +35,12 @@ pub(super) async fn catch_up(state: &State, node: &AnyReplica) {
     state.phase.send_replace(Phase::Serving);
 }
 
-/// Waits until a majority has confirmed a state that was rebuilt by replaying commands, which may
-/// have had another effect this time.
+/// Waits until a majority has confirmed an app's state that was rebuilt by replaying commands, which
+/// may have had another effect this time. Tables pass no barrier before their comparison.
 async fn wait_for_comparison(node: &AnyReplica) {
     let shared = node.shared();
-    let is_compared = shared.standing.get().is_some() && node.membership().members().count() > 1;
+    let is_app = shared.standing.get().is_some_and(|standing| standing.subject == Subject::App);
+    let is_compared = is_app && node.membership().members().count() > 1;
     if !is_compared || shared.metrics().commands_applied == 0 {
         return;
     }

@@ -3,23 +3,21 @@
 //! # Invariants
 //!
 //! - A verdict applies only to the state that was reported for its check.
-//! - Nothing is applied between a verdict and the repair that it orders, unless that is abandoned.
 
 use core::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use paxos_core::ids::{ReplicaId, Slot};
+use paxos_core::ids::Slot;
 use paxos_core::port::Format;
 use paxos_core::value::Batch;
-use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::Applier;
 use super::records::Records;
 use super::rerun::Rerun;
-use super::{Applier, restore_image};
 use crate::audit::{
     Action, AuditDir, AuditOptions, Depth, Impasse, Inspect, Marker, Pauses, Provenance, Record,
-    Replay, Report, Standing, StateAccess,
+    Replay, Report, Standing, StateAccess, Subject,
 };
 use crate::codec::CommandCodec;
 use crate::error::StopReason;
@@ -39,7 +37,7 @@ pub(super) struct Auditee<M: StateMachine> {
     pub(super) pauses: Arc<Pauses>,
     /// Decodes commands without counting the fields that it ignores.
     codec: Arc<dyn CommandCodec<M::Command>>,
-    /// The slot of the snapshot that the state was last restored from.
+    /// The slot of the snapshot that the state was last restored from, or of the stored tables.
     restored: Slot,
     /// The last check, unless a snapshot was restored since.
     check: Option<Check>,
@@ -83,25 +81,28 @@ impl<M: StateMachine> Applier<M> {
         format: &Format,
         codec: Arc<dyn CommandCodec<M::Command>>,
     ) -> Option<Arc<Recorder>> {
-        let StateAccess { inspector, replayable, pauses } = self.machine.state_access()?;
+        let StateAccess { subject, inspector, replayable, pauses } = self.machine.state_access()?;
         let Format { cluster, group, replica, .. } = *format;
         let shared = &self.inbox.shared;
         let dir = AuditDir::of(&options.data_dir, group);
-        let recorder = Recorder::new(replayable, Arc::clone(shared), dir, cluster, replica);
+        let load = || Standing::load(&options.data_dir, group, subject, shared.problems.clone());
+        let standing = Arc::clone(shared.standing.get_or_init(load));
+        replayable.observe(&standing);
+        let recorder =
+            Recorder::new(replayable, subject, Arc::clone(shared), dir, cluster, replica);
 
         // The catalog is not the application's to change.
         if !shared.is_catalog.load(Ordering::Relaxed) {
             pauses.report_to(&shared.problems);
         }
 
-        let load = || Standing::load(&options.data_dir, group, shared.problems.clone());
         self.auditee = Some(Box::new(Auditee {
             inspector,
-            standing: Arc::clone(shared.standing.get_or_init(load)),
+            standing,
             records: Records::new(Arc::clone(&recorder), options.accept_changed_replay),
             pauses,
             codec,
-            restored: self.applied,
+            restored: self.applied.max(self.included),
             check: None,
             background: None,
             fields_ignored: 0,
@@ -110,10 +111,31 @@ impl<M: StateMachine> Applier<M> {
         Some(recorder)
     }
 
+    /// Audits the state machine that has replaced a damaged one.
+    pub(super) fn audit_new_machine(&mut self) {
+        if let Some(auditee) = &mut self.auditee
+            && let Some(StateAccess { inspector, replayable, .. }) = self.machine.state_access()
+        {
+            replayable.observe(&auditee.standing);
+            auditee.inspector = inspector;
+            auditee.records.recorder.set_state(replayable);
+        }
+    }
+
+    pub(super) fn audits_tables(&self) -> bool {
+        self.auditee.as_ref().is_some_and(|auditee| auditee.standing.subject == Subject::Tables)
+    }
+
+    pub(super) fn holds_reads(&self) -> bool {
+        self.auditee.as_ref().is_some_and(|auditee| auditee.standing.holds_reads())
+    }
+
     /// Carries out the markers for this incarnation in the batch that was just applied.
     pub(super) async fn apply_markers(&mut self, batch: &Batch) -> Result<(), StopReason> {
         for marker in batch.commands().iter().filter_map(Marker::decode) {
-            if let Some(objection) = self.machine.objection_to_apps() {
+            if marker.subject == Subject::App
+                && let Some(objection) = self.machine.objection_to_apps()
+            {
                 return Err(StopReason::Apply { slot: self.applied, what: objection.to_owned() });
             }
 
@@ -143,6 +165,8 @@ impl<M: StateMachine> Applier<M> {
                     auditee.standing.change(|record| record.mixed_since = None);
                     self.resume_serving().await;
                 }
+                // Tables are copied on request. The marker only gives that copy a later slot.
+                (Action::Snapshot, Some(_)) if marker.subject == Subject::Tables => {}
                 (Action::Snapshot, Some(_)) => {
                     let image = self.image(Slot::ZERO).await?;
                     self.notify_driver(AuditEvent::Image(image));
@@ -186,6 +210,7 @@ impl<M: StateMachine> Applier<M> {
             mixed_since: record.mixed_since,
             is_diverged: auditee.standing.is_diverged(),
             restored: auditee.restored.number(),
+            served_through: auditee.standing.served_through(),
             ..Report::default()
         };
 
@@ -199,7 +224,7 @@ impl<M: StateMachine> Applier<M> {
         drop(fork);
 
         let rerun = (depth == Depth::Replay).then(|| Rerun::<M> {
-            state: Arc::clone(&auditee.records.recorder.state),
+            state: auditee.records.recorder.state(),
             initial: auditee.records.initial.clone(),
             codec: Arc::clone(&auditee.codec),
             bounds: self.dedup.table().bounds(),
@@ -312,53 +337,15 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    /// Waits for the driver to fetch a snapshot of `source`, and restores it. Rule H14.
-    async fn repair(&mut self, source: ReplicaId) -> Result<(), StopReason> {
-        let (snapshot_tx, mut snapshot_rx) = oneshot::channel();
-        self.notify_driver(AuditEvent::Repair { slot: self.applied, source, snapshot_tx });
-        let snapshot = loop {
-            if self.inbox.ended {
-                break None;
-            }
-            tokio::select! {
-                biased;
-                snapshot = &mut snapshot_rx => break snapshot.ok(),
-                () = self.inbox.listen() => {}
-            }
-        };
-        let Some((meta, image)) = snapshot else { return Ok(()) };
-
-        let slot = meta.slot;
-        assert!(slot >= self.applied, "a repair never moves the state back");
-        if slot == self.applied {
-            // No slot is skipped, so the sessions and the waiting clients stay as they are.
-            let failed = |what: String| StopReason::Restore { slot, what };
-            let bounds = self.dedup.table().bounds();
-            let restored = restore_image(&mut self.machine, Slot::ZERO, &meta, image, bounds);
-            flatten(self.inbox.drive(restored).await).map_err(failed)?;
-            self.note_restored().await;
-            // The driver may have stopped already.
-            let _ = self.events_tx.send(WorkerEvent::Restored(meta));
-        } else {
-            self.restore(meta, image).await?;
-        }
-
-        tracing::info!(
-            slot = slot.number(),
-            %source,
-            "rebuilt the state from a snapshot of {source}"
-        );
-        self.inbox.shared.meters.states_repaired.add(1);
-        self.resume_serving().await;
-        Ok(())
-    }
-
-    async fn resume_serving(&mut self) {
+    pub(super) async fn resume_serving(&mut self) {
         let Some(auditee) = &self.auditee else { return };
+        auditee.standing.set_verified(true);
         auditee.standing.change(|record| {
             record.settle();
             record.diverged = None;
         });
+        // The driver holds their commands.
+        self.inbox.wake |= self.audits_tables();
         self.store_standing_or_warn().await;
     }
 
@@ -369,6 +356,7 @@ impl<M: StateMachine> Applier<M> {
         auditee.note_ignored_fields(&self.inbox.shared);
         auditee.restored = self.applied;
         auditee.check = None;
+        auditee.standing.set_verified(false);
         auditee.standing.change(|record| {
             record.provenance = Provenance::Received;
             record.mixed_since = None;
@@ -392,6 +380,6 @@ impl<M: StateMachine> Applier<M> {
 }
 
 /// Merges a call's error with the message of its panic.
-fn flatten<T>(result: Result<Result<T, impl ToString>, String>) -> Result<T, String> {
+pub(super) fn flatten<T>(result: Result<Result<T, impl ToString>, String>) -> Result<T, String> {
     result?.map_err(|error| error.to_string())
 }

@@ -121,6 +121,10 @@ impl<M: StateMachine> Applier<M> {
         if self.inbox.shared.is_incomplete() || self.applied < self.included {
             return Err("the state is incomplete, or ahead of the log".to_owned());
         }
+        // Rule H12.
+        if self.inbox.shared.is_diverged() {
+            return Err("the state differs from the cluster's".to_owned());
+        }
 
         self.report_skipped();
         let mut images = Vec::new();

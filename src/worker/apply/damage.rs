@@ -90,6 +90,7 @@ impl<M: StateMachine> Applier<M> {
         let empty = self.open_machine(reopen.reopen(damaged)).await?;
         let stand_in = core::mem::replace(&mut self.machine, empty);
 
+        self.audit_new_machine();
         self.included = Slot::ZERO;
         self.skipped = None;
         let shared = &self.inbox.shared;

@@ -10,7 +10,7 @@ use paxos_core::ids::Time;
 use tokio::task::JoinHandle;
 
 use super::{Applier, SWEEP_INTERVAL};
-use crate::audit::{Measurement, Replayable};
+use crate::audit::{Measurement, Replayable, Subject};
 use crate::blocking::spawn_blocking;
 use crate::capacity::{MemoryAccount, MemoryGuard, MemoryUsage};
 use crate::machine::StateMachine;
@@ -47,7 +47,8 @@ impl StateMemory {
         let mut account = MemoryAccount::new(Arc::clone(guard));
         account.set(machine.memory_bytes());
 
-        let access = machine.state_access().filter(|_| guard.usage().quota_bytes.is_some());
+        let access = machine.state_access().filter(|access| access.subject == Subject::App);
+        let access = access.filter(|_| guard.usage().quota_bytes.is_some());
         Self {
             account,
             sample_at: Time::ZERO,

@@ -14,7 +14,7 @@ use futures::future::ready;
 use paxos_core::ids::Slot;
 
 use super::Applier;
-use crate::audit::{LONG_PAUSE, Replay};
+use crate::audit::{LONG_PAUSE, Replay, Subject};
 use crate::machine::StateMachine;
 use crate::mailbox::{AuditEvent, WorkerEvent};
 use crate::problem::Problem;
@@ -33,6 +33,8 @@ pub(super) struct Records {
     expected: Bytes,
     /// Whether reproducing that record is evidence for other replicas. Rule H16.
     vouches: bool,
+    /// Whether an earlier incarnation has left a record.
+    pub(super) is_found: bool,
     accepts_change: bool,
     /// Whether the last record paused the replica for more than [`LONG_PAUSE`].
     pauses_long: bool,
@@ -45,6 +47,7 @@ impl Records {
             initial: None,
             expected: Bytes::new(),
             vouches: false,
+            is_found: false,
             accepts_change,
             pauses_long: false,
         }
@@ -58,7 +61,7 @@ impl<M: StateMachine> Applier<M> {
         let recorder = Arc::clone(&auditee.records.recorder);
         let is_initial = self.applied == Slot::ZERO;
         let load = move || {
-            let initial = is_initial.then(|| recorder.state.image().ok()).flatten();
+            let initial = is_initial.then(|| recorder.state().image().ok()).flatten();
             Ok((initial.filter(|image| image.len() <= INITIAL_BYTES_MAX), recorder.load()?))
         };
         let (initial, record) = match on_thread(load).await {
@@ -71,11 +74,15 @@ impl<M: StateMachine> Applier<M> {
             return;
         };
         auditee.standing.change(|record| record.is_upgraded = is_of_other_program);
-        if slot > self.applied {
+        auditee.records.is_found = true;
+        if slot > self.applied.max(self.included) {
             auditee.records.vouches = was_confirmed;
             auditee.records.expected = record;
             auditee.standing.set_replay(Replay::Pending(slot));
             self.recorded_slot = slot;
+        } else if auditee.standing.subject == Subject::Tables {
+            // The stored tables include the recorded ones.
+            auditee.standing.set_replay(Replay::Unchanged(slot));
         }
     }
 
@@ -84,7 +91,7 @@ impl<M: StateMachine> Applier<M> {
         let Some(auditee) = &mut self.auditee else { return };
         let slot = self.applied;
         let records = &mut auditee.records;
-        let state = Arc::clone(&records.recorder.state);
+        let state = records.recorder.state();
         let record = core::mem::take(&mut records.expected);
         let compared = self.inbox.drive(on_thread(move || state.changed_field(&record))).await;
 
@@ -143,11 +150,11 @@ impl<M: StateMachine> Applier<M> {
             return self.notify_driver(AuditEvent::Recorded { pause: Duration::ZERO });
         }
 
-        let capturing = if let Some(fork) = recorder.state.fork() {
+        let capturing = if let Some(fork) = recorder.state().fork() {
             auditee.pauses.clear();
             on_thread(move || fork.capture()).boxed()
         } else {
-            let state = Arc::clone(&recorder.state);
+            let state = recorder.state();
             let capture = self.inbox.drive(on_thread(move || state.capture())).await;
             let capture = capture.expect("the thread catches the state's panics");
             records.pauses_long = capture.as_ref().is_ok_and(|capture| capture.cost > LONG_PAUSE);

@@ -142,8 +142,8 @@ impl<M: StateMachine> Applier<M> {
     /// Handles only as many as are due now, so that a stream of reads cannot starve commands.
     pub(super) async fn answer_reads(&mut self) -> Result<(), StopReason> {
         let slot = self.applied;
-        // Rules H15 and N13.
-        if slot < self.recorded_slot || self.inbox.shared.is_incomplete() {
+        // Rules H15, H18 and N13.
+        if slot < self.recorded_slot || self.holds_reads() || self.inbox.shared.is_incomplete() {
             return Ok(());
         }
 

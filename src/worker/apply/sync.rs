@@ -55,6 +55,18 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
+    /// Like [`Applier::end_sync`], but a sync that has met damage is no failure.
+    pub(super) async fn on_synced(
+        &mut self,
+        slot: Slot,
+        result: io::Result<()>,
+    ) -> Result<(), StopReason> {
+        match self.end_sync(slot, result) {
+            Ok(()) => Ok(()),
+            Err(reason) => self.after_failed_sync(reason).await,
+        }
+    }
+
     /// Waits for the sync in progress, if there is one.
     pub(super) async fn await_sync(&mut self) -> Result<(), StopReason> {
         if let Some(sync) = self.inbox.sync.take()

@@ -307,7 +307,8 @@ fn mixed_releases_agree_and_check_commands_but_a_bug_is_caught() {
 
         nodes[0].execute(say("bug")).await.unwrap().unwrap();
         say_many(&nodes[0]).await;
-        assert_mentions(&timeout(PATIENCE, next.stopped()).await.unwrap(), "digest");
+        until_within(PATIENCE, "the alarm", || next.prometheus().contains("divergence_alarm"))
+            .await;
         assert_eq!(times(&cluster.restart_tables(2).await.unwrap(), "bug").await, 1);
     });
 }

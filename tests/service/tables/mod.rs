@@ -7,4 +7,5 @@ mod map;
 mod model;
 mod rare_rows;
 mod releases;
+mod replays;
 mod storage;

@@ -1,0 +1,177 @@
+//! Gives audits the running digests of the tables, which take the place of an app's fields.
+//!
+//! # Invariants
+//!
+//! - Nothing here reads the disk, or keeps a reader or a file open.
+
+use core::any::Any;
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, ready};
+use paxos_core::ids::Slot;
+
+use super::rows::Summary;
+use super::state::State;
+use crate::app::inspect::encode;
+use crate::audit::{
+    Capture, Depth, FIELDS_MAX, FieldDigest, Fingerprint, Inspect, Inspection, Measurement,
+    Replayable, Standing, StateAccess, Subject,
+};
+use crate::codec::cbor::fields::hash_bytes;
+
+/// The digest of each table that has rows.
+#[derive(Debug)]
+pub(crate) struct Digests(BTreeMap<String, u128>);
+
+impl Digests {
+    pub(super) fn of(summary: &Summary) -> Self {
+        let tables = summary.tables.iter().filter(|(_, table)| table.totals.rows > 0);
+        Self(tables.map(|(name, table)| (name.clone(), table.totals.digest)).collect())
+    }
+
+    pub(crate) fn sum(&self) -> u128 {
+        self.0.values().copied().fold(0, u128::wrapping_add)
+    }
+
+    pub(crate) fn record(&self) -> Vec<u8> {
+        postcard::to_stdvec(&self.0).expect("digests are plain data")
+    }
+
+    /// Returns the name of a table whose rows differ from those of a record.
+    pub(crate) fn changed_table(&self, record: &[u8]) -> io::Result<Option<String>> {
+        let recorded: BTreeMap<String, u128> =
+            postcard::from_bytes(record).map_err(io::Error::other)?;
+        let mut names = self.0.keys().chain(recorded.keys());
+        Ok(names.find(|name| self.0.get(*name) != recorded.get(*name)).cloned())
+    }
+
+    /// Returns them as CBOR, for diagnosis.
+    pub(crate) fn dump(&self) -> Vec<u8> {
+        let texts = self.0.iter().map(|(name, digest)| (name, format!("{digest:032x}")));
+        encode(&texts.collect::<BTreeMap<_, _>>()).expect("digests are plain data")
+    }
+}
+
+/// One replica's tables, as audits see them.
+pub(super) struct Audited {
+    program: Option<u64>,
+    declared: Vec<&'static str>,
+    /// The state after the last command or copy.
+    current: Mutex<(Slot, Arc<Summary>)>,
+    standing: OnceLock<Arc<Standing>>,
+}
+
+impl Audited {
+    pub(super) fn new(program: Option<u64>, declared: Vec<&'static str>, state: State) -> Self {
+        let current = Mutex::new((state.slot, state.summary));
+        Self { program, declared, current, standing: OnceLock::new() }
+    }
+
+    fn current(&self) -> MutexGuard<'_, (Slot, Arc<Summary>)> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn update(&self, state: State) {
+        *self.current() = (state.slot, state.summary);
+    }
+
+    fn digests(&self) -> Digests {
+        Digests::of(&self.current().1)
+    }
+
+    pub(super) fn access(self: &Arc<Self>) -> StateAccess {
+        StateAccess {
+            subject: Subject::Tables,
+            inspector: Box::new(Arc::clone(self)),
+            replayable: Arc::clone(self) as Arc<dyn Replayable>,
+            pauses: Arc::default(),
+        }
+    }
+
+    /// Returns whether the replay since the start may be made durable. Rule H20.
+    pub(super) fn may_be_stored(&self) -> bool {
+        self.standing.get().is_none_or(|standing| standing.replay_objection().is_none())
+    }
+
+    /// The first field covers all rows. The others only name the table that differs.
+    fn inspection(&self) -> Inspection {
+        let digests = self.digests();
+        let of_table = |name: &&'static str| (*name, digests.0.get(*name).copied().unwrap_or(0));
+        let all = [("", digests.sum())].into_iter().chain(self.declared.iter().map(of_table));
+
+        let field = |(name, digest): (&str, u128)| {
+            let portable = Some((digest ^ digest >> 64) as u64);
+            let path = if name.is_empty() { 0 } else { hash_bytes(name.as_bytes()) };
+            (FieldDigest { path, form: 0, portable, exact: None }, name.to_owned())
+        };
+        let (fields, paths) = all.take(FIELDS_MAX).map(field).unzip();
+
+        // Rows are copied as bytes, so any release's tables can replace any other's.
+        let schema = Some(0);
+        let fingerprint = Fingerprint { program: self.program, schema, explicit: None, fields };
+        Inspection { fingerprint, paths, cost: Duration::ZERO }
+    }
+}
+
+impl Inspect for Arc<Audited> {
+    fn inspect(&self, _: Depth) -> BoxFuture<'static, io::Result<Inspection>> {
+        ready(Ok(self.inspection())).boxed()
+    }
+
+    fn fork(&self) -> Option<Box<dyn Inspect>> {
+        None
+    }
+
+    fn dump(&self) -> BoxFuture<'static, io::Result<Vec<u8>>> {
+        ready(Ok(self.digests().dump())).boxed()
+    }
+}
+
+fn no_second_copy() -> io::Error {
+    io::Error::other("tables have no second copy in memory")
+}
+
+impl Replayable for Audited {
+    fn slot(&self) -> Slot {
+        self.current().0
+    }
+
+    fn program(&self) -> u64 {
+        self.program.unwrap_or(0)
+    }
+
+    fn fork(&self) -> Option<Box<dyn Replayable>> {
+        let current = Mutex::new(self.current().clone());
+        let standing = OnceLock::new();
+        Some(Box::new(Self { program: self.program, declared: Vec::new(), current, standing }))
+    }
+
+    fn capture(&self) -> io::Result<Capture> {
+        let (slot, summary) = self.current().clone();
+        Ok(Capture { slot, record: Digests::of(&summary).record(), cost: Duration::ZERO })
+    }
+
+    fn measure(&self, _: u64) -> Option<Measurement> {
+        None
+    }
+
+    fn changed_field(&self, record: &[u8]) -> io::Result<Option<String>> {
+        self.digests().changed_table(record)
+    }
+
+    fn image(&self) -> io::Result<Vec<u8>> {
+        Err(no_second_copy())
+    }
+
+    fn machine(&self, _: &[u8]) -> io::Result<Box<dyn Any + Send>> {
+        Err(no_second_copy())
+    }
+
+    fn observe(&self, standing: &Arc<Standing>) {
+        self.standing.get_or_init(|| Arc::clone(standing));
+    }
+}

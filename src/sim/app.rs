@@ -1,13 +1,14 @@
 //! Runs an [`App`] in the simulator.
 
-mod rollout;
+pub(super) mod rollout;
 
 use core::fmt::Debug;
+use core::marker::PhantomData;
 use std::sync::Arc;
 
 use paxos_core::sim::Rng;
 use paxos_core::sim::linear::Specification;
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 
 use self::rollout::{AnyApp, Logged, Release, Rollout};
 use super::cluster::{ClusterSimulation, Options};
@@ -17,6 +18,10 @@ use super::{Answer, HistoryOf, Question, Simulation, digest_of};
 use crate::app::{self, App, Context, Read, Replicated, Reply};
 use crate::codec::{Cbor, CodecError, DEFAULT_NESTING_MAX, cbor};
 use crate::machine::StateMachine;
+
+/// The releases that all replicas are restarted with, in order.
+pub(super) const UPGRADE: &[Release] = &[Release::New];
+pub(super) const UPGRADE_AND_ROLLBACK: &[Release] = &[Release::New, Release::Old, Release::New];
 
 impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     /// Creates a simulation of an [`App`] with the [`Cbor`] codec. `make` must return identical
@@ -84,8 +89,9 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
     {
         let make = Arc::clone(&self.setting.make);
         self.setting.checks.push(Arc::new(move |history, log, moments| {
-            let replay = Replay::of(&*make().state(), history, log, moments);
-            explains(&replay.map_err(|error| error.0)?, history, log)
+            let commands = logged_commands::<Replicated<A>>(history, log, moments);
+            let states = states_after(&*make().state(), commands).map_err(|error| error.0)?;
+            explains(&Replay::new(states), history, log)
         }));
         self
     }
@@ -120,7 +126,7 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
         make: impl Fn() -> B + Send + Sync + 'static,
         workload: impl Fn(&mut Rng) -> B::Command + Send + Sync + 'static,
     ) -> Self {
-        self.roll_out(&[Release::New], make, workload)
+        self.roll_out_app(UPGRADE, make, workload)
     }
 
     /// Like [`Simulation::upgrade_to`], but rolls all replicas back and upgrades them again before
@@ -131,11 +137,11 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
         make: impl Fn() -> B + Send + Sync + 'static,
         workload: impl Fn(&mut Rng) -> B::Command + Send + Sync + 'static,
     ) -> Self {
-        self.roll_out(&[Release::New, Release::Old, Release::New], make, workload)
+        self.roll_out_app(UPGRADE_AND_ROLLBACK, make, workload)
     }
 
-    fn roll_out<B: App>(
-        mut self,
+    fn roll_out_app<B: App>(
+        self,
         plan: &'static [Release],
         make_new: impl Fn() -> B + Send + Sync + 'static,
         workload: impl Fn(&mut Rng) -> B::Command + Send + Sync + 'static,
@@ -147,23 +153,34 @@ impl<A: App<Command: Clone>> Simulation<Replicated<A>> {
                 Release::New => Box::new(make_new()),
             }
         };
+        self.roll_out(plan, make, workload, B::level_of)
+    }
+}
+
+impl<M: StateMachine> Simulation<M> {
+    /// Adds the check of a rollout. `workload` and `level_of` are those of the new release.
+    pub(super) fn roll_out<C: Serialize + DeserializeOwned + 'static>(
+        mut self,
+        plan: &'static [Release],
+        make: impl Fn(Release) -> Box<dyn AnyApp> + Send + Sync + 'static,
+        workload: impl Fn(&mut Rng) -> C + Send + Sync + 'static,
+        level_of: fn(&C) -> u32,
+    ) -> Self {
         let draw = move |rng: &mut Rng| {
             let command = workload(rng);
-            Ok((B::level_of(&command), cbor::encode(&command).map_err(|error| error.0)?))
+            Ok((level_of(&command), cbor::encode(&command).map_err(|error| error.0)?))
         };
 
         self.setting.checks.push(Arc::new(move |history, log, moments| {
             let encode = |(cx, command)| Ok((cx, cbor::encode(command)?));
             let commands: Result<Vec<Logged>, CodecError> =
-                logged_commands::<A>(history, log, moments).map(encode).collect();
+                logged_commands::<M>(history, log, moments).map(encode).collect();
             let rng = Rng::new(digest_of(&(log, moments.last().map(|last| last.clock))));
             Rollout::new(&make, &draw, rng).run(plan, &commands.map_err(|error| error.0)?)
         }));
         self
     }
-}
 
-impl<M: StateMachine> Simulation<M> {
     /// Returns the workload as a cluster simulation takes it.
     pub(super) fn command_workload(
         &self,
@@ -186,11 +203,11 @@ impl<M: StateMachine> Simulation<M> {
 }
 
 /// Returns the applied commands in log order, each with its context.
-fn logged_commands<'a, A: App>(
-    history: &'a HistoryOf<Replicated<A>>,
+pub(super) fn logged_commands<'a, M: StateMachine>(
+    history: &'a HistoryOf<M>,
     log: &'a [usize],
     moments: &'a [Moment],
-) -> impl Iterator<Item = (Context, &'a A::Command)> {
+) -> impl Iterator<Item = (Context, &'a M::Command)> {
     assert_eq!(log.len(), moments.len(), "every applied command is in the history");
     log.iter().zip(moments).map(|(index, moment)| {
         let Question::Command(command) = &history.operations()[*index].call else {
@@ -213,32 +230,35 @@ pub(super) fn digest(value: &impl Serialize) -> u128 {
     cbor::digest::of(value).unwrap_or_else(|error| panic!("cannot compare replicas: {error}"))
 }
 
+/// Returns the initial state and the state after each command.
+fn states_after<'a, A: App<Command: Clone>>(
+    initial: &A,
+    commands: impl Iterator<Item = (Context, &'a A::Command)>,
+) -> Result<Vec<A>, CodecError> {
+    let mut states = vec![copy(initial)?];
+    for (cx, command) in commands {
+        let mut state = copy(&states[states.len() - 1])?;
+        state.apply(&cx, command.clone());
+        states.push(state);
+    }
+    Ok(states)
+}
+
 /// The initial state and the state after each command of one log. As a specification it is valid
 /// only for that log's order. It accepts any reply, because the ledger has checked them all.
-struct Replay<A>(Vec<A>);
+pub(super) struct Replay<S, C, R>(Vec<S>, PhantomData<(C, R)>);
 
-impl<A: App<Command: Clone>> Replay<A> {
-    fn of(
-        initial: &A,
-        history: &HistoryOf<Replicated<A>>,
-        log: &[usize],
-        moments: &[Moment],
-    ) -> Result<Self, CodecError> {
-        let mut states = vec![copy(initial)?];
-        for (cx, command) in logged_commands::<A>(history, log, moments) {
-            let mut state = copy(&states[states.len() - 1])?;
-            state.apply(&cx, command.clone());
-            states.push(state);
-        }
-        Ok(Self(states))
+impl<S, C, R> Replay<S, C, R> {
+    pub(super) fn new(states: Vec<S>) -> Self {
+        Self(states, PhantomData)
     }
 }
 
-impl<A: App<Command: Debug, Reply: Debug>> Specification for Replay<A> {
+impl<S, C: Debug, R: Debug> Specification for Replay<S, C, R> {
     /// The number of commands applied.
     type State = usize;
-    type Call = Question<A::Command, Read<A>>;
-    type Reply = Answer<Reply<A::Reply>, app::Answer>;
+    type Call = Question<C, Read<S>>;
+    type Reply = Answer<Reply<R>, app::Answer>;
     type Key = ();
 
     fn key(&self, _: &Self::Call) {}

@@ -3,18 +3,21 @@
 use core::fmt;
 use core::marker::PhantomData;
 use std::io;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use paxos_core::ids::Slot;
 use serde::{Deserialize, Serialize};
 
-use super::app::digest;
+use super::app::rollout::{self, AnyApp, Image, Logged, Release};
+use super::app::{Replay, UPGRADE, UPGRADE_AND_ROLLBACK, digest, logged_commands};
 use super::cluster::ClusterSimulation;
+use super::witness::explains;
 use super::{Question, Rng, Simulation};
 use crate::app::{Answer, Context, QueryHandler, Read, Reply};
 use crate::codec::{Cbor, DEFAULT_NESTING_MAX, cbor};
-use crate::machine::{Batch, SnapshotError, SnapshotStream, StateMachine};
+use crate::machine::{Batch, SnapshotError, SnapshotStream, StateDigest, StateMachine};
 use crate::tables::{TableApp, Transaction, View};
 
 impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
@@ -22,7 +25,8 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
     /// names its type.
     ///
     /// After every slot, the replicas' rows and replies are compared. The tables are in memory, so
-    /// this tests the app alone. `with_operator` adds the real files.
+    /// this tests the app alone. `with_operator` adds the real files. A seed also fails if a range, in
+    /// a command or in a read, differs from what its key's `Ord` gives.
     pub fn for_tables(
         _app: A,
         workload: impl Fn(&mut Rng) -> Question<A::Command, Read<View>> + Send + Sync + 'static,
@@ -35,6 +39,54 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
         simulation
     }
 
+    /// Checks that each history is linearizable, as for an [`crate::App`]: every read must return
+    /// what the tables held at some time while it was in progress.
+    #[must_use]
+    pub fn linearizable_as_app(mut self) -> Self
+    where
+        A::Command: fmt::Debug,
+        A::Reply: fmt::Debug,
+        A::Error: fmt::Debug,
+    {
+        self.setting.checks.push(Arc::new(|history, log, moments| {
+            let mut tx = Transaction::new::<A>();
+            let mut views = vec![tx.copy()];
+            for (cx, command) in logged_commands::<TablesInMemory<A>>(history, log, moments) {
+                drop(tx.attempt(|tx| A::apply(tx, &cx, command.clone())));
+                views.push(tx.copy());
+            }
+            explains(&Replay::new(views), history, log)
+        }));
+        self
+    }
+
+    /// Also tests a rolling upgrade to another release, as for an [`crate::App`]. The first argument
+    /// only names that release's type, and `workload` draws its commands.
+    ///
+    /// The rollout begins once the old release's level is raised. Each restart checks all stored
+    /// rows, and replays the commands after them, as after a crash. A seed fails if a release cannot
+    /// read a command, a reply or a row, if it would drop a row's data, or if replies or tables differ.
+    /// The failure names the step and the table.
+    #[must_use]
+    pub fn upgrade_to<B: TableApp>(
+        self,
+        _app: B,
+        workload: impl Fn(&mut Rng) -> B::Command + Send + Sync + 'static,
+    ) -> Self {
+        self.roll_out(UPGRADE, release::<A, B>, workload, B::level_of)
+    }
+
+    /// Like `upgrade_to`, but rolls all replicas back and upgrades them again before anything is sent
+    /// that only the new release reads.
+    #[must_use]
+    pub fn upgrade_and_roll_back<B: TableApp>(
+        self,
+        _app: B,
+        workload: impl Fn(&mut Rng) -> B::Command + Send + Sync + 'static,
+    ) -> Self {
+        self.roll_out(UPGRADE_AND_ROLLBACK, release::<A, B>, workload, B::level_of)
+    }
+
     /// Also runs each seed on a [whole cluster](super::cluster) with an operator, as for an
     /// [`crate::App`]. The tables are then files on simulated disks, which lose power during copies,
     /// and which are damaged, scrubbed and repaired.
@@ -42,6 +94,69 @@ impl<A: TableApp<Command: Clone>> Simulation<TablesInMemory<A>> {
     pub fn with_operator(self) -> Self {
         let simulation = ClusterSimulation::for_tables::<A>(self.command_workload());
         self.with_cluster(simulation)
+    }
+}
+
+/// One replica's tables in a rollout.
+struct RolledOut<A>(Transaction, PhantomData<A>);
+
+fn release<Old: TableApp, New: TableApp>(release: Release) -> Box<dyn AnyApp> {
+    match release {
+        Release::Old => Box::new(RolledOut::<Old>(Transaction::new::<Old>(), PhantomData)),
+        Release::New => Box::new(RolledOut::<New>(Transaction::new::<New>(), PhantomData)),
+    }
+}
+
+impl<A: TableApp> AnyApp for RolledOut<A> {
+    fn execute(&mut self, (cx, command): &Logged) -> Result<Vec<u8>, String> {
+        rollout::execute(command, |command| self.0.attempt(|tx| A::apply(tx, cx, command)))
+    }
+
+    fn accepts(&self, command: &[u8]) -> bool {
+        rollout::accepts::<A::Command>(command)
+    }
+
+    fn read_reply(&self, reply: &[u8]) -> Result<u128, String> {
+        rollout::read_reply::<Result<A::Reply, A::Error>>(reply)
+    }
+
+    fn snapshot(&self) -> Result<Image, String> {
+        Ok(Box::new(self.0.copy()))
+    }
+
+    fn restore(&mut self, image: &Image) -> Result<(), String> {
+        let view: &View = image.downcast_ref().expect("both releases have tables");
+        self.0 = view.reopen::<A>().map_err(|error| format!("cannot open the tables: {error}"))?;
+        Ok(())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.0.digests().dump()
+    }
+
+    fn record(&self) -> Result<Vec<u8>, String> {
+        Ok(self.0.digests().record())
+    }
+
+    fn check_replay(&self, record: &[u8]) -> Result<(), String> {
+        let table = self.0.digests().changed_table(record).map_err(|error| error.to_string())?;
+        rollout::require_unchanged(table)
+    }
+
+    fn state_digest(&self) -> u128 {
+        self.0.digests().sum()
+    }
+
+    fn own_digest(&self) -> Option<StateDigest> {
+        None
+    }
+
+    fn highest_level(&self) -> u32 {
+        A::LEVEL
+    }
+
+    fn has_tables(&self) -> bool {
+        true
     }
 }
 

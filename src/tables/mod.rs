@@ -23,6 +23,8 @@ mod rows;
 mod saved;
 mod schema;
 mod scrub;
+#[cfg(feature = "sim")]
+mod simulated;
 mod state;
 mod store;
 mod transaction;

@@ -1,13 +1,15 @@
-//! Takes three replicas of an [`App`] through a rolling upgrade and a rollback.
+//! Takes three replicas of an [`App`] or a `TableApp` through a rolling upgrade and a rollback.
 //!
 //! The replicas apply a log that the simulated cluster chose, and use the real codec and snapshot
 //! images. Nothing repairs them, so any difference between them is a fault of the app.
 
+use core::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use paxos_core::ids::{LogClock, Slot};
 use paxos_core::sim::Rng;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::state_digest;
 use crate::app::{App, Context, image, record};
@@ -24,18 +26,21 @@ const NEW_COMMAND_CHANCE: u32 = 500;
 const FINAL_COMMANDS: usize = 8;
 
 /// An encoded command with its context.
-pub(super) type Logged = (Context, Vec<u8>);
+pub(in crate::sim) type Logged = (Context, Vec<u8>);
 
-/// The state of an [`App`] of any type.
-pub(super) trait AnyApp {
+/// A stored state, which either release may restore.
+pub(in crate::sim) type Image = Box<dyn Any>;
+
+/// The state of an [`App`] or a `TableApp` of any type.
+pub(in crate::sim) trait AnyApp {
     /// Returns the encoded reply.
     fn execute(&mut self, logged: &Logged) -> Result<Vec<u8>, String>;
     /// Returns whether this release reads all of a command.
     fn accepts(&self, command: &[u8]) -> bool;
     /// Returns the digest of a reply as this release reads it.
     fn read_reply(&self, reply: &[u8]) -> Result<u128, String>;
-    fn snapshot(&self) -> Result<Bytes, String>;
-    fn restore(&mut self, image: &[u8]) -> Result<(), String>;
+    fn snapshot(&self) -> Result<Image, String>;
+    fn restore(&mut self, image: &Image) -> Result<(), String>;
     fn encode(&self) -> Vec<u8>;
     fn record(&self) -> Result<Vec<u8>, String>;
     /// Fails if the state differs from a record, as a node finds after its replay.
@@ -43,34 +48,69 @@ pub(super) trait AnyApp {
     fn state_digest(&self) -> u128;
     fn own_digest(&self) -> Option<StateDigest>;
     fn highest_level(&self) -> u32;
+    /// Returns whether the state is in tables. Their digests are the same in all releases, and they
+    /// replay only recent commands, because a node that replays older ones is compared and rebuilt.
+    fn has_tables(&self) -> bool {
+        false
+    }
+}
+
+/// Applies an encoded command, and returns the encoded reply.
+pub(in crate::sim) fn execute<C: DeserializeOwned, R: Serialize>(
+    command: &[u8],
+    apply: impl FnOnce(C) -> R,
+) -> Result<Vec<u8>, String> {
+    let command = cbor::decode(command, DEFAULT_NESTING_MAX).map_err(|error| error.0)?;
+    let reply = catch_unwind(AssertUnwindSafe(|| apply(command)))
+        .map_err(|panic| format!("`apply` panicked: {}", panic_message(panic.as_ref())))?;
+    cbor::encode_one_way(&reply).map_err(|error| error.0)
+}
+
+pub(in crate::sim) fn accepts<C: Serialize + DeserializeOwned>(command: &[u8]) -> bool {
+    cbor::decode::<C>(command, DEFAULT_NESTING_MAX)
+        .and_then(|copy| cbor::loss::dropped(command, &copy, &[], DEFAULT_NESTING_MAX))
+        .is_ok_and(|losses| losses.is_empty())
+}
+
+pub(in crate::sim) fn read_reply<R: Serialize + DeserializeOwned>(
+    reply: &[u8],
+) -> Result<u128, String> {
+    let reply = cbor::decode::<R>(reply, DEFAULT_NESTING_MAX);
+    reply.and_then(|reply| cbor::digest::of(&reply)).map_err(|error| error.0)
+}
+
+/// Fails if a replay has changed a field or a table.
+pub(in crate::sim) fn require_unchanged(changed: Option<String>) -> Result<(), String> {
+    changed.map_or(Ok(()), |name| {
+        Err(format!(
+            "replaying the log changes `{name}`; keep the initial state and the effect of old \
+             commands, and put the change behind a level"
+        ))
+    })
 }
 
 impl<A: App> AnyApp for A {
     fn execute(&mut self, (cx, command): &Logged) -> Result<Vec<u8>, String> {
-        let command = cbor::decode(command, DEFAULT_NESTING_MAX).map_err(|error| error.0)?;
-        let reply = catch_unwind(AssertUnwindSafe(|| self.apply(cx, command)))
-            .map_err(|panic| format!("`apply` panicked: {}", panic_message(panic.as_ref())))?;
-        cbor::encode_one_way(&reply).map_err(|error| error.0)
+        execute(command, |command| self.apply(cx, command))
     }
 
     fn accepts(&self, command: &[u8]) -> bool {
-        cbor::decode::<A::Command>(command, DEFAULT_NESTING_MAX)
-            .and_then(|copy| cbor::loss::dropped(command, &copy, &[], DEFAULT_NESTING_MAX))
-            .is_ok_and(|losses| losses.is_empty())
+        accepts::<A::Command>(command)
     }
 
     fn read_reply(&self, reply: &[u8]) -> Result<u128, String> {
-        let reply = cbor::decode::<A::Reply>(reply, DEFAULT_NESTING_MAX);
-        reply.and_then(|reply| cbor::digest::of(&reply)).map_err(|error| error.0)
+        read_reply::<A::Reply>(reply)
     }
 
-    fn snapshot(&self) -> Result<Bytes, String> {
+    fn snapshot(&self) -> Result<Image, String> {
         image::encode(self, LogClock::default())
             .and_then(image::finish::<A>)
+            .map(|bytes| Box::new(bytes) as Image)
             .map_err(|error| format!("cannot make a snapshot: {error}"))
     }
 
-    fn restore(&mut self, image: &[u8]) -> Result<(), String> {
+    fn restore(&mut self, image: &Image) -> Result<(), String> {
+        let image: &Bytes = image.downcast_ref().expect("both releases are apps");
         let restored = image::decode(image, &[]);
         (*self, _) = restored.map_err(|error| format!("cannot restore a snapshot: {error}"))?;
         Ok(())
@@ -85,13 +125,7 @@ impl<A: App> AnyApp for A {
     }
 
     fn check_replay(&self, record: &[u8]) -> Result<(), String> {
-        let field = record::changed_field(record, self, &[]).map_err(|error| error.0)?;
-        field.map_or(Ok(()), |field| {
-            Err(format!(
-                "replaying the log changes `{field}`; keep the initial state and the effect of old \
-                 commands, and put the change behind a level"
-            ))
-        })
+        require_unchanged(record::changed_field(record, self, &[]).map_err(|error| error.0)?)
     }
 
     fn state_digest(&self) -> u128 {
@@ -108,7 +142,7 @@ impl<A: App> AnyApp for A {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Release {
+pub(in crate::sim) enum Release {
     Old,
     New,
 }
@@ -120,7 +154,7 @@ struct Replica {
     release: Release,
     state: Box<dyn AnyApp>,
     /// The newest image, and the number of commands that it includes.
-    snapshot: Option<(Bytes, usize)>,
+    snapshot: Option<(Image, usize)>,
 }
 
 pub(super) struct Rollout<'a> {
@@ -148,6 +182,7 @@ impl<'a> Rollout<'a> {
     /// Rolls out each release of `plan` in turn, spread over the old release's `commands`. The last
     /// one must be the new release.
     pub(super) fn run(mut self, plan: &[Release], commands: &[Logged]) -> Result<(), String> {
+        let commands = self.reach_old_level(commands)?;
         let restarts = plan.len() * REPLICAS;
         let mut stages = commands.chunks((commands.len() / (restarts + 1)).max(1));
         self.serve(stages.next().unwrap_or_default())?;
@@ -162,6 +197,22 @@ impl<'a> Rollout<'a> {
 
         let rest = stages.try_for_each(|stage| self.serve(stage));
         rest.and_then(|()| self.finish()).map_err(|why| format!("after the upgrade: {why}"))
+    }
+
+    /// Lets tables store the commands below the old release's level, which the new one need not know
+    /// any more. Returns the remaining commands.
+    fn reach_old_level<'b>(&mut self, commands: &'b [Logged]) -> Result<&'b [Logged], String> {
+        let level = self.old.highest_level();
+        let count = commands.partition_point(|(cx, _)| cx.level() < level);
+        if count == 0 || !self.old.has_tables() {
+            return Ok(commands);
+        }
+
+        self.serve(&commands[..count])?;
+        for replica in &mut self.replicas {
+            replica.snapshot = Some((replica.state.snapshot()?, self.log.len()));
+        }
+        Ok(&commands[count..])
     }
 
     /// Applies the old release's commands, and those of the new one that a mixed cluster accepts.
@@ -188,7 +239,9 @@ impl<'a> Rollout<'a> {
             for _ in 0..FINAL_COMMANDS {
                 let (needed, command) = (self.draw)(&mut self.rng)?;
                 if needed > level {
-                    return Err(format!("level {needed} is needed, but `App::level` is {level}"));
+                    return Err(format!(
+                        "level {needed} is needed, but the release has level {level}"
+                    ));
                 }
                 cx = Context::new(cx.slot().next(), cx.now()).with_level(level);
                 self.apply((cx, command))?;
@@ -237,6 +290,9 @@ impl<'a> Rollout<'a> {
         }
         replica.state.check_replay(&record)?;
         self.compare_states()?;
+        if self.old.has_tables() {
+            return Ok(());
+        }
 
         // A real node may have no snapshot yet.
         let mut state = (self.make)(release);
@@ -244,12 +300,13 @@ impl<'a> Rollout<'a> {
         state.check_replay(&record)
     }
 
-    /// Compares replicas of one release. A difference between releases shows at the next restart.
+    /// Compares tables, or the apps of one release. A difference between releases of an app shows at
+    /// the next restart.
     fn compare_states(&self) -> Result<(), String> {
         for (index, replica) in self.replicas.iter().enumerate() {
             let other = &self.replicas[(index + 1) % REPLICAS];
-            let is_same_release = replica.release == other.release;
-            if is_same_release && replica.state.state_digest() != other.state.state_digest() {
+            let is_comparable = replica.release == other.release || self.old.has_tables();
+            if is_comparable && replica.state.state_digest() != other.state.state_digest() {
                 let path = cbor::diff::first_path(&replica.state.encode(), &other.state.encode());
                 let place = path.map_or("the order of a sequence".into(), |at| format!("`{at}`"));
                 return Err(format!("the replicas' states differ in {place}"));

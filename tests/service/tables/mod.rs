@@ -8,4 +8,5 @@ mod model;
 mod rare_rows;
 mod releases;
 mod replays;
+mod simulation;
 mod storage;

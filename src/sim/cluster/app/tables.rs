@@ -54,6 +54,10 @@ impl<A: TableApp> TableApp for Tracked<A> {
         A::LEVEL + tracked::release()
     }
 
+    fn is_under_test() -> bool {
+        true
+    }
+
     fn tables() -> Vec<&'static dyn AnyTable> {
         let mut tables = A::tables();
         tables.push(&RECORD);

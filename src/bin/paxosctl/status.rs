@@ -1,6 +1,6 @@
 //! `status`: shows a table of the nodes, followed by notes. Alarms start with `!`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -210,6 +210,7 @@ fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
         notes.push(format!("! these nodes belong to different clusters: {}", all.join("; ")));
     } else {
         notes.extend(clusters.into_iter().map(|cluster| format!("cluster {cluster}")));
+        notes.extend(version_notes(reports().map(|report| (report.replica, &*report.release))));
         notes.extend(cluster_notes(answered));
     }
 
@@ -220,6 +221,19 @@ fn notes(answered: &[NodeAnswer], group: Option<GroupId>) -> Vec<String> {
         }
     }
     notes
+}
+
+/// Returns one line for each version of the library that the nodes run.
+fn version_notes<'a>(nodes: impl Iterator<Item = (ReplicaId, &'a str)>) -> Vec<String> {
+    let mut by_version = BTreeMap::<_, Vec<_>>::new();
+    for (id, version) in nodes {
+        by_version.entry(version).or_default().push(id.to_string());
+    }
+
+    by_version
+        .iter()
+        .map(|(version, ids)| format!("version {version}: {}", ids.join(", ")))
+        .collect()
 }
 
 fn cluster_notes(answered: &[NodeAnswer]) -> Vec<String> {
@@ -358,6 +372,15 @@ fn node_notes(report: &StatusReport, group: Option<GroupId>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shows_which_nodes_run_each_version() {
+        let nodes = [(1, "0.1.5"), (2, "0.1.0"), (3, "0.1.5")];
+        assert_eq!(
+            version_notes(nodes.map(|(id, version)| (ReplicaId::new(id), version)).into_iter()),
+            ["version 0.1.0: replica 2", "version 0.1.5: replica 1, replica 3"]
+        );
+    }
 
     #[test]
     fn formats_durations_with_at_most_two_units() {

@@ -116,19 +116,24 @@ pub(crate) struct Report {
     /// Sent beside the report. `None` from a release that has none.
     #[serde(skip)]
     pub(crate) evidence: Option<Evidence>,
-    /// For tables, the slot up to which this is known to be the state that the replica served from.
+    /// For tables, the slot up to which this is known to be a state that a majority has kept.
     /// It is sent beside the report too.
     #[serde(skip)]
     pub(crate) served_through: u64,
 }
 
 impl Report {
-    /// The value of `served_through` for a state that is being served.
+    /// The value of `served_through` for a state that a majority has kept, and that is being served.
     pub(crate) const SERVING: u64 = u64::MAX;
 
-    /// Returns whether this is a report of tables that do not serve until a verdict keeps them.
+    /// Returns whether this is a report of tables that may be waiting for a verdict to keep them.
     pub(crate) fn is_unverified(&self) -> bool {
         self.served_through != Self::SERVING
+    }
+
+    /// Returns whether the state rests on more than this incarnation's replay of the whole log.
+    pub(crate) fn has_past(&self) -> bool {
+        self.served_through > 0 || self.restored > 0
     }
 }
 

@@ -156,6 +156,8 @@ pub(crate) struct Standing {
     stored: Mutex<Record>,
     is_diverged: AtomicBool,
     is_unverified: AtomicBool,
+    /// Whether a majority has kept the tables since they were started or copied.
+    is_confirmed: AtomicBool,
     /// Whether an unverified state answers reads, because no leader is there to compare it.
     is_leaderless: AtomicBool,
 }
@@ -207,6 +209,7 @@ impl Standing {
             stored: Mutex::new(record),
             is_diverged: AtomicBool::new(false),
             is_unverified: AtomicBool::new(subject == Subject::Tables),
+            is_confirmed: AtomicBool::new(false),
             is_leaderless: AtomicBool::new(false),
         };
         standing.change(|_| {});
@@ -226,6 +229,16 @@ impl Standing {
     pub(crate) fn set_verified(&self, is_verified: bool) {
         let is_unverified = !is_verified && self.subject == Subject::Tables;
         self.is_unverified.store(is_unverified, Ordering::Release);
+        self.is_confirmed.fetch_and(is_verified, Ordering::AcqRel);
+    }
+
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Acquire)
+    }
+
+    /// Notes that a majority has kept the tables. Serving without a comparison does not count.
+    pub(crate) fn confirm(&self) {
+        self.is_confirmed.store(true, Ordering::Release);
     }
 
     /// Returns whether reads wait for a comparison. Those of a diverged state are rejected instead.
@@ -245,10 +258,10 @@ impl Standing {
         }
 
         let record = self.record();
-        if self.is_unverified() && !record.is_suspended {
-            record.evidence().unchanged_at
-        } else {
+        if self.is_confirmed() && !self.is_unverified() || record.is_suspended {
             Report::SERVING
+        } else {
+            record.evidence().unchanged_at
         }
     }
 

@@ -133,9 +133,13 @@ fn contenders<'a>(ranked: &[Candidate<'a>], absent: usize) -> Vec<Candidate<'a>>
     let Some(best) = ranked.first().filter(|best| !best.is_changed) else { return Vec::new() };
     // Removing the absent voters of a dispute is no evidence, so a tie remains one.
     let absent = absent.max(usize::from(ranked.iter().all(|one| one.evidence.is_suspended)));
+    // An absent voter may show that the difference is older than both slots.
+    let has_past = |other: &Candidate<'_>| {
+        other.served_through >= best.served_through || absent > 0 && other.report.has_past()
+    };
     let could_win = |other: &Candidate<'_>| {
         (other.has_lost, other.is_lossy) == (best.has_lost, best.is_lossy)
-            && other.served_through >= best.served_through
+            && has_past(other)
             && (!other.is_changed || other.evidence.is_suspended)
             && other.support + absent > best.support
     };

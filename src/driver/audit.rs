@@ -296,6 +296,7 @@ impl Driver {
             AuditFrame::Confirmed => {
                 auditor.was_confirmed = true;
                 self.confirm_state(slot);
+                self.on_confirmed(slot);
                 self.timer.published = None;
             }
         }
@@ -413,7 +414,8 @@ impl Driver {
         Verdict::of(&check.reports, Electorate { members, absent, leader: self.id, may_guess })
     }
 
-    /// Lets tables that agree serve while the check still waits for a slow replica.
+    /// Lets tables that agree serve while the check still waits for a slow replica, unless they are
+    /// all replays, which that replica may contradict.
     fn verify_early(&self, auditor: &mut Auditor, notices: &mut Notices, now: Time) {
         if let Step::Collecting(check) = &mut auditor.step
             && self.audits_tables()
@@ -423,7 +425,7 @@ impl Driver {
         {
             check.has_verified = true;
             let verdict = self.verdict(check, false);
-            if verdict.losers.is_empty() {
+            if verdict.losers.is_empty() && check.reports.values().any(Report::has_past) {
                 check.verify(&verdict, notices);
             }
         }
@@ -462,7 +464,10 @@ impl Driver {
             return;
         }
 
-        if verdict.has_majority {
+        // Rule H19: the slow replica may be the only one whose tables have served.
+        let is_served = |(id, _): &(ReplicaId, _)| reports[id].served_through > 0;
+        let may_be_replays = self.audits_tables() && !verdict.kept.iter().any(is_served);
+        if verdict.has_majority && !(lacks_reports && may_be_replays) {
             notices.extend(verdict.kept.iter().map(|(id, _)| (*id, slot, AuditFrame::Confirmed)));
         }
         // A leader whose peers have just gone has been compared with nothing.

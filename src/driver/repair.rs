@@ -73,6 +73,13 @@ impl Repair {
         self.fetch.is_some()
     }
 
+    /// Keeps waiting for a source that is still making its image.
+    pub(super) fn on_preparing(&mut self, peer: ReplicaId, now: Time) {
+        if let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.source == Some(peer)) {
+            fetch.progressed_at = now;
+        }
+    }
+
     pub(super) fn is_busy(&self) -> bool {
         self.is_fetching() || self.image.is_some()
     }

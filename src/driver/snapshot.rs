@@ -114,6 +114,7 @@ impl Driver {
                 None
             }
             SnapshotFrame::Preparing { bytes } => {
+                self.repair.on_preparing(from, now);
                 snapshots.on_preparing(from, bytes, now);
                 None
             }
@@ -359,6 +360,7 @@ impl Driver {
 
     /// Installs a snapshot in the replica, now that the state machine includes it.
     pub(super) fn on_restored(&mut self, meta: &SnapshotMeta, now: Time) {
+        self.auditor.iter_mut().for_each(|auditor| auditor.verification.on_restored());
         match self.replica.install(meta, now) {
             Ok(()) => {
                 let slot = meta.slot;

@@ -38,17 +38,34 @@ impl Verification {
         }
     }
 
+    /// Makes the notices about earlier checks void, because a copy has replaced the tables.
+    pub(super) fn on_restored(&mut self) {
+        self.reported = None;
+    }
+
     pub(super) fn wake_at(&self) -> Option<Time> {
         self.wait.as_ref()?.ask_at
     }
 }
 
 impl Driver {
+    /// Returns whether the current tables are those that were reported for the check in `slot`.
+    fn has_reported(&self, slot: Slot) -> bool {
+        let reported = self.auditor.as_ref().and_then(|auditor| auditor.verification.reported);
+        reported == Some(slot) && !self.is_replacing_state()
+    }
+
     /// Handles the leader's notice that the check in `slot` has kept these tables.
     pub(super) fn on_verified(&mut self, slot: Slot) {
-        let reported = self.auditor.as_ref().and_then(|auditor| auditor.verification.reported);
-        if reported == Some(slot) && !self.is_replacing_state() {
+        if self.has_reported(slot) {
             self.end_verification();
+        }
+    }
+
+    /// Handles the leader's notice that the check in `slot` has found a majority with these tables.
+    pub(super) fn on_confirmed(&self, slot: Slot) {
+        if self.has_reported(slot) {
+            self.shared.standing.get().inspect(|standing| standing.confirm());
         }
     }
 
@@ -81,6 +98,10 @@ impl Driver {
             return;
         }
         if self.is_never_compared() {
+            if self.replica.peers().is_empty() {
+                // The only member is a majority.
+                self.shared.standing.get().inspect(|standing| standing.confirm());
+            }
             return self.end_verification();
         }
 

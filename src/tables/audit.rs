@@ -110,7 +110,7 @@ impl Audited {
         };
         let (fields, paths) = all.take(FIELDS_MAX).map(field).unzip();
 
-        // Rows are copied as bytes, so any release's tables can replace any other's.
+        // Rows are copied as bytes, so no copy drops a field. A release refuses one that it cannot read.
         let schema = Some(0);
         let fingerprint = Fingerprint { program: self.program, schema, explicit: None, fields };
         Inspection { fingerprint, paths, cost: Duration::ZERO }

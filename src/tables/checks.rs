@@ -55,18 +55,30 @@ pub(super) fn check_rows(schema: &Schema, state: &State, checked: &Fingerprints)
         if rows > SILENT_ROWS_MAX {
             tracing::info!(table = table.name, rows, "checking that this release reads every row");
         }
-        check_table(table, state, rows)?;
+
+        // Release 0.1.4 stored keys without reading them back, so its tables may hold one that their
+        // own type refuses. Those must still open.
+        let keys = if checked.contains_key(table.name) { rows } else { SAMPLE_ROWS };
+        check_table(table, state, rows, keys)?;
     }
     Ok(())
 }
 
-/// Reads that many rows, half from each end.
-fn check_table(table: &Declared, state: &State, rows: u64) -> io::Result<()> {
+/// Checks a few rows of a copy, whose values have all been read already.
+pub(super) fn check_copy(schema: &Schema, state: &State) -> io::Result<()> {
+    let tables = schema.check_summary(&state.summary)?;
+    tables.into_iter().try_for_each(|table| check_table(table, state, SAMPLE_ROWS, SAMPLE_ROWS))
+}
+
+/// Reads that many rows from both ends, and the keys of the first of them.
+fn check_table(table: &Declared, state: &State, rows: u64, keys: u64) -> io::Result<()> {
     let mut scan = state.scan(table.bounds());
-    for index in 0..rows {
-        let end = if index < rows / 2 { End::Front } else { End::Back };
+    for (index, end) in (0..rows).zip([End::Front, End::Back].into_iter().cycle()) {
         let Some((key, row)) = scan.next(end)? else { break };
-        table.check_row(&key, &row)?;
+        if index < keys {
+            table.check_key(&key)?;
+        }
+        table.check_value(&row)?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //!
-//! - Only a type whose code all comes from serde or its derive has a fingerprint. Other code may
+//! - Only a type that is read by serde's own or derived code alone has a fingerprint. Other code may
 //!   refuse any value, and may change without a trace.
 
 use core::any::type_name;
@@ -128,7 +128,9 @@ impl Input<'_> {
     fn check(&mut self, visitor: Name, value: Name) -> Result<(), Error> {
         let is_from = |name: Name, crates: &[Name]| crates.iter().any(|of| name.starts_with(of));
         let is_known = is_from(visitor, &["serde::de::", "serde_core::de::", "bytes::serde::"]);
-        let is_derived = visitor.contains("::deserialize::__Visitor");
+        // With `remote`, the derive makes a plain function, which hand-written code then calls.
+        let is_derived =
+            visitor.contains("::de::Deserialize") && visitor.contains("::deserialize::__Visitor");
         let is_standard = is_from(self.expected, &["std::"]) && !self.expected.contains('<');
 
         if (is_known || is_derived)

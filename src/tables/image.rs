@@ -97,7 +97,7 @@ impl Exporter {
     }
 }
 
-/// Fills a new database from an image, if this release can read every row. Its methods block on the disk.
+/// Fills a new database from an image, if this release can read every value. Its methods block on the disk.
 pub(super) struct Importer {
     database: Database,
     schema: Arc<Schema>,
@@ -135,7 +135,7 @@ impl Importer {
                 self.schema.check_summary(&summary)?;
                 self.summary = Some(summary);
             } else if key.len() >= PREFIX_BYTES && key[0] == ROW {
-                self.schema.check_row(&key, &row)?;
+                self.schema.check_value(&key, &row)?;
                 self.totals = self.totals.plus(Totals::of(&key, row.head()));
                 changes.push((key, Some(row)));
             } else {

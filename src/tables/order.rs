@@ -18,12 +18,14 @@ use bytes::Bytes;
 use super::database::End;
 use super::key::{self, Key};
 use super::rows::{Bounds, PREFIX_BYTES};
-use super::schema::Declared;
+use super::schema::{Declared, starting_with};
 use super::view::View;
 use crate::problem::Problem;
 
 /// The most keys that one check reads outside tests.
 const CHECKED_KEYS_MAX: usize = 256;
+/// The longest start of a key that is compared with a prefix.
+const CUT_BYTES_MAX: usize = 128;
 
 const REMEDY: &str = "use `paxos::tables::Timestamp` for times and `Amount` for decimals in a key, \
     and `#[derive(Ord)]` for its structs; move stored rows to a new table (docs/tables.md, \"Keys\")";
@@ -103,6 +105,13 @@ impl KeyOrder {
         })
     }
 
+    /// Returns whether `key` stays equal when `prefix` replaces its start, as 1.5 may replace 1.50.
+    fn starts_with_equal(&self, key: &[u8], prefix: &[u8]) -> bool {
+        let with_prefix = |cut: usize| [prefix, &key[cut..]].concat();
+        let mut cuts = PREFIX_BYTES..=key.len().min(CUT_BYTES_MAX);
+        cuts.any(|cut| (self.compare)(&with_prefix(cut), key) == Some(Ordering::Equal))
+    }
+
     /// Returns whether `key` is within `range` by `Ord`, if that can be told.
     fn is_within(&self, key: &[u8], range: &Bounds) -> Option<bool> {
         let passes = |bound: &Bound<Bytes>, inward: Ordering| match bound {
@@ -157,14 +166,24 @@ impl View {
         }
     }
 
-    /// Checks the order of the keys with a prefix.
-    pub(super) fn check_prefix(&self, table: &Declared, bounds: &Bounds) {
+    /// Checks the order of the keys with a prefix, and that no key outside starts with an equal one.
+    pub(super) fn check_prefix(&self, table: &Declared, prefix: &[u8]) {
         let Some(order) = self.order_to_check(table) else { return };
+        let is_under_test = self.schema.is_under_test;
+        if !is_under_test && !is_set(&order.has_conflict) {
+            return;
+        }
 
-        let limit = if self.schema.is_under_test { usize::MAX } else { CHECKED_KEYS_MAX };
-        if is_set(&order.has_conflict)
-            && !order.are_sorted(self.keys(bounds.clone(), End::Front).take(limit))
-        {
+        let (first, last) = table.bounds();
+        let bounds = starting_with(prefix.to_vec());
+        let end = key_of(&bounds.1).map_or(last.clone(), |end| Bound::Included(end.clone()));
+        let below = self.keys((first, Bound::Excluded(prefix.to_vec().into())), End::Back).next();
+        let above = self.keys((end, last), End::Front).next();
+        let misses_key = below.iter().chain(&above).any(|key| order.starts_with_equal(key, prefix));
+
+        let limit = if is_under_test { usize::MAX } else { CHECKED_KEYS_MAX };
+        let keys = self.keys(bounds, End::Front).take(limit);
+        if misses_key || is_set(&order.has_conflict) && !order.are_sorted(keys) {
             self.report_order(table, order);
         }
     }

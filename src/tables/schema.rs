@@ -84,7 +84,8 @@ impl<K: Key, V: Value> AnyTable for Table<K, V> {
             fingerprint: fingerprint_of::<K, V>(droppable),
             order: KeyOrder::of::<K>(),
             verify_key: key::verify::<K>,
-            check_row: Declared::check_typed_row::<K, V>,
+            check_key: |table, key| table.decode_key::<K>(key).map(drop),
+            check_value: |table, row| table.check_kept::<V>(row, &table.decode(row, false)?),
         }
     }
 }
@@ -109,7 +110,8 @@ pub struct Declared {
     pub(super) fingerprint: Option<u64>,
     pub(super) order: Option<KeyOrder>,
     verify_key: fn(&[u8], u32) -> Result<(), serde::de::value::Error>,
-    check_row: fn(&Self, &[u8], &Row) -> io::Result<()>,
+    check_key: fn(&Self, &[u8]) -> io::Result<()>,
+    check_value: fn(&Self, &Row) -> io::Result<()>,
 }
 
 /// A row that has been encoded, and read back.
@@ -253,14 +255,14 @@ impl Declared {
         ))
     }
 
-    /// Checks that this release reads a stored row, and would write it back unchanged.
-    pub(super) fn check_row(&self, key: &[u8], row: &Row) -> io::Result<()> {
-        self.catching("cannot read a row", || (self.check_row)(self, key, row))
+    /// Checks that this release reads a stored key.
+    pub(super) fn check_key(&self, key: &[u8]) -> io::Result<()> {
+        self.catching("cannot read a key", || (self.check_key)(self, key))
     }
 
-    fn check_typed_row<K: Key, V: Value>(&self, key: &[u8], row: &Row) -> io::Result<()> {
-        self.decode_key::<K>(key)?;
-        self.check_kept::<V>(row, &self.decode(row, false)?)
+    /// Checks that this release reads a stored value, and would write it back unchanged.
+    pub(super) fn check_value(&self, row: &Row) -> io::Result<()> {
+        self.catching("cannot read a row", || (self.check_value)(self, row))
     }
 }
 
@@ -319,11 +321,11 @@ impl Schema {
         tables.filter_map(|table| Some((table.name.to_owned(), table.fingerprint?))).collect()
     }
 
-    /// Checks a stored row, unless its table is exempt or unknown.
-    pub(super) fn check_row(&self, key: &[u8], row: &Row) -> io::Result<()> {
+    /// Checks a stored row's value, unless its table is exempt or unknown.
+    pub(super) fn check_value(&self, key: &[u8], row: &Row) -> io::Result<()> {
         let table = self.tables.iter().find(|table| key.starts_with(&table.prefix));
         let table = table.filter(|table| !self.droppable.iter().any(|name| name == table.name));
-        table.map_or(Ok(()), |table| table.check_row(key, row))
+        table.map_or(Ok(()), |table| table.check_value(row))
     }
 
     /// Checks that this release knows every stored table and its kinds of keys. Returns those whose

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use paxos_core::ids::Slot;
 use redb::Durability;
 
-use super::checks::check_at_startup;
+use super::checks::{check_at_startup, check_copy};
 use super::copy::OpenCopy;
 use super::database::Database;
 use super::rows::Summary;
@@ -198,9 +198,10 @@ impl Store {
         Database::create(&self.dir, self.cache_bytes, self.schema.fingerprints())
     }
 
-    /// Replaces the state atomically with a complete copy, whose rows this release has read or written.
+    /// Replaces the state atomically with a complete copy, if this release can read that.
     pub(super) fn install(&self, mut database: Database, slot: Slot) -> io::Result<()> {
         let copy = State::of(&database)?;
+        check_copy(&self.schema, &copy)?;
 
         let mut writer = self.writer();
         database.install(slot, &copy.summary)?;

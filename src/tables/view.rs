@@ -120,9 +120,9 @@ impl View {
         prefix: &(impl Prefix<K> + ?Sized),
     ) -> Rows<'_, K, V> {
         let table = self.declared(table);
-        let bounds = starting_with(self.encode_bound(table, prefix));
-        self.check_prefix(table, &bounds);
-        self.rows(table, bounds)
+        let prefix = self.encode_bound(table, prefix);
+        self.check_prefix(table, &prefix);
+        self.rows(table, starting_with(prefix))
     }
 
     fn encode_bound(&self, table: &Declared, key: &(impl Serialize + ?Sized)) -> Vec<u8> {

@@ -39,7 +39,7 @@ static FINISHING: Semaphore = Semaphore::const_new(16);
 /// A record that an earlier incarnation wrote.
 pub(super) struct Stored {
     pub(super) slot: Slot,
-    /// Whether a majority had agreed with that incarnation, or its tables were verified.
+    /// Whether a majority had agreed with that incarnation.
     pub(super) was_confirmed: bool,
     pub(super) is_of_other_program: bool,
     pub(super) record: Bytes,
@@ -190,12 +190,18 @@ impl Recorder {
         let mut head = self.owner.clone();
         head.extend(slot.number().to_le_bytes());
         head.extend(self.state().program().to_le_bytes());
-        let was_confirmed = self.shared.status().comparison.confirmed.is_some();
-        head.push((was_confirmed || self.subject == Subject::Tables).into());
+        head.push(self.is_confirmed().into());
         let check = crc32c::crc32c_append(crc32c::crc32c(&head), record).to_le_bytes();
         self.dir.write(self.file(), &[&head, record, &check], durability)?;
         self.recorded.store(slot.number(), Ordering::Relaxed);
         Ok(())
+    }
+
+    fn is_confirmed(&self) -> bool {
+        match self.subject {
+            Subject::App => self.shared.status().comparison.confirmed.is_some(),
+            Subject::Tables => self.shared.standing.get().is_some_and(|own| own.is_confirmed()),
+        }
     }
 
     /// Records the state of a node that has stopped.

@@ -410,10 +410,11 @@ impl Driver {
         }
     }
 
-    /// Asks the peers in turn. The replica does not if its log has caught up.
+    /// Asks the peers in turn. The replica does not if its log has caught up, and a repair asks only
+    /// its own source.
     fn ask_if_incomplete(&mut self, now: Time) {
         let incoming = &mut self.snapshots.incoming;
-        if !self.shared.is_incomplete() || now < incoming.ask_at {
+        if !self.shared.is_incomplete() || self.repair.is_fetching() || now < incoming.ask_at {
             return;
         }
 

@@ -80,7 +80,7 @@ impl<M: StateMachine> Applier<M> {
             auditee.records.expected = record;
             auditee.standing.set_replay(Replay::Pending(slot));
             self.recorded_slot = slot;
-        } else if auditee.standing.subject == Subject::Tables {
+        } else if auditee.standing.subject == Subject::Tables && was_confirmed {
             // The stored tables include the recorded ones.
             auditee.standing.set_replay(Replay::Unchanged(slot));
         }

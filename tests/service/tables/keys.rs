@@ -160,6 +160,13 @@ fn first_row_of_a_prefix_in_another_order_fails_the_test() {
 }
 
 #[test]
+#[should_panic(expected = "can miss rows")]
+fn prefix_that_is_equal_but_written_differently_fails_the_test() {
+    let tx = holding(&[(Decimal::new(150, 2), 1_u8)]);
+    tx.prefix(rows::<(Decimal, u8), ()>(), &Decimal::new(15, 1)).next();
+}
+
+#[test]
 fn amounts_and_timestamps_sort_and_convert_as_their_sources_do() {
     let mut rng = Rng::new(1, 3);
     let mut decimals: Vec<_> = (0..1000).map(|_| decimal(&mut rng)).collect();

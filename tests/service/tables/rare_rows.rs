@@ -122,6 +122,15 @@ async fn removed_default_is_refused_for_one_row_that_needs_it() {
 }
 
 #[tokio::test]
+async fn one_key_that_no_longer_fits_refuses_a_release() {
+    let dir = tempdir().unwrap();
+    let keys = (0..ROW_COUNT).map(|key| (key, if key == ROW_COUNT / 2 { 300 } else { 0 }));
+    store::<(u64, u64), ()>(&dir, keys.map(|key| (key, ()))).await;
+
+    assert_mentions(&open::<(u64, u8), ()>(&dir).unwrap_err(), "cannot read a key");
+}
+
+#[tokio::test]
 async fn copy_with_one_unreadable_row_is_refused() {
     let dir = orders_with(with_line(&json!({"note": "n"}))).await;
     let source = open::<u64, first::Order>(&dir).unwrap();

@@ -216,6 +216,30 @@ fn h19_two_replays_do_not_outvote_the_tables_that_served() {
     });
 }
 
+#[test]
+fn restarted_tables_are_not_replaced_while_an_absent_voter_could_decide() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        let old = cluster.start_tables::<Shop<FIRST>>().await.unwrap();
+        let next = cluster.restart_tables::<Shop<NEXT>>(2).await.unwrap();
+        old[0].execute_all(history()).await.unwrap();
+        assert_eq!(status(&old[1]).await, Ok(Status::Expired));
+
+        // The faulty release goes on serving, because no check has followed the commands yet.
+        tokio::join!(cluster.stop(0), cluster.stop(1));
+        let restarted = cluster.open_tables::<Shop<FIRST>>(1).await.unwrap();
+        until_within(PATIENCE, "a verdict", || {
+            restarted.prometheus().contains("state_diverged") || has_alarm(&next)
+        })
+        .await;
+
+        let returned = cluster.open_tables::<Shop<FIRST>>(0).await.unwrap();
+        assert_first_answers(&returned).await;
+        assert_first_answers(&restarted).await;
+        assert!(!has_alarm(&restarted));
+    });
+}
+
 /// **H20** Tables do not become durable while their replay has yet to reproduce the record, or has
 /// changed it.
 #[test]

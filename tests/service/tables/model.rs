@@ -212,14 +212,16 @@ async fn every_key_length_near_a_threshold_is_stored_with_short_and_long_values(
     assert_holds(&open(&dir).unwrap(), &Model::new());
 }
 
-/// Returns the length of the files in `dir` that this process has open, with or without a name.
+/// Returns the disk space of the files in `dir` that this process has open, with or without a name.
 #[cfg(target_os = "linux")]
 fn open_bytes(dir: &std::path::Path) -> u64 {
+    use std::os::unix::fs::MetadataExt as _;
+
     let descriptors =
         std::fs::read_dir("/proc/self/fd").unwrap().map(|entry| entry.unwrap().path());
     let in_dir =
         descriptors.filter(|path| path.read_link().is_ok_and(|file| file.starts_with(dir)));
-    in_dir.map(|path| path.metadata().unwrap().len()).sum()
+    in_dir.map(|path| path.metadata().unwrap().blocks() * 512).sum()
 }
 
 #[cfg(target_os = "linux")]
@@ -243,6 +245,7 @@ async fn open_copy_takes_space_in_proportion_to_the_bytes_that_change() {
             model.extend(rows.clone());
             let steps = rows.into_iter().map(|(key, value)| Step::Insert(key, value));
             apply(tables, vec![steps.collect()]).await;
+            tables.sync_state(tables.applied()).unwrap().await.unwrap();
         }
     };
 

@@ -4,6 +4,8 @@
 
 mod on_disk;
 #[cfg(feature = "tables")]
+mod sized;
+#[cfg(feature = "tables")]
 mod tables;
 mod tracked;
 

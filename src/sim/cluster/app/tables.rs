@@ -1,4 +1,4 @@
-//! Runs a [`TableApp`], with the record of its history in a further table.
+//! Runs a [`TableApp`], with the record of its history and rows of all sizes in further tables.
 
 use core::marker::PhantomData;
 
@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use paxos_core::ids::{ClusterId, GroupId};
 use paxos_core::sim::Rng;
 
+use super::sized;
 use super::tracked::{self, Look, Reply, Sample, Write};
 use super::{Client, Command, Expected, Kind, Layout, Program, Workload, boxed, decode, encode};
 use crate::app::{Context, Query};
@@ -14,6 +15,7 @@ use crate::service::{Group, HostService, Kinds, Opener, ServiceError, connect_ho
 use crate::settings::Settings;
 use crate::sim::app::digest;
 use crate::sim::cluster::checks::recorder::{self, Head};
+use crate::sim::digest_of;
 use crate::tables::{AnyTable, Table, TableApp, Tables, Transaction, View};
 
 /// One row, with the history and the number of injected divergences.
@@ -37,6 +39,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
         let head = recorder::extend(head, write.id, cx);
         let corruption = corruption + tracked::take_corruption();
         tx.insert(RECORD, &0_u8, &(head, corruption));
+        sized::write(tx, digest_of(&head));
 
         let of_app = tx.attempt(|tx| A::apply(tx, &cx, write.command));
         Ok(Reply { sample: Sample { head, digest: digest(&of_app) as u64, corruption }, of_app })
@@ -61,6 +64,7 @@ impl<A: TableApp> TableApp for Tracked<A> {
     fn tables() -> Vec<&'static dyn AnyTable> {
         let mut tables = A::tables();
         tables.push(&RECORD);
+        tables.extend(sized::TABLES);
         tables
     }
 }
@@ -70,7 +74,8 @@ impl Query<View> for Look {
 
     fn answer(self, view: &View) -> Sample {
         let (head, corruption) = view.get(RECORD, &0_u8).unwrap_or_default();
-        let digest = view.scanned_digest().wrapping_sub(view.digest(&[&RECORD]));
+        let own = view.digest(&[&RECORD]).wrapping_add(view.digest(&sized::TABLES));
+        let digest = view.scanned_digest().wrapping_sub(own);
         Sample { head, digest: digest as u64, corruption }
     }
 }

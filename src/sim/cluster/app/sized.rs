@@ -1,0 +1,106 @@
+//! Keeps rows of all sizes beside an app's tables, and checks that they read back.
+//!
+//! Each command's place in the history decides the sizes, so the log stays as short as without them.
+
+use std::collections::VecDeque;
+
+use paxos_core::sim::Rng;
+use serde::{Deserialize, Serialize};
+
+use crate::tables::{AnyTable, Table, Transaction};
+
+const ROWS: Table<String, String> = Table::new("paxos-simulator-rows");
+/// One row, which lists the others from the oldest.
+const INDEX: Table<u8, VecDeque<Shape>> = Table::new("paxos-simulator-index");
+pub(super) const TABLES: [&dyn AnyTable; 2] = [&ROWS, &INDEX];
+
+const ROWS_MAX: usize = 3;
+/// The chances per thousand that a command writes a row, that a length is above [`SMALL_BYTES_MAX`],
+/// and that such a length is drawn from all that fit in a command.
+const WRITE_CHANCE: u32 = 250;
+const LARGE_CHANCE: u32 = 60;
+const HUGE_CHANCE: u32 = 20;
+const SMALL_BYTES_MAX: u64 = 8 << 10;
+const COMMAND_BYTES_MAX: u64 = 1 << 20;
+
+/// The lengths at which the database stores a key or a value in another way.
+const KEY_THRESHOLDS: [u64; 5] = [0, 1008, 2032, 4080, 64 << 10];
+const VALUE_THRESHOLDS: [u64; 7] = [0, 2 << 10, 4 << 10, 8 << 10, 16 << 10, 32 << 10, 64 << 10];
+/// A length is this close to a threshold, which covers the bytes that are stored beside it.
+const SPREAD: u64 = 48;
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+struct Shape {
+    key_bytes: usize,
+    value_bytes: usize,
+    letter: char,
+}
+
+impl Shape {
+    fn draw(rng: &mut Rng) -> Self {
+        let key_bytes = draw_length(rng, &KEY_THRESHOLDS);
+        let value_bytes = draw_length(rng, &VALUE_THRESHOLDS).min(COMMAND_BYTES_MAX - key_bytes);
+        let letter = *rng.pick(&['a', 'k', 'z']);
+        Self { key_bytes: key_bytes as usize, value_bytes: value_bytes as usize, letter }
+    }
+
+    /// Keys differ only at their ends, which is the hardest case for their order.
+    fn key(self) -> String {
+        let mut key = "k".repeat(self.key_bytes);
+        if key.pop().is_some() {
+            key.push(self.letter);
+        }
+        key
+    }
+
+    /// The period is a prime, so that parts of a value that change places are noticed.
+    fn value(self) -> String {
+        let period = format!("{}123456789{:013}", self.letter, self.key_bytes);
+        let mut value = period.repeat(self.value_bytes.div_ceil(period.len()));
+        value.truncate(self.value_bytes);
+        value
+    }
+}
+
+fn draw_length(rng: &mut Rng, thresholds: &[u64]) -> u64 {
+    let (small, large) =
+        thresholds.split_at(thresholds.partition_point(|at| *at <= SMALL_BYTES_MAX));
+    let is_large = rng.chance(LARGE_CHANCE);
+    if is_large && rng.chance(HUGE_CHANCE) {
+        let any = rng.between(0, COMMAND_BYTES_MAX);
+        return *rng.pick(&[any, COMMAND_BYTES_MAX]);
+    }
+
+    let threshold = *rng.pick(if is_large { large } else { small });
+    (threshold + rng.between(0, 2 * SPREAD)).saturating_sub(SPREAD)
+}
+
+/// May replace the oldest row with a new one.
+///
+/// # Panics
+///
+/// Panics if the rows are not those that were written, or not in order.
+pub(super) fn write(tx: &mut Transaction, seed: u64) {
+    let mut rng = Rng::new(seed);
+    if !rng.chance(WRITE_CHANCE) {
+        return;
+    }
+
+    let mut shapes = tx.get(INDEX, &0_u8).unwrap_or_default();
+    let mut written: Vec<_> = shapes.iter().map(|shape| (shape.key(), shape.value())).collect();
+    written.sort();
+    assert!(tx.range(ROWS, ..).eq(written), "rows of drawn sizes have not read back");
+
+    let new = Shape::draw(&mut rng);
+    let key = new.key();
+    shapes.retain(|shape| shape.key() != key);
+    if shapes.len() == ROWS_MAX
+        && let Some(oldest) = shapes.pop_front()
+    {
+        tx.remove(ROWS, &oldest.key());
+    }
+
+    shapes.push_back(new);
+    tx.insert(ROWS, &key, &new.value());
+    tx.insert(INDEX, &0_u8, &shapes);
+}

@@ -158,3 +158,17 @@ fn h17_repair_needs_evidence_while_an_absent_voter_could_decide() {
     assert_eq!(kept(3, &[diverged(state(&[1])), state(&[2])]), [2]);
     assert_eq!(kept(2, &[state(&[1]), state(&[2])]), [1]);
 }
+
+#[test]
+fn h19_tables_that_served_longer_win_against_any_number_of_replays() {
+    let served = |served_through, value| Report { served_through, ..state(&[value]) };
+    let serving = |value| served(Report::SERVING, value);
+
+    assert_eq!(kept(3, &[served(0, 200), served(0, 200), serving(100)]), [3]);
+    assert_eq!(kept(3, &[served(8, 200), served(8, 200), served(9, 100)]), [3]);
+    assert_eq!(kept(3, &[serving(100), serving(200), served(0, 200)]), [2, 3]);
+
+    // An absent voter could decide only between states that both have a past.
+    assert_eq!(kept(3, &[served(0, 200), serving(100)]), [2]);
+    assert!(kept(3, &[served(8, 200), serving(100)]).is_empty());
+}

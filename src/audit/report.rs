@@ -16,7 +16,8 @@ const FRAME_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct FieldDigest {
     /// A hash of the path.
     pub(crate) path: u64,
-    /// A hash of the number of values, and of the kinds and variants at and above the path.
+    /// A hash of the number of values, and of the kinds and variants at and above the path. For a
+    /// table, the fingerprint of its types.
     pub(crate) form: u64,
     /// Leaves out nested structs and the order of all sequences, so two releases can compare it.
     pub(crate) portable: Option<u64>,
@@ -42,6 +43,9 @@ fn both_differ<T: Eq>(own: Option<T>, theirs: Option<T>) -> bool {
 }
 
 impl Fingerprint {
+    /// The `schema` of all tables. Rows are copied as bytes, so no copy drops a field.
+    pub(crate) const TABLES_SCHEMA: u64 = 0;
+
     pub(crate) fn has_program_of(&self, other: &Self) -> bool {
         self.program.is_some() && self.program == other.program
     }
@@ -49,6 +53,19 @@ impl Fingerprint {
     /// Returns whether either state can replace the other without losing a field.
     pub(crate) fn has_fields_of(&self, other: &Self) -> bool {
         self.has_program_of(other) || self.schema.is_some() && self.schema == other.schema
+    }
+
+    /// Returns whether this state's release is certain to accept a copy of `source`. Tables are given
+    /// up before their copy is read, so they need the source's types for each table that has rows.
+    pub(crate) fn accepts_copy_of(&self, source: &Self) -> bool {
+        if self.has_program_of(source) || source.schema != Some(Self::TABLES_SCHEMA) {
+            return source.has_fields_of(self);
+        }
+
+        let has_types = |table: &FieldDigest| {
+            self.fields.iter().any(|own| (own.path, own.form) == (table.path, table.form))
+        };
+        source.fields.iter().filter(|table| table.portable != Some(0)).all(has_types)
     }
 
     pub(crate) fn differs_from(&self, other: &Self) -> bool {

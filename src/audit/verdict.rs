@@ -279,7 +279,7 @@ impl Candidate<'_> {
         // Rule H2 stops such a minority.
         let will_stop = has_majority && self.state.explicit.is_some() && !self.is_changed;
         let source = kept.iter().find(|other| {
-            other.state.has_fields_of(self.state) && (self.is_lossy || !other.is_lossy)
+            self.state.accepts_copy_of(other.state) && (self.is_lossy || !other.is_lossy)
         });
         Loser {
             id: self.id,

@@ -8,6 +8,7 @@
 use paxos_core::ballot::Ballot;
 use paxos_core::ids::{Slot, Time};
 
+use crate::audit::AuditFrame;
 use crate::driver::Driver;
 use crate::driver::upgrade::TABLE_AUDITS;
 use crate::mailbox::ApplyMsg;
@@ -38,11 +39,6 @@ impl Verification {
         }
     }
 
-    /// Makes the notices about earlier checks void, because a copy has replaced the tables.
-    pub(super) fn on_restored(&mut self) {
-        self.reported = None;
-    }
-
     pub(super) fn wake_at(&self) -> Option<Time> {
         self.wait.as_ref()?.ask_at
     }
@@ -66,6 +62,18 @@ impl Driver {
     pub(super) fn on_confirmed(&self, slot: Slot) {
         if self.has_reported(slot) {
             self.shared.standing.get().inspect(|standing| standing.confirm());
+        }
+    }
+
+    /// Makes the notices about earlier checks void, because a copy of `slot` has replaced the tables.
+    pub(super) fn on_tables_restored(&mut self, slot: Slot) {
+        self.auditor.iter_mut().for_each(|auditor| auditor.verification.reported = None);
+
+        // The leader may be waiting for a report on a check that the copy has skipped.
+        let needs_verdict =
+            self.audits_tables() && self.shared.is_diverged() && !self.repair.is_fetching();
+        if let Some(ballot) = self.leader.filter(|_| needs_verdict) {
+            self.send_audit(ballot.leader(), slot, AuditFrame::Recheck);
         }
     }
 

@@ -454,10 +454,10 @@ impl<M: StateMachine> Client<M> {
         payload: Payload,
         deadline: Time,
         attempt: Attempt,
-        reply_to: ReplyTo<M, T>,
+        kind: ReplyTo<M, T>,
     ) -> impl Future<Output = Outcome<T>> + use<M, T> {
         let (reply_tx, reply_rx) = reply::channel();
-        match self.submit(tag, payload, deadline, attempt, (reply_to.0)(reply_tx)) {
+        match self.submit(tag, payload, deadline, attempt, (kind.0)(reply_tx)) {
             Ok(()) => Either::Left(reply_rx),
             Err(error) => Either::Right(ready(Err(error.into()))),
         }

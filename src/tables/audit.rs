@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, ready};
 use paxos_core::ids::Slot;
 
 use super::rows::Summary;
+use super::schema::Schema;
 use super::state::State;
 use crate::app::inspect::encode;
 use crate::audit::{
@@ -59,14 +60,17 @@ impl Digests {
 /// One replica's tables, as audits see them.
 pub(super) struct Audited {
     program: Option<u64>,
-    declared: Vec<&'static str>,
+    /// The name of each table, and the fingerprint of its types.
+    declared: Vec<(&'static str, u64)>,
     /// The state after the last command or copy.
     current: Mutex<(Slot, Arc<Summary>)>,
     standing: OnceLock<Arc<Standing>>,
 }
 
 impl Audited {
-    pub(super) fn new(program: Option<u64>, declared: Vec<&'static str>, state: State) -> Self {
+    pub(super) fn new(program: Option<u64>, schema: &Schema, state: State) -> Self {
+        let tables = schema.tables.iter();
+        let declared = tables.map(|table| (table.name, table.fingerprint.unwrap_or(0))).collect();
         let current = Mutex::new((state.slot, state.summary));
         Self { program, declared, current, standing: OnceLock::new() }
     }
@@ -100,18 +104,17 @@ impl Audited {
     /// The first field covers all rows. The others only name the table that differs.
     fn inspection(&self) -> Inspection {
         let digests = self.digests();
-        let of_table = |name: &&'static str| (*name, digests.0.get(*name).copied().unwrap_or(0));
-        let all = [("", digests.sum())].into_iter().chain(self.declared.iter().map(of_table));
+        let of_table = |&(name, form)| (name, form, digests.0.get(name).copied().unwrap_or(0));
+        let all = [("", 0, digests.sum())].into_iter().chain(self.declared.iter().map(of_table));
 
-        let field = |(name, digest): (&str, u128)| {
+        let field = |(name, form, digest): (&str, u64, u128)| {
             let portable = Some((digest ^ digest >> 64) as u64);
             let path = if name.is_empty() { 0 } else { hash_bytes(name.as_bytes()) };
-            (FieldDigest { path, form: 0, portable, exact: None }, name.to_owned())
+            (FieldDigest { path, form, portable, exact: None }, name.to_owned())
         };
         let (fields, paths) = all.take(FIELDS_MAX).map(field).unzip();
 
-        // Rows are copied as bytes, so no copy drops a field. A release refuses one that it cannot read.
-        let schema = Some(0);
+        let schema = Some(Fingerprint::TABLES_SCHEMA);
         let fingerprint = Fingerprint { program: self.program, schema, explicit: None, fields };
         Inspection { fingerprint, paths, cost: Duration::ZERO }
     }

@@ -80,7 +80,7 @@ impl<A: TableApp> Tables<A> {
         queries: QueryHandler<View>,
     ) -> io::Result<Self> {
         let store = Arc::new(Store::open(dir, Schema::of::<A>(drop_fields)?, A::CACHE_BYTES)?);
-        let audited = Audited::new(program::<A>(), store.schema.table_names(), store.state());
+        let audited = Audited::new(program::<A>(), &store.schema, store.state());
         Ok(Self {
             store,
             audited: audited.into(),

@@ -25,6 +25,7 @@ const NOT_CHECKED: &str = "replay_not_checked";
 /// The largest initial state that is kept in memory, for a replay that settles a dispute.
 const INITIAL_BYTES_MAX: usize = 1 << 20;
 
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Records {
     pub(super) recorder: Arc<Recorder>,
     /// The image of the initial state, if the replica started from it.

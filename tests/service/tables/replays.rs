@@ -43,16 +43,23 @@ struct Shop<const RELEASE: u8>;
 const FIRST: u8 = 0;
 const NEXT: u8 = 1;
 const STRICT: u8 = 2;
+/// Has another type of orders, and so cannot read the stored ones.
+const RETYPED: u8 = 3;
+const RETYPED_ORDERS: Table<u64, u8> = Table::new("orders");
 
 impl<const RELEASE: u8> TableApp for Shop<RELEASE> {
     type Command = Command;
     type Reply = ();
     type Error = Status;
-    const TABLES: &[&dyn AnyTable] =
-        if RELEASE == FIRST { &[&ORDERS, &OLD_INDEX, &NEW_INDEX] } else { &[&ORDERS, &NEW_INDEX] };
+    const TABLES: &[&dyn AnyTable] = match RELEASE {
+        FIRST => &[&ORDERS, &OLD_INDEX, &NEW_INDEX],
+        RETYPED => &[&RETYPED_ORDERS, &NEW_INDEX],
+        _ => &[&ORDERS, &NEW_INDEX],
+    };
 
     fn apply(tx: &mut Transaction, _: &Context, command: Command) -> Result<(), Status> {
         match command {
+            _ if RELEASE == RETYPED => tx.insert(RETYPED_ORDERS, &1, &0),
             Command::Place(id) => {
                 tx.insert(ORDERS, &id, &Status::Open);
                 if RELEASE == FIRST {
@@ -277,6 +284,23 @@ fn changed_replay_is_rebuilt_from_a_node_that_stopped_cleanly() {
         let opening = (0..3).map(|index| cluster.open_tables::<Shop<NEXT>>(index));
         let nodes = try_join_all(opening).await.unwrap();
         join_all(nodes.iter().map(assert_first_answers)).await;
+    });
+}
+
+#[test]
+fn killed_node_keeps_its_tables_under_a_release_that_could_not_read_a_copy() {
+    simulate(async {
+        let cluster = TestCluster::new(3).unwrap();
+        with_history(&cluster).await;
+        kill(&cluster, &[2]).await;
+
+        let retyped = cluster.open_tables::<Shop<RETYPED>>(2).await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        assert!(retyped.health().to_string().contains("replaying the log changed"));
+
+        let previous = cluster.restart_tables::<Shop<FIRST>>(2).await.unwrap();
+        assert_first_answers(&previous).await;
+        assert_eq!(previous.node().unwrap().metrics().snapshots_received, 0);
     });
 }
 

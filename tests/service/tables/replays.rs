@@ -156,15 +156,15 @@ fn h18_wiped_node_that_replays_differently_is_rebuilt_before_it_answers() {
             let mut nodes = upgraded::<NEXT>(&cluster).await;
             assert!(!nodes.iter().any(has_alarm));
 
-            for index in 0..3 {
+            for (index, node) in nodes.iter_mut().enumerate() {
                 wipe(&cluster, index).await;
-                nodes[index] = cluster.open_tables(index).await.unwrap();
+                *node = cluster.open_tables(index).await.unwrap();
                 let is_rebuilt_when_ready = async {
-                    nodes[index].ready().await.unwrap();
-                    nodes[index].node().unwrap().metrics().states_repaired == 1
+                    node.ready().await.unwrap();
+                    node.node().unwrap().metrics().states_repaired == 1
                 };
-                assert!(tokio::join!(assert_first_answers(&nodes[index]), is_rebuilt_when_ready).1);
-                assert!(has_alarm(&nodes[index]));
+                assert!(tokio::join!(assert_first_answers(node), is_rebuilt_when_ready).1);
+                assert!(has_alarm(node));
             }
         }
     });
@@ -255,7 +255,7 @@ fn h20_changed_replay_after_a_crash_of_all_nodes_is_refused_and_the_past_is_kept
         for size in [1, 3] {
             let mut cluster = TestCluster::new(size).unwrap();
             with_history(&cluster).await;
-            let indexes = Vec::from_iter(0..size);
+            let indexes = (0..size).collect::<Vec<_>>();
             kill(&cluster, &indexes).await;
             cluster.settings_mut().node.snapshot_slots = 1;
 

@@ -44,8 +44,8 @@ pub enum ClientError {
         slot: Slot,
     },
     /// Tables could not store the rows of some commands of an `execute_all`. Those changed nothing,
-    /// and all the others were applied.
-    #[error("all commands were applied except those at these positions: {refused:?}")]
+    /// and any others ran as usual, but their replies are not returned.
+    #[error("the commands at these positions changed nothing, and any others ran: {refused:?}")]
     PartlyApplied {
         /// The position of each refused command, and the reason.
         refused: Box<[(usize, String)]>,

@@ -76,8 +76,8 @@ impl StoppedTables {
         cache_bytes: usize,
     ) -> io::Result<Self> {
         let home = dir.join(REPLICA);
-        if !fs::exists(home.join(LOG))? {
-            return Err(not_found(dir, "no node's log; pass the node's setting `dir`"));
+        if !fs::is_dir(home.join(LOG)) {
+            return Err(not_found(dir, "no node's log that can be read; pass its setting `dir`"));
         }
 
         let mut log = Inspection::open(home.join(LOG)).map_err(io::Error::other)?;

@@ -236,8 +236,9 @@ impl Declared {
         if !losses.is_empty() {
             let names: Vec<_> = losses.iter().map(|loss| &loss.name).collect();
             return Err(self.error(format_args!(
-                "a row holds data in {names:?} that this release would drop; run the release that \
-                 wrote it, or, to delete the data, list those fields in `TableApp::REMOVED_FIELDS` \
+                "a row holds data in {names:?} that this release would drop; keep a renamed \
+                 field's old name with `#[serde(rename)]`, or run the release that wrote the row; \
+                 to delete the data, list those fields in `TableApp::REMOVED_FIELDS` \
                  or in the setting `drop_fields` (PAXOS_DROP_FIELDS) until every such row has been \
                  rewritten"
             )));

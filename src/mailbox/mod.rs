@@ -185,6 +185,14 @@ impl<J: Send> JobQueue<J> for std_mpsc::Sender<J> {
     }
 }
 
+/// The queue of a worker that is a task of a simulated process.
+#[cfg(feature = "sim")]
+impl<J: Send> JobQueue<J> for tokio::sync::mpsc::UnboundedSender<J> {
+    fn push(&self, job: J) {
+        let _ = self.send(job);
+    }
+}
+
 /// The result of asking the state machine for an image.
 #[derive(Debug)]
 pub(crate) enum ImageResult {

@@ -99,7 +99,7 @@ pub(crate) enum Journal {
     Inline(StorageWorker),
     /// Served by a thread or by the simulator.
     Queue { jobs: std_mpsc::Sender<Job>, _shutdown: ShutdownFlag },
-    /// Served by a host, together with its other groups.
+    /// Served by a host, together with its other groups, or by a task of a simulated process.
     Shared(Box<dyn JobQueue<Job>>),
 }
 
@@ -135,7 +135,7 @@ impl Journal {
 
     /// Recovers the storage, starting its thread if it needs one. The thread reports to
     /// `events_tx`.
-    #[expect(clippy::disallowed_methods, reason = "simulated processes run hosts instead")]
+    #[expect(clippy::disallowed_methods, reason = "a simulated process uses a task")]
     pub(crate) async fn start(
         mut storage: Box<dyn Storage>,
         nonce: u32,
@@ -149,6 +149,10 @@ impl Journal {
                 let weights = log_bytes(storage.as_ref(), &groups);
                 let journal = Self::Inline(StorageWorker { storage, meters, failed: false });
                 Ok(Recovery { journal, groups, snapshots, weights, end: None })
+            }
+            #[cfg(feature = "sim")]
+            Blocking::Device if paxos_env::is_simulated() => {
+                Self::start_task(storage, nonce, meters, events_tx)
             }
             Blocking::Device => {
                 let (jobs_tx, jobs_rx) = std_mpsc::channel();
@@ -189,6 +193,31 @@ impl Journal {
                 Ok(Recovery { journal, groups, snapshots, weights, end: Some(ended_rx) })
             }
         }
+    }
+
+    /// Like [`Journal::start`], with a task in place of the thread.
+    #[cfg(feature = "sim")]
+    fn start_task(
+        mut storage: Box<dyn Storage>,
+        nonce: u32,
+        meters: Arc<Meters>,
+        events_tx: mpsc::UnboundedSender<WorkerEvent>,
+    ) -> Result<Recovery, StartError> {
+        let groups = storage.recover(nonce).map_err(StartError::Storage)?;
+        let snapshots = storage.snapshots();
+        let weights = log_bytes(storage.as_ref(), &groups);
+
+        let (jobs_tx, jobs_rx) = mpsc::unbounded_channel();
+        let (ended_tx, ended_rx) = oneshot::channel();
+        let worker = StorageWorker { storage, meters, failed: false };
+        tokio::spawn(async move {
+            serve_as_task(worker, jobs_rx, events_tx).await;
+            // The supervisor may have gone.
+            let _ = ended_tx.send(());
+        });
+
+        let journal = Self::Shared(Box::new(jobs_tx));
+        Ok(Recovery { journal, groups, snapshots, weights, end: Some(ended_rx) })
     }
 
     /// Submits jobs. An inline storage runs them now and pushes the results to `events`.
@@ -234,6 +263,51 @@ impl StorageWorker {
             WorkerEvent::Failed(StopReason::Storage(Arc::new(error)))
         })
     }
+
+    /// Asks the driver for a trim if the log exceeds its budget.
+    fn check_budget(&self, budget: &mut LogBudget, events_tx: &mpsc::UnboundedSender<WorkerEvent>) {
+        let storage = self.storage.as_ref();
+        if budget.is_due(storage) && !budget.check(storage, &self.meters).is_empty() {
+            let _ = events_tx.send(WorkerEvent::TrimWanted(budget.excess_bytes(storage)));
+        }
+    }
+
+    /// Runs jobs in order and reports their results, until the storage fails.
+    fn run_round(
+        &mut self,
+        jobs: Vec<Job>,
+        budget: &mut LogBudget,
+        events_tx: &mpsc::UnboundedSender<WorkerEvent>,
+    ) {
+        let only_reads = jobs.iter().all(|job| matches!(job, Job::Load(..)));
+        for job in jobs {
+            if let Job::Persist(batches) = &job {
+                budget.on_written(
+                    batches.iter().flat_map(WriteBatch::writes).map(record_bytes).sum(),
+                );
+            }
+
+            let result =
+                catch_unwind(AssertUnwindSafe(|| self.work(job))).unwrap_or_else(|panic| {
+                    self.failed = true;
+                    WorkerEvent::Failed(StopReason::Panicked(format!(
+                        "the storage: {}",
+                        panic_message(panic.as_ref())
+                    )))
+                });
+
+            // Keep writing even if the driver has gone: its last jobs may record a halt.
+            let _ = events_tx.send(result);
+            if self.failed {
+                return;
+            }
+        }
+
+        if only_reads {
+            // Catch-up reads hit the page cache and never block, so yield explicitly.
+            paxos_env::thread::yield_now();
+        }
+    }
 }
 
 /// Waits for a job, or returns an empty write after `timeout`. Returns `None` once the queue closes.
@@ -252,50 +326,45 @@ fn serve(
     events_tx: &mpsc::UnboundedSender<WorkerEvent>,
 ) {
     let mut budget = LogBudget::new(u64::MAX);
-    loop {
-        let storage = worker.storage.as_ref();
-        if budget.is_due(storage) && !budget.check(storage, &worker.meters).is_empty() {
-            let _ = events_tx.send(WorkerEvent::TrimWanted(budget.excess_bytes(storage)));
-        }
+    while !worker.failed {
+        worker.check_budget(&mut budget, events_tx);
 
         let Some(job) = next_job(queue, budget.timeout()) else { return };
-        let mut jobs = vec![job];
-        for job in queue.try_iter() {
-            match (jobs.last_mut(), job) {
-                (Some(Job::Persist(batches)), Job::Persist(more)) => batches.extend(more),
-                (_, job) => jobs.push(job),
-            }
-        }
+        worker.run_round(merge_writes(job, queue.try_iter()), &mut budget, events_tx);
+    }
+}
 
-        let only_reads = jobs.iter().all(|job| matches!(job, Job::Load(..)));
-        for job in jobs {
-            if let Job::Persist(batches) = &job {
-                budget.on_written(
-                    batches.iter().flat_map(WriteBatch::writes).map(record_bytes).sum(),
-                );
-            }
+/// Like [`serve`], in a simulated process.
+#[cfg(feature = "sim")]
+async fn serve_as_task(
+    mut worker: StorageWorker,
+    mut queue: mpsc::UnboundedReceiver<Job>,
+    events_tx: mpsc::UnboundedSender<WorkerEvent>,
+) {
+    let mut budget = LogBudget::new(u64::MAX);
+    while !worker.failed {
+        worker.check_budget(&mut budget, &events_tx);
 
-            let result =
-                catch_unwind(AssertUnwindSafe(|| worker.work(job))).unwrap_or_else(|panic| {
-                    worker.failed = true;
-                    WorkerEvent::Failed(StopReason::Panicked(format!(
-                        "the storage: {}",
-                        panic_message(panic.as_ref())
-                    )))
-                });
+        let timeout = budget.timeout().unwrap_or(Duration::MAX);
+        let job = tokio::time::timeout(timeout, queue.recv()).await;
+        let Some(job) = job.unwrap_or_else(|_| Some(Job::Persist(Vec::new()))) else { return };
+        let jobs = merge_writes(job, core::iter::from_fn(|| queue.try_recv().ok()));
 
-            // Keep writing even if the driver has gone: its last jobs may record a halt.
-            let _ = events_tx.send(result);
-            if worker.failed {
-                return;
-            }
-        }
+        crate::blocking::simulate_delay(paxos_env::thread::Work::Journal).await;
+        worker.run_round(jobs, &mut budget, &events_tx);
+    }
+}
 
-        if only_reads {
-            // Catch-up reads hit the page cache and never block, so yield explicitly.
-            paxos_env::thread::yield_now();
+/// Returns the jobs in order, with consecutive writes merged into one.
+fn merge_writes(first: Job, others: impl Iterator<Item = Job>) -> Vec<Job> {
+    let mut jobs = vec![first];
+    for job in others {
+        match (jobs.last_mut(), job) {
+            (Some(Job::Persist(batches)), Job::Persist(more)) => batches.extend(more),
+            (_, job) => jobs.push(job),
         }
     }
+    jobs
 }
 
 #[cfg(test)]

@@ -320,7 +320,7 @@ fn write_by_steps(writer: &mut dyn SnapshotWriter, bytes: &[u8]) -> Result<(), S
 pub(crate) type Started = (Box<dyn JobQueue<SnapshotJob>>, oneshot::Receiver<()>);
 
 /// Starts the thread. It ends when its queue closes.
-#[expect(clippy::disallowed_methods, reason = "simulated processes run hosts instead")]
+#[expect(clippy::disallowed_methods, reason = "a simulated process uses a task")]
 pub(crate) fn start(
     store: Box<dyn SnapshotStore>,
     group: GroupId,
@@ -328,23 +328,28 @@ pub(crate) fn start(
     clock: Arc<dyn Clock>,
     events_tx: mpsc::UnboundedSender<WorkerEvent>,
 ) -> Result<Started, StartError> {
-    let (jobs_tx, jobs_rx) = std_mpsc::channel();
+    let worker = SnapshotWorker::new(store, group, ReadMode::BlockingPool);
     let (ended_tx, ended_rx) = oneshot::channel();
+
+    #[cfg(feature = "sim")]
+    if paxos_env::is_simulated() {
+        let (jobs_tx, jobs_rx) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            let serving = serve_as_task(worker, jobs_rx, rate_limiter, &*clock, &events_tx);
+            let served = futures::FutureExt::catch_unwind(AssertUnwindSafe(serving)).await;
+            report_end(served, &events_tx, ended_tx);
+        });
+        return Ok((Box::new(jobs_tx), ended_rx));
+    }
+
+    let (jobs_tx, jobs_rx) = std_mpsc::channel();
     // The state machine's stream may wait for the runtime.
     let runtime = tokio::runtime::Handle::current();
     let body = move || {
-        let worker = SnapshotWorker::new(store, group, ReadMode::BlockingPool);
         let served = catch_unwind(AssertUnwindSafe(|| {
             serve(worker, &jobs_rx, rate_limiter, &*clock, &events_tx, &runtime);
         }));
-        if let Err(panic) = served {
-            let what = format!("the snapshots: {}", panic_message(panic.as_ref()));
-            // The driver may have stopped already.
-            let _ = events_tx.send(WorkerEvent::Failed(StopReason::Panicked(what)));
-        }
-
-        // The supervisor may have gone.
-        let _ = ended_tx.send(());
+        report_end(served, &events_tx, ended_tx);
     };
 
     std::thread::Builder::new()
@@ -354,8 +359,45 @@ pub(crate) fn start(
     Ok((Box::new(jobs_tx), ended_rx))
 }
 
+/// Reports the end of the worker to the supervisor, and its panic to the driver.
+fn report_end(
+    served: std::thread::Result<()>,
+    events_tx: &mpsc::UnboundedSender<WorkerEvent>,
+    ended_tx: oneshot::Sender<()>,
+) {
+    if let Err(panic) = served {
+        let what = format!("the snapshots: {}", panic_message(panic.as_ref()));
+        // The driver may have stopped already.
+        let _ = events_tx.send(WorkerEvent::Failed(StopReason::Panicked(what)));
+    }
+
+    // The supervisor may have gone.
+    let _ = ended_tx.send(());
+}
+
 /// Other jobs run if the state machine's stream yields nothing for this long.
 const STREAM_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// Returns the stream's next chunk, or an empty one after [`STREAM_TIMEOUT`].
+async fn next_chunk(
+    image: &mut SnapshotStream,
+    rate_limiter: &mut RateLimiter,
+    clock: &dyn Clock,
+) -> Option<std::io::Result<Bytes>> {
+    let chunk = tokio::time::timeout(STREAM_TIMEOUT, image.next()).await;
+    let chunk = chunk.unwrap_or_else(|_| Some(Ok(Bytes::new())));
+    if let Some(Ok(bytes)) = &chunk {
+        rate_limiter.pass(bytes.len(), clock.now());
+    }
+    chunk
+}
+
+fn report(event: Option<SnapshotEvent>, events_tx: &mpsc::UnboundedSender<WorkerEvent>) {
+    if let Some(event) = event {
+        // The driver may have stopped already.
+        let _ = events_tx.send(WorkerEvent::Snapshot(event));
+    }
+}
 
 fn serve(
     mut worker: SnapshotWorker,
@@ -365,30 +407,47 @@ fn serve(
     events_tx: &mpsc::UnboundedSender<WorkerEvent>,
     runtime: &tokio::runtime::Handle,
 ) {
-    // The driver may have stopped already.
-    let report = |event: Option<SnapshotEvent>| {
-        if let Some(event) = event {
-            let _ = events_tx.send(WorkerEvent::Snapshot(event));
-        }
-    };
-
     loop {
         let job = if worker.is_making() {
             jobs_rx.recv_timeout(rate_limiter.free_at().since(clock.now()))
         } else {
             jobs_rx.recv().map_err(|std_mpsc::RecvError| RecvTimeoutError::Disconnected)
         };
-        match job {
-            Ok(job) => report(worker.work(job)),
+        let event = match job {
+            Ok(job) => worker.work(job),
             Err(RecvTimeoutError::Disconnected) => return,
-            Err(RecvTimeoutError::Timeout) => report(worker.step(|image| {
-                let next = async { tokio::time::timeout(STREAM_TIMEOUT, image.next()).await };
-                let chunk = runtime.block_on(next).unwrap_or_else(|_| Some(Ok(Bytes::new())));
-                if let Some(Ok(bytes)) = &chunk {
-                    rate_limiter.pass(bytes.len(), clock.now());
-                }
-                chunk
-            })),
-        }
+            Err(RecvTimeoutError::Timeout) => {
+                worker.step(|image| runtime.block_on(next_chunk(image, &mut rate_limiter, clock)))
+            }
+        };
+        report(event, events_tx);
+    }
+}
+
+/// Like [`serve`], in a simulated process.
+#[cfg(feature = "sim")]
+async fn serve_as_task(
+    mut worker: SnapshotWorker,
+    mut jobs_rx: mpsc::UnboundedReceiver<SnapshotJob>,
+    mut rate_limiter: RateLimiter,
+    clock: &dyn Clock,
+    events_tx: &mpsc::UnboundedSender<WorkerEvent>,
+) {
+    loop {
+        let pause = rate_limiter.free_at().since(clock.now());
+        let timeout = if worker.is_making() { pause } else { Duration::MAX };
+        let event = match tokio::time::timeout(timeout, jobs_rx.recv()).await {
+            Ok(Some(job)) => {
+                crate::blocking::simulate_delay(paxos_env::thread::Work::Snapshot).await;
+                worker.work(job)
+            }
+            Ok(None) => return,
+            Err(_elapsed) => {
+                let Some(making) = &mut worker.making else { continue };
+                let chunk = next_chunk(&mut making.image, &mut rate_limiter, clock).await;
+                worker.step(|_| chunk)
+            }
+        };
+        report(event, events_tx);
     }
 }

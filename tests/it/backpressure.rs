@@ -11,7 +11,9 @@ use paxos::core::message::Body;
 use paxos::core::port::{Frame, Lane, Sent, Transport, TransportCounters, TransportEvent};
 use paxos::{ClientError, Config, MemoryNetwork, Node, NodeOptions, Rejection, ReplicaId};
 
-use crate::support::{Cluster, Marks, Op, PATIENCE, config, id, mark, soon, storage, until};
+use crate::support::{
+    Cluster, Marks, Op, PATIENCE, config, id, mark, simulate, soon, storage, until,
+};
 
 const COMMANDS: usize = 64;
 const PAYLOAD: usize = 3000;
@@ -134,62 +136,75 @@ async fn burst_is_applied(node: &Node<Marks>) {
     assert_eq!(burst(node, PATIENCE).await, vec![Ok(PAYLOAD as u64); COMMANDS]);
 }
 
-#[tokio::test]
-async fn narrow_lanes_lose_no_accept_or_forwarded_command() {
-    for reports_drained in [true, false] {
-        let (cluster, leader) = start(reports_drained, &SharedLinks::default()).await;
-        for place in [leader, (leader + 1) % 3] {
-            burst_is_applied(cluster.node(place)).await;
-            let metrics = cluster.node(place).metrics();
-            assert!(metrics.frames_held > 0, "no lane was full");
-            assert_eq!(metrics.dropped_full, 0, "with Drained: {reports_drained}");
+#[test]
+fn narrow_lanes_lose_no_accept_or_forwarded_command() {
+    simulate(async {
+        for reports_drained in [true, false] {
+            let (cluster, leader) = start(reports_drained, &SharedLinks::default()).await;
+            for place in [leader, (leader + 1) % 3] {
+                burst_is_applied(cluster.node(place)).await;
+                let metrics = cluster.node(place).metrics();
+                assert!(metrics.frames_held > 0, "no lane was full");
+                assert_eq!(metrics.dropped_full, 0, "with Drained: {reports_drained}");
+            }
         }
-    }
+    });
 }
 
-#[tokio::test]
-async fn full_lane_to_one_follower_does_not_hold_up_the_others() {
-    let links = SharedLinks::default();
-    // The answer to a repeated fetch replaces the one that is held, which counts as a drop.
-    let config = Config { fetch_timeout: 2 * PATIENCE, ..patient_config() };
-    let (cluster, leader) = start_with(config, true, &links).await;
-    let slow = (leader + 1) % 3;
-    links.lock().unwrap().stuck.insert(id(slow));
-    burst_is_applied(cluster.node(leader)).await;
-    let applied = |place| cluster.node(place).metrics().commands_applied;
-    assert!(applied(slow) < COMMANDS as u64);
-    links.lock().unwrap().stuck.clear();
-    until("the follower to catch up", || applied(slow) >= COMMANDS as u64).await;
-    assert_eq!(cluster.node(leader).metrics().dropped_full, 0);
+#[test]
+fn full_lane_to_one_follower_does_not_hold_up_the_others() {
+    simulate(async {
+        let links = SharedLinks::default();
+        // The answer to a repeated fetch replaces the one that is held, which counts as a drop.
+        let config = Config { fetch_timeout: 2 * PATIENCE, ..patient_config() };
+        let (cluster, leader) = start_with(config, true, &links).await;
+        let slow = (leader + 1) % 3;
+        links.lock().unwrap().stuck.insert(id(slow));
+        burst_is_applied(cluster.node(leader)).await;
+        let applied = |place| cluster.node(place).metrics().commands_applied;
+        assert!(applied(slow) < COMMANDS as u64);
+        links.lock().unwrap().stuck.clear();
+        until("the follower to catch up", || applied(slow) >= COMMANDS as u64).await;
+        assert_eq!(cluster.node(leader).metrics().dropped_full, 0);
+    });
 }
 
-#[tokio::test]
-async fn commands_are_not_proposed_while_the_lanes_to_a_quorum_are_full() {
-    let links = SharedLinks::default();
-    let (cluster, leader) = start(true, &links).await;
-    let node = cluster.node(leader);
-    links.lock().unwrap().stuck.extend((0..3).map(id));
-    let before = node.metrics().batches_proposed;
-    let outcomes = burst(node, Duration::from_secs(2)).await;
-    assert_eq!(node.metrics().batches_proposed, before + 1, "the batch that found the lanes full");
-    assert!(outcomes.contains(&Err(ClientError::Rejected(Rejection::Busy))), "{outcomes:?}");
-    links.lock().unwrap().stuck.clear();
-    burst_is_applied(node).await;
+#[test]
+fn commands_are_not_proposed_while_the_lanes_to_a_quorum_are_full() {
+    simulate(async {
+        let links = SharedLinks::default();
+        let (cluster, leader) = start(true, &links).await;
+        let node = cluster.node(leader);
+        links.lock().unwrap().stuck.extend((0..3).map(id));
+        let before = node.metrics().batches_proposed;
+        let outcomes = burst(node, Duration::from_secs(2)).await;
+        assert_eq!(
+            node.metrics().batches_proposed,
+            before + 1,
+            "the batch that found the lanes full"
+        );
+        assert!(outcomes.contains(&Err(ClientError::Rejected(Rejection::Busy))), "{outcomes:?}");
+        links.lock().unwrap().stuck.clear();
+        burst_is_applied(node).await;
+    });
 }
 
-#[tokio::test]
-async fn slow_follower_skips_its_held_accepts_when_the_other_falls_silent() {
-    let links = SharedLinks::default();
-    let (cluster, leader) = start(true, &links).await;
-    let (node, slow, fast) = (cluster.node(leader), id((leader + 1) % 3), id((leader + 2) % 3));
-    links.lock().unwrap().stuck.insert(slow);
-    burst_is_applied(node).await;
-    links.lock().unwrap().silent = Some(fast);
-    until("the silence to be noticed", || node.status().replica.connected_peers == [slow]).await;
-    // A peer stops counting as connected a little before its heartbeats are overdue.
-    tokio::time::sleep(cluster.config.election_timeout).await;
-    *links.lock().unwrap() = Links { silent: Some(fast), ..Links::default() };
-    assert_eq!(mark(&node.client(), 1).await, Ok(1));
-    let accepts = links.lock().unwrap().accepts[&slow];
-    assert!(accepts < COMMANDS / 2, "the new command waited behind {accepts} Accepts");
+#[test]
+fn slow_follower_skips_its_held_accepts_when_the_other_falls_silent() {
+    simulate(async {
+        let links = SharedLinks::default();
+        let (cluster, leader) = start(true, &links).await;
+        let (node, slow, fast) = (cluster.node(leader), id((leader + 1) % 3), id((leader + 2) % 3));
+        links.lock().unwrap().stuck.insert(slow);
+        burst_is_applied(node).await;
+        links.lock().unwrap().silent = Some(fast);
+        until("the silence to be noticed", || node.status().replica.connected_peers == [slow])
+            .await;
+        // A peer stops counting as connected a little before its heartbeats are overdue.
+        tokio::time::sleep(cluster.config.election_timeout).await;
+        *links.lock().unwrap() = Links { silent: Some(fast), ..Links::default() };
+        assert_eq!(mark(&node.client(), 1).await, Ok(1));
+        let accepts = links.lock().unwrap().accepts[&slow];
+        assert!(accepts < COMMANDS / 2, "the new command waited behind {accepts} Accepts");
+    });
 }

@@ -9,7 +9,7 @@ use paxos::{
 use serde::{Deserialize, Serialize};
 
 use crate::support::remote_link::Pipes;
-use crate::support::{PATIENCE, config, id, soon, storage};
+use crate::support::{PATIENCE, config, id, simulate, soon, storage};
 
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
 struct Put {
@@ -119,70 +119,77 @@ fn assert_rejected<T: std::fmt::Debug>(outcome: Result<T, ClientError>, cause: &
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_with_an_omitted_field_is_never_delivered_as_another() {
-    let node = start(storage(0, 1), Postcard).await;
-    let local = node.client().with_timeout(PATIENCE);
-    let (remote, _serving) = connect(&node, Postcard).await;
-    assert_rejected(local.execute(put(None)).await, "`expect`");
-    assert_rejected(local.execute_all(vec![put(Some(1)), put(None)]).await, "`expect`");
-    assert_rejected(remote.execute(put(None)).await, "`expect`");
-    assert_rejected(remote.execute_all(vec![put(Some(1)), put(None)]).await, "`expect`");
-    assert_rejected(remote.query(put(None)).await, "`expect`");
-    assert_rejected(remote.query(Op::Fetch).await, "`expect`");
-    assert_eq!(node.metrics().commands_applied, 0);
-    assert_eq!(local.execute(put(Some(1))).await, Ok(put(Some(1))));
-    assert_eq!(remote.execute(put(Some(1))).await, Ok(put(Some(1))));
-    assert_eq!(remote.query(put(Some(1))).await, Ok(put(Some(1))));
-    let reply = remote.execute(Op::Fetch).await;
-    assert!(matches!(reply, Err(ClientError::ReplyNotKept { .. })), "{reply:?}");
+#[test]
+fn a_value_with_an_omitted_field_is_never_delivered_as_another() {
+    simulate(async {
+        let node = start(storage(0, 1), Postcard).await;
+        let local = node.client().with_timeout(PATIENCE);
+        let (remote, _serving) = connect(&node, Postcard).await;
+        assert_rejected(local.execute(put(None)).await, "`expect`");
+        assert_rejected(local.execute_all(vec![put(Some(1)), put(None)]).await, "`expect`");
+        assert_rejected(remote.execute(put(None)).await, "`expect`");
+        assert_rejected(remote.execute_all(vec![put(Some(1)), put(None)]).await, "`expect`");
+        assert_rejected(remote.query(put(None)).await, "`expect`");
+        assert_rejected(remote.query(Op::Fetch).await, "`expect`");
+        assert_eq!(node.metrics().commands_applied, 0);
+        assert_eq!(local.execute(put(Some(1))).await, Ok(put(Some(1))));
+        assert_eq!(remote.execute(put(Some(1))).await, Ok(put(Some(1))));
+        assert_eq!(remote.query(put(Some(1))).await, Ok(put(Some(1))));
+        let reply = remote.execute(Op::Fetch).await;
+        assert!(matches!(reply, Err(ClientError::ReplyNotKept { .. })), "{reply:?}");
 
-    // A local client gets the reply itself, but a retry would get it from the session table.
-    let (session, request) = (SessionId::new(77), RequestNumber::new(1));
-    local.open_session(session, PATIENCE * 100).await.unwrap();
-    let name = SessionRequest { session, request, acknowledged_below: request };
-    assert_eq!(local.execute_in_session(name, Op::Fetch).await.unwrap().reply, put(None));
-    let again = local.execute_in_session(name, Op::Fetch).await;
-    assert!(matches!(again, Err(ClientError::ReplyNotKept { .. })), "{again:?}");
+        // A local client gets the reply itself, but a retry would get it from the session table.
+        let (session, request) = (SessionId::new(77), RequestNumber::new(1));
+        local.open_session(session, PATIENCE * 100).await.unwrap();
+        let name = SessionRequest { session, request, acknowledged_below: request };
+        assert_eq!(local.execute_in_session(name, Op::Fetch).await.unwrap().reply, put(None));
+        let again = local.execute_in_session(name, Op::Fetch).await;
+        assert!(matches!(again, Err(ClientError::ReplyNotKept { .. })), "{again:?}");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_refuses_deep_values_from_a_client_that_does_not_check() {
-    // A codec that wraps `Postcard` inherits its limit.
-    let node = start(storage(0, 1), Unchecked).await;
-    let (remote, _serving) = connect(&node, Unchecked).await;
-    for depth in [1025, 12_000, 500_000] {
-        assert_rejected(remote.execute(Op::Count(depth)).await, "limit of 1024 levels");
-        let group = vec![Op::Count(1), Op::Count(depth)];
-        assert_rejected(remote.execute_all(group).await, "limit of 1024 levels");
-    }
-    assert_eq!(remote.execute(Op::Count(500)).await, Ok(Op::Count(500)));
+#[test]
+fn a_node_refuses_deep_values_from_a_client_that_does_not_check() {
+    simulate(async {
+        // A codec that wraps `Postcard` inherits its limit.
+        let node = start(storage(0, 1), Unchecked).await;
+        let (remote, _serving) = connect(&node, Unchecked).await;
+        for depth in [1025, 12_000, 500_000] {
+            assert_rejected(remote.execute(Op::Count(depth)).await, "limit of 1024 levels");
+            let group = vec![Op::Count(1), Op::Count(depth)];
+            assert_rejected(remote.execute_all(group).await, "limit of 1024 levels");
+        }
+        assert_eq!(remote.execute(Op::Count(500)).await, Ok(Op::Count(500)));
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_nesting_limit_is_configurable_and_spares_the_log() {
-    let disk = storage(0, 1);
-    let node = start(disk.clone(), Postcard).await;
-    let local = node.client().with_timeout(PATIENCE);
-    assert_rejected(local.execute(nested(1025)).await, "limit of 1024 levels");
-    assert_eq!(local.execute(nested(100)).await, Ok(Op::Count(100)));
-    node.shutdown().await;
+#[test]
+fn the_nesting_limit_is_configurable_and_spares_the_log() {
+    simulate(async {
+        let disk = storage(0, 1);
+        let node = start(disk.clone(), Postcard).await;
+        let local = node.client().with_timeout(PATIENCE);
+        assert_rejected(local.execute(nested(1025)).await, "limit of 1024 levels");
+        assert_eq!(local.execute(nested(100)).await, Ok(Op::Count(100)));
+        node.shutdown().await;
 
-    let node = start(disk, Postcard::with_nesting_max(8)).await;
-    let local = node.client().with_timeout(PATIENCE);
-    assert_rejected(local.execute(nested(8)).await, "limit of 8 levels");
-    assert_eq!(local.execute(nested(7)).await, Ok(Op::Count(107)));
-    let (remote, _serving) = connect(&node, Postcard).await;
-    assert_rejected(remote.execute(nested(8)).await, "limit of 8 levels");
-    assert_rejected(remote.query(nested(8)).await, "limit of 8 levels");
-    assert_rejected(remote.query(Op::Nest(8)).await, "limit of 8 levels");
-    let reply = remote.execute(Op::Nest(8)).await;
-    assert!(matches!(reply, Err(ClientError::ReplyNotKept { .. })), "{reply:?}");
-    let (strict, _serving) = connect(&node, Postcard::with_nesting_max(4)).await;
-    assert_rejected(strict.query(nested(4)).await, "limit of 4 levels");
-    assert_rejected(strict.query(Op::Nest(4)).await, "limit of 4 levels");
+        let node = start(disk, Postcard::with_nesting_max(8)).await;
+        let local = node.client().with_timeout(PATIENCE);
+        assert_rejected(local.execute(nested(8)).await, "limit of 8 levels");
+        assert_eq!(local.execute(nested(7)).await, Ok(Op::Count(107)));
+        let (remote, _serving) = connect(&node, Postcard).await;
+        assert_rejected(remote.execute(nested(8)).await, "limit of 8 levels");
+        assert_rejected(remote.query(nested(8)).await, "limit of 8 levels");
+        assert_rejected(remote.query(Op::Nest(8)).await, "limit of 8 levels");
+        let reply = remote.execute(Op::Nest(8)).await;
+        assert!(matches!(reply, Err(ClientError::ReplyNotKept { .. })), "{reply:?}");
+        let (strict, _serving) = connect(&node, Postcard::with_nesting_max(4)).await;
+        assert_rejected(strict.query(nested(4)).await, "limit of 4 levels");
+        assert_rejected(strict.query(Op::Nest(4)).await, "limit of 4 levels");
+    });
 }
 
+/// A simulated process has no thread with a larger stack.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_in_the_log_that_overflows_a_worker_stack_is_applied_and_replayed() {
     let disk = storage(0, 1);

@@ -8,7 +8,7 @@ use paxos::core::message::Body;
 use paxos::core::trace::{Event, Packet};
 use paxos::{Builder, MemoryNetwork, Node, NodeOptions, ReplicaId, TraceSink};
 
-use crate::support::{Cluster, Marks, PATIENCE, config, id, mark, storage};
+use crate::support::{Cluster, Marks, PATIENCE, config, id, mark, simulate, storage};
 
 const WRITES: usize = 50;
 
@@ -44,14 +44,18 @@ async fn commits_of_a_stream(tune: fn(Builder<Marks>) -> Builder<Marks>) -> usiz
     commits.0.load(Ordering::Relaxed)
 }
 
-#[tokio::test]
-async fn every_write_is_announced_at_once_by_default() {
-    let commits = commits_of_a_stream(|builder| builder).await;
-    assert!(commits >= 2 * WRITES, "{commits} frames");
+#[test]
+fn every_write_is_announced_at_once_by_default() {
+    simulate(async {
+        let commits = commits_of_a_stream(|builder| builder).await;
+        assert!(commits >= 2 * WRITES, "{commits} frames");
+    });
 }
 
-#[tokio::test]
-async fn commit_delay_saves_the_announcements_of_a_stream() {
-    let commits = commits_of_a_stream(|builder| builder.commit_delay(PATIENCE)).await;
-    assert!(commits < WRITES, "{commits} frames");
+#[test]
+fn commit_delay_saves_the_announcements_of_a_stream() {
+    simulate(async {
+        let commits = commits_of_a_stream(|builder| builder.commit_delay(PATIENCE)).await;
+        assert!(commits < WRITES, "{commits} frames");
+    });
 }

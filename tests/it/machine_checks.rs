@@ -7,7 +7,7 @@ use paxos::{
     SnapshotStream, StartError, StateMachine, TrimLogError, async_trait,
 };
 
-use crate::support::{Marks, Op, PATIENCE, config, id, mark, marked, soon, storage};
+use crate::support::{Marks, Op, PATIENCE, config, id, mark, marked, simulate, soon, storage};
 
 /// [`Marks`] with `snapshot` but without `restore`.
 #[derive(Default)]
@@ -75,51 +75,59 @@ fn durable(included: u64) -> Marks {
     Marks { counts: [(1, 3)].into(), included, ..Marks::default() }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_ahead_of_everything_stored_does_not_start() {
-    let empty = (storage(0, 1), Slot::ZERO);
-    for (disk, last) in [empty, with_snapshot(false).await, with_snapshot(true).await] {
-        let error = start(&disk, durable(last.number() + 1), NEVER).await.unwrap_err();
-        assert!(error.to_string().contains("ahead of its log"), "{error}");
-        let StartError::AheadOfLog { applied, stored } = error else { panic!("{error}") };
-        assert_eq!((applied, stored), (last.next(), last));
-        let node = start(&disk, durable(last.number()), NEVER).await.unwrap();
-        assert_eq!(mark(&node.client(), 1).await, Ok(4));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_without_restore_never_trims_and_restarts() {
-    let disk = storage(0, 1);
-    for round in 0..2 {
-        let node = start(&disk, NoRestore::default(), 2).await.unwrap();
-        let client = node.client().with_timeout(PATIENCE);
-        for count in 1..=10 {
-            assert_eq!(client.execute(Op::Mark(1)).await, Ok(10 * round + count));
+#[test]
+fn a_machine_ahead_of_everything_stored_does_not_start() {
+    simulate(async {
+        let empty = (storage(0, 1), Slot::ZERO);
+        for (disk, last) in [empty, with_snapshot(false).await, with_snapshot(true).await] {
+            let error = start(&disk, durable(last.number() + 1), NEVER).await.unwrap_err();
+            assert!(error.to_string().contains("ahead of its log"), "{error}");
+            let StartError::AheadOfLog { applied, stored } = error else { panic!("{error}") };
+            assert_eq!((applied, stored), (last.next(), last));
+            let node = start(&disk, durable(last.number()), NEVER).await.unwrap();
+            assert_eq!(mark(&node.client(), 1).await, Ok(4));
         }
-        assert_eq!(node.snapshot().await, Err(MakeSnapshotError::NotSupported));
-        assert_eq!(node.trim(None).await, Err(TrimLogError::NotSupported));
-        assert_eq!(node.status().replica.trimmed, Slot::ZERO);
+    });
+}
+
+#[test]
+fn a_machine_without_restore_never_trims_and_restarts() {
+    simulate(async {
+        let disk = storage(0, 1);
+        for round in 0..2 {
+            let node = start(&disk, NoRestore::default(), 2).await.unwrap();
+            let client = node.client().with_timeout(PATIENCE);
+            for count in 1..=10 {
+                assert_eq!(client.execute(Op::Mark(1)).await, Ok(10 * round + count));
+            }
+            assert_eq!(node.snapshot().await, Err(MakeSnapshotError::NotSupported));
+            assert_eq!(node.trim(None).await, Err(TrimLogError::NotSupported));
+            assert_eq!(node.status().replica.trimmed, Slot::ZERO);
+            node.shutdown().await;
+        }
+    });
+}
+
+#[test]
+fn a_machine_without_restore_replays_a_complete_log_despite_a_snapshot() {
+    simulate(async {
+        let (disk, _) = with_snapshot(false).await;
+        let node = start(&disk, NoRestore::default(), NEVER).await.unwrap();
+        assert_eq!(node.client().with_timeout(PATIENCE).query(1).await, Ok(3));
+    });
+}
+
+#[test]
+fn a_trimmed_log_asks_for_restore_and_loses_nothing() {
+    simulate(async {
+        let (disk, slot) = with_snapshot(true).await;
+        let error = start(&disk, NoRestore::default(), NEVER).await.unwrap_err().to_string();
+        assert!(error.contains("implement `StateMachine::restore`"), "{error}");
+        // A durable state that includes the snapshot does not need it.
+        let node = start(&disk, NoRestore(durable(slot.number())), NEVER).await.unwrap();
+        assert_eq!(node.client().with_timeout(PATIENCE).query(1).await, Ok(3));
         node.shutdown().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_without_restore_replays_a_complete_log_despite_a_snapshot() {
-    let (disk, _) = with_snapshot(false).await;
-    let node = start(&disk, NoRestore::default(), NEVER).await.unwrap();
-    assert_eq!(node.client().with_timeout(PATIENCE).query(1).await, Ok(3));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trimmed_log_asks_for_restore_and_loses_nothing() {
-    let (disk, slot) = with_snapshot(true).await;
-    let error = start(&disk, NoRestore::default(), NEVER).await.unwrap_err().to_string();
-    assert!(error.contains("implement `StateMachine::restore`"), "{error}");
-    // A durable state that includes the snapshot does not need it.
-    let node = start(&disk, NoRestore(durable(slot.number())), NEVER).await.unwrap();
-    assert_eq!(node.client().with_timeout(PATIENCE).query(1).await, Ok(3));
-    node.shutdown().await;
-    let node = start(&disk, Marks::default(), NEVER).await.unwrap();
-    assert_eq!(marked(&node.client(), 1).await, 3);
+        let node = start(&disk, Marks::default(), NEVER).await.unwrap();
+        assert_eq!(marked(&node.client(), 1).await, 3);
+    });
 }

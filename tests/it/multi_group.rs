@@ -8,13 +8,10 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use paxos::host::{Host, HostError};
 use paxos::storage::MemoryStorage;
-use paxos::{
-    Batch, Config, GroupId, Leadership, Membership, MemoryNetwork, Node, ReplicaId, StateMachine,
-    StopReason, async_trait,
-};
+use paxos::{Config, GroupId, Leadership, Membership, MemoryNetwork, Node, ReplicaId, StopReason};
 use tokio::time::sleep;
 
-use crate::support::{Marks, Op, config, id, mark, marked, soon, storage, until};
+use crate::support::{Marks, Op, config, id, mark, marked, simulate, soon, storage, until};
 
 /// Hosts that all run the groups from 0 up.
 struct Fleet {
@@ -117,25 +114,27 @@ impl Fleet {
     }
 }
 
-fn leads<M: StateMachine>(node: &Node<M>) -> bool {
+fn leads(node: &Node<Marks>) -> bool {
     matches!(*node.leadership().borrow(), Leadership::Leads(_))
 }
 
 /// **Z3** An idle replica whose heartbeat has been the same three times offers it, naming the
 /// epoch. The heartbeat *stands* at a connected peer that accepts the offer. A replica stops
 /// sending heartbeats to that peer once it knows that each one's stands at the other.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_groups_are_silent_and_serve_writes_and_reads_at_any_host() {
-    let hosts = Fleet::start(3, 12).await;
-    for nth in 1..=3 {
+#[test]
+fn idle_groups_are_silent_and_serve_writes_and_reads_at_any_host() {
+    simulate(async {
+        let hosts = Fleet::start(3, 12).await;
+        for nth in 1..=3 {
+            hosts.settle(&[4, 4, 4]).await;
+            hosts.write(nth as usize - 1, nth).await;
+        }
         hosts.settle(&[4, 4, 4]).await;
-        hosts.write(nth as usize - 1, nth).await;
-    }
-    hosts.settle(&[4, 4, 4]).await;
-    hosts.assert_silent().await;
-    for ((_, group), node) in &hosts.nodes {
-        assert_eq!(marked(&node.client(), *group).await, 3);
-    }
+        hosts.assert_silent().await;
+        for ((_, group), node) in &hosts.nodes {
+            assert_eq!(marked(&node.client(), *group).await, 3);
+        }
+    });
 }
 
 /// **Z1** Each heartbeat interval, a host sends every peer host one heartbeat, with an echo and a
@@ -145,125 +144,123 @@ async fn idle_groups_are_silent_and_serve_writes_and_reads_at_any_host() {
 /// **Z4** A heartbeat that stands counts as received again with each heartbeat of its host. It
 /// stops standing when a different one arrives or the epoch ends. A replica whose heartbeat or
 /// epoch changes sends ordinary heartbeats until Z3 is complete again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quiescent_groups_fail_over_without_requests_and_return_to_a_restarted_host() {
-    let mut hosts = Fleet::start(3, 12).await;
-    hosts.write(0, 1).await;
-    hosts.settle(&[4, 4, 4]).await;
-    hosts.kill(2).await;
-    hosts.settle(&[6, 6]).await;
-    hosts.assert_silent().await;
-    hosts.write(1, 2).await;
-    hosts.network.heal();
-    hosts.start_host(2).await;
-    hosts.settle(&[4, 4, 4]).await;
-    hosts.write(2, 3).await;
+#[test]
+fn quiescent_groups_fail_over_without_requests_and_return_to_a_restarted_host() {
+    simulate(async {
+        let mut hosts = Fleet::start(3, 12).await;
+        hosts.write(0, 1).await;
+        hosts.settle(&[4, 4, 4]).await;
+        hosts.kill(2).await;
+        hosts.settle(&[6, 6]).await;
+        hosts.assert_silent().await;
+        hosts.write(1, 2).await;
+        hosts.network.heal();
+        hosts.start_host(2).await;
+        hosts.settle(&[4, 4, 4]).await;
+        hosts.write(2, 3).await;
+    });
 }
 
 /// **Z2** A replica is *idle* if it has no leases, no work in progress, and no reason to campaign,
 /// step down or transfer leadership. It stops its timers only if it is idle, and each peer either
 /// has completed Z3 with it, or is unreachable or absent and has timed out.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_are_quiescent_during_partial_and_full_partitions() {
-    let hosts = Fleet::start(3, 6).await;
-    hosts.settle(&[2, 2, 2]).await;
-    hosts.network.cut(id(0), id(2));
-    hosts.write(1, 1).await;
-    hosts.assert_silent().await;
-    hosts.network.isolate(id(0));
-    hosts.settle(&[0, 3, 3]).await;
-    hosts.assert_silent().await;
-    hosts.network.heal();
-    hosts.settle(&[2, 2, 2]).await;
-    hosts.write(0, 2).await;
+#[test]
+fn groups_are_quiescent_during_partial_and_full_partitions() {
+    simulate(async {
+        let hosts = Fleet::start(3, 6).await;
+        hosts.settle(&[2, 2, 2]).await;
+        hosts.network.cut(id(0), id(2));
+        hosts.write(1, 1).await;
+        hosts.assert_silent().await;
+        hosts.network.isolate(id(0));
+        hosts.settle(&[0, 3, 3]).await;
+        hosts.assert_silent().await;
+        hosts.network.heal();
+        hosts.settle(&[2, 2, 2]).await;
+        hosts.write(0, 2).await;
+    });
 }
 
 /// **Z5** A host's heartbeat names the groups that have stopped there, until it is echoed. Their
 /// heartbeats no longer stand. A host answers an offer for a group that it does not run with
 /// `Absent`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn group_whose_quiescent_leader_stops_elects_another() {
-    let mut hosts = Fleet::start(3, 3).await;
-    hosts.settle(&[1, 1, 1]).await;
-    assert!(leads(&hosts.nodes.remove(&(1, 1)).unwrap()));
-    hosts.settle(&[2, 0, 1]).await;
-    hosts.assert_silent().await;
-    let again = hosts.hosts[&1].group(GroupId::new(1)).start(Marks::default()).await;
-    assert!(matches!(again, Err(HostError::AlreadyStarted(_))), "{again:?}");
+#[test]
+fn group_whose_quiescent_leader_stops_elects_another() {
+    simulate(async {
+        let mut hosts = Fleet::start(3, 3).await;
+        hosts.settle(&[1, 1, 1]).await;
+        assert!(leads(&hosts.nodes.remove(&(1, 1)).unwrap()));
+        hosts.settle(&[2, 0, 1]).await;
+        hosts.assert_silent().await;
+        let again = hosts.hosts[&1].group(GroupId::new(1)).start(Marks::default()).await;
+        assert!(matches!(again, Err(HostError::AlreadyStarted(_))), "{again:?}");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn drain_moves_every_leader_until_it_ends() {
-    let hosts = Fleet::start(3, 12).await;
-    hosts.settle(&[4, 4, 4]).await;
-    assert_eq!(soon("the drain", hosts.hosts[&0].drain()).await, []);
-    hosts.settle(&[0, 6, 6]).await;
-    hosts.write(0, 1).await;
-    hosts.hosts[&0].undrain();
-    hosts.settle(&[4, 4, 4]).await;
-    assert!(matches!(hosts.hosts[&1].shutdown().await, StopReason::Shutdown));
+#[test]
+fn drain_moves_every_leader_until_it_ends() {
+    simulate(async {
+        let hosts = Fleet::start(3, 12).await;
+        hosts.settle(&[4, 4, 4]).await;
+        assert_eq!(soon("the drain", hosts.hosts[&0].drain()).await, []);
+        hosts.settle(&[0, 6, 6]).await;
+        hosts.write(0, 1).await;
+        hosts.hosts[&0].undrain();
+        hosts.settle(&[4, 4, 4]).await;
+        assert!(matches!(hosts.hosts[&1].shutdown().await, StopReason::Shutdown));
 
-    let alone = Fleet::start(1, 2).await;
-    alone.settle(&[2]).await;
-    assert_eq!(soon("the drain", alone.hosts[&0].drain()).await, [0, 1].map(GroupId::new));
+        let alone = Fleet::start(1, 2).await;
+        alone.settle(&[2]).await;
+        assert_eq!(soon("the drain", alone.hosts[&0].drain()).await, [0, 1].map(GroupId::new));
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retired_id_is_refused_also_after_a_restart() {
-    let mut hosts = Fleet::start(1, 3).await;
-    hosts.write(0, 1).await;
-    let (last, members) = (GroupId::new(2), hosts.members());
-    for _ in 0..2 {
-        hosts.hosts[&0].retire(last).await.unwrap();
-    }
-    soon("the node to stop", hosts.nodes[&(0, 2)].stopped()).await;
-    hosts.kill(0).await;
-    hosts.groups = 2;
-    hosts.start_host(0).await;
-    let host = &hosts.hosts[&0];
-    assert_eq!(host.groups(), [0, 1].map(GroupId::new));
-    assert!(matches!(host.create(last, members).await, Err(HostError::Retired(_))));
-    let strangers = Membership::voters_only([ReplicaId::new(8)]).unwrap();
-    assert!(matches!(host.create(GroupId::new(9), strangers).await, Err(HostError::NotAMember(_))));
-    let unknown = host.group(GroupId::new(9)).start(Marks::default()).await;
-    assert!(matches!(unknown, Err(HostError::UnknownGroup(_))), "{unknown:?}");
-    hosts.write(0, 2).await;
+#[test]
+fn retired_id_is_refused_also_after_a_restart() {
+    simulate(async {
+        let mut hosts = Fleet::start(1, 3).await;
+        hosts.write(0, 1).await;
+        let (last, members) = (GroupId::new(2), hosts.members());
+        for _ in 0..2 {
+            hosts.hosts[&0].retire(last).await.unwrap();
+        }
+        soon("the node to stop", hosts.nodes[&(0, 2)].stopped()).await;
+        hosts.kill(0).await;
+        hosts.groups = 2;
+        hosts.start_host(0).await;
+        let host = &hosts.hosts[&0];
+        assert_eq!(host.groups(), [0, 1].map(GroupId::new));
+        assert!(matches!(host.create(last, members).await, Err(HostError::Retired(_))));
+        let strangers = Membership::voters_only([ReplicaId::new(8)]).unwrap();
+        assert!(matches!(
+            host.create(GroupId::new(9), strangers).await,
+            Err(HostError::NotAMember(_))
+        ));
+        let unknown = host.group(GroupId::new(9)).start(Marks::default()).await;
+        assert!(matches!(unknown, Err(HostError::UnknownGroup(_))), "{unknown:?}");
+        hosts.write(0, 2).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn host_and_plain_nodes_form_one_group_that_stays_awake() {
-    let network = MemoryNetwork::new();
-    let builder = Host::builder().config(config()).storage(storage(0, 3));
-    let host = builder.transport(network.transport(id(0))).open().await.unwrap();
-    let mut nodes = vec![host.group(GroupId::default()).start(Marks::default()).await.unwrap()];
-    for place in 1..3 {
-        let builder = Node::builder().config(config()).storage(storage(place, 3));
-        let builder = builder.transport(network.transport(id(place)));
-        nodes.push(builder.start(Marks::default()).await.unwrap());
-    }
-    for (node, nth) in nodes.iter().zip(1..) {
-        assert_eq!(mark(&node.client(), 0).await.unwrap(), nth);
-        sleep(config().election_timeout).await;
-        assert!(!host.status()[0].is_quiescent);
-        assert_eq!(node.metrics().dropped_undecodable, 0);
-    }
-}
-
-/// A state machine that blocks its thread for as long as each command says.
-struct Blocking;
-
-#[async_trait]
-impl StateMachine for Blocking {
-    type Command = Duration;
-    type Reply = ();
-    type Query = ();
-    type Answer = ();
-
-    async fn apply(&mut self, batch: Batch<Duration>) -> Vec<()> {
-        batch.commands.into_iter().map(std::thread::sleep).collect()
-    }
-
-    async fn query(&self, (): ()) {}
+#[test]
+fn host_and_plain_nodes_form_one_group_that_stays_awake() {
+    simulate(async {
+        let network = MemoryNetwork::new();
+        let builder = Host::builder().config(config()).storage(storage(0, 3));
+        let host = builder.transport(network.transport(id(0))).open().await.unwrap();
+        let mut nodes = vec![host.group(GroupId::default()).start(Marks::default()).await.unwrap()];
+        for place in 1..3 {
+            let builder = Node::builder().config(config()).storage(storage(place, 3));
+            let builder = builder.transport(network.transport(id(place)));
+            nodes.push(builder.start(Marks::default()).await.unwrap());
+        }
+        for (node, nth) in nodes.iter().zip(1..) {
+            assert_eq!(mark(&node.client(), 0).await.unwrap(), nth);
+            sleep(config().election_timeout).await;
+            assert!(!host.status()[0].is_quiescent);
+            assert_eq!(node.metrics().dropped_undecodable, 0);
+        }
+    });
 }
 
 /// On one thread, so that a blocked thread would stall everything.
@@ -272,15 +269,15 @@ async fn blocking_and_panicking_state_machines_do_not_stall_other_groups() {
     let hosts = Fleet::start(1, 2).await;
     let (host, slow) = (&hosts.hosts[&0], GroupId::new(5));
     host.create(slow, hosts.members()).await.unwrap();
-    let slow = host.group(slow).start(Blocking).await.unwrap();
+    let slow = host.group(slow).start(Marks::default()).await.unwrap();
     for _ in 0..8 {
-        slow.client().execute(Duration::from_millis(30)).await.unwrap();
+        slow.client().execute(Op::Block(Duration::from_millis(30))).await.unwrap();
     }
     assert!(hosts.nodes[&(0, 1)].client().execute(Op::Trap).await.is_err());
     assert!(matches!(hosts.nodes[&(0, 1)].stopped().await, StopReason::Apply { .. }));
     let (client, blocked_for) = (slow.client(), Duration::from_secs(3));
     let begin = Instant::now();
-    let blocked = tokio::spawn(async move { client.execute(blocked_for).await });
+    let blocked = tokio::spawn(async move { client.execute(Op::Block(blocked_for)).await });
     for nth in 1..=5 {
         sleep(Duration::from_millis(10)).await;
         assert_eq!(mark(&hosts.nodes[&(0, 0)].client(), 0).await.unwrap(), nth);

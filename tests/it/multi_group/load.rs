@@ -16,8 +16,8 @@ use paxos::{
 };
 use tokio::time::sleep;
 
-use super::{Blocking, Fleet, leads};
-use crate::support::{Marks, Op, PATIENCE, config, id, mark, soon, until};
+use super::{Fleet, leads};
+use crate::support::{Marks, Op, PATIENCE, config, id, mark, simulate, soon, until};
 
 /// Counts a driver's heartbeats, and blocks the driver on demand.
 #[derive(Debug, Default)]
@@ -151,13 +151,14 @@ async fn first_slow_calls_of_state_machines_leave_the_host_running() {
     let mut slow = Vec::new();
     for group in (1..=3).map(GroupId::new) {
         host.create(group, fleet.members()).await.unwrap();
-        slow.push(host.group(group).start(Blocking).await.unwrap());
+        slow.push(host.group(group).start(Marks::default()).await.unwrap());
     }
     fleet.settle(&[1]).await;
 
     let blocked_for = Duration::from_secs(4);
     let begin = Instant::now();
-    let calls = join_all(slow.iter().map(async |node| node.client().execute(blocked_for).await));
+    let calls =
+        join_all(slow.iter().map(async |node| node.client().execute(Op::Block(blocked_for)).await));
     let writes = async {
         for nth in 1..=5 {
             sleep(Duration::from_millis(20)).await;
@@ -201,19 +202,21 @@ async fn commands_of_256_groups_take_at_most_20_fsyncs() {
     host.shutdown().await;
 }
 
-#[tokio::test]
-async fn full_node_refuses_a_command_before_encoding_it() {
-    let fleet = Fleet::start(1, 1).await;
-    let host = &fleet.hosts[&0];
-    let group = GroupId::new(1);
-    host.create(group, fleet.members()).await.unwrap();
-    let options = NodeOptions { requests_max: 1, ..NodeOptions::default() };
-    let node = host.group(group).options(options).start(Marks::default()).await.unwrap();
-    let client = node.client();
+#[test]
+fn full_node_refuses_a_command_before_encoding_it() {
+    simulate(async {
+        let fleet = Fleet::start(1, 1).await;
+        let host = &fleet.hosts[&0];
+        let group = GroupId::new(1);
+        host.create(group, fleet.members()).await.unwrap();
+        let options = NodeOptions { requests_max: 1, ..NodeOptions::default() };
+        let node = host.group(group).options(options).start(Marks::default()).await.unwrap();
+        let client = node.client();
 
-    // Encoding would show that the second command is too large.
-    let commands = [Op::Mark(0), Op::Weight(vec![0; 2 << 20])];
-    let outcomes = join_all(commands.map(|command| client.execute(command))).await;
+        // Encoding would show that the second command is too large.
+        let commands = [Op::Mark(0), Op::Weight(vec![0; 2 << 20])];
+        let outcomes = join_all(commands.map(|command| client.execute(command))).await;
 
-    assert_eq!(outcomes, [Ok(1), Err(ClientError::Rejected(Rejection::Busy))]);
+        assert_eq!(outcomes, [Ok(1), Err(ClientError::Rejected(Rejection::Busy))]);
+    });
 }

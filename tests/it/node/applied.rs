@@ -18,7 +18,7 @@ use paxos::{
     MemoryNetwork, Node, NodeOptions, Postcard, Slot, StreamEnd,
 };
 
-use crate::support::{Cluster, Kept, Marks, Op, config, id, mark, soon, storage, until};
+use crate::support::{Cluster, Kept, Marks, Op, config, id, mark, simulate, soon, storage, until};
 
 /// Returns the names that were marked in a slot.
 fn names(slot: AppliedSlot<Op>) -> Vec<u64> {
@@ -27,83 +27,89 @@ fn names(slot: AppliedSlot<Op>) -> Vec<u64> {
     batch.commands.into_iter().map(name).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stream_yields_every_slot_in_order_on_every_node() {
-    let cluster = Cluster::start(3).await;
-    for name in 0..20 {
-        assert_eq!(mark(&cluster.node(0).client(), name).await, Ok(1));
-    }
-    let mut told = Vec::new();
-    for place in 0..3 {
-        let mut stream = cluster.node(place).applied_from(Slot::ZERO);
-        told.push(tokio::spawn(async move {
-            let (mut all, mut last) = (Vec::new(), Slot::ZERO);
-            while all.len() < 40 {
-                let slot = stream.next().await.unwrap();
-                assert_eq!(slot.slot(), last.next(), "each slot once, and none left out");
-                last = slot.slot();
-                all.extend(names(slot));
-            }
-            all
-        }));
-    }
-    // Later slots are streamed as they are applied.
-    for name in 20..40 {
-        assert_eq!(mark(&cluster.node(1).client(), name).await, Ok(1));
-    }
-    for told in told {
-        assert_eq!(soon("all slots", told).await.unwrap(), (0..40).collect::<Vec<_>>());
-    }
-    // Start in the middle, using the `futures::Stream` adapter.
-    let applied = cluster.node(0).status().replica.applied;
-    let stream = cluster.node(0).applied_from(applied.previous()).into_stream();
-    let slots: Vec<_> = soon("two slots", stream.take(2).collect::<Vec<_>>()).await;
-    let slots: Vec<_> = slots.into_iter().map(|slot| slot.unwrap().slot()).collect();
-    assert_eq!(slots, [applied.previous(), applied]);
+#[test]
+fn stream_yields_every_slot_in_order_on_every_node() {
+    simulate(async {
+        let cluster = Cluster::start(3).await;
+        for name in 0..20 {
+            assert_eq!(mark(&cluster.node(0).client(), name).await, Ok(1));
+        }
+        let mut told = Vec::new();
+        for place in 0..3 {
+            let mut stream = cluster.node(place).applied_from(Slot::ZERO);
+            told.push(tokio::spawn(async move {
+                let (mut all, mut last) = (Vec::new(), Slot::ZERO);
+                while all.len() < 40 {
+                    let slot = stream.next().await.unwrap();
+                    assert_eq!(slot.slot(), last.next(), "each slot once, and none left out");
+                    last = slot.slot();
+                    all.extend(names(slot));
+                }
+                all
+            }));
+        }
+        // Later slots are streamed as they are applied.
+        for name in 20..40 {
+            assert_eq!(mark(&cluster.node(1).client(), name).await, Ok(1));
+        }
+        for told in told {
+            assert_eq!(soon("all slots", told).await.unwrap(), (0..40).collect::<Vec<_>>());
+        }
+        // Start in the middle, using the `futures::Stream` adapter.
+        let applied = cluster.node(0).status().replica.applied;
+        let stream = cluster.node(0).applied_from(applied.previous()).into_stream();
+        let slots: Vec<_> = soon("two slots", stream.take(2).collect::<Vec<_>>()).await;
+        let slots: Vec<_> = slots.into_iter().map(|slot| slot.unwrap().slot()).collect();
+        assert_eq!(slots, [applied.previous(), applied]);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stream_reads_evicted_slots_from_log() {
-    let small = Config { tail_bytes_max: 0, page_bytes_max: 300, ..config() };
-    let cluster = Cluster::tuned(1, small, NodeOptions::default()).await;
-    for name in 0..30 {
-        assert_eq!(mark(&cluster.node(0).client(), name).await, Ok(1));
-    }
-    let loads = cluster.node(0).metrics().loads;
-    let mut stream = cluster.node(0).applied_from(Slot::FIRST);
-    let mut all = Vec::new();
-    while all.len() < 30 {
-        all.extend(names(soon("a slot", stream.next()).await.unwrap()));
-    }
-    assert_eq!(all, (0..30).collect::<Vec<_>>());
-    let pages = cluster.node(0).metrics().loads - loads;
-    assert!(pages > 3, "{pages} pages, each of a few slots");
+#[test]
+fn stream_reads_evicted_slots_from_log() {
+    simulate(async {
+        let small = Config { tail_bytes_max: 0, page_bytes_max: 300, ..config() };
+        let cluster = Cluster::tuned(1, small, NodeOptions::default()).await;
+        for name in 0..30 {
+            assert_eq!(mark(&cluster.node(0).client(), name).await, Ok(1));
+        }
+        let loads = cluster.node(0).metrics().loads;
+        let mut stream = cluster.node(0).applied_from(Slot::FIRST);
+        let mut all = Vec::new();
+        while all.len() < 30 {
+            all.extend(names(soon("a slot", stream.next()).await.unwrap()));
+        }
+        assert_eq!(all, (0..30).collect::<Vec<_>>());
+        let pages = cluster.node(0).metrics().loads - loads;
+        assert!(pages > 3, "{pages} pages, each of a few slots");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_waits_is_cancel_safe_and_ends_with_its_node() {
-    let mut cluster = Cluster::start(1).await;
-    let client = cluster.node(0).client();
-    assert_eq!(mark(&client, 1).await, Ok(1));
-    let next = client.execute_at(Op::Mark(1)).await.unwrap().slot.next();
-    let mut stream = cluster.node(0).applied_from(next);
-    for _ in 0..3 {
-        let mut waits = Box::pin(stream.next());
-        assert!(poll!(&mut waits).is_pending(), "it is not applied yet");
-    }
-    assert_eq!(mark(&client, 2).await, Ok(1));
-    // Cancelling `next` does not lose a slot.
-    until("the slot to be applied", || cluster.node(0).status().replica.applied >= next).await;
-    let asked = poll!(Box::pin(stream.next()));
-    let slot = match asked {
-        Poll::Ready(slot) => slot,
-        Poll::Pending => soon("the slot", stream.next()).await,
-    };
-    assert_eq!(slot.unwrap().slot(), next);
-    let node = cluster.nodes[0].take().unwrap();
-    let waits = tokio::spawn(async move { stream.next().await });
-    soon("the node to stop", node.shutdown()).await;
-    assert_eq!(soon("the end of the stream", waits).await.unwrap(), Err(StreamEnd::Stopped));
+#[test]
+fn a_stream_waits_is_cancel_safe_and_ends_with_its_node() {
+    simulate(async {
+        let mut cluster = Cluster::start(1).await;
+        let client = cluster.node(0).client();
+        assert_eq!(mark(&client, 1).await, Ok(1));
+        let next = client.execute_at(Op::Mark(1)).await.unwrap().slot.next();
+        let mut stream = cluster.node(0).applied_from(next);
+        for _ in 0..3 {
+            let mut waits = Box::pin(stream.next());
+            assert!(poll!(&mut waits).is_pending(), "it is not applied yet");
+        }
+        assert_eq!(mark(&client, 2).await, Ok(1));
+        // Cancelling `next` does not lose a slot.
+        until("the slot to be applied", || cluster.node(0).status().replica.applied >= next).await;
+        let asked = poll!(Box::pin(stream.next()));
+        let slot = match asked {
+            Poll::Ready(slot) => slot,
+            Poll::Pending => soon("the slot", stream.next()).await,
+        };
+        assert_eq!(slot.unwrap().slot(), next);
+        let node = cluster.nodes[0].take().unwrap();
+        let waits = tokio::spawn(async move { stream.next().await });
+        soon("the node to stop", node.shutdown()).await;
+        assert_eq!(soon("the end of the stream", waits).await.unwrap(), Err(StreamEnd::Stopped));
+    });
 }
 
 /// Returns metadata for a snapshot whose files do not exist.
@@ -171,19 +177,24 @@ fn trimmed_log(through: Slot) -> (MemoryStorage, Arc<Kept>) {
 
 /// The session table was lost with the snapshot files, so even a persistent state machine cannot
 /// start. See r33 in tests/docs/coverage.toml.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
-    let (disk, kept) = trimmed_log(Slot::new(4));
-    let machine = Marks { included: 10, kept, ..Marks::default() };
-    let node = Node::builder()
-        .storage(disk)
-        .transport(MemoryNetwork::new().transport(id(0)))
-        .config(config())
-        .start(machine)
-        .await;
-    let Err(error) = node else { panic!("started without a session table") };
-    let error = error.to_string();
-    assert!(error.contains("begins after slot 4") && error.contains("snapshot files"), "{error}");
+#[test]
+fn r33_a_log_that_begins_after_the_newest_snapshot_is_refused() {
+    simulate(async {
+        let (disk, kept) = trimmed_log(Slot::new(4));
+        let machine = Marks { included: 10, kept, ..Marks::default() };
+        let node = Node::builder()
+            .storage(disk)
+            .transport(MemoryNetwork::new().transport(id(0)))
+            .config(config())
+            .start(machine)
+            .await;
+        let Err(error) = node else { panic!("started without a session table") };
+        let error = error.to_string();
+        assert!(
+            error.contains("begins after slot 4") && error.contains("snapshot files"),
+            "{error}"
+        );
+    });
 }
 
 /// A codec that can be told to fail decoding.
@@ -203,21 +214,23 @@ impl CommandCodec<Op> for Moody {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stream_reports_undecodable_slot() {
-    let mood = Arc::new(AtomicU64::new(0));
-    let node = Node::builder()
-        .storage(storage(0, 1))
-        .transport(MemoryNetwork::new().transport(id(0)))
-        .config(config())
-        .codec(Moody(Arc::clone(&mood)))
-        .start(Marks::default())
-        .await
-        .unwrap();
-    assert_eq!(mark(&node.client(), 1).await, Ok(1));
-    let slot = node.client().execute_at(Op::Mark(1)).await.unwrap().slot;
-    mood.store(1, Ordering::SeqCst);
-    let what = "not today".to_owned();
-    let end = soon("an outcome", node.applied_from(slot).next()).await;
-    assert_eq!(end, Err(StreamEnd::Undecodable { slot, what }));
+#[test]
+fn stream_reports_undecodable_slot() {
+    simulate(async {
+        let mood = Arc::new(AtomicU64::new(0));
+        let node = Node::builder()
+            .storage(storage(0, 1))
+            .transport(MemoryNetwork::new().transport(id(0)))
+            .config(config())
+            .codec(Moody(Arc::clone(&mood)))
+            .start(Marks::default())
+            .await
+            .unwrap();
+        assert_eq!(mark(&node.client(), 1).await, Ok(1));
+        let slot = node.client().execute_at(Op::Mark(1)).await.unwrap().slot;
+        mood.store(1, Ordering::SeqCst);
+        let what = "not today".to_owned();
+        let end = soon("an outcome", node.applied_from(slot).next()).await;
+        assert_eq!(end, Err(StreamEnd::Undecodable { slot, what }));
+    });
 }

@@ -1,7 +1,7 @@
 //! Tests of mismatched memberships, incompatible settings and frame size limits.
 
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use paxos::core::agreement::Disagreement;
@@ -12,8 +12,11 @@ use paxos::{
     Membership, MemoryFaults, MemoryNetwork, MemoryTransport, Mismatch, Node, Priority, QuorumRule,
     Rejection, ReplicaId, StartError,
 };
+use tokio::time::Instant;
 
-use crate::support::{Cluster, Marks, Op, PATIENCE, config, id, mark, soon, storage, until};
+use crate::support::{
+    Cluster, Marks, Op, PATIENCE, config, id, mark, simulate, soon, storage, until,
+};
 
 const MAJORITY: QuorumRule = QuorumRule::Majority;
 
@@ -42,50 +45,54 @@ fn named(node: &Node<Marks>) -> Vec<(ReplicaId, Disagreement)> {
 
 /// The third node is formatted with a write quorum of one, so it could choose values that the
 /// others never learn. The others serve without it, it serves no one, and all report why.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn differently_formatted_node_is_excluded_and_reported() {
-    let network = MemoryNetwork::new();
-    let odd = QuorumRule::Counts { prepare: 3, accept: 1 };
-    let one = start(&network, 0, told(MAJORITY, 256)).await;
-    let two = start(&network, 1, told(MAJORITY, 256)).await;
-    let three = start(&network, 2, told(odd, 256)).await;
-    let quorums = Disagreement::Quorums;
-    until("names", || {
-        named(&one) == [(id(2), quorums)]
-            && named(&two) == [(id(2), quorums)]
-            && named(&three) == [(id(0), quorums), (id(1), quorums)]
-    })
-    .await;
-    assert_eq!(soon("a mark", mark(&one.client(), 1)).await, Ok(1));
-    assert_eq!(soon("a mark", mark(&two.client(), 1)).await, Ok(2));
-    let alone = three.client().with_timeout(Duration::from_millis(500));
-    let refused = soon("a refusal", alone.execute(Op::Mark(1))).await;
-    assert_eq!(refused, Err(ClientError::Rejected(Rejection::NoLeader)));
-    assert_eq!(three.status().replica.applied.number(), 0, "it learned no chosen value");
+#[test]
+fn differently_formatted_node_is_excluded_and_reported() {
+    simulate(async {
+        let network = MemoryNetwork::new();
+        let odd = QuorumRule::Counts { prepare: 3, accept: 1 };
+        let one = start(&network, 0, told(MAJORITY, 256)).await;
+        let two = start(&network, 1, told(MAJORITY, 256)).await;
+        let three = start(&network, 2, told(odd, 256)).await;
+        let quorums = Disagreement::Quorums;
+        until("names", || {
+            named(&one) == [(id(2), quorums)]
+                && named(&two) == [(id(2), quorums)]
+                && named(&three) == [(id(0), quorums), (id(1), quorums)]
+        })
+        .await;
+        assert_eq!(soon("a mark", mark(&one.client(), 1)).await, Ok(1));
+        assert_eq!(soon("a mark", mark(&two.client(), 1)).await, Ok(2));
+        let alone = three.client().with_timeout(Duration::from_millis(500));
+        let refused = soon("a refusal", alone.execute(Op::Mark(1))).await;
+        assert_eq!(refused, Err(ClientError::Rejected(Rejection::NoLeader)));
+        assert_eq!(three.status().replica.applied.number(), 0, "it learned no chosen value");
+    });
 }
 
 /// Each node is formatted with a different window, so no quorum agrees.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_leader_is_elected_without_agreeing_quorum() {
-    let network = MemoryNetwork::new();
-    let mut nodes = Vec::new();
-    for (place, window) in [(0, 64), (1, 128), (2, 256)] {
-        nodes.push(start(&network, place, told(MAJORITY, window)).await);
-    }
-    until("names", || nodes.iter().all(|node| named(node).len() == 2)).await;
-    // Long enough for several elections.
-    let begin = Instant::now();
-    let long = 4 * (config().election_timeout + config().election_jitter);
-    until("a long period without a leader", || {
-        for node in &nodes {
-            let status = node.status().replica;
-            assert_eq!(status.leader, None, "{status:?}");
-            assert_eq!(status.promised, None, "{status:?}");
-            assert!(status.disagreeing.iter().all(|(_, what)| *what == Disagreement::Window));
+#[test]
+fn no_leader_is_elected_without_agreeing_quorum() {
+    simulate(async {
+        let network = MemoryNetwork::new();
+        let mut nodes = Vec::new();
+        for (place, window) in [(0, 64), (1, 128), (2, 256)] {
+            nodes.push(start(&network, place, told(MAJORITY, window)).await);
         }
-        begin.elapsed() > long
-    })
-    .await;
+        until("names", || nodes.iter().all(|node| named(node).len() == 2)).await;
+        // Long enough for several elections.
+        let begin = Instant::now();
+        let long = 4 * (config().election_timeout + config().election_jitter);
+        until("a long period without a leader", || {
+            for node in &nodes {
+                let status = node.status().replica;
+                assert_eq!(status.leader, None, "{status:?}");
+                assert_eq!(status.promised, None, "{status:?}");
+                assert!(status.disagreeing.iter().all(|(_, what)| *what == Disagreement::Window));
+            }
+            begin.elapsed() > long
+        })
+        .await;
+    });
 }
 
 /// Restarts the second node with the cluster's current config.
@@ -95,51 +102,56 @@ async fn start_again(cluster: &mut Cluster) {
 }
 
 /// The affected node reports a harmful mismatch for as long as it lasts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn incompatible_settings_are_reported_by_affected_node() {
-    let mut cluster = Cluster::start(2).await;
-    assert_eq!(cluster.node(0).status().mismatches, []);
-    let quick = cluster.config.clone();
-    let interval = Duration::from_millis(150);
-    let slow = Config { heartbeat_interval: interval, election_timeout: 3 * interval, ..quick };
-    let timeout = cluster.config.election_timeout;
-    let usual = core::mem::replace(&mut cluster.config, slow);
-    start_again(&mut cluster).await;
-    let found = [(id(1), Mismatch::Elections { timeout, interval })];
-    until("the mismatch report", || cluster.node(0).status().mismatches == found).await;
-    assert_eq!(cluster.node(1).status().mismatches, [], "its timeout is long enough");
-    let words = found[0].1.to_string();
-    assert!(words.contains("heartbeat_interval is 150ms"), "{words}");
-    cluster.config = usual;
-    start_again(&mut cluster).await;
-    until("peace", || cluster.node(0).status().mismatches.is_empty()).await;
+#[test]
+fn incompatible_settings_are_reported_by_affected_node() {
+    simulate(async {
+        let mut cluster = Cluster::start(2).await;
+        assert_eq!(cluster.node(0).status().mismatches, []);
+        let quick = cluster.config.clone();
+        let interval = Duration::from_millis(150);
+        let slow = Config { heartbeat_interval: interval, election_timeout: 3 * interval, ..quick };
+        let timeout = cluster.config.election_timeout;
+        let usual = core::mem::replace(&mut cluster.config, slow);
+        start_again(&mut cluster).await;
+        let found = [(id(1), Mismatch::Elections { timeout, interval })];
+        until("the mismatch report", || cluster.node(0).status().mismatches == found).await;
+        assert_eq!(cluster.node(1).status().mismatches, [], "its timeout is long enough");
+        let words = found[0].1.to_string();
+        assert!(words.contains("heartbeat_interval is 150ms"), "{words}");
+        cluster.config = usual;
+        start_again(&mut cluster).await;
+        until("peace", || cluster.node(0).status().mismatches.is_empty()).await;
+    });
 }
 
 /// Small commands share a log entry, which a retry cannot split.
-#[tokio::test]
-async fn small_commands_are_retried_at_a_new_leader_with_a_lower_batch_limit() {
-    let mut cluster = Cluster::start(3).await;
-    for (place, priority, batch_bytes_max) in [(0, 2, 1 << 20), (2, 1, 4096)] {
-        soon("the node to stop", cluster.nodes[place].take().unwrap().shutdown()).await;
-        cluster.config = Config { priority: Priority::new(priority), batch_bytes_max, ..config() };
-        cluster.start_node(place, Marks::default()).await;
-    }
-    let follower = cluster.node(1);
-    let leader = || follower.watch().borrow().leader.map(Ballot::leader);
-    until("the preferred leader", || leader() == Some(id(0))).await;
-    until("the mismatch report", || !follower.status().mismatches.is_empty()).await;
-    let client = follower.client().with_timeout(PATIENCE);
-    mark(&client, 1).await.unwrap();
-    let forwarded = follower.metrics().forwards_sent;
-    cluster.network.set_faults(MemoryFaults { loss: 100, ..MemoryFaults::default() });
-    let commands = join_all((0..32).map(|_| client.execute(Op::Weight(vec![7; 400]))));
-    let failover = async {
-        until("a forwarded batch", || follower.metrics().forwards_sent > forwarded).await;
-        cluster.network.isolate(id(0));
-        cluster.network.set_faults(MemoryFaults::default());
-    };
-    let (outcomes, ()) = tokio::join!(commands, failover);
-    assert_eq!(outcomes, vec![Ok(400); 32]);
+#[test]
+fn small_commands_are_retried_at_a_new_leader_with_a_lower_batch_limit() {
+    simulate(async {
+        let mut cluster = Cluster::start(3).await;
+        for (place, priority, batch_bytes_max) in [(0, 2, 1 << 20), (2, 1, 4096)] {
+            soon("the node to stop", cluster.nodes[place].take().unwrap().shutdown()).await;
+            cluster.config =
+                Config { priority: Priority::new(priority), batch_bytes_max, ..config() };
+            cluster.start_node(place, Marks::default()).await;
+        }
+        let follower = cluster.node(1);
+        let leader = || follower.watch().borrow().leader.map(Ballot::leader);
+        until("the preferred leader", || leader() == Some(id(0))).await;
+        until("the mismatch report", || !follower.status().mismatches.is_empty()).await;
+        let client = follower.client().with_timeout(PATIENCE);
+        mark(&client, 1).await.unwrap();
+        let forwarded = follower.metrics().forwards_sent;
+        cluster.network.set_faults(MemoryFaults { loss: 100, ..MemoryFaults::default() });
+        let commands = join_all((0..32).map(|_| client.execute(Op::Weight(vec![7; 400]))));
+        let failover = async {
+            until("a forwarded batch", || follower.metrics().forwards_sent > forwarded).await;
+            cluster.network.isolate(id(0));
+            cluster.network.set_faults(MemoryFaults::default());
+        };
+        let (outcomes, ()) = tokio::join!(commands, failover);
+        assert_eq!(outcomes, vec![Ok(400); 32]);
+    });
 }
 
 /// A transport with a reduced frame size limit.
@@ -175,27 +187,31 @@ impl Transport for Narrow {
 }
 
 /// A batch limit that exceeds the frame limit fails at startup, not at the first large batch.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn start_fails_if_messages_exceed_frame_limit() {
-    let network = MemoryNetwork::new();
-    let begin = |config: Config, frame_bytes_max: usize| {
-        let inner = network.transport(id(0));
-        let builder = Node::builder().storage(storage(0, 1)).config(config);
-        builder.transport(Narrow { inner, frame_bytes_max }).start(Marks::default())
-    };
-    let usual = config();
-    let needed = usual.message_bytes_max();
-    assert!(needed > usual.batch_bytes_max && needed > usual.page_bytes_max);
-    let error = begin(usual.clone(), needed - 1).await.unwrap_err();
-    let StartError::Frames { carried, needed: said } = error else { panic!("{error}") };
-    assert_eq!((carried, said), (needed - 1, needed));
-    assert!(error.to_string().contains("lower batch_bytes_max"), "{error}");
-    let small = Config { batch_bytes_max: 4096, page_bytes_max: 4096, ..usual.clone() };
-    let node = begin(small, 8192).await.unwrap();
-    drop(node);
-    // The largest allowed limits fit the bundled transports.
-    let most = paxos::core::config::PAGE_BYTES_LIMIT;
-    let largest = Config { batch_bytes_max: most, page_bytes_max: most, ..usual };
-    assert!(largest.message_bytes_max() <= network.transport(id(0)).frame_bytes_max());
-    assert!(largest.message_bytes_max() <= paxos::quic::Limits::default().frame_bytes_max as usize);
+#[test]
+fn start_fails_if_messages_exceed_frame_limit() {
+    simulate(async {
+        let network = MemoryNetwork::new();
+        let begin = |config: Config, frame_bytes_max: usize| {
+            let inner = network.transport(id(0));
+            let builder = Node::builder().storage(storage(0, 1)).config(config);
+            builder.transport(Narrow { inner, frame_bytes_max }).start(Marks::default())
+        };
+        let usual = config();
+        let needed = usual.message_bytes_max();
+        assert!(needed > usual.batch_bytes_max && needed > usual.page_bytes_max);
+        let error = begin(usual.clone(), needed - 1).await.unwrap_err();
+        let StartError::Frames { carried, needed: said } = error else { panic!("{error}") };
+        assert_eq!((carried, said), (needed - 1, needed));
+        assert!(error.to_string().contains("lower batch_bytes_max"), "{error}");
+        let small = Config { batch_bytes_max: 4096, page_bytes_max: 4096, ..usual.clone() };
+        let node = begin(small, 8192).await.unwrap();
+        drop(node);
+        // The largest allowed limits fit the bundled transports.
+        let most = paxos::core::config::PAGE_BYTES_LIMIT;
+        let largest = Config { batch_bytes_max: most, page_bytes_max: most, ..usual };
+        assert!(largest.message_bytes_max() <= network.transport(id(0)).frame_bytes_max());
+        assert!(
+            largest.message_bytes_max() <= paxos::quic::Limits::default().frame_bytes_max as usize
+        );
+    });
 }

@@ -1,4 +1,5 @@
-//! Tests of the journal thread with stalled, failing and full disks.
+//! Tests of the journal with stalled, failing and full disks. A stall blocks its thread, so those
+//! tests run in real time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -13,7 +14,9 @@ use paxos::{
     ClientError, Config, Delivery, MemoryNetwork, Node, Rejection, StopReason, Uncertainty,
 };
 
-use crate::support::{Marks, Op, PATIENCE, config, id, mark, marked, soon, storage, until};
+use crate::support::{
+    Marks, Op, PATIENCE, config, id, mark, marked, simulate, soon, storage, until,
+};
 
 /// A storage whose device a test can stall, break or fill.
 struct Device {
@@ -141,125 +144,135 @@ async fn leader_with_stalled_fsync_steps_down_and_can_shut_down() {
     hands[leader].wedge(false);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_fsync_stops_node_without_acknowledging() {
-    let hand = Arc::new(Hand::default());
-    let node = node(&MemoryNetwork::new(), 0, 1, &hand).await;
-    let client = node.client();
-    assert_eq!(mark(&client, 1).await, Ok(1));
-    hand.broken.store(true, Ordering::SeqCst);
-    let outcome = soon("an answer", client.execute(Op::Mark(2))).await;
-    assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::Stopped)));
-    let reason = soon("the node to stop", node.stopped()).await;
-    assert!(matches!(reason, StopReason::Storage(_)), "{reason}");
-    assert!(reason.to_string().starts_with("storage failed: "));
+#[test]
+fn failed_fsync_stops_node_without_acknowledging() {
+    simulate(async {
+        let hand = Arc::new(Hand::default());
+        let node = node(&MemoryNetwork::new(), 0, 1, &hand).await;
+        let client = node.client();
+        assert_eq!(mark(&client, 1).await, Ok(1));
+        hand.broken.store(true, Ordering::SeqCst);
+        let outcome = soon("an answer", client.execute(Op::Mark(2))).await;
+        assert_eq!(outcome, Err(ClientError::Unknown(Uncertainty::Stopped)));
+        let reason = soon("the node to stop", node.stopped()).await;
+        assert!(matches!(reason, StopReason::Storage(_)), "{reason}");
+        assert!(reason.to_string().starts_with("storage failed: "));
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_commands_until_there_is_space() {
-    let hand = Arc::new(Hand::default());
-    let node = node(&MemoryNetwork::new(), 0, 1, &hand).await;
-    let client = node.client();
-    assert_eq!(mark(&client, 1).await, Ok(1));
-    hand.full.store(true, Ordering::SeqCst);
-    let full = Err(ClientError::Rejected(Rejection::StorageFull));
-    // This write discovers the full disk, unless one of the node's own writes does first.
-    let first = soon("an answer", client.execute(Op::Mark(1))).await;
-    assert!(first == Ok(2) || first == full, "{first:?}");
-    until("the status update", || node.status().room == DiskSpace::Full).await;
-    assert_eq!(soon("an answer", client.execute(Op::Mark(1))).await, full);
-    hand.full.store(false, Ordering::SeqCst);
-    until("space", || node.status().room == DiskSpace::Ample).await;
-    // Rejected commands were not applied.
-    assert_eq!(mark(&client, 1).await, Ok(first.unwrap_or(1) + 1));
+#[test]
+fn a_full_disk_refuses_commands_until_there_is_space() {
+    simulate(async {
+        let hand = Arc::new(Hand::default());
+        let node = node(&MemoryNetwork::new(), 0, 1, &hand).await;
+        let client = node.client();
+        assert_eq!(mark(&client, 1).await, Ok(1));
+        hand.full.store(true, Ordering::SeqCst);
+        let full = Err(ClientError::Rejected(Rejection::StorageFull));
+        // This write discovers the full disk, unless one of the node's own writes does first.
+        let first = soon("an answer", client.execute(Op::Mark(1))).await;
+        assert!(first == Ok(2) || first == full, "{first:?}");
+        until("the status update", || node.status().room == DiskSpace::Full).await;
+        assert_eq!(soon("an answer", client.execute(Op::Mark(1))).await, full);
+        hand.full.store(false, Ordering::SeqCst);
+        until("space", || node.status().room == DiskSpace::Ample).await;
+        // Rejected commands were not applied.
+        assert_eq!(mark(&client, 1).await, Ok(first.unwrap_or(1) + 1));
+    });
 }
 
 /// A leader with a full disk would reject every command. It transfers leadership instead, and
 /// commands wait for the next leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_with_full_disk_transfers_to_node_with_space() {
-    let (hands, nodes) = three().await;
-    assert_eq!(mark(&nodes[0].client(), 1).await, Ok(1));
-    let leads = |node: &Node<Marks>| node.watch().borrow().is_leader;
-    let leader = nodes.iter().position(leads).unwrap();
-    let others = [(leader + 1) % 3, (leader + 2) % 3];
-    // A follower whose disk is also full must not take over.
-    hands[others[0]].full.store(true, Ordering::SeqCst);
-    assert_eq!(mark(&nodes[others[1]].client(), 1).await, Ok(2));
-    until("the status update", || nodes[others[0]].status().room == DiskSpace::Full).await;
-    let client = nodes[others[1]].client();
-    hands[leader].full.store(true, Ordering::SeqCst);
-    // This write discovers the full disk. If one of the node's own writes does first, the command
-    // waits for a quorum, or is rejected if leadership is first offered to the other full node.
-    let asking = client.clone();
-    let news = tokio::spawn(async move { mark(&asking, 1).await });
-    until("the one with space to lead", || leads(&nodes[others[1]])).await;
-    until("the status update", || nodes[leader].metrics().core.transfers_done > 0).await;
-    // With two full disks, nothing is chosen until one has space again.
-    hands[others[0]].full.store(false, Ordering::SeqCst);
-    let news = soon("an answer", news).await.unwrap();
-    let refused = news == Err(ClientError::Rejected(Rejection::StorageFull));
-    assert!(news == Ok(3) || refused, "{news:?}");
-    let times = news.unwrap_or(2);
-    assert_eq!(mark(&client, 1).await, Ok(times + 1));
-    assert_eq!(mark(&nodes[others[0]].client(), 1).await, Ok(times + 2));
+#[test]
+fn leader_with_full_disk_transfers_to_node_with_space() {
+    simulate(async {
+        let (hands, nodes) = three().await;
+        assert_eq!(mark(&nodes[0].client(), 1).await, Ok(1));
+        let leads = |node: &Node<Marks>| node.watch().borrow().is_leader;
+        let leader = nodes.iter().position(leads).unwrap();
+        let others = [(leader + 1) % 3, (leader + 2) % 3];
+        // A follower whose disk is also full must not take over.
+        hands[others[0]].full.store(true, Ordering::SeqCst);
+        assert_eq!(mark(&nodes[others[1]].client(), 1).await, Ok(2));
+        until("the status update", || nodes[others[0]].status().room == DiskSpace::Full).await;
+        let client = nodes[others[1]].client();
+        hands[leader].full.store(true, Ordering::SeqCst);
+        // This write discovers the full disk. If one of the node's own writes does first, the command
+        // waits for a quorum, or is rejected if leadership is first offered to the other full node.
+        let asking = client.clone();
+        let news = tokio::spawn(async move { mark(&asking, 1).await });
+        until("the one with space to lead", || leads(&nodes[others[1]])).await;
+        until("the status update", || nodes[leader].metrics().core.transfers_done > 0).await;
+        // With two full disks, nothing is chosen until one has space again.
+        hands[others[0]].full.store(false, Ordering::SeqCst);
+        let news = soon("an answer", news).await.unwrap();
+        let refused = news == Err(ClientError::Rejected(Rejection::StorageFull));
+        assert!(news == Ok(3) || refused, "{news:?}");
+        let times = news.unwrap_or(2);
+        assert_eq!(mark(&client, 1).await, Ok(times + 1));
+        assert_eq!(mark(&nodes[others[0]].client(), 1).await, Ok(times + 2));
+    });
 }
 
 /// If every disk is full, the leader stays and rejects commands with the reason.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_stays_and_rejects_when_all_disks_are_full() {
-    let (hands, nodes) = three().await;
-    let client = nodes[0].client();
-    assert_eq!(mark(&client, 1).await, Ok(1));
-    for hand in &hands {
-        hand.full.store(true, Ordering::SeqCst);
-    }
-    let leader = nodes.iter().position(|node| node.watch().borrow().is_leader).unwrap();
-    // A node discovers that its disk is full when it next writes.
-    let _ = soon("an answer", client.execute(Op::Mark(1))).await;
-    until("the status update", || nodes[leader].status().room == DiskSpace::Full).await;
-    let full = Err(ClientError::Rejected(Rejection::StorageFull));
-    let mut refused = 0;
-    soon("refusals", async {
-        while refused < 20 {
-            refused += u32::from(nodes[leader].client().execute(Op::Mark(1)).await == full);
+#[test]
+fn leader_stays_and_rejects_when_all_disks_are_full() {
+    simulate(async {
+        let (hands, nodes) = three().await;
+        let client = nodes[0].client();
+        assert_eq!(mark(&client, 1).await, Ok(1));
+        for hand in &hands {
+            hand.full.store(true, Ordering::SeqCst);
         }
-    })
-    .await;
-    // A node that has not yet noticed its full disk may take over first.
-    let gave_up = |node: &Node<Marks>| node.metrics().core.transfers_given_up > 0;
-    until("one gives up", || nodes.iter().any(gave_up)).await;
-    for hand in &hands {
-        hand.full.store(false, Ordering::SeqCst);
-    }
-    until("space", || nodes.iter().all(|node| node.status().room == DiskSpace::Ample)).await;
-    let times = marked(&nodes[leader].client(), 1).await;
-    assert_eq!(mark(&nodes[leader].client(), 1).await, Ok(times + 1));
+        let leader = nodes.iter().position(|node| node.watch().borrow().is_leader).unwrap();
+        // A node discovers that its disk is full when it next writes.
+        let _ = soon("an answer", client.execute(Op::Mark(1))).await;
+        until("the status update", || nodes[leader].status().room == DiskSpace::Full).await;
+        let full = Err(ClientError::Rejected(Rejection::StorageFull));
+        let mut refused = 0;
+        soon("refusals", async {
+            while refused < 20 {
+                refused += u32::from(nodes[leader].client().execute(Op::Mark(1)).await == full);
+            }
+        })
+        .await;
+        // A node that has not yet noticed its full disk may take over first.
+        let gave_up = |node: &Node<Marks>| node.metrics().core.transfers_given_up > 0;
+        until("one gives up", || nodes.iter().any(gave_up)).await;
+        for hand in &hands {
+            hand.full.store(false, Ordering::SeqCst);
+        }
+        until("space", || nodes.iter().all(|node| node.status().room == DiskSpace::Ample)).await;
+        let times = marked(&nodes[leader].client(), 1).await;
+        assert_eq!(mark(&nodes[leader].client(), 1).await, Ok(times + 1));
+    });
 }
 
 /// A follower that kept voting on a full disk would use up its reserve and be unable to restart.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_whose_disk_is_full_takes_no_values_until_there_is_space() {
-    let (hands, nodes) = three().await;
-    let client = nodes[0].client();
-    assert_eq!(mark(&client, 1).await, Ok(1));
-    let leader = nodes.iter().position(|node| node.watch().borrow().is_leader).unwrap();
-    let (full, client) = ((leader + 1) % 3, nodes[leader].client());
-    hands[full].full.store(true, Ordering::SeqCst);
-    assert_eq!(mark(&client, 1).await, Ok(2));
-    until("the status update", || nodes[full].status().room == DiskSpace::Full).await;
-    let before = hands[full].values.load(Ordering::SeqCst);
-    for times in 3..=20 {
-        assert_eq!(mark(&client, 1).await, Ok(times));
-    }
-    // Writes already queued for the journal still complete. Only one command was in flight at a
-    // time.
-    let after = hands[full].values.load(Ordering::SeqCst);
-    assert!(after - before <= 2, "{} values of 18", after - before);
-    until("a dropped value", || nodes[full].metrics().dropped_no_room > 0).await;
-    hands[full].full.store(false, Ordering::SeqCst);
-    let applied = nodes[leader].status().replica.applied;
-    until("it has caught up", || nodes[full].status().replica.applied >= applied).await;
+#[test]
+fn a_follower_whose_disk_is_full_takes_no_values_until_there_is_space() {
+    simulate(async {
+        let (hands, nodes) = three().await;
+        let client = nodes[0].client();
+        assert_eq!(mark(&client, 1).await, Ok(1));
+        let leader = nodes.iter().position(|node| node.watch().borrow().is_leader).unwrap();
+        let (full, client) = ((leader + 1) % 3, nodes[leader].client());
+        hands[full].full.store(true, Ordering::SeqCst);
+        assert_eq!(mark(&client, 1).await, Ok(2));
+        until("the status update", || nodes[full].status().room == DiskSpace::Full).await;
+        let before = hands[full].values.load(Ordering::SeqCst);
+        for times in 3..=20 {
+            assert_eq!(mark(&client, 1).await, Ok(times));
+        }
+        // Writes already queued for the journal still complete. Only one command was in flight at a
+        // time.
+        let after = hands[full].values.load(Ordering::SeqCst);
+        assert!(after - before <= 2, "{} values of 18", after - before);
+        until("a dropped value", || nodes[full].metrics().dropped_no_room > 0).await;
+        hands[full].full.store(false, Ordering::SeqCst);
+        let applied = nodes[leader].status().replica.applied;
+        until("it has caught up", || nodes[full].status().replica.applied >= applied).await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

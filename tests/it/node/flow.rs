@@ -1,6 +1,5 @@
 //! Tests of fairness between a node's clients. Latency is measured in slots and commands, so that
-//! machine speed does not matter. A flood shares one thread with the nodes, so that the operating
-//! system's scheduler does not decide where its commands wait.
+//! machine speed does not matter.
 
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use paxos::{Client, ClientError, Config, Node, NodeOptions, Rejection, Slot};
 use tokio::task::{JoinHandle, unconstrained};
 use tokio::try_join;
 
-use crate::support::{Cluster, Marks, Op, PATIENCE, config, mark, soon, until};
+use crate::support::{Cluster, Marks, Op, PATIENCE, config, mark, simulate, soon, until};
 
 /// Number of commands that the flooding client has outstanding.
 const FLOOD: usize = 10_000;
@@ -64,17 +63,19 @@ fn median_distance(slots: &[Slot]) -> u64 {
 }
 
 /// A client with 10,000 outstanding commands at most triples another client's median latency.
-#[tokio::test]
-async fn one_client_with_ten_thousand_outstanding_does_not_hold_up_another() {
-    let cluster = start(BATCH).await;
-    let leader = cluster.node(cluster.leader().await);
-    let alone = median_distance(&send_in_turn(leader, TIMES).await.unwrap());
-    assert!((1..=ALONE_MAX).contains(&alone), "{alone} slots without anybody else");
+#[test]
+fn one_client_with_ten_thousand_outstanding_does_not_hold_up_another() {
+    simulate(async {
+        let cluster = start(BATCH).await;
+        let leader = cluster.node(cluster.leader().await);
+        let alone = median_distance(&send_in_turn(leader, TIMES).await.unwrap());
+        assert!((1..=ALONE_MAX).contains(&alone), "{alone} slots without anybody else");
 
-    let (flood, slots) = try_join!(send_flood(leader), send_in_turn(leader, TIMES)).unwrap();
-    let beside = median_distance(&slots);
-    assert!(slots.last() < flood.iter().max(), "the other client waited for the whole flood");
-    assert!(beside <= 3 * ALONE_MAX, "{beside} slots beside the flood, {alone} without");
+        let (flood, slots) = try_join!(send_flood(leader), send_in_turn(leader, TIMES)).unwrap();
+        let beside = median_distance(&slots);
+        assert!(slots.last() < flood.iter().max(), "the other client waited for the whole flood");
+        assert!(beside <= 3 * ALONE_MAX, "{beside} slots beside the flood, {alone} without");
+    });
 }
 
 /// Returns how much of a flood is applied before another client's next command. The arguments are
@@ -90,65 +91,71 @@ async fn flood_ahead(cluster: Cluster, quiet: usize, greedy: usize) -> usize {
 }
 
 /// Under contention each client has at most one round's worth in flight, whichever node it uses.
-#[tokio::test]
-async fn client_in_flight_is_limited_under_contention() {
-    let offsets = [(0, 0), (0, 1), (1, 0), (1, 1), (1, 2)];
-    // The limit adapts to earlier load, so each case has a new cluster.
-    let new_cluster = || start(config().window_bytes_max);
-    let clusters = join_all(offsets.map(|_| new_cluster())).await;
+#[test]
+fn client_in_flight_is_limited_under_contention() {
+    simulate(async {
+        let offsets = [(0, 0), (0, 1), (1, 0), (1, 1), (1, 2)];
+        // The limit adapts to earlier load, so each case has a new cluster.
+        let clusters = join_all(offsets.map(|_| start(config().window_bytes_max))).await;
 
-    for (cluster, (quiet, greedy)) in clusters.into_iter().zip(offsets) {
-        let mut passed = flood_ahead(cluster, quiet, greedy).await;
-        // Contention ends after a second, for which a busy machine may hold up this thread.
-        for _ in 0..2 {
-            if passed > FLOOD / 2 {
-                passed = flood_ahead(new_cluster().await, quiet, greedy).await;
-            }
+        for (cluster, (quiet, greedy)) in clusters.into_iter().zip(offsets) {
+            let passed = flood_ahead(cluster, quiet, greedy).await;
+            assert!(
+                passed <= FLOOD / 2,
+                "{passed} commands at offset {greedy} pass offset {quiet}"
+            );
         }
-        assert!(passed <= FLOOD / 2, "{passed} commands at offset {greedy} pass offset {quiet}");
-    }
+    });
 }
 
 /// One client cannot use up a node's request limit.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_client_cannot_use_whole_request_limit() {
-    let options = NodeOptions { requests_max: 90, ..NodeOptions::default() };
-    let mut cluster = Cluster::with(3, options).await;
-    drop(cluster.nodes[0].take());
-    drop(cluster.nodes[1].take());
-    let alone = cluster.node(2);
-    until("loneliness", || alone.watch().borrow().leader.is_none()).await;
-    let greedy = alone.client().with_timeout(PATIENCE);
-    let ask = |client: &Client<Marks>| {
-        let client = client.clone();
-        tokio::spawn(async move { client.execute(Op::Mark(1)).await })
-    };
-    let asked: Vec<_> = (0..100).map(|_| ask(&greedy)).collect();
-    until("refusals", || alone.metrics().requests_busy == 20).await;
-    until("the requests to queue", || alone.metrics().requests_waiting == 80).await;
-    let other = alone.client().with_timeout(Duration::from_millis(100));
-    let answer = soon("an answer", other.execute(Op::Mark(2))).await;
-    assert_eq!(answer, Err(ClientError::Rejected(Rejection::NoLeader)), "the command was admitted");
-    assert_eq!(alone.metrics().requests_busy, 20);
-    for asked in asked {
-        asked.abort();
-    }
+#[test]
+fn one_client_cannot_use_whole_request_limit() {
+    simulate(async {
+        let options = NodeOptions { requests_max: 90, ..NodeOptions::default() };
+        let mut cluster = Cluster::with(3, options).await;
+        drop(cluster.nodes[0].take());
+        drop(cluster.nodes[1].take());
+        let alone = cluster.node(2);
+        until("loneliness", || alone.watch().borrow().leader.is_none()).await;
+        let greedy = alone.client().with_timeout(PATIENCE);
+        let ask = |client: &Client<Marks>| {
+            let client = client.clone();
+            tokio::spawn(async move { client.execute(Op::Mark(1)).await })
+        };
+        let asked: Vec<_> = (0..100).map(|_| ask(&greedy)).collect();
+        until("refusals", || alone.metrics().requests_busy == 20).await;
+        until("the requests to queue", || alone.metrics().requests_waiting == 80).await;
+        let other = alone.client().with_timeout(Duration::from_millis(100));
+        let answer = soon("an answer", other.execute(Op::Mark(2))).await;
+        assert_eq!(
+            answer,
+            Err(ClientError::Rejected(Rejection::NoLeader)),
+            "the command was admitted"
+        );
+        assert_eq!(alone.metrics().requests_busy, 20);
+        for asked in asked {
+            asked.abort();
+        }
+    });
 }
 
 /// If requests were numbered on arrival, overtaking would leave more than 4,096 gaps in the
 /// session's numbers, and other clients would be rejected as busy.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_clients_backlog_causes_no_rejections_for_others() {
-    let config = Config { batch_bytes_max: BATCH, ..config() };
-    let cluster = Cluster::tuned(1, config, NodeOptions::default()).await;
-    cluster.leader().await;
-    let client = || cluster.node(0).client().with_timeout(PATIENCE);
-    let (greedy, others) = (client(), [client(), client(), client()]);
-    let asked = (0..FLOOD).flat_map(|name| {
-        let other = &others[name % others.len()];
-        [greedy.execute(Op::Mark(7)), other.execute(Op::Mark(8))]
+#[test]
+fn one_clients_backlog_causes_no_rejections_for_others() {
+    simulate(async {
+        let config = Config { batch_bytes_max: BATCH, ..config() };
+        let cluster = Cluster::tuned(1, config, NodeOptions::default()).await;
+        cluster.leader().await;
+        let client = || cluster.node(0).client().with_timeout(PATIENCE);
+        let (greedy, others) = (client(), [client(), client(), client()]);
+        let asked = (0..FLOOD).flat_map(|name| {
+            let other = &others[name % others.len()];
+            [greedy.execute(Op::Mark(7)), other.execute(Op::Mark(8))]
+        });
+        for outcome in soon("all replies", join_all(asked)).await {
+            assert!(outcome.is_ok(), "{outcome:?}");
+        }
     });
-    for outcome in soon("all replies", join_all(asked)).await {
-        assert!(outcome.is_ok(), "{outcome:?}");
-    }
 }

@@ -7,7 +7,7 @@ use paxos::core::port::{Channel, Frame, Lane, Sent, Transport as _, TransportEve
 use paxos::core::value::{Batch, Command};
 use paxos::{Bytes, CommandCodec as _, Incarnation, LogClock, MemoryTransport, Postcard};
 
-use crate::support::{Cluster, Op, id, marked, soon};
+use crate::support::{Cluster, Op, id, marked, simulate, soon};
 
 /// The test acting as replica 3, and the leader that it talks to.
 struct FakeMember {
@@ -76,36 +76,40 @@ impl FakeMember {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejects_duplicate_stale_and_impersonating_forwards() {
-    let mut member = FakeMember::new().await;
-    let honest = member.honest(1, 10);
-    member.send(honest);
-    // Send a duplicate, one for the leader's previous incarnation, and one with the leader's client
-    // id.
-    member.send(honest);
-    let earlier = Incarnation::new(member.target.boot() - 1, 0);
-    member.send(Forward { target: earlier, ..member.honest(2, 11) });
-    let client = ClientId::new((member.leader as u64 + 1) << 48);
-    member.send(Forward { client, ..member.honest(3, 12) });
-    // Frames are handled in order, so once this one is applied the others have been handled.
-    member.send(member.honest(4, 13));
-    let node = member.cluster.node(member.leader);
-    let client = node.client();
-    soon("the last to be applied", async { while marked(&client, 13).await == 0 {} }).await;
-    for (name, times) in [(10, 1), (11, 0), (12, 0), (13, 1)] {
-        assert_eq!(marked(&client, name).await, times, "{name}");
-    }
-    assert_eq!(node.metrics().forwards_ignored, 3);
+#[test]
+fn rejects_duplicate_stale_and_impersonating_forwards() {
+    simulate(async {
+        let mut member = FakeMember::new().await;
+        let honest = member.honest(1, 10);
+        member.send(honest);
+        // Send a duplicate, one for the leader's previous incarnation, and one with the leader's client
+        // id.
+        member.send(honest);
+        let earlier = Incarnation::new(member.target.boot() - 1, 0);
+        member.send(Forward { target: earlier, ..member.honest(2, 11) });
+        let client = ClientId::new((member.leader as u64 + 1) << 48);
+        member.send(Forward { client, ..member.honest(3, 12) });
+        // Frames are handled in order, so once this one is applied the others have been handled.
+        member.send(member.honest(4, 13));
+        let node = member.cluster.node(member.leader);
+        let client = node.client();
+        soon("the last to be applied", async { while marked(&client, 13).await == 0 {} }).await;
+        for (name, times) in [(10, 1), (11, 0), (12, 0), (13, 1)] {
+            assert_eq!(marked(&client, name).await, times, "{name}");
+        }
+        assert_eq!(node.metrics().forwards_ignored, 3);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejects_duplicate_forward_older_than_replay_window() {
-    let mut member = FakeMember::new().await;
-    for (sequence, name) in [(1, 10), (1_000_000, 11), (1, 10), (1_000_001, 12)] {
-        member.send(member.honest(sequence, name));
-    }
-    let client = member.cluster.node(member.leader).client();
-    soon("the last to be applied", async { while marked(&client, 12).await == 0 {} }).await;
-    assert_eq!((marked(&client, 10).await, marked(&client, 11).await), (1, 1));
+#[test]
+fn rejects_duplicate_forward_older_than_replay_window() {
+    simulate(async {
+        let mut member = FakeMember::new().await;
+        for (sequence, name) in [(1, 10), (1_000_000, 11), (1, 10), (1_000_001, 12)] {
+            member.send(member.honest(sequence, name));
+        }
+        let client = member.cluster.node(member.leader).client();
+        soon("the last to be applied", async { while marked(&client, 12).await == 0 {} }).await;
+        assert_eq!((marked(&client, 10).await, marked(&client, 11).await), (1, 1));
+    });
 }

@@ -18,7 +18,7 @@ use paxos_storage::sim::SimFs;
 use paxos_storage::{SEGMENT_BYTES_MIN, Wal, WalOptions};
 use testkit::eventually;
 
-use crate::support::{config, id, soon, storage, until};
+use crate::support::{Scratch, config, id, simulate, soon, storage, until};
 
 /// The calls that a test can hold back.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -238,145 +238,163 @@ async fn trim(node: &Node<Counter>) {
 
 /// **N9** A replica stores a shallow snapshot of a slot only after its state machine has made a state
 /// that includes that slot durable. If the sync fails, the replica stops.
-#[tokio::test]
-async fn n9_log_is_trimmed_only_after_the_sync_and_applying_continues() {
-    let disks = Disks::new(1);
-    let node = disks.start(0).await;
-    write(&node, 3).await;
-
-    disks.states[0].files().held = Some(Call::Sync);
-    let (made, written) = tokio::join!(node.snapshot(), async {
-        until("the sync", || disks.states[0].files().is_waiting).await;
-        let written = write(&node, 20).await;
-        assert_eq!(node.trim(None).await, Ok(Slot::ZERO));
-        disks.states[0].files().held = None;
-        written
-    });
-    let made = made.unwrap();
-    assert!(made.is_shallow);
-    until("the trim", || node.status().replica.trimmed == made.slot).await;
-    assert_eq!((node.metrics().full_images_made, node.metrics().shallow_snapshots_made), (0, 1));
-
-    node.shutdown().await;
-    assert_eq!(count(&disks.start(0).await).await, written);
-}
-
-#[tokio::test]
-async fn failed_or_incomplete_sync_stops_the_node_and_loses_nothing() {
-    for (syncing, message) in [(Syncing::Fails, "no device"), (Syncing::ForgetsSlot, "record")] {
+#[test]
+fn n9_log_is_trimmed_only_after_the_sync_and_applying_continues() {
+    simulate(async {
         let disks = Disks::new(1);
         let node = disks.start(0).await;
-        let written = write(&node, 2).await;
+        write(&node, 3).await;
 
-        disks.states[0].files().syncing = syncing;
-        node.snapshot().await.unwrap_err();
-        let reason = soon("the stop", node.stopped()).await.to_string();
-        assert!(reason.contains(message), "{reason}");
+        disks.states[0].files().held = Some(Call::Sync);
+        let (made, written) = tokio::join!(node.snapshot(), async {
+            until("the sync", || disks.states[0].files().is_waiting).await;
+            let written = write(&node, 20).await;
+            assert_eq!(node.trim(None).await, Ok(Slot::ZERO));
+            disks.states[0].files().held = None;
+            written
+        });
+        let made = made.unwrap();
+        assert!(made.is_shallow);
+        until("the trim", || node.status().replica.trimmed == made.slot).await;
+        assert_eq!(
+            (node.metrics().full_images_made, node.metrics().shallow_snapshots_made),
+            (0, 1)
+        );
 
-        disks.states[0].files().syncing = Syncing::Works;
+        node.shutdown().await;
         assert_eq!(count(&disks.start(0).await).await, written);
-    }
+    });
 }
 
-#[tokio::test]
-async fn shallow_snapshot_keeps_the_sessions() {
-    let disks = Disks::new(1);
-    let node = disks.start(0).await;
-    count(&node).await;
-    let session = SessionId::new(77);
-    node.client().open_session(session, Duration::from_secs(3600)).await.unwrap();
-    let request = SessionRequest {
-        session,
-        request: RequestNumber::new(1),
-        acknowledged_below: RequestNumber::new(1),
-    };
-    node.client().execute_in_session(request, String::new()).await.unwrap();
-    trim(&node).await;
-    node.shutdown().await;
+#[test]
+fn failed_or_incomplete_sync_stops_the_node_and_loses_nothing() {
+    simulate(async {
+        for (syncing, message) in [(Syncing::Fails, "no device"), (Syncing::ForgetsSlot, "record")]
+        {
+            let disks = Disks::new(1);
+            let node = disks.start(0).await;
+            let written = write(&node, 2).await;
 
-    let node = disks.start(0).await;
-    let before = count(&node).await;
-    let repeated = node.client().execute_in_session(request, String::new()).await;
-    assert!(matches!(repeated, Err(ClientError::ReplyNotKept { .. })), "{repeated:?}");
-    assert_eq!(count(&node).await, before);
+            disks.states[0].files().syncing = syncing;
+            node.snapshot().await.unwrap_err();
+            let reason = soon("the stop", node.stopped()).await.to_string();
+            assert!(reason.contains(message), "{reason}");
+
+            disks.states[0].files().syncing = Syncing::Works;
+            assert_eq!(count(&disks.start(0).await).await, written);
+        }
+    });
+}
+
+#[test]
+fn shallow_snapshot_keeps_the_sessions() {
+    simulate(async {
+        let disks = Disks::new(1);
+        let node = disks.start(0).await;
+        count(&node).await;
+        let session = SessionId::new(77);
+        node.client().open_session(session, Duration::from_secs(3600)).await.unwrap();
+        let request = SessionRequest {
+            session,
+            request: RequestNumber::new(1),
+            acknowledged_below: RequestNumber::new(1),
+        };
+        node.client().execute_in_session(request, String::new()).await.unwrap();
+        trim(&node).await;
+        node.shutdown().await;
+
+        let node = disks.start(0).await;
+        let before = count(&node).await;
+        let repeated = node.client().execute_in_session(request, String::new()).await;
+        assert!(matches!(repeated, Err(ClientError::ReplyNotKept { .. })), "{repeated:?}");
+        assert_eq!(count(&node).await, before);
+    });
 }
 
 /// **N10** At startup, a replica uses a shallow snapshot only if its state machine includes that slot.
 /// Otherwise it ignores the snapshot as in N8, or replays its log if nothing was trimmed.
-#[tokio::test]
-async fn n10_missing_or_old_state_is_refused_once_the_log_is_trimmed() {
-    let disks = Disks::new(1);
-    let builder = Node::builder().config(config()).storage(disks.wal(0).await);
-    let untrimmed = builder.transport(disks.network.transport(id(0)));
-    let node = untrimmed.start(disks.states[0].open()).await.unwrap();
-    let written = write(&node, 2).await;
-    snapshot(&node).await;
-    node.shutdown().await;
+#[test]
+fn n10_missing_or_old_state_is_refused_once_the_log_is_trimmed() {
+    simulate(async {
+        let disks = Disks::new(1);
+        let builder = Node::builder().config(config()).storage(disks.wal(0).await);
+        let untrimmed = builder.transport(disks.network.transport(id(0)));
+        let node = untrimmed.start(disks.states[0].open()).await.unwrap();
+        let written = write(&node, 2).await;
+        snapshot(&node).await;
+        node.shutdown().await;
 
-    let old = std::mem::take(&mut disks.states[0].files().synced);
-    let node = disks.start(0).await;
-    assert_eq!(count(&node).await, written, "the log rebuilds the state");
-    write(&node, 1).await;
-    trim(&node).await;
-    node.shutdown().await;
+        let old = std::mem::take(&mut disks.states[0].files().synced);
+        let node = disks.start(0).await;
+        assert_eq!(count(&node).await, written, "the log rebuilds the state");
+        write(&node, 1).await;
+        trim(&node).await;
+        node.shutdown().await;
 
-    for state in [old, (Slot::ZERO, 0)] {
-        disks.states[0].files().synced = state;
-        let error = disks.try_start(0).await.unwrap_err();
-        assert!(matches!(error, StartError::StateBehind { applied, .. } if applied == state.0));
-    }
+        for state in [old, (Slot::ZERO, 0)] {
+            disks.states[0].files().synced = state;
+            let error = disks.try_start(0).await.unwrap_err();
+            assert!(matches!(error, StartError::StateBehind { applied, .. } if applied == state.0));
+        }
+    });
 }
 
 /// **N12** A leader whose state was ahead of its committed prefix at startup commits its own proposals in
 /// those slots without a quorum of votes, but only when a peer asks for an image.
-#[tokio::test]
-async fn n12_restarted_replica_and_one_that_needs_its_image_form_a_quorum() {
-    let disks = Disks::new(3);
-    let ahead = disks.start(0).await;
-    let lost = disks.start(1).await;
-    for _ in 0..2 * disks.membership().window() + 8 {
-        eventually("a write", async || ahead.client().execute(String::new()).await.ok()).await;
-    }
-    trim(&ahead).await;
-    disks.states[0].files().syncs_each_batch = true;
-    let written = write(&ahead, 1).await;
+#[test]
+fn n12_restarted_replica_and_one_that_needs_its_image_form_a_quorum() {
+    simulate(async {
+        let disks = Disks::new(3);
+        let ahead = disks.start(0).await;
+        let lost = disks.start(1).await;
+        for _ in 0..2 * disks.membership().window() + 8 {
+            eventually("a write", async || ahead.client().execute(String::new()).await.ok()).await;
+        }
+        trim(&ahead).await;
+        disks.states[0].files().syncs_each_batch = true;
+        let written = write(&ahead, 1).await;
 
-    // A crash does not record the last commit, but the machine has synced it by itself.
-    drop(ahead);
-    drop(lost);
+        // A crash does not record the last commit, but the machine has synced it by itself.
+        drop(ahead);
+        drop(lost);
 
-    let _ahead = disks.start(0).await;
-    let behind = disks.start(2).await;
-    assert!(count(&behind).await >= written);
-    assert!(write(&behind, 1).await > written);
+        let _ahead = disks.start(0).await;
+        let behind = disks.start(2).await;
+        assert!(count(&behind).await >= written);
+        assert!(write(&behind, 1).await > written);
+    });
 }
 
-#[tokio::test]
-async fn program_may_start_and_stop_syncing_on_existing_data() {
-    let disks = Disks::new(1);
-    disks.states[0].files().syncing = Syncing::Unsupported;
-    let node = disks.start(0).await;
-    write(&node, 2).await;
-    trim(&node).await;
-    let written = count(&node).await;
-    node.shutdown().await;
-
-    for (syncing, version) in [(Syncing::Works, SHALLOW), (Syncing::Unsupported, FULL)] {
-        disks.states[0].files().syncing = syncing;
+#[test]
+fn program_may_start_and_stop_syncing_on_existing_data() {
+    simulate(async {
+        let disks = Disks::new(1);
+        disks.states[0].files().syncing = Syncing::Unsupported;
         let node = disks.start(0).await;
-        assert_eq!(count(&node).await, written);
-        disks.await_manifest(0, version).await;
+        write(&node, 2).await;
+        trim(&node).await;
+        let written = count(&node).await;
         node.shutdown().await;
-    }
+
+        for (syncing, version) in [(Syncing::Works, SHALLOW), (Syncing::Unsupported, FULL)] {
+            disks.states[0].files().syncing = syncing;
+            let node = disks.start(0).await;
+            assert_eq!(count(&node).await, written);
+            disks.await_manifest(0, version).await;
+            node.shutdown().await;
+        }
+    });
 }
 
-#[tokio::test]
-async fn store_without_support_keeps_full_images() {
-    let builder = Node::builder().config(config()).storage(storage(0, 1));
-    let builder = builder.transport(MemoryNetwork::new().transport(id(0)));
-    let node = builder.start(Disk::default().open()).await.unwrap();
-    write(&node, 1).await;
-    assert!(!node.snapshot().await.unwrap().is_shallow);
+#[test]
+fn store_without_support_keeps_full_images() {
+    simulate(async {
+        let builder = Node::builder().config(config()).storage(storage(0, 1));
+        let builder = builder.transport(MemoryNetwork::new().transport(id(0)));
+        let node = builder.start(Disk::default().open()).await.unwrap();
+        write(&node, 1).await;
+        assert!(!node.snapshot().await.unwrap().is_shallow);
+    });
 }
 
 /// Starts two of three replicas, and trims their logs.
@@ -398,169 +416,184 @@ fn images_made(nodes: &[Node<Counter>]) -> u64 {
 }
 
 /// **N11** A shallow snapshot is never offered to a peer, restored or exported.
-#[tokio::test]
-async fn n11_one_image_serves_a_slow_peer_under_load_and_is_then_deleted() {
-    let disks = Disks::new(3);
-    let nodes = without_third(&disks).await;
-    for (state, call) in disks.states.iter().zip([Call::Image, Call::Image, Call::Restore]) {
-        state.files().held = Some(call);
-    }
+#[test]
+fn n11_one_image_serves_a_slow_peer_under_load_and_is_then_deleted() {
+    simulate(async {
+        let disks = Disks::new(3);
+        let nodes = without_third(&disks).await;
+        for (state, call) in disks.states.iter().zip([Call::Image, Call::Image, Call::Restore]) {
+            state.files().held = Some(call);
+        }
 
-    let third = disks.start(2).await;
-    for states in [&disks.states[..2], &disks.states[2..]] {
-        until("a slow call", || states.iter().any(|state| state.files().is_waiting)).await;
+        let third = disks.start(2).await;
+        for states in [&disks.states[..2], &disks.states[2..]] {
+            until("a slow call", || states.iter().any(|state| state.files().is_waiting)).await;
+            for node in &nodes {
+                write(node, 10).await;
+                snapshot(node).await;
+            }
+            assert!(disks.files(2, "receiving").is_empty(), "only a full image is offered");
+            for state in states {
+                state.files().held = None;
+            }
+        }
+
+        assert_eq!(count(&third).await, count(&nodes[0]).await);
+        assert_eq!(third.metrics().snapshots_restored, 1);
+        assert!(images_made(&nodes) > 0);
+        for index in 0..3 {
+            disks.await_manifest(index, SHALLOW).await;
+        }
+    });
+}
+
+#[test]
+fn receiver_that_stops_before_its_sync_restores_the_image_again() {
+    simulate(async {
+        for call in [Call::Restore, Call::Sync] {
+            let disks = Disks::new(3);
+            let nodes = without_third(&disks).await;
+            disks.network.isolate(id(2));
+            let third = disks.start(2).await;
+            disks.states[2].files().held = Some(call);
+            disks.network.heal();
+            until("the call", || disks.states[2].files().is_waiting).await;
+            third.shutdown().await;
+
+            *disks.states[2].files() = Files::default();
+            let third = disks.start(2).await;
+            assert_eq!(count(&third).await, count(&nodes[0]).await);
+            assert_eq!(third.metrics().snapshots_received, 0, "{call:?}");
+            disks.await_manifest(2, SHALLOW).await;
+        }
+    });
+}
+
+#[test]
+fn absent_follower_catches_up_from_a_log_that_is_smaller_than_the_state() {
+    simulate(async {
+        let disks = Disks::new(3);
+        disks.states.iter().for_each(|state| state.files().state_bytes = 1 << 30);
+        let nodes = [disks.start(0).await, disks.start(1).await];
+        let third = disks.start(2).await;
+        write(&third, 2).await;
+        third.shutdown().await;
+
         for node in &nodes {
             write(node, 10).await;
             snapshot(node).await;
         }
-        assert!(disks.files(2, "receiving").is_empty(), "only a full image is offered");
-        for state in states {
-            state.files().held = None;
-        }
-    }
-
-    assert_eq!(count(&third).await, count(&nodes[0]).await);
-    assert_eq!(third.metrics().snapshots_restored, 1);
-    assert!(images_made(&nodes) > 0);
-    for index in 0..3 {
-        disks.await_manifest(index, SHALLOW).await;
-    }
+        assert_eq!(count(&disks.start(2).await).await, count(&nodes[0]).await);
+        assert_eq!(images_made(&nodes), 0);
+    });
 }
 
-#[tokio::test]
-async fn receiver_that_stops_before_its_sync_restores_the_image_again() {
-    for call in [Call::Restore, Call::Sync] {
-        let disks = Disks::new(3);
-        let nodes = without_third(&disks).await;
-        disks.network.isolate(id(2));
-        let third = disks.start(2).await;
-        disks.states[2].files().held = Some(call);
-        disks.network.heal();
-        until("the call", || disks.states[2].files().is_waiting).await;
-        third.shutdown().await;
+#[test]
+fn backup_of_an_idle_node_gets_a_full_image_if_it_fits() {
+    simulate(async {
+        let disks = Disks::new(1);
+        disks.logs[0].set_total_bytes(1 << 30);
+        let node = disks.start(0).await;
+        write(&node, 2).await;
+        let directory = Scratch::new();
+        let file = directory.path().join("backup");
 
-        *disks.states[2].files() = Files::default();
-        let third = disks.start(2).await;
-        assert_eq!(count(&third).await, count(&nodes[0]).await);
-        assert_eq!(third.metrics().snapshots_received, 0, "{call:?}");
-        disks.await_manifest(2, SHALLOW).await;
-    }
+        disks.states[0].files().state_bytes = 2 << 30;
+        let error = soon("a refusal", node.export(&file)).await.unwrap_err().to_string();
+        assert!(error.contains("free bytes"), "{error}");
+        until("the problem", || has_failed_image(&node)).await;
+
+        disks.states[0].files().state_bytes = 8;
+        let shallow = node.snapshot().await.unwrap();
+        let full = soon("a backup", node.export(&file)).await.unwrap().snapshot.unwrap();
+        assert_eq!((full.slot, full.bytes), (shallow.slot, shallow.bytes + 8));
+        disks.await_manifest(0, SHALLOW).await;
+        assert!(!has_failed_image(&node));
+    });
 }
 
-#[tokio::test]
-async fn absent_follower_catches_up_from_a_log_that_is_smaller_than_the_state() {
-    let disks = Disks::new(3);
-    disks.states.iter().for_each(|state| state.files().state_bytes = 1 << 30);
-    let nodes = [disks.start(0).await, disks.start(1).await];
-    let third = disks.start(2).await;
-    write(&third, 2).await;
-    third.shutdown().await;
-
-    for node in &nodes {
-        write(node, 10).await;
-        snapshot(node).await;
-    }
-    assert_eq!(count(&disks.start(2).await).await, count(&nodes[0]).await);
-    assert_eq!(images_made(&nodes), 0);
-}
-
-#[tokio::test]
-async fn backup_of_an_idle_node_gets_a_full_image_if_it_fits() {
-    let disks = Disks::new(1);
-    disks.logs[0].set_total_bytes(1 << 30);
-    let node = disks.start(0).await;
-    write(&node, 2).await;
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("backup");
-
-    disks.states[0].files().state_bytes = 2 << 30;
-    let error = soon("a refusal", node.export(&file)).await.unwrap_err().to_string();
-    assert!(error.contains("free bytes"), "{error}");
-    until("the problem", || has_failed_image(&node)).await;
-
-    disks.states[0].files().state_bytes = 8;
-    let shallow = node.snapshot().await.unwrap();
-    let full = soon("a backup", node.export(&file)).await.unwrap().snapshot.unwrap();
-    assert_eq!((full.slot, full.bytes), (shallow.slot, shallow.bytes + 8));
-    disks.await_manifest(0, SHALLOW).await;
-    assert!(!has_failed_image(&node));
-}
-
-#[tokio::test]
-async fn host_keeps_its_log_within_the_budget_while_images_take_every_permit() {
-    let disks = Disks::new(1);
-    let host = disks.host(0).await;
-    let directory = tempfile::tempdir().unwrap();
-    let mut groups = Vec::new();
-    for group in (0..32).map(GroupId::new) {
-        let disk = Disk::default();
-        disk.files().held = Some(Call::Image);
-        host.create(group, disks.membership()).await.unwrap();
-        groups.push((host.group(group).start(disk.open()).await.unwrap(), disk));
-    }
-    for (index, (node, disk)) in groups.iter().enumerate() {
-        write(node, 1).await;
-        tokio::select! {
-            result = node.export(directory.path().join(index.to_string())) => panic!("{result:?}"),
-            () = until("the image", || disk.files().is_waiting) => {}
-        }
-    }
-
-    for (node, _) in &groups {
-        write(node, 2).await;
-    }
-    until("the budget", || disks.files(0, "wal").len() <= 6).await;
-    assert!(groups.iter().all(|(node, _)| node.metrics().full_images_made == 0));
-    host.shutdown().await;
-}
-
-#[tokio::test]
-async fn host_asks_for_large_images_in_turn() {
-    let disks = Disks::new(3);
-    let start = async |index| {
-        let host = disks.host(index).await;
+#[test]
+fn host_keeps_its_log_within_the_budget_while_images_take_every_permit() {
+    simulate(async {
+        let disks = Disks::new(1);
+        let host = disks.host(0).await;
+        let directory = Scratch::new();
         let mut groups = Vec::new();
-        for group in [0, 1].map(GroupId::new) {
+        for group in (0..32).map(GroupId::new) {
             let disk = Disk::default();
-            disk.files().state_bytes = 1 << 30;
             disk.files().held = Some(Call::Image);
             host.create(group, disks.membership()).await.unwrap();
             groups.push((host.group(group).start(disk.open()).await.unwrap(), disk));
         }
-        (host, groups)
-    };
+        for (index, (node, disk)) in groups.iter().enumerate() {
+            write(node, 1).await;
+            tokio::select! {
+                result = node.export(directory.path().join(index.to_string())) => panic!("{result:?}"),
+                () = until("the image", || disk.files().is_waiting) => {}
+            }
+        }
 
-    let senders = [start(0).await, start(1).await];
-    let replicas = || senders.iter().flat_map(|(_, groups)| groups);
-    for (node, _) in replicas() {
-        write(node, 1).await;
-        trim(node).await;
-    }
-
-    let (_host, receivers) = start(2).await;
-    until("an image", || replicas().any(|(_, disk)| disk.files().is_waiting)).await;
-    // A stall may begin a second image, which is then abandoned.
-    let is_making =
-        |group: usize| senders.iter().any(|(_, groups)| groups[group].0.status().snapshots.making);
-    tokio::time::sleep(10 * config().fetch_timeout).await;
-    until("a single image", || is_making(0) != is_making(1)).await;
-
-    replicas().for_each(|(_, disk)| disk.files().held = None);
-    for ((receiver, _), (sender, _)) in receivers.iter().zip(replicas()) {
-        assert_eq!(count(receiver).await, count(sender).await);
-    }
+        for (node, _) in &groups {
+            write(node, 2).await;
+        }
+        until("the budget", || disks.files(0, "wal").len() <= 6).await;
+        assert!(groups.iter().all(|(node, _)| node.metrics().full_images_made == 0));
+        host.shutdown().await;
+    });
 }
 
-#[tokio::test]
-async fn receiver_without_space_reports_it_and_catches_up_once_it_has_some() {
-    let disks = Disks::new(3);
-    let nodes = without_third(&disks).await;
-    disks.logs[2].set_total_bytes(3 << 20);
-    let third = disks.start(2).await;
-    until("the problem", || has_failed_image(&third)).await;
-    assert_eq!(third.metrics().snapshot_bytes_received, 0);
+#[test]
+fn host_asks_for_large_images_in_turn() {
+    simulate(async {
+        let disks = Disks::new(3);
+        let start = async |index| {
+            let host = disks.host(index).await;
+            let mut groups = Vec::new();
+            for group in [0, 1].map(GroupId::new) {
+                let disk = Disk::default();
+                disk.files().state_bytes = 1 << 30;
+                disk.files().held = Some(Call::Image);
+                host.create(group, disks.membership()).await.unwrap();
+                groups.push((host.group(group).start(disk.open()).await.unwrap(), disk));
+            }
+            (host, groups)
+        };
 
-    disks.logs[2].set_total_bytes(1 << 30);
-    assert_eq!(count(&third).await, count(&nodes[0]).await);
-    assert!(!has_failed_image(&third));
+        let senders = [start(0).await, start(1).await];
+        let replicas = || senders.iter().flat_map(|(_, groups)| groups);
+        for (node, _) in replicas() {
+            write(node, 1).await;
+            trim(node).await;
+        }
+
+        let (_host, receivers) = start(2).await;
+        until("an image", || replicas().any(|(_, disk)| disk.files().is_waiting)).await;
+        // A stall may begin a second image, which is then abandoned.
+        let is_making = |group: usize| {
+            senders.iter().any(|(_, groups)| groups[group].0.status().snapshots.making)
+        };
+        tokio::time::sleep(10 * config().fetch_timeout).await;
+        until("a single image", || is_making(0) != is_making(1)).await;
+
+        replicas().for_each(|(_, disk)| disk.files().held = None);
+        for ((receiver, _), (sender, _)) in receivers.iter().zip(replicas()) {
+            assert_eq!(count(receiver).await, count(sender).await);
+        }
+    });
+}
+
+#[test]
+fn receiver_without_space_reports_it_and_catches_up_once_it_has_some() {
+    simulate(async {
+        let disks = Disks::new(3);
+        let nodes = without_third(&disks).await;
+        disks.logs[2].set_total_bytes(3 << 20);
+        let third = disks.start(2).await;
+        until("the problem", || has_failed_image(&third)).await;
+        assert_eq!(third.metrics().snapshot_bytes_received, 0);
+
+        disks.logs[2].set_total_bytes(1 << 30);
+        assert_eq!(count(&third).await, count(&nodes[0]).await);
+        assert!(!has_failed_image(&third));
+    });
 }

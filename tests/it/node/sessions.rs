@@ -9,7 +9,7 @@ use paxos::{
     SessionId, SessionRequest,
 };
 
-use crate::support::{Cluster, Marks, Op, id, mark, marked, soon, until};
+use crate::support::{Cluster, Marks, Op, id, mark, marked, simulate, soon, until};
 
 const COUNTER: u64 = 7;
 const INCREMENTS: u64 = 10_000;
@@ -96,13 +96,14 @@ async fn lose_replies(cluster: &Cluster, progress: &Progress) {
     let metrics = || cluster.node(asked).metrics();
     let lost = || metrics().replies_recalled + progress.unknown.load(Ordering::SeqCst);
     let before = lost();
-    // About one cut in fifteen falls between a command and its reply.
-    for _ in 0..40 {
+    for attempt in 0..40 {
         // A node that lost its leader sends nothing until it finds one again.
         let sent = metrics().forwards_sent;
-        while metrics().forwards_sent == sent && progress.done.load(Ordering::SeqCst) < INCREMENTS {
-            tokio::task::yield_now().await;
-        }
+        let is_done = || progress.done.load(Ordering::SeqCst) >= INCREMENTS;
+        until("a forwarded batch", || metrics().forwards_sent > sent || is_done()).await;
+
+        // Only some cuts fall between a command and its reply.
+        tokio::time::sleep(Duration::from_millis(attempt % 4)).await;
         cluster.network.cut(id(asked), id(leader));
         tokio::time::sleep(Duration::from_millis(3)).await;
         cluster.network.heal();
@@ -148,27 +149,31 @@ fn again(cluster: &Cluster) -> u64 {
     (0..ASKED).map(|place| cluster.node(place).metrics().requests_again).sum()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn session_increments_apply_exactly_once_under_faults() {
-    let (cluster, ends) = increment(Delivery::ExactlyOnce, 10).await;
-    assert_eq!((ends.acknowledged, ends.unknown), (INCREMENTS, 0), "{ends:?}");
-    for place in 0..5 {
-        assert_eq!(marked(&cluster.node(place).client(), COUNTER).await, INCREMENTS);
-    }
-    assert!(again(&cluster) > 0, "no leader failed with commands in flight");
-    let recalled = |place| cluster.node(place).metrics().replies_recalled;
-    assert!((0..ASKED).map(recalled).sum::<u64>() > 0, "no applied command lost its reply");
+#[test]
+fn session_increments_apply_exactly_once_under_faults() {
+    simulate(async {
+        let (cluster, ends) = increment(Delivery::ExactlyOnce, 10).await;
+        assert_eq!((ends.acknowledged, ends.unknown), (INCREMENTS, 0), "{ends:?}");
+        for place in 0..5 {
+            assert_eq!(marked(&cluster.node(place).client(), COUNTER).await, INCREMENTS);
+        }
+        assert!(again(&cluster) > 0, "no leader failed with commands in flight");
+        let recalled = |place| cluster.node(place).metrics().replies_recalled;
+        assert!((0..ASKED).map(recalled).sum::<u64>() > 0, "no applied command lost its reply");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessionless_increments_include_all_acknowledged_ones() {
-    let (cluster, ends) = increment(Delivery::AtMostOnce, 3).await;
-    assert_eq!(ends.acknowledged + ends.unknown, INCREMENTS, "{ends:?}");
-    let total = marked(&cluster.node(0).client(), COUNTER).await;
-    let possible = ends.acknowledged..=ends.acknowledged + ends.unknown;
-    assert!(possible.contains(&total), "{total} after {ends:?}");
-    assert!(ends.unknown > 0, "no leader failed with commands in flight");
-    assert_eq!(again(&cluster), 0);
+#[test]
+fn sessionless_increments_include_all_acknowledged_ones() {
+    simulate(async {
+        let (cluster, ends) = increment(Delivery::AtMostOnce, 3).await;
+        assert_eq!(ends.acknowledged + ends.unknown, INCREMENTS, "{ends:?}");
+        let total = marked(&cluster.node(0).client(), COUNTER).await;
+        let possible = ends.acknowledged..=ends.acknowledged + ends.unknown;
+        assert!(possible.contains(&total), "{total} after {ends:?}");
+        assert!(ends.unknown > 0, "no leader failed with commands in flight");
+        assert_eq!(again(&cluster), 0);
+    });
 }
 
 /// The latest client of each node, which may have stopped.
@@ -218,152 +223,170 @@ async fn increment_anywhere(doors: Doors, own: u64, times: u64) -> (u64, u64) {
 }
 
 /// The client's node may be killed too; the request is then retried on another.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn explicit_session_survives_node_failures() {
-    const TIMES: u64 = 150;
-    let mut cluster = Cluster::start(3).await;
-    cluster.leader().await;
-    let doors: Doors = Arc::new(Mutex::new((0..3).map(|place| door(&cluster, place)).collect()));
-    let workers: Vec<_> = (0..WORKERS)
-        .map(|own| tokio::spawn(increment_anywhere(Arc::clone(&doors), own, TIMES)))
-        .collect();
-    for blow in 1..=4 {
-        until("some increments", || {
-            let applied = |node: &Node<Marks>| node.metrics().commands_applied;
-            let most = cluster.nodes.iter().flatten().map(applied).max();
-            most >= Some(blow * WORKERS * TIMES / 6)
-        })
-        .await;
-        let leader = cluster.leader().await;
-        drop(cluster.nodes[leader].take());
-        let others: Vec<_> = (0..3).filter(|place| *place != leader).collect();
-        cluster.leader_among(&others).await;
-        cluster.start_node(leader, Marks::default()).await;
-        doors.lock().unwrap()[leader] = door(&cluster, leader);
-    }
-    let mut again = 0;
-    for worker in workers {
-        let (lost, more) = soon("its increments", worker).await.unwrap();
-        // In-memory machines replay the log, which rebuilds every cached reply.
-        assert_eq!(lost, 0);
-        again += more;
-    }
-    assert!(again > 0, "no request was retried");
-    for place in 0..3 {
-        assert_eq!(marked(&door(&cluster, place), COUNTER).await, WORKERS * TIMES);
-    }
+#[test]
+fn explicit_session_survives_node_failures() {
+    simulate(async {
+        const TIMES: u64 = 150;
+        let mut cluster = Cluster::start(3).await;
+        cluster.leader().await;
+        let doors: Doors =
+            Arc::new(Mutex::new((0..3).map(|place| door(&cluster, place)).collect()));
+        let workers: Vec<_> = (0..WORKERS)
+            .map(|own| tokio::spawn(increment_anywhere(Arc::clone(&doors), own, TIMES)))
+            .collect();
+        for blow in 1..=4 {
+            until("some increments", || {
+                let applied = |node: &Node<Marks>| node.metrics().commands_applied;
+                let most = cluster.nodes.iter().flatten().map(applied).max();
+                most >= Some(blow * WORKERS * TIMES / 6)
+            })
+            .await;
+            let leader = cluster.leader().await;
+            drop(cluster.nodes[leader].take());
+            let others: Vec<_> = (0..3).filter(|place| *place != leader).collect();
+            cluster.leader_among(&others).await;
+            cluster.start_node(leader, Marks::default()).await;
+            doors.lock().unwrap()[leader] = door(&cluster, leader);
+        }
+        let mut again = 0;
+        for worker in workers {
+            let (lost, more) = soon("its increments", worker).await.unwrap();
+            // In-memory machines replay the log, which rebuilds every cached reply.
+            assert_eq!(lost, 0);
+            again += more;
+        }
+        assert!(again > 0, "no request was retried");
+        for place in 0..3 {
+            assert_eq!(marked(&door(&cluster, place), COUNTER).await, WORKERS * TIMES);
+        }
+    });
 }
 
 /// **S9** A request may hold several state machine commands. Either all are applied, in order and
 /// with nothing in between, or none is. Their replies are cached as one.
 ///
 /// Here a group is sent again by every node.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retried_group_returns_original_replies() {
-    let cluster = Cluster::start(3).await;
-    cluster.leader().await;
-    let clients = [0, 1, 2].map(|place| door(&cluster, place));
-    let session = SessionId::new(9);
-    soon("a session", clients[0].open_session(session, Duration::from_secs(600))).await.unwrap();
-    let name = |request| {
-        let request = RequestNumber::new(request);
-        SessionRequest { session, request, acknowledged_below: RequestNumber::new(1) }
-    };
-    let marks = |count| vec![Op::Mark(COUNTER); count];
-    for client in &clients {
-        let told =
-            soon("three replies", client.execute_all_in_session(name(1), marks(3))).await.unwrap();
-        assert_eq!(told.reply, [1, 2, 3]);
-    }
-    let next =
-        soon("two replies", clients[1].execute_all_in_session(name(2), marks(2))).await.unwrap();
-    assert_eq!(next.reply, [4, 5]);
-    // The size limit counts each command of a group at its full size.
-    let many = clients[0].execute_all(marks(100_000)).await;
-    assert!(matches!(many, Err(ClientError::Rejected(Rejection::TooLarge { .. }))), "{many:?}");
-    assert_eq!(clients[0].execute_all(Vec::new()).await, Ok(Vec::new()));
-    assert_eq!(marked(&clients[2], COUNTER).await, 5);
+#[test]
+fn retried_group_returns_original_replies() {
+    simulate(async {
+        let cluster = Cluster::start(3).await;
+        cluster.leader().await;
+        let clients = [0, 1, 2].map(|place| door(&cluster, place));
+        let session = SessionId::new(9);
+        soon("a session", clients[0].open_session(session, Duration::from_secs(600)))
+            .await
+            .unwrap();
+        let name = |request| {
+            let request = RequestNumber::new(request);
+            SessionRequest { session, request, acknowledged_below: RequestNumber::new(1) }
+        };
+        let marks = |count| vec![Op::Mark(COUNTER); count];
+        for client in &clients {
+            let told = soon("three replies", client.execute_all_in_session(name(1), marks(3)))
+                .await
+                .unwrap();
+            assert_eq!(told.reply, [1, 2, 3]);
+        }
+        let next = soon("two replies", clients[1].execute_all_in_session(name(2), marks(2)))
+            .await
+            .unwrap();
+        assert_eq!(next.reply, [4, 5]);
+        // The size limit counts each command of a group at its full size.
+        let many = clients[0].execute_all(marks(100_000)).await;
+        assert!(matches!(many, Err(ClientError::Rejected(Rejection::TooLarge { .. }))), "{many:?}");
+        assert_eq!(clients[0].execute_all(Vec::new()).await, Ok(Vec::new()));
+        assert_eq!(marked(&clients[2], COUNTER).await, 5);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejects_unknown_session_and_stale_request() {
-    let cluster = Cluster::start(1).await;
-    let client = cluster.node(0).client();
-    assert_eq!(mark(&client, COUNTER).await, Ok(1));
-    let session = SessionId::new(77);
-    let name = |request, below| SessionRequest {
-        session,
-        request: RequestNumber::new(request),
-        acknowledged_below: RequestNumber::new(below),
-    };
-    let ask = |name| client.execute_in_session(name, Op::Mark(COUNTER));
-    let unknown = Err(ClientError::Rejected(Rejection::SessionUnknown));
-    assert_eq!(ask(name(1, 1)).await, unknown);
-    let opened = client.open_session(session, Duration::from_secs(600)).await.unwrap();
-    let first = ask(name(1, 1)).await.unwrap();
-    assert!(first.slot > opened);
-    assert_eq!(first.reply, 2);
-    let again = ask(name(1, 1)).await.unwrap();
-    assert_eq!((again.reply, again.slot > first.slot), (2, true));
-    assert_eq!(ask(name(3, 3)).await.unwrap().reply, 3);
-    let stale = Err(ClientError::Rejected(Rejection::StaleRequest));
-    assert_eq!((ask(name(1, 1)).await, ask(name(2, 1)).await), (stale.clone(), stale));
-    assert!(client.close_session(session).await.is_ok());
-    assert_eq!(ask(name(4, 4)).await, unknown);
-    assert_eq!(marked(&client, COUNTER).await, 3);
-    let metrics = cluster.node(0).metrics();
-    assert_eq!((metrics.commands_repeated, metrics.replies_recalled), (1, 1));
-    assert_eq!((metrics.commands_astray, metrics.commands_refused), (2, 2));
+#[test]
+fn rejects_unknown_session_and_stale_request() {
+    simulate(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.node(0).client();
+        assert_eq!(mark(&client, COUNTER).await, Ok(1));
+        let session = SessionId::new(77);
+        let name = |request, below| SessionRequest {
+            session,
+            request: RequestNumber::new(request),
+            acknowledged_below: RequestNumber::new(below),
+        };
+        let ask = |name| client.execute_in_session(name, Op::Mark(COUNTER));
+        let unknown = Err(ClientError::Rejected(Rejection::SessionUnknown));
+        assert_eq!(ask(name(1, 1)).await, unknown);
+        let opened = client.open_session(session, Duration::from_secs(600)).await.unwrap();
+        let first = ask(name(1, 1)).await.unwrap();
+        assert!(first.slot > opened);
+        assert_eq!(first.reply, 2);
+        let again = ask(name(1, 1)).await.unwrap();
+        assert_eq!((again.reply, again.slot > first.slot), (2, true));
+        assert_eq!(ask(name(3, 3)).await.unwrap().reply, 3);
+        let stale = Err(ClientError::Rejected(Rejection::StaleRequest));
+        assert_eq!((ask(name(1, 1)).await, ask(name(2, 1)).await), (stale.clone(), stale));
+        assert!(client.close_session(session).await.is_ok());
+        assert_eq!(ask(name(4, 4)).await, unknown);
+        assert_eq!(marked(&client, COUNTER).await, 3);
+        let metrics = cluster.node(0).metrics();
+        assert_eq!((metrics.commands_repeated, metrics.replies_recalled), (1, 1));
+        assert_eq!((metrics.commands_astray, metrics.commands_refused), (2, 2));
+    });
 }
 
 /// Sessions expire by the log's clock, which follows the leader's wall clock in milliseconds.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn expired_session_is_replaced_transparently() {
-    let options = NodeOptions { session_ttl: Duration::from_millis(5), ..NodeOptions::default() };
-    let cluster = Cluster::with(3, options).await;
-    let client = cluster.node(0).client();
-    for count in 1..=5 {
-        assert_eq!(mark(&client, 1).await, Ok(count));
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    let metrics = cluster.node(0).metrics();
-    assert!(metrics.sessions_expired >= 4 && metrics.requests_again >= 4, "{metrics}");
-    assert!(metrics.commands_astray >= 4, "{metrics}");
+#[test]
+fn expired_session_is_replaced_transparently() {
+    simulate(async {
+        let options =
+            NodeOptions { session_ttl: Duration::from_millis(5), ..NodeOptions::default() };
+        let cluster = Cluster::with(3, options).await;
+        let client = cluster.node(0).client();
+        for count in 1..=5 {
+            assert_eq!(mark(&client, 1).await, Ok(count));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let metrics = cluster.node(0).metrics();
+        assert!(metrics.sessions_expired >= 4 && metrics.requests_again >= 4, "{metrics}");
+        assert!(metrics.commands_astray >= 4, "{metrics}");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_clients_of_a_node_share_one_session() {
-    let cluster = Cluster::start(3).await;
-    let mut asked = Vec::new();
-    for name in 0..300 {
-        let client = cluster.node(name as usize % 3).client();
-        asked.push(tokio::spawn(async move { mark(&client, name).await }));
-    }
-    for asked in asked {
-        assert_eq!(soon("a mark", asked).await.unwrap(), Ok(1));
-    }
-    let single = cluster.node(0).client().execute_with(Delivery::AtMostOnce, Op::Mark(5)).await;
-    assert_eq!(single.unwrap().reply, 2);
-    for place in 0..3 {
-        let client = cluster.node(place).client();
-        assert_eq!(marked(&client, 5).await, 2);
-        // One per node, plus any reopened because the first attempt timed out.
-        let sessions = cluster.node(place).metrics().sessions;
-        assert!((3..10).contains(&sessions), "{sessions}");
-    }
+#[test]
+fn all_clients_of_a_node_share_one_session() {
+    simulate(async {
+        let cluster = Cluster::start(3).await;
+        let mut asked = Vec::new();
+        for name in 0..300 {
+            let client = cluster.node(name as usize % 3).client();
+            asked.push(tokio::spawn(async move { mark(&client, name).await }));
+        }
+        for asked in asked {
+            assert_eq!(soon("a mark", asked).await.unwrap(), Ok(1));
+        }
+        let single = cluster.node(0).client().execute_with(Delivery::AtMostOnce, Op::Mark(5)).await;
+        assert_eq!(single.unwrap().reply, 2);
+        for place in 0..3 {
+            let client = cluster.node(place).client();
+            assert_eq!(marked(&client, 5).await, 2);
+            // One per node, plus any reopened because the first attempt timed out.
+            let sessions = cluster.node(place).metrics().sessions;
+            assert!((3..10).contains(&sessions), "{sessions}");
+        }
+    });
 }
 
 /// A write on one node is seen by a read on another that names the write's slot.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_slot_of_a_write_lets_other_nodes_read_it() {
-    let cluster = Cluster::start(3).await;
-    let writer = cluster.node(0).client().with_timeout(Duration::from_secs(30));
-    assert_eq!(mark(&writer, 1).await, Ok(1));
-    for count in 2..50 {
-        let applied = soon("a reply", writer.execute_at(Op::Mark(1))).await.unwrap();
-        assert_eq!(applied.reply, count);
-        let reader = cluster.node(count as usize % 3).client();
-        let read = reader.read(Consistency::AtLeast(applied.slot), 1);
-        assert_eq!(soon("a read", read).await, Ok(count));
-    }
+#[test]
+fn the_slot_of_a_write_lets_other_nodes_read_it() {
+    simulate(async {
+        let cluster = Cluster::start(3).await;
+        let writer = cluster.node(0).client().with_timeout(Duration::from_secs(30));
+        assert_eq!(mark(&writer, 1).await, Ok(1));
+        for count in 2..50 {
+            let applied = soon("a reply", writer.execute_at(Op::Mark(1))).await.unwrap();
+            assert_eq!(applied.reply, count);
+            let reader = cluster.node(count as usize % 3).client();
+            let read = reader.read(Consistency::AtLeast(applied.slot), 1);
+            assert_eq!(soon("a read", read).await, Ok(count));
+        }
+    });
 }

@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use paxos::core::output::TransferError as Refusal;
 use paxos::{
@@ -11,8 +11,9 @@ use paxos::{
     StopReason, TransferError,
 };
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
-use crate::support::{Cluster, Marks, Op, config, id, mark, marked, soon, until};
+use crate::support::{Cluster, Marks, Op, config, id, mark, marked, simulate, soon, until};
 
 /// Returns a config with long election timeouts, so that a transfer is clearly faster on any
 /// machine.
@@ -116,189 +117,196 @@ impl Load {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r17_repeated_transfers_under_load_reject_no_command() {
-    let cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
-    let mut leader = cluster.leader().await;
-    let sightings = watch(&cluster);
-    let load = Load::start(&cluster, &[0, 1, 2]);
-    let mut longest = Duration::ZERO;
-    for _ in 0..6 {
-        load.goes_on().await;
-        let next = (leader + 1) % 3;
-        let transfer = soon("the transfer", cluster.node(leader).transfer(id(next))).await;
-        let ballot = transfer.unwrap();
-        assert_eq!(ballot.leader(), id(next));
-        let gap = leaderless(&sightings, id(leader), ballot).await;
-        longest = longest.max(gap);
-        sightings.lock().unwrap().clear();
-        leader = next;
-    }
-    let timeout = patient().election_timeout;
-    assert!(
-        longest < timeout / 4,
-        "no leader for {longest:?}, the election timeout is {timeout:?}"
-    );
-    load.goes_on().await;
-    let pause = load.longest_pause();
-    assert!(pause < timeout / 2, "no reply for {pause:?}");
-    for end in load.stop().await {
-        let (name, times) = end.expect("every command succeeds");
-        assert_eq!(marked(&cluster.node(0).client(), name).await, times);
-    }
-    let campaigns: u64 = (0..3).map(|place| cluster.node(place).metrics().core.campaigns).sum();
-    let won: u64 = (0..3).map(|place| cluster.node(place).metrics().core.elections_won).sum();
-    assert!(won >= 7 && campaigns >= won, "{campaigns} campaigns, {won} won");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_shutdown_under_load_transfers_and_rejects_no_command() {
-    let mut cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
-    let leader = cluster.leader().await;
-    let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let sightings = watch(&cluster);
-    // Load the followers, which forward to the leader, and the leader itself.
-    let (load, own) = (Load::start(&cluster, &others), cluster.node(leader).client());
-    let running = Arc::new(AtomicBool::new(true));
-    let own = tokio::spawn({
-        let running = Arc::clone(&running);
-        async move {
-            let mut times = 0;
-            while running.load(Ordering::Relaxed) {
-                match own.execute(Op::Mark(99)).await {
-                    Ok(count) => assert_eq!(count, times + 1),
-                    other => return (times, other),
-                }
-                times += 1;
-            }
-            (times, Ok(0))
+#[test]
+fn r17_repeated_transfers_under_load_reject_no_command() {
+    simulate(async {
+        let cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
+        let mut leader = cluster.leader().await;
+        let sightings = watch(&cluster);
+        let load = Load::start(&cluster, &[0, 1, 2]);
+        let mut longest = Duration::ZERO;
+        for _ in 0..6 {
+            load.goes_on().await;
+            let next = (leader + 1) % 3;
+            let transfer = soon("the transfer", cluster.node(leader).transfer(id(next))).await;
+            let ballot = transfer.unwrap();
+            assert_eq!(ballot.leader(), id(next));
+            let gap = leaderless(&sightings, id(leader), ballot).await;
+            longest = longest.max(gap);
+            sightings.lock().unwrap().clear();
+            leader = next;
         }
+        let timeout = patient().election_timeout;
+        assert!(
+            longest < timeout / 4,
+            "no leader for {longest:?}, the election timeout is {timeout:?}"
+        );
+        load.goes_on().await;
+        let pause = load.longest_pause();
+        assert!(pause < timeout / 2, "no reply for {pause:?}");
+        for end in load.stop().await {
+            let (name, times) = end.expect("every command succeeds");
+            assert_eq!(marked(&cluster.node(0).client(), name).await, times);
+        }
+        let campaigns: u64 = (0..3).map(|place| cluster.node(place).metrics().core.campaigns).sum();
+        let won: u64 = (0..3).map(|place| cluster.node(place).metrics().core.elections_won).sum();
+        assert!(won >= 7 && campaigns >= won, "{campaigns} campaigns, {won} won");
     });
-    load.goes_on().await;
-    let node = cluster.nodes[leader].take().unwrap();
-    let begin = Instant::now();
-    let reason = soon("the node to stop", node.shutdown()).await;
-    let took = begin.elapsed();
-    assert!(matches!(reason, StopReason::Shutdown), "{reason}");
-    load.goes_on().await;
-    let next = cluster.leader_among(&others).await;
-    let ballot = cluster.node(next).status().replica.leader.unwrap();
-    let gap = leaderless(&sightings, id(leader), ballot).await;
-    let timeout = patient().election_timeout;
-    assert!(gap < timeout / 4, "no leader for {gap:?}, the election timeout is {timeout:?}");
-    assert!(took < timeout, "the end took {took:?}");
-    let pause = load.longest_pause();
-    assert!(pause < timeout / 2, "no reply for {pause:?}");
-    for end in load.stop().await {
-        let (name, times) = end.expect("every command succeeds");
-        assert_eq!(marked(&cluster.node(next).client(), name).await, times);
-    }
-    // The leader's own client had its commands applied up to the shutdown, and none after it.
-    running.store(false, Ordering::Relaxed);
-    let (times, last) = soon("the end of the client", own).await.unwrap();
-    assert_eq!(last, Err(ClientError::Rejected(Rejection::Stopped)));
-    assert!(times > 0);
-    assert_eq!(marked(&cluster.node(next).client(), 99).await, times);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r17_failed_transfer_reports_reason_and_keeps_leader() {
-    // Keep the third node from starting an election on a busy machine.
-    let cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
-    let leader = cluster.leader().await;
-    let (next, third) = ((leader + 1) % 3, (leader + 2) % 3);
-    let node = cluster.node(leader);
-    let ask = async |at: usize, to: ReplicaId| {
-        soon("an answer", cluster.node(at).transfer(to)).await.unwrap_err()
-    };
-    let refused = TransferError::Refused;
-    assert_eq!(ask(leader, id(leader)).await, refused(Refusal::AlreadyLeads));
-    assert_eq!(ask(leader, id(8)).await, refused(Refusal::NotAVoter(id(8))));
-    let hint = Some(id(leader));
-    assert_eq!(ask(next, id(third)).await, refused(Refusal::NotLeader { hint }));
-    let before = node.status().replica.leader;
-    // Isolate the target so that it is unreachable but still counts as connected. A dropped node
-    // could still take over in its last step, leaving the next leader unpredictable.
-    cluster.network.isolate(id(next));
-    let (gone, client) = (soon("an answer", node.transfer(id(next))).await, node.client());
-    let unheard = TransferError::Refused(Refusal::NotConnected(id(next)));
-    assert!(gone == Err(TransferError::GivenUp) || gone == Err(unheard), "{gone:?}");
-    assert_eq!(mark(&client, 1).await, Ok(1));
-    assert_eq!(node.status().replica.leader, before, "the ballot is unchanged");
+#[test]
+fn leader_shutdown_under_load_transfers_and_rejects_no_command() {
+    simulate(async {
+        let mut cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
+        let leader = cluster.leader().await;
+        let others = [(leader + 1) % 3, (leader + 2) % 3];
+        let sightings = watch(&cluster);
+        // Load the followers, which forward to the leader, and the leader itself.
+        let (load, own) = (Load::start(&cluster, &others), cluster.node(leader).client());
+        let running = Arc::new(AtomicBool::new(true));
+        let own = tokio::spawn({
+            let running = Arc::clone(&running);
+            async move {
+                let mut times = 0;
+                while running.load(Ordering::Relaxed) {
+                    match own.execute(Op::Mark(99)).await {
+                        Ok(count) => assert_eq!(count, times + 1),
+                        other => return (times, other),
+                    }
+                    times += 1;
+                }
+                (times, Ok(0))
+            }
+        });
+        load.goes_on().await;
+        let node = cluster.nodes[leader].take().unwrap();
+        let begin = Instant::now();
+        let reason = soon("the node to stop", node.shutdown()).await;
+        let took = begin.elapsed();
+        assert!(matches!(reason, StopReason::Shutdown), "{reason}");
+        load.goes_on().await;
+        let next = cluster.leader_among(&others).await;
+        let ballot = cluster.node(next).status().replica.leader.unwrap();
+        let gap = leaderless(&sightings, id(leader), ballot).await;
+        let timeout = patient().election_timeout;
+        assert!(gap < timeout / 4, "no leader for {gap:?}, the election timeout is {timeout:?}");
+        assert!(took < timeout, "the end took {took:?}");
+        let pause = load.longest_pause();
+        assert!(pause < timeout / 2, "no reply for {pause:?}");
+        for end in load.stop().await {
+            let (name, times) = end.expect("every command succeeds");
+            assert_eq!(marked(&cluster.node(next).client(), name).await, times);
+        }
+        // The leader's own client had its commands applied up to the shutdown, and none after it.
+        running.store(false, Ordering::Relaxed);
+        let (times, last) = soon("the end of the client", own).await.unwrap();
+        assert_eq!(last, Err(ClientError::Rejected(Rejection::Stopped)));
+        assert!(times > 0);
+        assert_eq!(marked(&cluster.node(next).client(), 99).await, times);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transfer_continues_after_caller_drops_future() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let next = (leader + 1) % 3;
-    until("the next leader", || {
-        // Request the transfer without awaiting it. Repeat, since the target may not be known to be
-        // healthy yet.
-        let _answer = cluster.node(leader).transfer(id(next)).now_or_never();
-        cluster.node(next).watch().borrow().is_leader
-    })
-    .await;
+#[test]
+fn r17_failed_transfer_reports_reason_and_keeps_leader() {
+    simulate(async {
+        // Keep the third node from starting an election.
+        let cluster = Cluster::tuned(3, patient(), NodeOptions::default()).await;
+        let leader = cluster.leader().await;
+        let (next, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        let node = cluster.node(leader);
+        let ask = async |at: usize, to: ReplicaId| {
+            soon("an answer", cluster.node(at).transfer(to)).await.unwrap_err()
+        };
+        let refused = TransferError::Refused;
+        assert_eq!(ask(leader, id(leader)).await, refused(Refusal::AlreadyLeads));
+        assert_eq!(ask(leader, id(8)).await, refused(Refusal::NotAVoter(id(8))));
+        let hint = Some(id(leader));
+        assert_eq!(ask(next, id(third)).await, refused(Refusal::NotLeader { hint }));
+        let before = node.status().replica.leader;
+        // Isolate the target so that it is unreachable but still counts as connected. A dropped node
+        // could still take over in its last step, leaving the next leader unpredictable.
+        cluster.network.isolate(id(next));
+        let (gone, client) = (soon("an answer", node.transfer(id(next))).await, node.client());
+        let unheard = TransferError::Refused(Refusal::NotConnected(id(next)));
+        assert!(gone == Err(TransferError::GivenUp) || gone == Err(unheard), "{gone:?}");
+        assert_eq!(mark(&client, 1).await, Ok(1));
+        assert_eq!(node.status().replica.leader, before, "the ballot is unchanged");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preferred_node_becomes_and_stays_leader() {
-    let mut cluster = Cluster::start(0).await;
-    cluster.storages = (0..3).map(|place| crate::support::storage(place, 3)).collect();
-    cluster.nodes = vec![None, None, None];
-    for place in 0..3 {
-        cluster.config.priority = Priority::new(u8::from(place == 2) * 9);
-        cluster.start_node(place, Marks::default()).await;
-    }
-    let client = cluster.node(0).client();
-    assert_eq!(mark(&client, 1).await, Ok(1));
-    // Retry, because a busy machine may depose a leader once. A real fault would depose it every
-    // time.
-    for rounds in 1.. {
+#[test]
+fn transfer_continues_after_caller_drops_future() {
+    simulate(async {
+        let cluster = Cluster::start(3).await;
+        let leader = cluster.leader().await;
+        let next = (leader + 1) % 3;
+        until("the next leader", || {
+            // Request the transfer without awaiting it. Repeat, since the target may not be known to be
+            // healthy yet.
+            let _answer = cluster.node(leader).transfer(id(next)).now_or_never();
+            cluster.node(next).watch().borrow().is_leader
+        })
+        .await;
+    });
+}
+
+#[test]
+fn preferred_node_becomes_and_stays_leader() {
+    simulate(async {
+        let mut cluster = Cluster::start(0).await;
+        cluster.storages = (0..3).map(|place| crate::support::storage(place, 3)).collect();
+        cluster.nodes = vec![None, None, None];
+        for place in 0..3 {
+            cluster.config.priority = Priority::new(u8::from(place == 2) * 9);
+            cluster.start_node(place, Marks::default()).await;
+        }
+        let client = cluster.node(0).client();
+        assert_eq!(mark(&client, 1).await, Ok(1));
         until("the preferred leader", || cluster.node(2).watch().borrow().is_leader).await;
-        let reign = *cluster.node(2).leadership().borrow();
+        let leadership = *cluster.node(2).leadership().borrow();
+
         // Longer than a leader waits before transferring leadership on its own.
         let end = Instant::now() + config().election_timeout * 6;
         while Instant::now() < end {
             let times = marked(&client, 1).await;
             assert_eq!(mark(&client, 1).await, Ok(times + 1));
         }
+
         assert_eq!(
             cluster.node(2).metrics().core.transfers_begun,
             0,
             "the preferred leader starts no transfer"
         );
-        if *cluster.node(2).leadership().borrow() == reign {
-            break;
-        }
-        assert!(rounds < 3, "the preferred leader was deposed in every round");
-    }
+        assert_eq!(*cluster.node(2).leadership().borrow(), leadership, "it was deposed");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gen_watch_reports_each_leadership_with_its_ballot() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let next = (leader + 1) % 3;
-    let ballot = cluster.node(leader).status().replica.leader.unwrap();
-    let state = |place: usize| *cluster.node(place).leadership().borrow();
-    assert_eq!(state(leader), Leadership::Leads(ballot));
-    assert_eq!(state(next), Leadership::Follows(ballot));
-    let mut of_leader = cluster.node(leader).leadership();
-    of_leader.mark_unchanged();
-    let later = soon("the transfer", cluster.node(leader).transfer(id(next))).await.unwrap();
-    assert!(later > ballot, "a fencing token that is higher than those before");
-    let follows = of_leader.wait_for(|state| *state == Leadership::Follows(later));
-    soon("the status update", follows).await.unwrap();
-    until("the status update", || state(next) == Leadership::Leads(later)).await;
-    // Neither a node without a quorum nor a stopped node reports a leader.
-    let mut alone = cluster.node(leader).leadership();
-    cluster.network.isolate(id(leader));
-    soon("no leader", alone.wait_for(|state| *state == Leadership::Unknown)).await.unwrap();
-    let node = cluster.nodes.into_iter().nth(next).flatten().unwrap();
-    let mut stopped = node.leadership();
-    let end = tokio::spawn(node.shutdown());
-    let ended = stopped.wait_for(|state| *state == Leadership::Unknown).await.map(|_| ());
-    soon("the node to stop", end).await.unwrap();
-    drop(ended);
+#[test]
+fn gen_watch_reports_each_leadership_with_its_ballot() {
+    simulate(async {
+        let cluster = Cluster::start(3).await;
+        let leader = cluster.leader().await;
+        let next = (leader + 1) % 3;
+        let ballot = cluster.node(leader).status().replica.leader.unwrap();
+        let state = |place: usize| *cluster.node(place).leadership().borrow();
+        assert_eq!(state(leader), Leadership::Leads(ballot));
+        assert_eq!(state(next), Leadership::Follows(ballot));
+        let mut of_leader = cluster.node(leader).leadership();
+        of_leader.mark_unchanged();
+        let later = soon("the transfer", cluster.node(leader).transfer(id(next))).await.unwrap();
+        assert!(later > ballot, "a fencing token that is higher than those before");
+        let follows = of_leader.wait_for(|state| *state == Leadership::Follows(later));
+        soon("the status update", follows).await.unwrap();
+        until("the status update", || state(next) == Leadership::Leads(later)).await;
+        // Neither a node without a quorum nor a stopped node reports a leader.
+        let mut alone = cluster.node(leader).leadership();
+        cluster.network.isolate(id(leader));
+        soon("no leader", alone.wait_for(|state| *state == Leadership::Unknown)).await.unwrap();
+        let node = cluster.nodes.into_iter().nth(next).flatten().unwrap();
+        let mut stopped = node.leadership();
+        let end = tokio::spawn(node.shutdown());
+        let ended = stopped.wait_for(|state| *state == Leadership::Unknown).await.map(|_| ());
+        soon("the node to stop", end).await.unwrap();
+        drop(ended);
+    });
 }

@@ -20,7 +20,7 @@ use paxos::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::support::{config, id, soon, storage, until};
+use crate::support::{config, id, simulate, soon, storage, until};
 
 /// The first host frame kind that the older release does not know.
 const FIRST_NEW_KIND: u8 = 7;
@@ -280,51 +280,54 @@ fn told(member: usize, known: Option<Level>) -> RaiseError {
 ///
 /// **U3** A node accepts a client command of a given level only after it has applied a slot that
 /// raised the log to that level.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p42_mixed_releases_work_and_raise_waits_for_every_member() {
-    let mut cluster = Cluster::start([Release::New, Release::New, Release::Old]).await;
-    let client = cluster.node(0).client();
-    assert_eq!(send(&client, Command::Push(1)).await, Ok(1));
-    assert_eq!(send(&cluster.node(2).client(), Command::Push(2)).await, Ok(2));
-    cluster.all_hold(&[0, 1, 2], &[1, 2]).await;
-    // The newer nodes compare digests with each other but not with the older one.
-    until("an equal state", || {
-        cluster.node(0).metrics().digests_compared + cluster.node(1).metrics().digests_compared > 0
-    })
-    .await;
-    let silent = told(2, None);
-    until_raise_says(cluster.node(0), &silent).await;
-    let refused = Err(ClientError::Rejected(Rejection::Level { needed: 1, raised: 0 }));
-    assert_eq!(client.execute(Command::Double).await, refused);
-    let group = client.execute_all(vec![Command::Push(3), Command::Double]).await;
-    assert_eq!(group, refused.map(|reply| vec![reply]));
-    assert_eq!(
-        *cluster.met.lock().unwrap(),
-        BTreeSet::from([ANNOUNCE]),
-        "only announcements were sent"
-    );
+#[test]
+fn p42_mixed_releases_work_and_raise_waits_for_every_member() {
+    simulate(async {
+        let mut cluster = Cluster::start([Release::New, Release::New, Release::Old]).await;
+        let client = cluster.node(0).client();
+        assert_eq!(send(&client, Command::Push(1)).await, Ok(1));
+        assert_eq!(send(&cluster.node(2).client(), Command::Push(2)).await, Ok(2));
+        cluster.all_hold(&[0, 1, 2], &[1, 2]).await;
+        // The newer nodes compare digests with each other but not with the older one.
+        until("an equal state", || {
+            cluster.node(0).metrics().digests_compared + cluster.node(1).metrics().digests_compared
+                > 0
+        })
+        .await;
+        let silent = told(2, None);
+        until_raise_says(cluster.node(0), &silent).await;
+        let refused = Err(ClientError::Rejected(Rejection::Level { needed: 1, raised: 0 }));
+        assert_eq!(client.execute(Command::Double).await, refused);
+        let group = client.execute_all(vec![Command::Push(3), Command::Double]).await;
+        assert_eq!(group, refused.map(|reply| vec![reply]));
+        assert_eq!(
+            *cluster.met.lock().unwrap(),
+            BTreeSet::from([ANNOUNCE]),
+            "only announcements were sent"
+        );
 
-    // This release announces its level, which is too low.
-    cluster.stop_node(2).await;
-    cluster.start_node(2, Release::Middle).await.unwrap();
-    until_raise_says(cluster.node(0), &told(2, Some(Level { library: 0, machine: 0 }))).await;
-    assert_eq!(
-        cluster.node(2).raise_level(1).await,
-        Err(RaiseError::NotKnown { known: 0 }),
-        "the node's own level is too low"
-    );
-    // A member that is down also blocks the raise.
-    cluster.stop_node(2).await;
-    assert!(matches!(cluster.node(0).raise_level(1).await, Err(RaiseError::Members(_))));
+        // This release announces its level, which is too low.
+        cluster.stop_node(2).await;
+        cluster.start_node(2, Release::Middle).await.unwrap();
+        until_raise_says(cluster.node(0), &told(2, Some(Level { library: 0, machine: 0 }))).await;
+        assert_eq!(
+            cluster.node(2).raise_level(1).await,
+            Err(RaiseError::NotKnown { known: 0 }),
+            "the node's own level is too low"
+        );
+        // A member that is down also blocks the raise.
+        cluster.stop_node(2).await;
+        assert!(matches!(cluster.node(0).raise_level(1).await, Err(RaiseError::Members(_))));
 
-    cluster.start_node(2, Release::New).await.unwrap();
-    assert_eq!(raise(cluster.node(0)).await, Ok(Level { library: 0, machine: 1 }));
-    assert_eq!(send(&client, Command::Double).await, Ok(2));
-    cluster.all_hold(&[0, 1, 2], &[2, 4]).await;
-    for place in 0..3 {
-        assert_eq!(cluster.node(place).client().level(), Level { library: 0, machine: 1 });
-        assert_eq!(cluster.seen[place].lock().unwrap().raised, [1]);
-    }
+        cluster.start_node(2, Release::New).await.unwrap();
+        assert_eq!(raise(cluster.node(0)).await, Ok(Level { library: 0, machine: 1 }));
+        assert_eq!(send(&client, Command::Double).await, Ok(2));
+        cluster.all_hold(&[0, 1, 2], &[2, 4]).await;
+        for place in 0..3 {
+            assert_eq!(cluster.node(place).client().level(), Level { library: 0, machine: 1 });
+            assert_eq!(cluster.seen[place].lock().unwrap().raised, [1]);
+        }
+    });
 }
 
 /// Retries the raise until it fails with `expected`, since announcements take time to arrive.
@@ -340,40 +343,42 @@ async fn until_raise_says(node: &Node<Numbers>, expected: &RaiseError) {
 /// **U2** A replica that does not support the level to which a slot raises the log applies neither
 /// that slot nor any later one, and no replica starts from a snapshot with a level that it does not
 /// support. The replica stops, and never skips anything.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn u2_downgraded_node_stops_without_skipping_slots() {
-    let mut cluster = Cluster::start([Release::New; 3]).await;
-    let client = cluster.node(0).client();
-    assert_eq!(send(&client, Command::Push(3)).await, Ok(1));
-    assert_eq!(raise(cluster.node(0)).await, Ok(Level { library: 0, machine: 1 }));
-    assert_eq!(send(&client, Command::Double).await, Ok(1));
-    cluster.all_hold(&[0, 1, 2], &[6]).await;
+#[test]
+fn u2_downgraded_node_stops_without_skipping_slots() {
+    simulate(async {
+        let mut cluster = Cluster::start([Release::New; 3]).await;
+        let client = cluster.node(0).client();
+        assert_eq!(send(&client, Command::Push(3)).await, Ok(1));
+        assert_eq!(raise(cluster.node(0)).await, Ok(Level { library: 0, machine: 1 }));
+        assert_eq!(send(&client, Command::Double).await, Ok(1));
+        cluster.all_hold(&[0, 1, 2], &[6]).await;
 
-    cluster.stop_node(2).await;
-    cluster.start_node(2, Release::Middle).await.unwrap();
-    let reason = soon("the node to stop", cluster.node(2).stopped()).await;
-    let StopReason::Level { needed, known, .. } = reason else {
-        panic!("stopped for another reason: {reason}");
-    };
-    assert_eq!((needed.machine, known.machine), (1, 0));
-    assert!(reason.to_string().contains("cannot be downgraded"), "{reason}");
-    assert_eq!(cluster.seen[2].lock().unwrap().numbers, [3], "the slots before it");
-    cluster.nodes[2] = None;
+        cluster.stop_node(2).await;
+        cluster.start_node(2, Release::Middle).await.unwrap();
+        let reason = soon("the node to stop", cluster.node(2).stopped()).await;
+        let StopReason::Level { needed, known, .. } = reason else {
+            panic!("stopped for another reason: {reason}");
+        };
+        assert_eq!((needed.machine, known.machine), (1, 0));
+        assert!(reason.to_string().contains("cannot be downgraded"), "{reason}");
+        assert_eq!(cluster.seen[2].lock().unwrap().numbers, [3], "the slots before it");
+        cluster.nodes[2] = None;
 
-    cluster.start_node(2, Release::New).await.unwrap();
-    cluster.all_hold(&[2], &[6]).await;
-    assert_eq!(cluster.seen[2].lock().unwrap().raised, [1]);
-    soon("a snapshot", cluster.node(2).snapshot()).await.unwrap();
-    cluster.stop_node(2).await;
-    let refused = cluster.start_node(2, Release::Middle).await;
-    let Err(StartError::Restore { why: SnapshotError::Level { needed, known }, .. }) = refused
-    else {
-        panic!("it started, or not for that reason: {refused:?}");
-    };
-    assert_eq!((needed.machine, known.machine), (1, 0));
+        cluster.start_node(2, Release::New).await.unwrap();
+        cluster.all_hold(&[2], &[6]).await;
+        assert_eq!(cluster.seen[2].lock().unwrap().raised, [1]);
+        soon("a snapshot", cluster.node(2).snapshot()).await.unwrap();
+        cluster.stop_node(2).await;
+        let refused = cluster.start_node(2, Release::Middle).await;
+        let Err(StartError::Restore { why: SnapshotError::Level { needed, known }, .. }) = refused
+        else {
+            panic!("it started, or not for that reason: {refused:?}");
+        };
+        assert_eq!((needed.machine, known.machine), (1, 0));
 
-    cluster.start_node(2, Release::New).await.unwrap();
-    cluster.all_hold(&[2], &[6]).await;
-    assert_eq!(cluster.seen[2].lock().unwrap().raised, [1], "a snapshot tells the level too");
-    assert_eq!(send(&cluster.node(2).client(), Command::Double).await, Ok(1));
+        cluster.start_node(2, Release::New).await.unwrap();
+        cluster.all_hold(&[2], &[6]).await;
+        assert_eq!(cluster.seen[2].lock().unwrap().raised, [1], "a snapshot tells the level too");
+        assert_eq!(send(&cluster.node(2).client(), Command::Double).await, Ok(1));
+    });
 }

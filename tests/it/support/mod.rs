@@ -1,6 +1,10 @@
 //! An in-process test cluster and the [`Marks`] state machine.
 
+mod latency;
 pub(crate) mod remote_link;
+#[expect(dead_code, reason = "shared with the tests of the service layer")]
+#[path = "../../../src/service/tests/support/simulation.rs"]
+mod simulation;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use paxos as library;
 use paxos::core::snapshot::ImageHasher;
 use paxos::storage::MemoryStorage;
 use paxos::{
@@ -16,6 +21,9 @@ use paxos::{
     StartError, StateDigest, StateMachine, async_trait,
 };
 use serde::{Deserialize, Serialize};
+
+use self::latency::WithLatency;
+pub(crate) use self::simulation::{Scratch, simulate};
 
 /// Timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -33,7 +41,12 @@ pub(crate) enum Op {
     /// Increments a reserved counter and returns the sum of all counters, which gives the command's
     /// position in the log.
     Place,
+    /// Blocks the thread for this long.
+    Block(Duration),
 }
+
+/// A query for this name panics.
+pub(crate) const TRAP_NAME: u64 = u64::MAX - 2;
 
 /// A state machine with one counter per key (*name*). To *mark* a name is to increment its counter.
 #[derive(Default)]
@@ -63,6 +76,10 @@ pub(crate) struct Kept {
     /// Set when a restore starts. The restore then waits for `restore_gate`.
     pub(crate) restoring: AtomicBool,
     pub(crate) restore_gate: tokio::sync::Mutex<()>,
+    /// Each batch waits for this lock.
+    pub(crate) apply_gate: tokio::sync::Mutex<()>,
+    /// Makes the notice of a skipped slot panic.
+    pub(crate) panics_on_skip: AtomicBool,
 }
 
 #[async_trait]
@@ -73,6 +90,7 @@ impl StateMachine for Marks {
     type Answer = u64;
 
     async fn apply(&mut self, batch: Batch<Op>) -> Vec<u64> {
+        drop(self.kept.apply_gate.lock().await);
         self.kept.slots.lock().unwrap().push(batch.slot);
         if self.kept.astray.load(Ordering::SeqCst) {
             *self.counts.entry(u64::MAX).or_default() += 1;
@@ -90,6 +108,10 @@ impl StateMachine for Marks {
                     replies.push(self.counts.values().sum());
                 }
                 Op::Weight(weight) => replies.push(weight.len() as u64),
+                Op::Block(duration) => {
+                    std::thread::sleep(duration);
+                    replies.push(0);
+                }
                 Op::Trap => panic!("deliberate panic from Op::Trap"),
                 Op::Mute => {}
             }
@@ -100,11 +122,16 @@ impl StateMachine for Marks {
         replies
     }
 
+    fn skipped(&mut self, slot: Slot) {
+        assert!(!self.kept.panics_on_skip.load(Ordering::SeqCst), "no place for {slot}");
+    }
+
     fn is_in_memory(&self) -> bool {
         self.kept.in_memory.load(Ordering::SeqCst)
     }
 
     async fn query(&self, name: u64) -> u64 {
+        assert!(name != TRAP_NAME, "no such question");
         self.counts.get(&name).copied().unwrap_or(0)
     }
 
@@ -196,6 +223,15 @@ impl Cluster {
     }
 
     pub(crate) async fn tuned(replicas: usize, config: Config, options: NodeOptions) -> Self {
+        Self::with_switches(replicas, config, options).await.0
+    }
+
+    /// Like [`Cluster::tuned`], and also returns what each machine shares with the test.
+    pub(crate) async fn with_switches(
+        replicas: usize,
+        config: Config,
+        options: NodeOptions,
+    ) -> (Self, Vec<Arc<Kept>>) {
         let mut cluster = Self {
             network: MemoryNetwork::new(),
             storages: (0..replicas).map(|place| storage(place, replicas)).collect(),
@@ -203,10 +239,13 @@ impl Cluster {
             config,
             options,
         };
+        let mut switches = Vec::new();
         for place in 0..replicas {
-            cluster.start_node(place, Marks::default()).await;
+            let machine = Marks::default();
+            switches.push(Arc::clone(&machine.kept));
+            cluster.start_node(place, machine).await;
         }
-        cluster
+        (cluster, switches)
     }
 
     /// Starts a node once its previous incarnation, if any, has left the network.
@@ -227,7 +266,7 @@ impl Cluster {
     ) -> Result<Node<Marks>, StartError> {
         Node::builder()
             .storage(self.storages[place].clone())
-            .transport(self.network.transport(id(place)))
+            .transport(WithLatency::new(self.network.transport(id(place))))
             .config(self.config.clone())
             .options(self.options.clone())
             .start(machine)

@@ -272,7 +272,7 @@ mod tests {
         let waiter = |name| {
             let log = Arc::clone(log);
             Waiter::observed(name, move |failed| {
-                log.lock().expect("not poisoned").push((name, failed.error))
+                log.lock().expect("not poisoned").push((name, failed.error));
             })
         };
 

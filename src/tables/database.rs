@@ -50,6 +50,8 @@ const KEY_COPIES: usize = 8;
 const REPLACED_SHARE: u64 = 32;
 const REPLACED_BYTES_MIN: u64 = 4 << 20;
 const REPLACED_BYTES_MAX: u64 = 256 << 20;
+/// A file that only grows stays below this many times the space that its rows need.
+const EXCESS_FACTOR: u64 = 4;
 
 /// Calls redb, and tells damage from other failures. It panics on some damage, such as truncation.
 fn call<T>(file: &PageFile, work: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {
@@ -173,17 +175,28 @@ impl Database {
         if fingerprints == self.fingerprints {
             return Ok(());
         }
-        self.fingerprints = fingerprints;
 
-        // Each commit returns part of the free space at the end of the file. After a long key,
-        // release 0.1.4 may have left the rest of the disk there.
+        // After a long key, release 0.1.4 may have filled the disk with pages that no commit uses.
         let (slot, summary) = self.reader()?.progress()?;
-        let mut len = u64::MAX;
-        while self.file.len()? < len {
-            len = self.file.len()?;
-            self.write(&[], slot, &summary, Durability::Immediate)?;
+        let needed: u64 = summary.tables.values().map(|table| file_bytes(table.totals)).sum();
+        if self.fingerprints.is_empty()
+            && self.file.len()? > EXCESS_FACTOR * (needed + REPLACED_BYTES_MIN)
+        {
+            self.compact()?;
         }
-        Ok(())
+
+        self.fingerprints = fingerprints;
+        self.write(&[], slot, &summary, Durability::Immediate)
+    }
+
+    /// Returns the file's free space to the file system.
+    fn compact(&mut self) -> io::Result<()> {
+        tracing::info!("compacting the tables, whose file is mostly unused");
+        let redb = self.redb.as_mut().expect("it has not been dropped");
+
+        self.file.order_commits(true)?;
+        call(&self.file, || Ok(redb.compact()?))?;
+        self.file.order_commits(false)
     }
 
     /// Makes a new database durable, and lets it replace the directory's atomically.

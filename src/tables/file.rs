@@ -47,6 +47,16 @@ pub(super) struct PageFile {
     failure: OnceLock<io::Error>,
     /// One bit for each page that was read or written since the file was opened.
     used: Mutex<Vec<u64>>,
+    header: Mutex<Header>,
+}
+
+/// When redb's header reaches the file.
+#[derive(Debug, Default)]
+enum Header {
+    #[default]
+    AtOnce,
+    /// At the next sync, after the pages are durable. Holds the header if one is waiting.
+    AfterPages(Option<Vec<u8>>),
 }
 
 impl PageFile {
@@ -54,7 +64,12 @@ impl PageFile {
         file.try_lock()
             .map_err(|error| io::Error::other(format!("cannot lock the tables: {error}")))?;
         let file = RwLock::new(Some(file));
-        Ok(Arc::new(Self { file, failure: OnceLock::new(), used: Mutex::default() }))
+        Ok(Arc::new(Self {
+            file,
+            failure: OnceLock::new(),
+            used: Mutex::default(),
+            header: Mutex::default(),
+        }))
     }
 
     /// Releases the file, its lock and, if it was deleted, its space, although readers may remain.
@@ -73,6 +88,28 @@ impl PageFile {
 
     pub(super) fn len(&self) -> io::Result<u64> {
         Ok(self.with(File::metadata)?.len())
+    }
+
+    /// Gives every commit two phases, or ends that. redb's compaction makes commits with only one.
+    pub(super) fn order_commits(&self, is_ordered: bool) -> io::Result<()> {
+        self.sync_in_order()?;
+        *self.header() = if is_ordered { Header::AfterPages(None) } else { Header::AtOnce };
+        Ok(())
+    }
+
+    fn header(&self) -> MutexGuard<'_, Header> {
+        self.header.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn sync_in_order(&self) -> io::Result<()> {
+        self.sync()?;
+        if let Header::AfterPages(waiting) = &mut *self.header()
+            && let Some(header) = waiting.take()
+        {
+            self.with(|file| write_header(file, &header))?;
+            self.sync()?;
+        }
+        Ok(())
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -221,6 +258,10 @@ impl redb::StorageBackend for Backend {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if offset == 0 {
+            if let Header::AfterPages(waiting) = &mut *self.0.header() {
+                *waiting = Some(bytes.to_vec());
+                return Ok(());
+            }
             return self.0.with(|file| write_header(file, bytes));
         }
         self.0.for_each_run(offset, bytes.len(), |file, page, range| {
@@ -248,6 +289,6 @@ impl redb::StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync()
+        self.0.sync_in_order()
     }
 }

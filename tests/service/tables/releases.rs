@@ -310,8 +310,17 @@ async fn golden_file_opens_with_the_same_rows_digest_and_image() {
     let dir = tempdir().unwrap();
     let mut unpacked = GzDecoder::new(File::open(golden).unwrap());
     io::copy(&mut unpacked, &mut File::create(dir.path().join(FILE)).unwrap()).unwrap();
-    for dir in [dir, fresh] {
+
+    // Release 0.1.4 made the file longer without end after a long key.
+    let file_len = |dir: &Path| std::fs::metadata(dir.join(FILE)).unwrap().len();
+    let inflated = tempdir().unwrap();
+    std::fs::copy(dir.path().join(FILE), inflated.path().join(FILE)).unwrap();
+    let file = File::options().write(true).open(inflated.path().join(FILE)).unwrap();
+    file.set_len(file_len(dir.path()) + 30 * 1025 * 4096).unwrap();
+
+    for dir in [dir, fresh, inflated] {
         let tables = open::<u64, Old>(&dir).unwrap();
+        assert!(file_len(dir.path()) < 4 << 20);
         assert!(tables.view().range(rows::<u64, Old>(), ..).eq(expected()));
 
         let image = tables.snapshot().await.unwrap().map_ok(Vec::from).try_concat().await.unwrap();

@@ -89,7 +89,7 @@ fn variables(parts: &[Part]) -> Vec<&String> {
             Part::Token(_) => {}
             Part::Variable { name, .. } => names.push(name),
             Part::Group(_, parts) | Part::Repetition { parts, .. } => {
-                names.extend(variables(parts))
+                names.extend(variables(parts));
             }
         }
     }

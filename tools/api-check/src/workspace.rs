@@ -102,7 +102,7 @@ impl Workspace {
             match item {
                 Item::Mod(child) => self.add_child(module, child, dir),
                 Item::Use(import) => {
-                    self.add_imports(module, &import.vis, Vec::new(), &import.tree)
+                    self.add_imports(module, &import.vis, Vec::new(), &import.tree);
                 }
                 Item::Impl(block) => self.impls.push((module, block)),
                 Item::Macro(ItemMacro { ident: Some(name), mac, .. }) => {

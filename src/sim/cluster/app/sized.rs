@@ -22,6 +22,9 @@ const LARGE_CHANCE: u32 = 60;
 const HUGE_CHANCE: u32 = 20;
 const SMALL_BYTES_MAX: u64 = 8 << 10;
 const COMMAND_BYTES_MAX: u64 = 1 << 20;
+/// Several pages of twice a key's length hold it, and a simulated disk counts a sparse file's whole
+/// length. A longer key would fill that disk.
+const KEY_BYTES_MAX: u64 = 128 << 10;
 
 /// The lengths at which the database stores a key or a value in another way.
 const KEY_THRESHOLDS: [u64; 5] = [0, 1008, 2032, 4080, 64 << 10];
@@ -38,7 +41,7 @@ struct Shape {
 
 impl Shape {
     fn draw(rng: &mut Rng) -> Self {
-        let key_bytes = draw_length(rng, &KEY_THRESHOLDS);
+        let key_bytes = draw_length(rng, &KEY_THRESHOLDS).min(KEY_BYTES_MAX);
         let value_bytes = draw_length(rng, &VALUE_THRESHOLDS).min(COMMAND_BYTES_MAX - key_bytes);
         let letter = *rng.pick(&['a', 'k', 'z']);
         Self { key_bytes: key_bytes as usize, value_bytes: value_bytes as usize, letter }

@@ -182,7 +182,7 @@ impl Database {
         if self.fingerprints.is_empty()
             && self.file.len()? > EXCESS_FACTOR * (needed + REPLACED_BYTES_MIN)
         {
-            self.compact()?;
+            self.shrink()?;
         }
 
         self.fingerprints = fingerprints;
@@ -190,7 +190,7 @@ impl Database {
     }
 
     /// Returns the file's free space to the file system.
-    fn compact(&mut self) -> io::Result<()> {
+    fn shrink(&mut self) -> io::Result<()> {
         tracing::info!("compacting the tables, whose file is mostly unused");
         let redb = self.redb.as_mut().expect("it has not been dropped");
 

@@ -77,6 +77,8 @@ fn tidy_one_word_per_concept() {
     let banned = BTreeSet::from(BANNED.map(|(word, _)| word));
     let faults = lines_where(&libraries(), |_, line| {
         let getter = line.contains("fn get_") && !line.contains("fn get_mut(");
+        // That name is redb's, and concerns its file, not the log.
+        let line = &line.replace("redb.compact()", "");
         getter || identifiers(line).any(|identifier| banned.contains(identifier))
     });
     assert_none(&faults, "use the terms of docs/glossary.md, and no `get_` prefix");
